@@ -143,6 +143,11 @@ pub fn reconcile(state: &ControlState, facts: &ReconcileInput, limits: Limits) -
     round.relieve_stalled();
     round.taint_damaged();
     round.elect_leaders();
+    // Clients wait for the new leaders, and the other steps take long in a large cluster. They follow in the next
+    // round.
+    if round.commands.iter().any(|command| matches!(command, Command::Elect { .. })) {
+        return round.commands;
+    }
     round.change_in_sync();
     round.hand_over();
     round.advance_moves();
@@ -185,10 +190,9 @@ impl Round<'_> {
 
     fn elect_leaders(&mut self) {
         let mut led = self.leader_counts();
-        for record in self.records() {
-            if record.leader.is_some() || record.replicas.is_empty() {
-                continue;
-            }
+        let records = self.state.topology.partitions.iter();
+        let leaderless = records.filter(|record| record.leader.is_none() && !record.replicas.is_empty());
+        for record in leaderless.cloned().collect::<Vec<_>>() {
             let Some(command) = self.election(&record, &led) else { continue };
             if let Command::Elect { leader, .. } = &command {
                 *led.entry(leader.clone()).or_default() += 1;

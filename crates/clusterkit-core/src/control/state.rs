@@ -40,17 +40,14 @@ impl ControlState {
     ///
     /// Returns why the command was rejected. Applying it again to the same state gives the same result.
     pub fn apply(&mut self, command: &Command) -> Result<Applied, Rejected> {
-        let before = self.topology.clone();
-        let outcome = self.dispatch(command);
-        self.advance_versions(&before);
-        outcome
-    }
-
-    fn dispatch(&mut self, command: &Command) -> CommandResult {
         match command {
-            Command::FormCluster { cluster, members, table } => self.form_cluster(cluster, members, table),
-            Command::RegisterNode { registration, replace } => self.register_node(registration, *replace),
-            Command::SetLiveness { changes } => self.set_liveness(changes),
+            Command::FormCluster { cluster, members, table } => {
+                self.change_topology(|state| state.form_cluster(cluster, members, table))
+            }
+            Command::RegisterNode { registration, replace } => {
+                self.change_topology(|state| state.register_node(registration, *replace))
+            }
+            Command::SetLiveness { changes } => self.change_topology(|state| state.set_liveness(changes)),
             Command::Elect { partition, version, leader, by_position } => {
                 self.change_partition(*partition, *version, |state, record| {
                     state.elect(record, leader, *by_position)
@@ -114,24 +111,33 @@ impl ControlState {
             Command::DropReplica { partition, version, node } => {
                 self.change_partition(*partition, *version, |state, record| state.drop_replica(record, node))
             }
-            Command::Drain { node } => self.drain(node),
-            Command::CancelDrain { node } => self.cancel_drain(node),
-            Command::Leave { node } => self.leave(node),
-            Command::RemoveNode { node, force } => self.remove_node(node, *force),
-            Command::SetReplicationFactor { replication_factor } => {
-                self.change_config(|config| config.replication_factor = *replication_factor)
+            Command::Drain { node } => self.change_topology(|state| state.drain(node)),
+            Command::CancelDrain { node } => self.change_topology(|state| state.cancel_drain(node)),
+            Command::Leave { node } => self.change_topology(|state| state.leave(node)),
+            Command::RemoveNode { node, force } => {
+                self.change_topology(|state| state.remove_node(node, *force))
             }
-            Command::SetMinInSync { min_in_sync } => self.set_min_in_sync(*min_in_sync),
+            Command::SetReplicationFactor { replication_factor } => self.change_topology(|state| {
+                state.change_config(|config| config.replication_factor = *replication_factor)
+            }),
+            Command::SetMinInSync { min_in_sync } => {
+                self.change_topology(|state| state.set_min_in_sync(*min_in_sync))
+            }
             Command::LowerMinInSync { partition, version } => {
                 self.change_partition(*partition, *version, |state, record| state.lower_min_in_sync(record))
             }
-            Command::AcceptLoss { partitions } => self.accept_loss(partitions),
-            Command::DismissLoss { partitions } => self.dismiss_loss(partitions),
+            Command::AcceptLoss { partitions } => self.change_topology(|state| state.accept_loss(partitions)),
+            Command::DismissLoss { partitions } => {
+                self.change_topology(|state| state.dismiss_loss(partitions))
+            }
         }
     }
 
     /// Applies `change` to the record of `partition` if its version is `version`. After a rejection the record
-    /// stays as it was, unless `change` has increased its version.
+    /// stays as it was, unless `change` has increased its version. `change` must not change the rest of the topology.
+    ///
+    /// The cost doesn't depend on the number of partitions, because a failover has one command for each of
+    /// thousands of them.
     fn change_partition(
         &mut self,
         partition: PartitionId,
@@ -144,13 +150,26 @@ impl ControlState {
             record.version = version.next();
         }
         if record.version != version {
-            self.topology.partitions[partition.index()] = Arc::new(record);
+            record.assert_invariants();
+            let topology = &mut self.topology;
+            topology.version = topology.version.next();
+            if routes_differ(&topology.partitions[partition.index()], &record) {
+                topology.route_version = topology.route_version.next();
+            }
+            topology.partitions[partition.index()] = Arc::new(record);
         }
         outcome
     }
 
-    /// Increases the topology version if anything differs from `before`, and the route version if data needed
-    /// for routing differs.
+    /// Applies a change that may affect any record. Increases the topology version if anything differs afterwards,
+    /// and the route version if data needed for routing differs.
+    fn change_topology(&mut self, change: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
+        let before = self.topology.clone();
+        let outcome = change(self);
+        self.advance_versions(&before);
+        outcome
+    }
+
     fn advance_versions(&mut self, before: &Topology) {
         let delta = self.topology.diff(before);
         let nodes_changed = !delta.nodes_changed.is_empty() || !delta.nodes_removed.is_empty();
@@ -163,12 +182,8 @@ impl ControlState {
             let old = before.node(&new.id);
             old.is_none_or(|old| (&old.node_addr, &old.public_addr) != (&new.node_addr, &new.public_addr))
         };
-        let partition_differs = |new: &Arc<Partition>| {
-            let old = before.partition(new.id);
-            old.is_none_or(|old| {
-                old.leader != new.leader || old.epoch != new.epoch || old.replicas != new.replicas
-            })
-        };
+        let partition_differs =
+            |new: &Arc<Partition>| before.partition(new.id).is_none_or(|old| routes_differ(old, new));
         let routes_changed = delta.cluster.is_some()
             || !delta.nodes_removed.is_empty()
             || delta.nodes_changed.iter().any(node_differs)
@@ -218,4 +233,9 @@ impl ControlState {
         let copies = self.topology.replication_factor_effective().min(copies);
         self.topology.cluster.as_ref().map_or(1, |cluster| cluster.config.min_in_sync_of(copies))
     }
+}
+
+/// Returns true if two versions of a partition's record differ in data that is needed for routing.
+fn routes_differ(old: &Partition, new: &Partition) -> bool {
+    old.leader != new.leader || old.epoch != new.epoch || old.replicas != new.replicas
 }

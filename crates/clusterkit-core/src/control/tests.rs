@@ -11,7 +11,7 @@ use super::*;
 use crate::id::{BootId, ClusterId, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId};
 use crate::topology::{
     Cluster, ClusterConfig, DataLoss, HealthState, Liveness, MembershipStage, NodeStatus, Partition,
-    PartitionHealth, TopologyEvent,
+    PartitionHealth, Topology, TopologyEvent,
 };
 
 mod chance;
@@ -50,6 +50,14 @@ fn cluster(partition_count: u32, replication_factor: u32) -> Cluster {
     Cluster { id: ClusterId(1), name: "test".to_string(), config }
 }
 
+/// Returns everything that clients need for routing.
+fn routes(topology: &Topology) -> impl PartialEq {
+    let nodes = topology.nodes.values().map(|node| (&node.id, &node.node_addr, &node.public_addr));
+    let partitions =
+        topology.partitions.iter().map(|record| (&record.leader, record.epoch, &record.replicas));
+    (&topology.cluster, nodes.collect::<Vec<_>>(), partitions.collect::<Vec<_>>())
+}
+
 impl World {
     fn formed(nodes: u64, partition_count: u32, replication_factor: u32) -> Self {
         let members = (1..=nodes).map(|number| registration(number, number)).collect();
@@ -65,7 +73,14 @@ impl World {
         let outcome = self.state.apply(command);
         assert_eq!(self.state.check(), Ok(()), "{command:?}");
         let after = &self.state.topology;
-        assert!(after.version >= before.version && after.route_version >= before.route_version);
+        let records = |topology: &Topology| Topology { version: before.version, ..topology.clone() };
+        let step = |has_changed: bool| u64::from(has_changed);
+        assert_eq!(after.version.0, before.version.0 + step(records(after) != before), "{command:?}");
+        assert_eq!(
+            after.route_version.0,
+            before.route_version.0 + step(routes(after) != routes(&before)),
+            "{command:?}"
+        );
         for (old, new) in before.partitions.iter().zip(&after.partitions) {
             assert!(new.epoch >= old.epoch && new.version >= old.version, "{command:?}");
             assert!(old == new || new.version > old.version, "{command:?} changed a record silently");
@@ -218,6 +233,19 @@ fn a_dead_node_is_fenced_and_replaced_as_leader_in_one_round() {
     let events = world.state.topology.events_since(&before);
     assert!(events.contains(&TopologyEvent::NodeFailed { node: node(3) }));
     assert_eq!(events.iter().filter(|event| event.kind() == "leader_elected").count(), led);
+}
+
+#[test]
+fn elections_do_not_wait_for_the_planning_of_moves() {
+    let mut world = World::formed(3, 16, 3);
+    world.join(4);
+    world.report(3, Liveness::Dead);
+    let first = world.round();
+    assert!(
+        !first.is_empty() && first.iter().all(|command| matches!(command, Command::Elect { .. })),
+        "{first:?}"
+    );
+    assert!(world.round().iter().any(|command| matches!(command, Command::StartMove { .. })));
 }
 
 #[test]
