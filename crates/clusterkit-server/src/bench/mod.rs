@@ -13,14 +13,12 @@ use std::time::Duration;
 use clusterkit_client::{Client, Options};
 
 use self::report::Report;
-use crate::cli::{Bench, BenchTarget, Format};
+use crate::cli::{Bench, BenchAll, BenchGraph, BenchKv, BenchQueue, BenchTarget, Format, default_options};
 use crate::dev::child::ClusterOptions;
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, unless_interrupted};
 use crate::terminal::Meter;
 
-/// Number of partitions of a temporary cluster, equal to the default of `serve`.
-const PARTITIONS: u32 = 64;
 /// Namespace of the data of all benchmarks.
 const NAMESPACE: &str = "bench";
 /// Duration of the load before the measurement starts.
@@ -31,10 +29,18 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Runs a benchmark, and prints the results.
 pub(crate) async fn run(command: &Bench) -> Result {
     match command {
+        Bench::All(options) => measure_all(options).await,
         Bench::Kv(options) => kv::measure(options).await,
         Bench::Graph(options) => graph::measure(options).await,
         Bench::Queue(options) => queue::measure(options).await,
     }
+}
+
+async fn measure_all(&BenchAll { ref target, seconds, format }: &BenchAll) -> Result {
+    let kv = BenchKv { target: target.clone(), seconds: Some(seconds), format, ..default_options() };
+    kv::measure(&kv).await?;
+    queue::measure(&BenchQueue { target: target.clone(), seconds, format, ..default_options() }).await?;
+    graph::measure(&BenchGraph { target: target.clone(), seconds, format, ..default_options() }).await
 }
 
 /// Prints the results of a benchmark, unless it is interrupted. Then removes its data, so that an error during the removal
@@ -58,7 +64,7 @@ async fn cluster(target: &BenchTarget) -> Result<(Option<LocalCluster>, Client)>
         Some(nodes) => {
             let mut meter = Meter::default();
             meter.show("starting the cluster");
-            let partitions = Some(PARTITIONS);
+            let partitions = target.partitions;
             let options = ClusterOptions { count: nodes, partitions, ..ClusterOptions::default() };
             Some(LocalCluster::start(&options).await?)
         }

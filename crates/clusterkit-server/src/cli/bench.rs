@@ -1,13 +1,25 @@
 //! The command line of `bench`.
 
-use clap::{Args, Subcommand};
+use clap::{Args, Command, Subcommand};
+use clusterkit::core::limits::PARTITIONS_MAX;
 
 use super::{AckMode, Format, ReadMode, URL_DEFAULT, url, values};
 use crate::config::URL_VARIABLE;
-use crate::dev::NODES_MAX;
+
+/// Maximum number of nodes of a temporary cluster.
+const NODES_MAX: i64 = 16;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
+    /// Run the benchmarks of keys, queues and graphs one after the other, with their default options
+    #[command(after_help = "\
+With --nodes, each benchmark gets a new cluster.
+
+Exit code: 0 if requests succeeded, 1 if every request of a benchmark failed.
+
+Example:
+  clusterkit bench all --nodes 3 --json")]
+    All(BenchAll),
     /// Measure writes and reads of keys, at full speed or at a fixed rate
     #[command(after_help = values::<AckMode>("--ack") + "\n\n" + &values::<ReadMode>("--read") + "
 
@@ -49,17 +61,32 @@ Examples:
 }
 
 /// The cluster that a benchmark measures, and the number of its clients.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct BenchTarget {
-    /// Start a temporary cluster with this number of nodes, 1 to 9 [default: use the cluster at --url]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
+    /// Start a temporary cluster with this number of nodes, 1 to 16 [default: use the cluster at --url]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
     pub(crate) nodes: Option<u32>,
+    /// Number of partitions of the temporary cluster [default: 64]
+    #[arg(long, value_name = "N", requires = "nodes")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
+    pub(crate) partitions: Option<u32>,
     /// Public address of any node of a running cluster; the benchmark uses its namespace `bench`
     #[arg(long, env = URL_VARIABLE, hide_env_values = true, default_value = URL_DEFAULT, value_parser = url)]
     pub(crate) url: String,
     /// Number of concurrent requests
     #[arg(long, value_name = "N", default_value = "64", value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) clients: u32,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BenchAll {
+    #[command(flatten)]
+    pub(crate) target: BenchTarget,
+    /// Maximum duration of each part, in seconds
+    #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub(crate) seconds: u64,
+    #[command(flatten)]
+    pub(crate) format: Format,
 }
 
 #[derive(Debug, Args)]
@@ -132,6 +159,13 @@ pub(crate) struct BenchGraph {
     pub(crate) seconds: u64,
     #[command(flatten)]
     pub(crate) format: Format,
+}
+
+/// Returns the options of a benchmark whose command line is empty.
+pub(crate) fn default_options<T: Args>() -> T {
+    // The variable of `--url` may be invalid if the real command line overrides it.
+    let command = T::augment_args(Command::new("bench")).mut_arg("url", |url| url.env(None));
+    T::from_arg_matches(&command.get_matches_from(["bench"])).expect("all options have defaults")
 }
 
 fn share(text: &str) -> Result<f64, &'static str> {

@@ -76,12 +76,24 @@ fn a_queue_benchmark_measures_and_removes_its_queues() {
 }
 
 #[test]
+fn all_benchmarks_run_in_one_command() {
+    let args =
+        ["bench", "all", "--json", "--nodes", "1", "--partitions", "4", "--clients", "2", "--seconds", "1"];
+    let rows = rows(&finish_within(PATIENCE, clusterkit(&args)));
+    let ops: Vec<_> = ops(&rows).into_iter().map(|(op, ..)| op).collect();
+    let expect = "write read enqueue lease ack enqueue lease ack create_node create_edge read_node walk";
+    assert_eq!(ops.join(" "), expect);
+}
+
+#[test]
 fn invalid_benchmark_options_are_refused() {
     let check = |args: &[&str], part: &str| {
         let args: Vec<&str> = ["bench", "kv"].iter().chain(args).copied().collect();
         run(&args).assert_refused(2, part);
     };
-    check(&["--nodes", "10"], "10 is not in 1..=9");
+    check(&["--nodes", "17"], "17 is not in 1..=16");
+    check(&["--partitions", "8"], "--nodes");
+    check(&["--nodes", "1", "--partitions", "0"], "0 is not in 1..=16384");
     check(&["--read-share", "1.5"], "a number from 0 to 1");
     check(&["--read-share", "NaN"], "a number from 0 to 1");
     check(&["--ack", "most"], "leader, quorum, all");
