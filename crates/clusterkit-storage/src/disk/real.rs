@@ -1,5 +1,6 @@
 //! The disk of the operating system.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -18,13 +19,12 @@ const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(10);
 /// The file system of the operating system.
 #[derive(Debug, Default)]
 pub struct RealDisk {
-    /// The last measurement of the free space.
-    measured: Mutex<Option<Measurement>>,
+    /// The last measurement of the free space in each directory.
+    measured: Mutex<BTreeMap<PathBuf, Measurement>>,
 }
 
 #[derive(Debug)]
 struct Measurement {
-    dir: PathBuf,
     measured_at: Instant,
     free_bytes: u64,
 }
@@ -73,17 +73,17 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self, dir: &Path) -> Result<u64, DiskError> {
-        let mut measured = self.measured.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(last) = &*measured
+        // Not locked during the measurement, so that a slow file system doesn't make other threads wait.
+        let measured = || self.measured.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(last) = measured().get(dir)
             && last.free_bytes >= AMPLE_BYTES
-            && last.dir == dir
             && last.measured_at.elapsed() < MEASUREMENT_AGE_MAX
         {
             return Ok(last.free_bytes);
         }
-        let answer = rustix::fs::statvfs(dir).map_err(failed(Operation::FreeBytes, dir))?;
-        let free_bytes = answer.f_bavail.saturating_mul(answer.f_frsize);
-        *measured = Some(Measurement { dir: dir.to_path_buf(), measured_at: Instant::now(), free_bytes });
+        let stats = rustix::fs::statvfs(dir).map_err(failed(Operation::FreeBytes, dir))?;
+        let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
+        measured().insert(dir.to_path_buf(), Measurement { measured_at: Instant::now(), free_bytes });
         Ok(free_bytes)
     }
 }

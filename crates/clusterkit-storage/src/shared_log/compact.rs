@@ -47,13 +47,13 @@ impl SharedLog {
             };
             match self.next_in(cursor, &mut examined) {
                 Next::Examined => {}
-                Next::Record(stream, offset, place) => {
-                    if !self.make_room_to_move(place)? {
+                Next::Record(stream, offset, location) => {
+                    if !self.make_room_to_move(location)? {
                         progress.done = true;
                         break;
                     }
                     if self.relocate(stream, offset)? {
-                        progress.moved_bytes += place.bytes();
+                        progress.moved_bytes += location.bytes();
                     } else {
                         progress.lost_count += 1;
                     }
@@ -78,8 +78,8 @@ impl SharedLog {
 
     fn sparsest(&self) -> Option<SegmentId> {
         // Segments with a damaged table come first, because they keep others from being freed.
-        let crippled = self.segments_without_table.iter().filter(|id| self.sealed.contains_key(id));
-        if let Some(id) = crippled.copied().find(|id| self.index.live_bytes(*id) > 0) {
+        let without_table = self.segments_without_table.iter().filter(|id| self.sealed.contains_key(id));
+        if let Some(id) = without_table.copied().find(|id| self.index.live_bytes(*id) > 0) {
             return Some(id);
         }
         let live_max = self.segment_bytes * COMPACT_LIVE_PERCENT_MAX / 100;
@@ -93,12 +93,12 @@ impl SharedLog {
         for (id, stream) in self.index.streams_from(cursor.stream) {
             from = from.max(stream.start);
             let skipped = (from - stream.start) as usize;
-            for (offset, place) in (from..).zip(stream.places.iter().skip(skipped)) {
+            for (offset, location) in (from..).zip(stream.locations.iter().skip(skipped)) {
                 *examined += 1;
-                let found = place.segment == cursor.segment;
+                let found = location.segment == cursor.segment;
                 if found || *examined >= COMPACT_EXAMINED_MAX {
                     self.cursor = Some(Cursor { stream: id, offset: offset + 1, ..cursor });
-                    return if found { Next::Record(id, offset, *place) } else { Next::Examined };
+                    return if found { Next::Record(id, offset, *location) } else { Next::Examined };
                 }
             }
             *examined += 1;
@@ -109,8 +109,8 @@ impl SharedLog {
 
     /// Makes room to move a record, and returns false if too little room would be left for changes of
     /// streams.
-    fn make_room_to_move(&mut self, place: EntryLocation) -> Result<bool, CompactError> {
-        let bytes = place.length as usize + self.headroom(EntryKind::Move);
+    fn make_room_to_move(&mut self, location: EntryLocation) -> Result<bool, CompactError> {
+        let bytes = location.length as usize + self.headroom(EntryKind::Move);
         match self.make_room([bytes], SHARED_SEGMENTS_MAX, 0) {
             Ok(()) => Ok(true),
             Err(ChangeError::Log(error)) => Err(CompactError::Log(error)),

@@ -83,7 +83,7 @@ impl EntryKind {
         1 + position as u8
     }
 
-    fn of_code(code: u8) -> Option<EntryKind> {
+    fn from_code(code: u8) -> Option<EntryKind> {
         EntryKind::ALL.get(usize::from(code).checked_sub(1)?).copied()
     }
 }
@@ -137,7 +137,7 @@ impl EntryHeader {
         let checksum = fields.get_u32_le();
         let payload_checksum = fields.get_u32_le();
         let length = fields.get_u32_le();
-        let kind = EntryKind::of_code(fields.get_u8())?;
+        let kind = EntryKind::from_code(fields.get_u8())?;
         fields.advance(3);
         let mark_distance = fields.get_u32_le();
         let previous_distance = fields.get_u32_le();

@@ -15,7 +15,7 @@ pub(super) const ROW_BYTES: usize = 38;
 const NOTE: u16 = 1 << StreamLoss::BITS;
 
 /// Invariants:
-/// - `live` maps each segment to the size of the entries that places refer to, and has no zeros.
+/// - `live` maps each segment to the size of the entries that locations refer to, and has no zeros.
 /// - `table_bytes` is the size of the rows of all streams.
 #[derive(Debug, Default)]
 pub(super) struct Index {
@@ -59,15 +59,15 @@ impl Index {
         self.streams.get(&stream).map_or(0, |stream| stream.last)
     }
 
-    /// Applies an entry at `place` to its stream, which must exist unless the entry creates it. Entries that belong
+    /// Applies an entry at `location` to its stream, which must exist unless the entry creates it. Entries that belong
     /// to no stream change nothing.
-    pub(super) fn apply(&mut self, entry: &EntryHeader, place: EntryLocation, payload: &[u8]) {
+    pub(super) fn apply(&mut self, entry: &EntryHeader, location: EntryLocation, payload: &[u8]) {
         let (id, offset) = (entry.stream, entry.offset);
         match entry.kind {
-            EntryKind::Append => self.append(id, place),
+            EntryKind::Append => self.append(id, location),
             EntryKind::Create => self.create(id, offset),
-            EntryKind::Lose => self.lose(id, StreamLoss::of_bits(offset)),
-            EntryKind::Move => self.relocate(id, offset, place),
+            EntryKind::Lose => self.lose(id, StreamLoss::from_bits(offset)),
+            EntryKind::Move => self.relocate(id, offset, location),
             // Copied: otherwise the note would keep a large buffer in memory.
             EntryKind::Note => self.note(id, Bytes::copy_from_slice(payload)),
             EntryKind::Release => self.release(id, offset),
@@ -101,12 +101,12 @@ impl Index {
     pub(super) fn remove(&mut self, id: StreamId) {
         if self.streams.contains_key(&id) {
             self.clear(id);
-            let stream = self.streams.remove(&id).expect("it was just found");
+            let stream = self.streams.remove(&id).expect("the stream was just found");
             self.table_bytes -= ROW_BYTES + stream.note.map_or(0, |note| note.len());
         }
     }
 
-    /// Applies the row of a stream that misses no entries except those of freed segments. Records whose place
+    /// Applies the row of a stream that misses no entries except those of freed segments. Records whose location
     /// is still unknown were moved by later entries, if they are still needed.
     pub(super) fn adopt(&mut self, row: &Row) {
         if !self.streams.contains_key(&row.stream) {
@@ -119,7 +119,7 @@ impl Index {
         self.truncate(row.stream, row.end);
         let stream = self.stream_mut(row.stream);
         while stream.end() < row.end {
-            stream.places.push_back(EntryLocation::LOST);
+            stream.locations.push_back(EntryLocation::LOST);
             stream.lost_count += 1;
         }
         self.adopt_note(row);
@@ -142,8 +142,8 @@ impl Index {
         if self.live.keys().all(|segment| held(*segment)) {
             return;
         }
-        let is_outside = |place: &EntryLocation| *place != EntryLocation::LOST && !held(place.segment);
-        let outside = self.streams.iter().filter(|(_, stream)| stream.places.iter().any(is_outside));
+        let is_outside = |at: &EntryLocation| *at != EntryLocation::LOST && !held(at.segment);
+        let outside = self.streams.iter().filter(|(_, stream)| stream.locations.iter().any(is_outside));
         let outside: Vec<(StreamId, u64)> = outside.map(|(id, stream)| (*id, stream.last)).collect();
         outside.into_iter().for_each(|(id, last)| self.break_stream(id, last));
     }
@@ -172,23 +172,23 @@ impl Index {
         self.table_bytes += ROW_BYTES;
     }
 
-    fn append(&mut self, id: StreamId, place: EntryLocation) {
-        self.add_live_bytes(place);
+    fn append(&mut self, id: StreamId, location: EntryLocation) {
+        self.add_live_bytes(location);
         let stream = self.stream_mut(id);
-        stream.lost_count += usize::from(place == EntryLocation::LOST);
-        stream.places.push_back(place);
+        stream.lost_count += usize::from(location == EntryLocation::LOST);
+        stream.locations.push_back(location);
     }
 
     /// Changes the location of a record, if the stream still has it.
-    pub(super) fn relocate(&mut self, id: StreamId, offset: u64, place: EntryLocation) {
+    pub(super) fn relocate(&mut self, id: StreamId, offset: u64, location: EntryLocation) {
         let stream = self.stream_mut(id);
-        let Some(slot) = stream.places.get_mut(offset.wrapping_sub(stream.start) as usize) else {
+        let Some(slot) = stream.locations.get_mut(offset.wrapping_sub(stream.start) as usize) else {
             return;
         };
-        let old = std::mem::replace(slot, place);
-        stream.lost_count += usize::from(place == EntryLocation::LOST);
+        let old = std::mem::replace(slot, location);
+        stream.lost_count += usize::from(location == EntryLocation::LOST);
         stream.lost_count -= usize::from(old == EntryLocation::LOST);
-        self.add_live_bytes(place);
+        self.add_live_bytes(location);
         self.subtract_live_bytes([old]);
     }
 
@@ -202,10 +202,10 @@ impl Index {
         stream.note_lost |= loss.note;
         stream.recorded_loss = loss;
         if loss.records && !stream.broken {
-            let places = std::mem::take(&mut stream.places);
-            stream.lost_count = places.len();
-            stream.places = places.iter().map(|_| EntryLocation::LOST).collect();
-            self.subtract_live_bytes(places);
+            let locations = std::mem::take(&mut stream.locations);
+            stream.lost_count = locations.len();
+            stream.locations = locations.iter().map(|_| EntryLocation::LOST).collect();
+            self.subtract_live_bytes(locations);
         }
     }
 
@@ -219,16 +219,16 @@ impl Index {
 
     fn release(&mut self, id: StreamId, below: u64) {
         let stream = self.stream_mut(id);
-        let count = below.saturating_sub(stream.start).min(stream.places.len() as u64);
-        let gone: Vec<EntryLocation> = stream.places.drain(..count as usize).collect();
+        let count = below.saturating_sub(stream.start).min(stream.locations.len() as u64);
+        let gone: Vec<EntryLocation> = stream.locations.drain(..count as usize).collect();
         stream.start = stream.start.max(below);
         self.forget(id, gone);
     }
 
     fn truncate(&mut self, id: StreamId, end: u64) {
         let stream = self.stream_mut(id);
-        let count = end.saturating_sub(stream.start).min(stream.places.len() as u64);
-        let gone: Vec<EntryLocation> = stream.places.drain(count as usize..).collect();
+        let count = end.saturating_sub(stream.start).min(stream.locations.len() as u64);
+        let gone: Vec<EntryLocation> = stream.locations.drain(count as usize..).collect();
         self.forget(id, gone);
     }
 
@@ -248,27 +248,27 @@ impl Index {
     fn clear(&mut self, id: StreamId) {
         let start = self.stream_mut(id).start;
         self.truncate(id, start);
-        self.stream_mut(id).places = VecDeque::new();
+        self.stream_mut(id).locations = VecDeque::new();
     }
 
     fn forget(&mut self, id: StreamId, gone: Vec<EntryLocation>) {
-        let lost = gone.iter().filter(|place| **place == EntryLocation::LOST).count();
+        let lost = gone.iter().filter(|location| **location == EntryLocation::LOST).count();
         self.stream_mut(id).lost_count -= lost;
         self.subtract_live_bytes(gone);
     }
 
-    fn add_live_bytes(&mut self, place: EntryLocation) {
-        if place != EntryLocation::LOST {
-            *self.live.entry(place.segment).or_default() += place.bytes();
+    fn add_live_bytes(&mut self, location: EntryLocation) {
+        if location != EntryLocation::LOST {
+            *self.live.entry(location.segment).or_default() += location.bytes();
         }
     }
 
-    fn subtract_live_bytes(&mut self, places: impl IntoIterator<Item = EntryLocation>) {
-        for place in places.into_iter().filter(|place| *place != EntryLocation::LOST) {
-            let live = self.live.get_mut(&place.segment).expect("each place is counted in its segment");
-            *live -= place.bytes();
+    fn subtract_live_bytes(&mut self, locations: impl IntoIterator<Item = EntryLocation>) {
+        for location in locations.into_iter().filter(|location| *location != EntryLocation::LOST) {
+            let live = self.live.get_mut(&location.segment).expect("each location is counted in its segment");
+            *live -= location.bytes();
             if *live == 0 {
-                self.live.remove(&place.segment);
+                self.live.remove(&location.segment);
             }
         }
     }
@@ -293,7 +293,7 @@ impl Row {
             end,
             last,
             note: (flags & NOTE != 0).then_some(note),
-            loss: StreamLoss::of_bits(u64::from(flags)),
+            loss: StreamLoss::from_bits(u64::from(flags)),
         })
     }
 }

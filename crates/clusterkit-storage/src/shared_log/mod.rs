@@ -25,7 +25,7 @@
 //! last synced entry, they are a hole in acknowledged data.
 //!
 //! Two things prove what was synced. Each entry has a mark: the number below which all entries were durable
-//! when it was written. Entries behind a hole count, too. And the file `mark` is written after each sync;
+//! when it was written. Entries after a hole count, too. And the file `mark` is written after each sync;
 //! [`SharedLog::sync_with_mark`] makes it durable, or the operating system does within seconds. So damage to
 //! a synced entry is mistaken for a torn tail only if the entry belongs to the last sync before a power failure
 //! within those seconds, or if nothing after the entry is left. Both need a power failure and a disk that
@@ -67,6 +67,7 @@
 
 mod compact;
 mod entry;
+mod entry_reader;
 mod error;
 mod index;
 mod read;
@@ -77,7 +78,6 @@ mod stream;
 mod sync;
 mod table;
 mod upkeep;
-mod walk;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -117,7 +117,7 @@ pub struct Options {
     /// differ from one opening to the next.
     pub segment_bytes: u64,
     /// Random number that a new log mixes into its checksums. It prevents that a record which a client made
-    /// up is taken for an entry when recovery searches for valid entries behind damage. An existing log keeps
+    /// up is taken for an entry when recovery searches for valid entries after damage. An existing log keeps
     /// its salt.
     pub salt: u64,
     /// Free disk space, in bytes, that the log leaves to others, such as a state store that must write before
@@ -163,11 +163,11 @@ impl Options {
 /// - Entries below `synced_end` are durable. Later entries are in the files of `unsynced` and in `active`.
 ///   The bytes in `staged` belong at the end of `active` and are not written to the file yet.
 /// - The ids of `sealed`, `active` and `prepared` increase, in this order.
-/// - Every place in the index lies in `sealed` or `active`.
+/// - Every location in the index lies in `sealed` or `active`.
 /// - `make_room` is called before an entry is pushed.
 #[derive(Debug)]
 pub struct SharedLog {
-    home: SegmentDir,
+    dir: SegmentDir,
     segment_bytes: u64,
     index: Index,
     sealed: BTreeMap<SegmentId, Segment>,

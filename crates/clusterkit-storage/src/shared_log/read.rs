@@ -23,7 +23,7 @@ pub struct PendingRead {
 #[derive(Debug)]
 struct Run {
     offset: u64,
-    places: Vec<EntryLocation>,
+    locations: Vec<EntryLocation>,
     segment: Segment,
     /// The bytes of the records, if they are not written to the file yet.
     staged: Option<Bytes>,
@@ -44,15 +44,15 @@ impl Run {
     fn read(&self, stream: StreamId, records: &mut Vec<(u64, Bytes)>) -> Result<(), ReadError> {
         let start = self.start();
         let bytes = self.bytes()?;
-        for (offset, place) in (self.offset..).zip(&self.places) {
-            let at = (u64::from(place.position) - start) as usize;
-            let entry = bytes.slice(at.min(bytes.len())..(at + place.bytes() as usize).min(bytes.len()));
+        for (offset, location) in (self.offset..).zip(&self.locations) {
+            let at = (u64::from(location.position) - start) as usize;
+            let entry = bytes.slice(at.min(bytes.len())..(at + location.bytes() as usize).min(bytes.len()));
             let payload = self.payload(stream, offset, &entry);
             let torn = || ReadError::Torn {
                 stream,
                 offset,
                 segment: self.segment.path.to_path_buf(),
-                position: u64::from(place.position),
+                position: u64::from(location.position),
             };
             records.push((offset, payload.ok_or_else(torn)?));
         }
@@ -79,16 +79,16 @@ impl Run {
     }
 
     fn start(&self) -> u64 {
-        u64::from(self.places.first().expect("a run has at least one record").position)
+        u64::from(self.locations.first().expect("a run has at least one record").position)
     }
 
     fn end(&self) -> u64 {
-        self.places.last().expect("a run has at least one record").end()
+        self.locations.last().expect("a run has at least one record").end()
     }
 
-    fn is_followed_by(&self, place: &EntryLocation) -> bool {
-        let adjacent = self.segment.id == place.segment && self.end() == u64::from(place.position);
-        adjacent && place.end() - self.start() <= READ_BYTES_MAX as u64
+    fn is_followed_by(&self, location: &EntryLocation) -> bool {
+        let adjacent = self.segment.id == location.segment && self.end() == u64::from(location.position);
+        adjacent && location.end() - self.start() <= READ_BYTES_MAX as u64
     }
 }
 
@@ -120,32 +120,32 @@ impl SharedLog {
         let mut runs: Vec<Run> = Vec::new();
         let mut left = bytes_max;
         for offset in range.clone() {
-            let place = self.place(stream, offset);
-            if place.bytes() > left && offset > range.start {
+            let location = self.location(stream, offset);
+            if location.bytes() > left && offset > range.start {
                 break;
             }
-            left = left.saturating_sub(place.bytes());
+            left = left.saturating_sub(location.bytes());
             // A run is either completely in the file or completely in the buffer.
-            let begins_staged = self.is_staged(place.segment, u64::from(place.position))
+            let begins_staged = self.is_staged(location.segment, u64::from(location.position))
                 && !runs.last().is_some_and(|run| self.is_staged(run.segment.id, run.start()));
-            match runs.last_mut().filter(|run| !begins_staged && run.is_followed_by(&place)) {
-                Some(run) => run.places.push(place),
-                None => runs.push(self.run_of(offset, place)),
+            match runs.last_mut().filter(|run| !begins_staged && run.is_followed_by(&location)) {
+                Some(run) => run.locations.push(location),
+                None => runs.push(self.run_of(offset, location)),
             }
         }
         runs.iter_mut().for_each(|run| run.staged = self.staged_bytes(run));
         PendingRead { stream, runs }
     }
 
-    fn place(&self, stream: StreamId, offset: u64) -> EntryLocation {
-        let place = self.index.stream(stream).and_then(|stream| stream.place(offset));
-        place.expect("the range was checked before")
+    fn location(&self, stream: StreamId, offset: u64) -> EntryLocation {
+        let location = self.index.stream(stream).and_then(|stream| stream.location(offset));
+        location.expect("the range was checked before")
     }
 
-    fn run_of(&self, offset: u64, place: EntryLocation) -> Run {
-        let segment = self.sealed.get(&place.segment).unwrap_or(&self.active).clone();
-        assert_eq!(segment.id, place.segment, "a place must lie in an open segment");
-        Run { offset, places: vec![place], segment, staged: None }
+    fn run_of(&self, offset: u64, location: EntryLocation) -> Run {
+        let segment = self.sealed.get(&location.segment).unwrap_or(&self.active).clone();
+        assert_eq!(segment.id, location.segment, "a location must lie in an open segment");
+        Run { offset, locations: vec![location], segment, staged: None }
     }
 
     /// Returns a copy of a run's bytes if they are not written to the file yet.

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 
 use super::entry::EntryKind;
+use super::entry_reader::{End, EntryReader, ReadStep, Source};
 use super::error::OpenError;
 use super::index::Index;
 use super::replay::{EntryPosition, Replay};
 use super::segment::{Segment, SegmentDir, SegmentId, id_in_name, is_unfinished, write_zeros};
 use super::sync::{MARK_BYTES, mark_in};
 use super::table::Table;
-use super::walk::{End, EntryReader, ReadStep, Source};
 use super::{Options, SharedLog, StreamId};
 use crate::checked::{FileDamage, ReadFileError, read_checked, temporary_path, write_checked};
 use crate::disk::{Disk, DiskError, DiskFile, OpenMode};
@@ -86,11 +86,12 @@ impl SharedLog {
         let files = Files::list(&*disk, dir)?;
         let format = Format::read(&*disk, dir)?;
         let salt = format.as_ref().map_or(options.salt, |format| format.salt);
-        let home = SegmentDir { disk, dir: Arc::from(dir), salt, free_bytes_min: options.free_bytes_min };
+        let segments =
+            SegmentDir { disk, root: Arc::from(dir), salt, free_bytes_min: options.free_bytes_min };
         match format {
             None if !files.segments.is_empty() => Err(OpenError::FormatMissing { dir: dir.to_path_buf() }),
-            None | Some(Format { created: false, .. }) => create(home, segment_bytes, &files),
-            Some(Format { created: true, .. }) => recover(&home, segment_bytes, &files),
+            None | Some(Format { created: false, .. }) => create(segments, segment_bytes, &files),
+            Some(Format { created: true, .. }) => recover(&segments, segment_bytes, &files),
         }
     }
 }
@@ -135,51 +136,51 @@ impl Format {
         Ok(Some(Format { created, salt }))
     }
 
-    fn write(&self, home: &SegmentDir) -> Result<(), DiskError> {
+    fn write(&self, dir: &SegmentDir) -> Result<(), DiskError> {
         let mut body = Vec::new();
         body.put_u16_le(VERSION);
         body.put_u8(u8::from(self.created));
         body.put_u64_le(self.salt);
-        Ok(write_checked(&*home.disk, &home.dir.join(FORMAT_NAME), &body)?)
+        Ok(write_checked(&*dir.disk, &dir.root.join(FORMAT_NAME), &body)?)
     }
 }
 
 /// Creates a log, or starts over if an earlier process didn't complete the creation.
-fn create(home: SegmentDir, segment_bytes: u64, files: &Files) -> Result<(SharedLog, Recovery), OpenError> {
-    let salt = home.salt;
-    Format { created: false, salt }.write(&home)?;
-    let stale: Vec<PathBuf> = files.segments.iter().map(|id| home.path(*id)).collect();
-    let leftover_count = remove(&home, stale.into_iter().chain(files.unfinished.clone()))?;
-    let mark: Arc<dyn DiskFile> = Arc::from(home.disk.open(&home.dir.join(MARK_NAME), OpenMode::Create)?);
-    let active = home.prepare(SegmentId(1), segment_bytes)?;
-    let mut log = empty_log(home, segment_bytes, mark, active);
+fn create(dir: SegmentDir, segment_bytes: u64, files: &Files) -> Result<(SharedLog, Recovery), OpenError> {
+    let salt = dir.salt;
+    Format { created: false, salt }.write(&dir)?;
+    let stale: Vec<PathBuf> = files.segments.iter().map(|id| dir.path(*id)).collect();
+    let leftover_count = remove(&dir, stale.into_iter().chain(files.unfinished.clone()))?;
+    let mark: Arc<dyn DiskFile> = Arc::from(dir.disk.open(&dir.root.join(MARK_NAME), OpenMode::Create)?);
+    let active = dir.prepare(SegmentId(1), segment_bytes)?;
+    let mut log = empty_log(dir, segment_bytes, mark, active);
     log.push_table();
     log.flush()?;
     log.active.file.sync_data()?;
     log.synced_end = log.number_next;
     log.write_mark()?;
     log.mark.sync_all()?;
-    log.home.disk.sync_dir(&log.home.dir)?;
-    Format { created: true, salt }.write(&log.home)?;
+    log.dir.disk.sync_dir(&log.dir.root)?;
+    Format { created: true, salt }.write(&log.dir)?;
     Ok((log, Recovery { leftover_count, ..Recovery::default() }))
 }
 
-fn recover(home: &SegmentDir, segment_bytes: u64, files: &Files) -> Result<(SharedLog, Recovery), OpenError> {
-    let mark: Arc<dyn DiskFile> = Arc::from(home.disk.open(&home.dir.join(MARK_NAME), OpenMode::Create)?);
+fn recover(dir: &SegmentDir, segment_bytes: u64, files: &Files) -> Result<(SharedLog, Recovery), OpenError> {
+    let mark: Arc<dyn DiskFile> = Arc::from(dir.disk.open(&dir.root.join(MARK_NAME), OpenMode::Create)?);
     let mut bytes = [0; MARK_BYTES];
     let filled = mark.read_at(0, &mut bytes)?;
     let noted = mark_in(&bytes[..filled]).unwrap_or(0);
-    let segments = files.segments.iter().map(|id| home.open(*id)).collect::<Result<Vec<_>, _>>()?;
+    let segments = files.segments.iter().map(|id| dir.open(*id)).collect::<Result<Vec<_>, _>>()?;
     let mut base_max = SegmentId(u32::MAX);
     // A crash may keep the table of a segment but lose the end of the segment before it. The part that is cut
     // off there may have freed older segments, so an older table has to be used. Each round uses an older
     // one.
     loop {
-        let (base, sources) = expected_segments(home, &segments, base_max)?;
-        let found = FoundLog::read(home, sources, noted)?;
+        let (base, sources) = expected_segments(dir, &segments, base_max)?;
+        let found = FoundLog::read(dir, sources, noted)?;
         let cut_in = found.sources[found.at].id;
         if cut_in >= base {
-            return found.into_log(home.clone(), segment_bytes, mark, files);
+            return found.into_log(dir.clone(), segment_bytes, mark, files);
         }
         base_max = cut_in;
     }
@@ -188,13 +189,13 @@ fn recover(home: &SegmentDir, segment_bytes: u64, files: &Files) -> Result<(Shar
 /// Returns the segments that should exist, and the segment whose table says so: the newest readable one up to
 /// `base_max`.
 fn expected_segments(
-    home: &SegmentDir,
+    dir: &SegmentDir,
     segments: &[Segment],
     base_max: SegmentId,
 ) -> Result<(SegmentId, Vec<Source>), OpenError> {
     let source = |segment: &Segment| Source { id: segment.id, segment: Some(segment.clone()) };
     let all: Vec<Source> = segments.iter().map(source).collect();
-    let missing = || OpenError::SegmentsMissing { dir: home.dir.to_path_buf() };
+    let missing = || OpenError::SegmentsMissing { dir: dir.root.to_path_buf() };
     let (base_at, table) = newest_table(&all, base_max)?.ok_or_else(missing)?;
     let base = all[base_at].id;
     let listed: BTreeSet<SegmentId> = table.segments.into_iter().collect();
@@ -224,9 +225,9 @@ fn newest_table(all: &[Source], base_max: SegmentId) -> Result<Option<(usize, Ta
 /// Removes freed segments from `gone`. If any entry says that a segment was freed, the missing file is
 /// expected: the entry was durable before the file was removed.
 fn forget_freed(all: &[Source], base: usize, gone: &mut BTreeSet<SegmentId>) -> Result<(), DiskError> {
-    let mut walk = EntryReader::new(all, base);
+    let mut reader = EntryReader::new(all, base);
     loop {
-        match walk.step()? {
+        match reader.step()? {
             ReadStep::End(_) => return Ok(()),
             ReadStep::Entry(found) if found.header.kind == EntryKind::Free => {
                 gone.retain(|id| u64::from(id.0) != found.header.offset);
@@ -252,13 +253,13 @@ struct FoundLog {
 
 impl FoundLog {
     /// Reads all entries up to the end of the log. Fails if durable entries are missing at the end.
-    fn read(home: &SegmentDir, sources: Vec<Source>, noted: u64) -> Result<Self, OpenError> {
-        let mut walk = EntryReader::new(&sources, 0);
+    fn read(dir: &SegmentDir, sources: Vec<Source>, noted: u64) -> Result<Self, OpenError> {
+        let mut reader = EntryReader::new(&sources, 0);
         let mut replay = Replay { mark: noted, ..Replay::default() };
         let mut ends = BTreeMap::new();
         let mut is_mark_final = false;
         let (at, position, number, is_cut, written) = loop {
-            match walk.step()? {
+            match reader.step()? {
                 ReadStep::Entry(found) => {
                     ends.insert(found.at, found.position + found.header.bytes());
                     replay.entry(&sources[found.at], &found);
@@ -268,7 +269,7 @@ impl FoundLog {
                 }
                 ReadStep::Gap(gap) => {
                     if !is_mark_final {
-                        replay.mark = replay.mark.max(walk.mark_behind()?);
+                        replay.mark = replay.mark.max(reader.highest_mark()?);
                         is_mark_final = true;
                     }
                     if replay.mark <= gap.lost.start {
@@ -280,7 +281,7 @@ impl FoundLog {
             }
         };
         // Unreadable data at the end is not a torn tail.
-        if let Some(error) = walk.unreadable_from(at, position) {
+        if let Some(error) = reader.unreadable_from(at, position) {
             let source = io::Error::new(error.kind(), error.clone());
             return Err(OpenError::Unreadable(DiskError::new(error.operation, &error.path, source)));
         }
@@ -288,7 +289,7 @@ impl FoundLog {
         if is_cut || is_unclear {
             let hole = replay.holes.last().filter(|_| is_unclear);
             let (at, position) = hole.copied().unwrap_or((at, position));
-            let segment = home.path(sources[at].id);
+            let segment = dir.path(sources[at].id);
             return Err(OpenError::Damaged { segment, position, number, synced: replay.mark });
         }
         Ok(FoundLog { sources, at, position, number, replay, ends, written })
@@ -297,27 +298,27 @@ impl FoundLog {
     /// Removes leftover files, cuts off the torn tail and creates the log.
     fn into_log(
         self,
-        home: SegmentDir,
+        dir: SegmentDir,
         segment_bytes: u64,
         mark: Arc<dyn DiskFile>,
         files: &Files,
     ) -> Result<(SharedLog, Recovery), OpenError> {
         // An earlier process may have ended before it synced the names that were just read, and the log
         // depends on them from now on.
-        home.disk.sync_dir(&home.dir)?;
+        dir.disk.sync_dir(&dir.root)?;
         let active = self.sources[self.at].segment.clone().expect("the log ends in a segment that exists");
         let (sealed, prepared) = (self.sealed(&active), self.prepared()?);
         let held = sealed.keys().copied().chain([active.id]).chain(prepared.iter().map(|segment| segment.id));
         let held: BTreeSet<SegmentId> = held.collect();
-        let stale = files.segments.iter().filter(|id| !held.contains(id)).map(|id| home.path(*id));
-        let leftover_count = remove(&home, stale.chain(files.unfinished.clone()))?;
+        let stale = files.segments.iter().filter(|id| !held.contains(id)).map(|id| dir.path(*id));
+        let leftover_count = remove(&dir, stale.chain(files.unfinished.clone()))?;
         let torn = self.cut(&active)?;
-        self.write_anew()?;
+        self.rewrite_unsynced()?;
 
         let Self { sources, position, number, mut replay, .. } = self;
         replay.index.break_outside(|id| held.contains(&id));
-        let damage = damage(&home, &sources, &replay);
-        let mut log = empty_log(home, segment_bytes, mark, active);
+        let damage = damage(&dir, &sources, &replay);
+        let mut log = empty_log(dir, segment_bytes, mark, active);
         log.segments_without_table =
             replay.segments_without_table.into_iter().filter(|id| held.contains(id)).collect();
         log.id_next = files.segments.last().map_or(log.id_next, |id| id.next());
@@ -338,10 +339,10 @@ impl FoundLog {
     fn sealed(&self, active: &Segment) -> BTreeMap<SegmentId, Segment> {
         let Replay { kept, segments_without_table, .. } = &self.replay;
         // Freed segments are kept while a later segment with a damaged table needs them to be understood.
-        let crippled =
+        let without_table =
             segments_without_table.iter().filter(|id| kept.contains(id) || **id == active.id).max();
         let sealed = self.sources[..self.at].iter().filter_map(|source| source.segment.as_ref());
-        let sealed = sealed.filter(|segment| kept.contains(&segment.id) || Some(&segment.id) < crippled);
+        let sealed = sealed.filter(|segment| kept.contains(&segment.id) || Some(&segment.id) < without_table);
         sealed.map(|segment| (segment.id, segment.clone())).collect()
     }
 
@@ -378,7 +379,7 @@ impl FoundLog {
 
     /// Writes all entries again that may not have been synced. After a failed sync, they may exist only in
     /// the operating system's cache, which considers them written.
-    fn write_anew(&self) -> Result<(), DiskError> {
+    fn rewrite_unsynced(&self) -> Result<(), DiskError> {
         let first = self.replay.trail.front().filter(|_| self.replay.mark < self.number);
         let Some(&EntryPosition { at: first, position, .. }) = first else { return Ok(()) };
         for at in first..=self.at {
@@ -392,9 +393,9 @@ impl FoundLog {
     }
 }
 
-fn empty_log(home: SegmentDir, segment_bytes: u64, mark: Arc<dyn DiskFile>, active: Segment) -> SharedLog {
+fn empty_log(dir: SegmentDir, segment_bytes: u64, mark: Arc<dyn DiskFile>, active: Segment) -> SharedLog {
     SharedLog {
-        home,
+        dir,
         segment_bytes,
         index: Index::default(),
         sealed: BTreeMap::new(),
@@ -426,9 +427,9 @@ fn write_back(file: &dyn DiskFile, start: u64, end: u64) -> Result<(), DiskError
     file.sync_data()
 }
 
-fn damage(home: &SegmentDir, sources: &[Source], replay: &Replay) -> Option<LogDamage> {
+fn damage(dir: &SegmentDir, sources: &[Source], replay: &Replay) -> Option<LogDamage> {
     let place = |(at, position): &(usize, u64)| DamagedPlace {
-        segment: home.path(sources[*at].id),
+        segment: dir.path(sources[*at].id),
         position: *position,
     };
     let places: Vec<DamagedPlace> = replay.holes.iter().map(place).collect();
@@ -439,16 +440,16 @@ fn damage(home: &SegmentDir, sources: &[Source], replay: &Replay) -> Option<LogD
 }
 
 /// Removes the files that exist, durably: a new file may use the same id.
-fn remove(home: &SegmentDir, paths: impl IntoIterator<Item = PathBuf>) -> Result<usize, DiskError> {
+fn remove(dir: &SegmentDir, paths: impl IntoIterator<Item = PathBuf>) -> Result<usize, DiskError> {
     let mut count = 0;
     for path in paths {
-        if home.disk.exists(&path)? {
-            home.disk.remove(&path)?;
+        if dir.disk.exists(&path)? {
+            dir.disk.remove(&path)?;
             count += 1;
         }
     }
     if count > 0 {
-        home.disk.sync_dir(&home.dir)?;
+        dir.disk.sync_dir(&dir.root)?;
     }
     Ok(count)
 }

@@ -6,11 +6,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::entry::{EntryHeader, EntryKind};
+use super::entry_reader::{FoundEntry, Gap, Source};
 use super::index::{Index, Row};
 use super::segment::SegmentId;
 use super::stream::{EntryLocation, Stream, StreamId};
 use super::table::Table;
-use super::walk::{FoundEntry, Gap, Source};
 use crate::limits::TRAIL_BYTES;
 
 /// Invariants:
@@ -59,8 +59,8 @@ impl Replay {
             EntryKind::Table => self.table(source, found),
             _ => {
                 let position = u32::try_from(found.position).expect("limits keep positions in 32 bits");
-                let place = EntryLocation { segment: source.id, position, length: header.length };
-                self.stream_entry(header, found, place);
+                let location = EntryLocation { segment: source.id, position, length: header.length };
+                self.stream_entry(header, found, location);
             }
         }
     }
@@ -92,9 +92,9 @@ impl Replay {
             return;
         };
         self.kept = table.segments.into_iter().collect();
-        let told: BTreeSet<StreamId> = table.rows.iter().map(|row| row.stream).collect();
+        let listed: BTreeSet<StreamId> = table.rows.iter().map(|row| row.stream).collect();
         let gone: Vec<StreamId> =
-            self.index.streams().map(|(id, _)| id).filter(|id| !told.contains(id)).collect();
+            self.index.streams().map(|(id, _)| id).filter(|id| !listed.contains(id)).collect();
         gone.into_iter().for_each(|id| self.index.remove(id));
         table.rows.into_iter().for_each(|row| self.row(row));
         self.unattributed_losses.clear();
@@ -118,18 +118,18 @@ impl Replay {
         self.lost.iter().any(|lost| lost.start.max(last + 1) < lost.end.min(next.saturating_add(1)))
     }
 
-    fn stream_entry(&mut self, header: &EntryHeader, found: &FoundEntry, place: EntryLocation) {
+    fn stream_entry(&mut self, header: &EntryHeader, found: &FoundEntry, location: EntryLocation) {
         if self.is_continued_by(header) {
-            return self.index.apply(header, place, &found.payload);
+            return self.index.apply(header, location, &found.payload);
         }
         let was_broken = self.index.stream(header.stream).is_some_and(|stream| stream.broken);
         if !was_broken && self.lost.is_empty() {
             self.holes.push((found.at, found.position));
         }
-        self.explain(header);
+        self.attribute_loss(header);
         self.index.break_stream(header.stream, header.number);
         if matches!(header.kind, EntryKind::Note | EntryKind::Remove | EntryKind::Reset) {
-            self.index.apply(header, place, &found.payload);
+            self.index.apply(header, location, &found.payload);
         }
     }
 
@@ -148,7 +148,7 @@ impl Replay {
     /// Handles an entry that doesn't follow the last known entry of its stream, which proves that a hole
     /// affects this stream. If a hole lost exactly one entry and this entry names it as its previous one, the
     /// hole is fully explained.
-    fn explain(&mut self, header: &EntryHeader) {
+    fn attribute_loss(&mut self, header: &EntryHeader) {
         let previous = header.previous();
         self.unattributed_losses.retain(|lost| *lost != (previous..previous + 1));
     }
@@ -157,7 +157,7 @@ impl Replay {
     fn lost_payload(&mut self, header: &EntryHeader) {
         let id = header.stream;
         if !self.is_continued_by(header) {
-            self.explain(header);
+            self.attribute_loss(header);
             self.index.break_stream(id, header.number);
             return;
         }

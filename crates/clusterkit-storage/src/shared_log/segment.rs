@@ -38,7 +38,7 @@ impl ChecksumKey {
 #[derive(Clone, Debug)]
 pub(super) struct SegmentDir {
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) dir: Arc<Path>,
+    pub(super) root: Arc<Path>,
     pub(super) salt: u64,
     pub(super) free_bytes_min: u64,
 }
@@ -65,8 +65,8 @@ impl SegmentDir {
     /// its final name. If the disk is full, returns [`io::ErrorKind::StorageFull`] and leaves no file behind.
     pub(super) fn prepare(&self, id: SegmentId, bytes: u64) -> Result<Segment, DiskError> {
         // Check the free space first, so that repeated attempts don't fill the disk completely.
-        if self.disk.free_bytes(&self.dir)? < bytes.saturating_add(self.free_bytes_min) {
-            return Err(DiskError::new(Operation::Write, &self.dir, io::ErrorKind::StorageFull.into()));
+        if self.disk.free_bytes(&self.root)? < bytes.saturating_add(self.free_bytes_min) {
+            return Err(DiskError::new(Operation::Write, &self.root, io::ErrorKind::StorageFull.into()));
         }
         let path = self.path(id);
         let unfinished = path.with_extension(&SUFFIX_UNFINISHED[1..]);
@@ -78,12 +78,12 @@ impl SegmentDir {
             outcome => outcome?,
         };
         self.disk.rename(&unfinished, &path)?;
-        self.disk.sync_dir(&self.dir)?;
+        self.disk.sync_dir(&self.root)?;
         Ok(self.segment(id, file, bytes))
     }
 
     pub(super) fn path(&self, id: SegmentId) -> PathBuf {
-        self.dir.join(format!("{:010}{SUFFIX}", id.0))
+        self.root.join(format!("{:010}{SUFFIX}", id.0))
     }
 
     fn fill(&self, path: &Path, bytes: u64) -> Result<Arc<dyn DiskFile>, DiskError> {

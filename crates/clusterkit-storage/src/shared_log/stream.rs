@@ -1,4 +1,4 @@
-//! The state of one stream in memory: its range, its note, and the place of each record.
+//! The state of one stream in memory: its range, its note, and the location of each record.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -79,7 +79,7 @@ impl StreamLoss {
         u16::from(self.broken) | u16::from(self.note) << 1 | u16::from(self.records) << 2
     }
 
-    pub(super) fn of_bits(bits: u64) -> Self {
+    pub(super) fn from_bits(bits: u64) -> Self {
         StreamLoss { broken: bits & 1 != 0, note: bits & 2 != 0, records: bits & 4 != 0 }
     }
 
@@ -91,18 +91,18 @@ impl StreamLoss {
 /// One stream.
 ///
 /// Invariants:
-/// - `places[i]` is the location of the record `start + i`; `lost_count` of them are [`EntryLocation::LOST`].
+/// - `locations[i]` is the location of the record `start + i`; `lost_count` of them are [`EntryLocation::LOST`].
 /// - `last` is the number of the stream's newest entry.
 /// - `recorded_loss` is the loss that entries and tables have recorded. It never exceeds the actual loss.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stream {
     pub(super) start: u64,
-    pub(super) places: VecDeque<EntryLocation>,
+    pub(super) locations: VecDeque<EntryLocation>,
     pub(super) last: u64,
     pub(super) note: Option<Bytes>,
     /// The newest note could not be read.
     pub(super) note_lost: bool,
-    /// Entries are missing that define the stream. Its range and places are meaningless.
+    /// Entries are missing that define the stream. Its range and locations are meaningless.
     pub(super) broken: bool,
     pub(super) lost_count: usize,
     pub(super) recorded_loss: StreamLoss,
@@ -110,7 +110,7 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn end(&self) -> u64 {
-        self.start + self.places.len() as u64
+        self.start + self.locations.len() as u64
     }
 
     pub(super) fn is_damaged(&self) -> bool {
@@ -122,8 +122,8 @@ impl Stream {
     }
 
     /// Returns the location of a record, or `None` if the stream doesn't hold it.
-    pub(super) fn place(&self, offset: u64) -> Option<EntryLocation> {
-        self.places.get(offset.checked_sub(self.start)? as usize).copied()
+    pub(super) fn location(&self, offset: u64) -> Option<EntryLocation> {
+        self.locations.get(offset.checked_sub(self.start)? as usize).copied()
     }
 
     pub(super) fn status(&self, stream: StreamId) -> StreamStatus {

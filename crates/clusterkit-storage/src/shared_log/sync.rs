@@ -75,9 +75,9 @@ impl SharedLog {
     /// segment that is about to be freed, and an older segment may have a truncated record that would then be
     /// taken for the lost one. Returns true if there was room for all entries.
     fn record_losses(&mut self) -> Result<bool, LogError> {
-        let untold = self.index.streams().filter(|(_, stream)| stream.loss() != stream.recorded_loss);
-        let untold: Vec<(StreamId, StreamLoss)> = untold.map(|(id, stream)| (id, stream.loss())).collect();
-        for (id, loss) in untold {
+        let losses = self.index.streams().filter(|(_, stream)| stream.loss() != stream.recorded_loss);
+        let losses: Vec<(StreamId, StreamLoss)> = losses.map(|(id, stream)| (id, stream.loss())).collect();
+        for (id, loss) in losses {
             if !self.has_room_for_entry() {
                 return Ok(false);
             }

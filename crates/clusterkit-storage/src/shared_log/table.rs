@@ -10,7 +10,7 @@ use super::index::{Index, Row};
 use super::segment::SegmentId;
 
 /// Returns the size of a table's payload before its rows, in bytes.
-pub(super) fn front_bytes(segments: usize) -> usize {
+pub(super) fn prefix_bytes(segments: usize) -> usize {
     4 + 4 * segments
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn encode(segments: &[SegmentId], index: &Index) -> Vec<u8> {
-        let mut buffer = Vec::with_capacity(front_bytes(segments.len()) + index.table_bytes);
+        let mut buffer = Vec::with_capacity(prefix_bytes(segments.len()) + index.table_bytes);
         buffer.put_u32_le(u32::try_from(segments.len()).expect("the number of segments is limited"));
         segments.iter().for_each(|segment| buffer.put_u32_le(segment.0));
         index.encode_rows(&mut buffer);
@@ -69,14 +69,14 @@ mod tests {
         }
         index.break_stream(StreamId(3), 6);
         let bytes = Table::encode(&[SegmentId(4), SegmentId(6)], &index);
-        assert_eq!(bytes.len(), front_bytes(2) + 3 * ROW_BYTES + 4);
+        assert_eq!(bytes.len(), prefix_bytes(2) + 3 * ROW_BYTES + 4);
         assert_eq!(index.table_bytes, 3 * ROW_BYTES + 4);
 
         let table = Table::decode(Bytes::from(bytes)).unwrap();
         assert_eq!(table.segments, [SegmentId(4), SegmentId(6)]);
-        let told: Vec<_> =
+        let decoded: Vec<_> =
             table.rows.iter().map(|row| (row.start, row.end, row.last, row.loss.broken)).collect();
-        assert_eq!(told, [(5, 6, 3, false), (0, 0, 4, false), (0, 0, 6, true)]);
+        assert_eq!(decoded, [(5, 6, 3, false), (0, 0, 4, false), (0, 0, 6, true)]);
         assert_eq!(table.rows[0].note.as_deref(), Some(&b"note"[..]));
         assert_eq!(table.rows[1].note, None);
     }

@@ -15,9 +15,9 @@ use crate::limits::SHARED_SEGMENTS_PREPARED;
 #[derive(Debug)]
 #[must_use = "no segment is freed or prepared until the upkeep was run and finished"]
 pub struct PendingUpkeep {
-    home: SegmentDir,
+    dir: SegmentDir,
     segment_bytes: u64,
-    doomed: Vec<PathBuf>,
+    obsolete: Vec<PathBuf>,
     create: Vec<SegmentId>,
 }
 
@@ -39,9 +39,9 @@ impl PendingUpkeep {
     }
 
     fn run_into(&self, prepared: &mut Vec<Segment>) -> Result<(), DiskError> {
-        self.doomed.iter().try_for_each(|path| self.home.disk.remove(path))?;
+        self.obsolete.iter().try_for_each(|path| self.dir.disk.remove(path))?;
         for id in &self.create {
-            prepared.push(self.home.prepare(*id, self.segment_bytes)?);
+            prepared.push(self.dir.prepare(*id, self.segment_bytes)?);
         }
         Ok(())
     }
@@ -58,19 +58,19 @@ impl SharedLog {
         }
         // These files are no longer needed, not even by the next opening.
         let durable = self.obsolete_files.extract_if(.., |(number, _)| *number < self.synced_end);
-        let doomed: Vec<PathBuf> = durable.map(|(_, path)| path).collect();
+        let obsolete: Vec<PathBuf> = durable.map(|(_, path)| path).collect();
         let missing = SHARED_SEGMENTS_PREPARED.saturating_sub(self.prepared.len());
         let create: Vec<SegmentId> = (0..missing).map(|_| self.next_id()).collect();
-        let nothing = doomed.is_empty() && create.is_empty();
-        let (home, segment_bytes) = (self.home.clone(), self.segment_bytes);
-        (!nothing).then_some(PendingUpkeep { home, segment_bytes, doomed, create })
+        let nothing = obsolete.is_empty() && create.is_empty();
+        let (dir, segment_bytes) = (self.dir.clone(), self.segment_bytes);
+        (!nothing).then_some(PendingUpkeep { dir, segment_bytes, obsolete, create })
     }
 
     /// Applies the result of an upkeep.
     pub fn finish_upkeep(&mut self, finished: FinishedUpkeep) -> Result<(), ChangeError> {
         self.check_poisoned()?;
         finished.prepared.into_iter().for_each(|segment| self.adopt(segment));
-        finished.outcome.map_err(|error| self.not_prepared(error))
+        finished.outcome.map_err(|error| self.prepare_failed(error))
     }
 
     /// Frees unneeded segments and prepares new ones on this thread.

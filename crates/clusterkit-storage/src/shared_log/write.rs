@@ -5,7 +5,7 @@ use std::mem;
 use super::entry::{EntryHeader, EntryOrder};
 use super::error::{ChangeError, LogError};
 use super::segment::is_full;
-use super::table::{Table, front_bytes};
+use super::table::{Table, prefix_bytes};
 use super::{EntryKind, EntryLocation, HEADER_BYTES, SegmentId, SharedLog, StreamId};
 use crate::disk::DiskError;
 use crate::limits::{
@@ -85,11 +85,11 @@ impl SharedLog {
         if !self.has_room(payload.len()) {
             self.start_next_segment(payload.len())?;
         }
-        let (header, place) = self.stage(kind, stream, offset, payload);
+        let (header, location) = self.stage(kind, stream, offset, payload);
         if self.staged.len() >= WRITE_BYTES_MAX {
             self.flush()?;
         }
-        self.index.apply(&header, place, payload);
+        self.index.apply(&header, location, payload);
         Ok(header.number)
     }
 
@@ -131,7 +131,7 @@ impl SharedLog {
 
     /// Returns the end of the table in the segment that is `rolls` segments after the active one.
     fn table_end_after(&self, rolls: usize) -> u64 {
-        (HEADER_BYTES + front_bytes(self.segment_count() + rolls) + self.index.table_bytes) as u64
+        (HEADER_BYTES + prefix_bytes(self.segment_count() + rolls) + self.index.table_bytes) as u64
     }
 
     /// Switches to the next segment that has room for an entry of this size. The next sync also covers the
@@ -174,13 +174,13 @@ impl SharedLog {
     /// Prepares a segment on this thread.
     fn prepare(&mut self, bytes: u64) -> Result<(), ChangeError> {
         let id = self.next_id();
-        let segment = self.home.prepare(id, bytes).map_err(|error| self.not_prepared(error))?;
+        let segment = self.dir.prepare(id, bytes).map_err(|error| self.prepare_failed(error))?;
         self.prepared.push_back(segment);
         Ok(())
     }
 
     /// Handles an error of preparing a segment. Unless the disk is full, the log is poisoned.
-    pub(super) fn not_prepared(&mut self, error: DiskError) -> ChangeError {
+    pub(super) fn prepare_failed(&mut self, error: DiskError) -> ChangeError {
         if is_full(&error) {
             return ChangeError::DiskFull(error);
         }

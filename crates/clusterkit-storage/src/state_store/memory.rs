@@ -26,7 +26,7 @@ pub struct MemoryStore {
 #[derive(Debug, Default)]
 struct Inner {
     replicas: RwLock<BTreeMap<ReplicaKey, Replica>>,
-    life_next: AtomicU64,
+    generation_next: AtomicU64,
     /// Last replica that the scrub has checked.
     scrub: Mutex<Option<ReplicaKey>>,
 }
@@ -34,7 +34,7 @@ struct Inner {
 #[derive(Clone, Debug)]
 struct Replica {
     /// Distinguishes the replica from earlier ones with the same key.
-    life: u64,
+    generation: u64,
     digest: Digest,
     entries: Arc<BTreeMap<Bytes, Bytes>>,
 }
@@ -55,8 +55,8 @@ impl Inner {
         self.replicas.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn next_life(&self) -> u64 {
-        self.life_next.fetch_add(1, Ordering::Relaxed)
+    fn next_generation(&self) -> u64 {
+        self.generation_next.fetch_add(1, Ordering::Relaxed)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<ReplicaKey, Replica>> {
@@ -65,8 +65,8 @@ impl Inner {
 }
 
 impl Replica {
-    fn new(life: u64) -> Self {
-        Replica { life, digest: Digest::default(), entries: Arc::default() }
+    fn new(generation: u64) -> Self {
+        Replica { generation, digest: Digest::default(), entries: Arc::default() }
     }
 
     /// Sets the value of a key, or deletes the entry.
@@ -85,34 +85,34 @@ impl Replica {
         }
     }
 
-    fn gather(&self, query: &Query<'_>) -> RangeResult {
+    fn read_range(&self, query: &Query<'_>) -> RangeResult {
         if query.is_empty() {
             return RangeResult { entries: Vec::new(), is_complete: true };
         }
         let range = self.entries.range::<[u8], _>((query.start, query.end));
         match query.order {
-            Order::Ascending => gather(range, query),
-            Order::Descending => gather(range.rev(), query),
+            Order::Ascending => read_range(range, query),
+            Order::Descending => read_range(range.rev(), query),
         }
     }
 
     /// Returns true if the digest matches the entries.
-    fn is_whole(&self) -> bool {
+    fn is_intact(&self) -> bool {
         let mut digest = Digest::empty(self.digest.applied_index);
         self.entries.iter().for_each(|(key, value)| digest.add(key, value));
         digest == self.digest
     }
 }
 
-fn gather<'a>(range: impl Iterator<Item = (&'a Bytes, &'a Bytes)>, query: &Query<'_>) -> RangeResult {
-    let mut gathered = EntryCollector::new(query.entries_max, query.bytes_max);
+fn read_range<'a>(range: impl Iterator<Item = (&'a Bytes, &'a Bytes)>, query: &Query<'_>) -> RangeResult {
+    let mut collector = EntryCollector::new(query.entries_max, query.bytes_max);
     for (key, value) in range {
-        if !gathered.has_room(key, value) {
-            return RangeResult { entries: gathered.entries, is_complete: false };
+        if !collector.has_room(key, value) {
+            return RangeResult { entries: collector.entries, is_complete: false };
         }
-        gathered.push(key.clone(), value.clone());
+        collector.push(key.clone(), value.clone());
     }
-    RangeResult { entries: gathered.entries, is_complete: true }
+    RangeResult { entries: collector.entries, is_complete: true }
 }
 
 impl StateStore for MemoryStore {
@@ -127,7 +127,7 @@ impl StateStore for MemoryStore {
         if let Some(applied) = applied.filter(|applied| *applied >= index) {
             return Err(WriteError::NotNewer { index, applied });
         }
-        let held = replicas.entry(replica).or_insert_with(|| Replica::new(self.inner.next_life()));
+        let held = replicas.entry(replica).or_insert_with(|| Replica::new(self.inner.next_generation()));
         changes.iter().map(Change::parts).for_each(|(key, value)| held.change(key, value));
         held.digest.applied_index = index;
         Ok(())
@@ -139,7 +139,7 @@ impl StateStore for MemoryStore {
 
     fn range(&self, replica: ReplicaKey, query: &Query<'_>) -> Result<RangeResult, StateError> {
         let nothing = || RangeResult { entries: Vec::new(), is_complete: true };
-        Ok(self.read(replica, |held| held.gather(query)).unwrap_or_else(nothing))
+        Ok(self.read(replica, |held| held.read_range(query)).unwrap_or_else(nothing))
     }
 
     fn applied_index(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
@@ -173,8 +173,8 @@ impl StateStore for MemoryStore {
 
     fn install(&self, replica: ReplicaKey) -> Result<Box<dyn Install>, WriteError> {
         let inner = Arc::clone(&self.inner);
-        let replaced = self.read(replica, |held| held.life);
-        let pushed = Replica::new(inner.next_life());
+        let replaced = self.read(replica, |held| held.generation);
+        let pushed = Replica::new(inner.next_generation());
         Ok(Box::new(MemoryInstall { inner, replica, replaced, pushed }))
     }
 
@@ -202,7 +202,7 @@ impl StateStore for MemoryStore {
     fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
         let mut replicas = self.inner.write();
         if let Some(replica) = damage.replica
-            && replicas.get(&replica).is_some_and(|held| !held.is_whole())
+            && replicas.get(&replica).is_some_and(|held| !held.is_intact())
         {
             replicas.remove(&replica);
         }
@@ -215,25 +215,25 @@ impl StateStore for MemoryStore {
 
     /// Always checks whole replicas, even if they have more than `units_max` entries.
     fn scrub(&self, units_max: usize) -> Result<ScrubResult, StateError> {
-        let mut behind = self.inner.scrub.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.inner.scrub.lock().unwrap_or_else(PoisonError::into_inner);
         let units_max = units_max.clamp(1, STATE_SCRUB_UNITS_MAX) as u64;
         let mut scrubbed = ScrubResult::default();
         while scrubbed.entries < units_max {
-            let start = behind.map_or(Bound::Unbounded, Bound::Excluded);
+            let start = last.map_or(Bound::Unbounded, Bound::Excluded);
             let replicas = self.inner.read();
             let next = replicas.range((start, Bound::Unbounded)).next();
             let next = next.map(|(key, held)| (*key, held.clone()));
             drop(replicas);
             let Some((replica, held)) = next else {
-                *behind = None;
+                *last = None;
                 scrubbed.is_complete = true;
                 break;
             };
-            if !held.is_whole() {
+            if !held.is_intact() {
                 scrubbed.damages.push(Damage::new(DamageKind::Digest).at(replica, None));
             }
             scrubbed.entries += 1 + held.entries.len() as u64;
-            *behind = Some(replica);
+            *last = Some(replica);
         }
         Ok(scrubbed)
     }
@@ -249,7 +249,7 @@ impl StateView for Replica {
     }
 
     fn range(&self, query: &Query<'_>) -> Result<RangeResult, StateError> {
-        Ok(self.gather(query))
+        Ok(self.read_range(query))
     }
 }
 
@@ -257,7 +257,7 @@ impl StateView for Replica {
 struct MemoryInstall {
     inner: Arc<Inner>,
     replica: ReplicaKey,
-    /// `life` of the replica that may be replaced, or `None` if there was no replica.
+    /// `generation` of the replica that may be replaced, or `None` if there was no replica.
     replaced: Option<u64>,
     pushed: Replica,
 }
@@ -277,7 +277,7 @@ impl Install for MemoryInstall {
         }
         let mut replicas = self.inner.write();
         match replicas.get(&self.replica) {
-            old if old.map(|old| old.life) != self.replaced => return Err(WriteError::Replaced),
+            old if old.map(|old| old.generation) != self.replaced => return Err(WriteError::Replaced),
             Some(Replica { digest: old, .. }) if old.applied_index > expected.applied_index => {
                 return Err(WriteError::Outdated {
                     index: expected.applied_index,

@@ -132,7 +132,7 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// First take the replicas out of all in-sync sets, and stop applying log entries to them: a later batch
     /// would create a replica that has only the entries of this batch. In a store on disk, the damaged file
     /// is kept as `<number>.damaged`, replacing an earlier one; you can delete it. Does nothing if the file
-    /// or replica was already renewed or replaced, so retries are safe.
+    /// or replica was already replaced, so retries are safe.
     fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError>;
 
     /// Returns true if the damage names this replica, or if [`replace_damaged`](Self::replace_damaged) would

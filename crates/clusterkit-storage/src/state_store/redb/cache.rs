@@ -18,9 +18,9 @@ pub(super) struct ReadCache(Cache<(u64, Bytes), Option<Bytes>, EntrySize, Seeded
 
 /// A key of the cache that borrows the key of the entry.
 #[derive(Hash)]
-struct Place<'a>(u64, &'a [u8]);
+struct KeyRef<'a>(u64, &'a [u8]);
 
-impl Equivalent<(u64, Bytes)> for Place<'_> {
+impl Equivalent<(u64, Bytes)> for KeyRef<'_> {
     fn equivalent(&self, (buffer, key): &(u64, Bytes)) -> bool {
         (self.0, self.1) == (*buffer, key)
     }
@@ -64,7 +64,7 @@ impl ReadCache {
 
     /// Returns the value of a key, or `None` if it isn't in the cache.
     pub(super) fn get(&self, buffer: u64, key: &[u8]) -> Option<Option<Bytes>> {
-        self.0.get(&Place(buffer, key))
+        self.0.get(&KeyRef(buffer, key))
     }
 
     pub(super) fn insert(&self, buffer: u64, key: &[u8], value: Option<Bytes>) {
@@ -73,7 +73,7 @@ impl ReadCache {
 
     /// Replaces the value of a key that is in the cache.
     pub(super) fn update(&self, buffer: u64, key: &Bytes, value: Option<&Bytes>) {
-        if self.0.contains_key(&Place(buffer, key)) {
+        if self.0.contains_key(&KeyRef(buffer, key)) {
             // An error means that the key has left the cache since.
             drop(self.0.replace((buffer, key.clone()), value.cloned(), true));
         }

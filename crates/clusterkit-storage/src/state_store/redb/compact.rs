@@ -19,10 +19,10 @@ use crate::state_store::StateError;
 
 /// Maximum time that a compaction waits until existing snapshots of its file are dropped. New snapshots wait
 /// as well, so the time is short.
-const VIEWS_PATIENCE: Duration = Duration::from_millis(100);
+const VIEWS_TIMEOUT: Duration = Duration::from_millis(100);
 /// Number of checkpoints during which space must stay free before a file is compacted for it. With a
 /// checkpoint every five seconds, the space has been free for 15 to 30 seconds.
-const CHECKPOINTS_LASTED: u64 = 3;
+const SLACK_CHECKPOINTS: u64 = 3;
 
 impl Inner {
     /// Compacts the file with the most reclaimable space, among those that are worth it and have no
@@ -64,10 +64,10 @@ impl StateFile {
 
     /// Compacts the file. Returns false if it has snapshots.
     fn compact(&self) -> Result<bool, StateError> {
-        let Some(_closed) = self.gate.close(VIEWS_PATIENCE) else { return Ok(false) };
+        let Some(_closed) = self.gate.close(VIEWS_TIMEOUT) else { return Ok(false) };
         // redb makes some of these commits in one phase, so the order of syncs has to be enforced.
         let _ordered = self.pages.order_syncs();
-        let is_done = self.run_alone(|database| match database.compact() {
+        let is_done = self.run_exclusive(|database| match database.compact() {
             Err(CompactionError::TransactionInProgress) => Ok(false),
             outcome => Ok(outcome.map(|_| true)?),
         })?;
@@ -84,7 +84,7 @@ pub(super) struct ReclaimableSpace {
     bytes: AtomicU64,
     /// Minimum since `lasting` was last updated.
     least: AtomicU64,
-    /// Minimum over the last [`CHECKPOINTS_LASTED`] checkpoints. Low if new entries soon reuse free space.
+    /// Minimum over the last [`SLACK_CHECKPOINTS`] checkpoints. Low if new entries soon reuse free space.
     lasting: AtomicU64,
     checkpoints: AtomicU64,
     /// True once the file was compacted after it was opened. Before that, space that an earlier process freed
@@ -98,7 +98,7 @@ impl ReclaimableSpace {
     }
 
     pub(super) fn note_checkpoint(&self) {
-        if (self.checkpoints.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(CHECKPOINTS_LASTED) {
+        if (self.checkpoints.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(SLACK_CHECKPOINTS) {
             self.lasting.store(self.least.swap(self.now(), Ordering::Relaxed), Ordering::Relaxed);
         }
     }
@@ -151,11 +151,11 @@ impl SnapshotGate {
         SnapshotPass(Arc::clone(self))
     }
 
-    fn close(&self, patience: Duration) -> Option<Closed<'_>> {
+    fn close(&self, timeout: Duration) -> Option<Closed<'_>> {
         let mut state = lock(&self.state);
         state.is_closed = true;
         let closed = Closed(self);
-        let waited = self.changed.wait_timeout_while(state, patience, |state| state.views > 0);
+        let waited = self.changed.wait_timeout_while(state, timeout, |state| state.views > 0);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         let is_free = state.views == 0;
         drop(state);

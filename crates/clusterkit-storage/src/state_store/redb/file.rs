@@ -16,23 +16,23 @@ use bytes::Bytes;
 use super::buffer::{ChangeTable, Entry, Moment, ReplicaBuffer, ReplicaBuffers, WriteBuffer, overlay};
 use super::cache::ReadCache;
 use super::compact::{ReclaimableSpace, SnapshotGate};
+use super::error::EngineError;
 use super::lock;
 use super::pages::{Backend, Pages};
 use super::record::{Generation, Row, key_of, seal, unseal};
-use super::trouble::EngineError;
 use crate::state_store::{
     Change, Damage, DamageKind, Digest, EntryCollector, Order, Query, ReplicaKey, Replicas, ScrubResult,
     StateError, StateView, WriteError,
 };
 
-type Bytewise = &'static [u8];
+type RawBytes = &'static [u8];
 
 /// All entries of all replicas. Maps generation and key to checksum and value.
-const ENTRIES: TableDefinition<'static, Bytewise, Bytewise> = TableDefinition::new("entries");
+const ENTRIES: TableDefinition<'static, RawBytes, RawBytes> = TableDefinition::new("entries");
 /// Generations without a row: their entries are to be removed, or belong to an unfinished installation.
 const GARBAGE: TableDefinition<'static, u64, ()> = TableDefinition::new("garbage");
 /// One row for each replica.
-const ROWS: TableDefinition<'static, u64, Bytewise> = TableDefinition::new("rows");
+const ROWS: TableDefinition<'static, u64, RawBytes> = TableDefinition::new("rows");
 
 /// One file.
 ///
@@ -67,7 +67,7 @@ pub(super) struct StateFile {
 pub(super) struct ScanCursor {
     replica: Option<(ReplicaKey, Row)>,
     after: Option<Bytes>,
-    behind: Option<ReplicaKey>,
+    previous: Option<ReplicaKey>,
     digest: Digest,
     is_damaged: bool,
 }
@@ -96,8 +96,8 @@ impl StateFile {
             changed: AtomicBool::new(is_new),
             durable: Mutex::default(),
         };
-        let made = if is_new { file.run(make_tables) } else { Ok(()) };
-        match made.and_then(|()| file.run(recover)) {
+        let created = if is_new { file.run(create_tables) } else { Ok(()) };
+        match created.and_then(|()| file.run(recover)) {
             Ok((next, durable)) => {
                 *file.generation_next.get_mut() = next;
                 *lock(&file.durable) = durable;
@@ -484,7 +484,7 @@ impl StateFile {
 
     /// Overwrites the row of a replica with an invalid one.
     #[cfg(test)]
-    pub(super) fn spoil_row(&self, replica: ReplicaKey) -> Result<(), StateError> {
+    pub(super) fn corrupt_row(&self, replica: ReplicaKey) -> Result<(), StateError> {
         self.flush()?;
         self.write(|transaction| {
             transaction.open_table(ROWS)?.insert(replica.0, &b"spoiled"[..])?;
@@ -536,7 +536,7 @@ impl StateFile {
     }
 
     /// Runs a step with exclusive access to the database. The next checkpoint makes its changes durable.
-    pub(super) fn run_alone<T>(
+    pub(super) fn run_exclusive<T>(
         &self,
         step: impl FnOnce(&mut Database) -> Result<T, EngineError>,
     ) -> Result<T, StateError> {
@@ -555,7 +555,7 @@ impl StateFile {
 impl Drop for StateFile {
     fn drop(&mut self) {
         drop(self.flush());
-        if self.pages.is_contradictory() {
+        if self.pages.is_inconsistent() {
             self.abandon();
         }
         let database = self.database.get_mut().unwrap_or_else(PoisonError::into_inner).take();
@@ -603,7 +603,7 @@ pub(super) fn with_location(error: StateError, replica: ReplicaKey, key: Option<
     }
 }
 
-fn make_tables(database: &Database) -> Result<(), EngineError> {
+fn create_tables(database: &Database) -> Result<(), EngineError> {
     let mut transaction = database.begin_write()?;
     transaction.set_durability(Durability::None)?;
     transaction.open_table(ENTRIES)?;
@@ -626,12 +626,12 @@ fn recover(database: &Database) -> Result<(u64, Replicas), EngineError> {
     Ok((next, applied_of(&rows)?))
 }
 
-fn row_of(rows: &impl ReadableTable<u64, Bytewise>, replica: ReplicaKey) -> Result<Option<Row>, EngineError> {
+fn row_of(rows: &impl ReadableTable<u64, RawBytes>, replica: ReplicaKey) -> Result<Option<Row>, EngineError> {
     let row = rows.get(replica.0)?;
     Ok(row.map(|row| Row::decode(replica, row.value())).transpose()?)
 }
 
-fn applied_of(rows: &impl ReadableTable<u64, Bytewise>) -> Result<Replicas, EngineError> {
+fn applied_of(rows: &impl ReadableTable<u64, RawBytes>) -> Result<Replicas, EngineError> {
     check_rows(rows)?;
     let mut replicas = Replicas::default();
     for entry in rows.iter()? {
@@ -646,7 +646,7 @@ fn applied_of(rows: &impl ReadableTable<u64, Bytewise>) -> Result<Replicas, Engi
 }
 
 /// Checks that no row is missing: the table stores the number of its rows.
-fn check_rows(rows: &impl ReadableTable<u64, Bytewise>) -> Result<(), EngineError> {
+fn check_rows(rows: &impl ReadableTable<u64, RawBytes>) -> Result<(), EngineError> {
     let is_whole = rows.iter()?.count() as u64 == rows.len()?;
     if is_whole { Ok(()) } else { Err(Damage::new(DamageKind::Structure).into()) }
 }
@@ -658,21 +658,21 @@ fn remove_some(
     slack: &ReclaimableSpace,
 ) -> Result<usize, EngineError> {
     let mut entries = transaction.open_table(ENTRIES)?;
-    let (start, end) = (generation.place(&[]), Generation(generation.0 + 1).place(&[]));
-    let mut places = Vec::new();
+    let (start, end) = (generation.full_key(&[]), Generation(generation.0 + 1).full_key(&[]));
+    let mut full_keys = Vec::new();
     for entry in entries.range::<&[u8]>(&start[..]..&end[..])?.take(entries_max) {
-        places.push(entry?.0.value().to_vec());
+        full_keys.push(entry?.0.value().to_vec());
     }
-    for place in &places {
-        let old = entries.remove(&place[..])?;
-        slack.note_removed(place.len() + old.map_or(0, |old| old.value().len()));
+    for full_key in &full_keys {
+        let old = entries.remove(&full_key[..])?;
+        slack.note_removed(full_key.len() + old.map_or(0, |old| old.value().len()));
     }
-    Ok(places.len())
+    Ok(full_keys.len())
 }
 
 /// Writes entries of one generation and updates their digest.
 struct Writer<'a, 'transaction> {
-    entries: &'a mut Table<'transaction, Bytewise, Bytewise>,
+    entries: &'a mut Table<'transaction, RawBytes, RawBytes>,
     replica: ReplicaKey,
     generation: Generation,
     digest: &'a mut Digest,
@@ -682,15 +682,15 @@ struct Writer<'a, 'transaction> {
 impl Writer<'_, '_> {
     /// Sets the value of a key, or deletes the entry.
     fn change(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), EngineError> {
-        let place = self.generation.place(key);
+        let full_key = self.generation.full_key(key);
         let old = match value {
             Some(value) => {
                 let record = seal(self.replica, key, value);
                 self.slack.note_added(key.len() + record.len());
                 self.digest.add(key, value);
-                self.entries.insert(&place[..], &record[..])?
+                self.entries.insert(&full_key[..], &record[..])?
             }
-            None => self.entries.remove(&place[..])?,
+            None => self.entries.remove(&full_key[..])?,
         };
         if let Some(old) = old {
             self.slack.note_removed(key.len() + old.value().len());
@@ -735,20 +735,20 @@ impl View {
         generation: Generation,
         key: &[u8],
     ) -> Result<Option<Bytes>, EngineError> {
-        let record = self.table(ENTRIES)?.get(&generation.place(key)[..])?;
+        let record = self.table(ENTRIES)?.get(&generation.full_key(key)[..])?;
         let value = record.map(|record| Ok(Bytes::copy_from_slice(unseal(replica, key, record.value())?)));
         value.transpose()
     }
 
     /// Reads entries, with the changes on top of them, up to the end of the query's range or the limits of
-    /// `gathered`. Returns true if the end of the range was reached.
-    pub(super) fn gather(
+    /// `collector`. Returns true if the end of the range was reached.
+    pub(super) fn read_range(
         &self,
         replica: ReplicaKey,
         generation: Option<Generation>,
         changes: impl Iterator<Item = Result<Entry, EngineError>>,
         query: &Query<'_>,
-        gathered: &mut EntryCollector,
+        collector: &mut EntryCollector,
     ) -> Result<bool, EngineError> {
         let stored = match generation {
             Some(generation) if !query.is_empty() => Some(self.stored(replica, generation, query)?),
@@ -756,10 +756,10 @@ impl View {
         };
         for entry in overlay(changes, stored.into_iter().flatten(), query.order) {
             let (key, Some(value)) = entry? else { continue };
-            if !gathered.has_room(&key, &value) {
+            if !collector.has_room(&key, &value) {
                 return Ok(false);
             }
-            gathered.push(key, value);
+            collector.push(key, value);
         }
         Ok(true)
     }
@@ -770,7 +770,7 @@ impl View {
         generation: Generation,
         query: &Query<'_>,
     ) -> Result<impl Iterator<Item = Result<Entry, EngineError>> + use<>, EngineError> {
-        let (start, end) = placed(generation, query);
+        let (start, end) = full_bounds(generation, query);
         let mut range = self.table(ENTRIES)?.range::<&[u8]>((as_slices(&start), as_slices(&end)))?;
         let order = query.order;
         let mut next = move || match order {
@@ -778,8 +778,8 @@ impl View {
             Order::Descending => range.next_back(),
         };
         Ok(iter::from_fn(move || {
-            let entry = next()?.map_err(EngineError::from).and_then(|(place, record)| {
-                let key = key_of(place.value());
+            let entry = next()?.map_err(EngineError::from).and_then(|(full_key, record)| {
+                let key = key_of(full_key.value());
                 let value = unseal(replica, key, record.value())?;
                 Ok((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))))
             });
@@ -800,7 +800,7 @@ impl View {
                 if is_same && !cursor.is_damaged && cursor.digest != row.digest {
                     scanned.damages.push(Damage::new(DamageKind::Digest).at(replica, None));
                 }
-                *cursor = ScanCursor { behind: Some(replica), ..ScanCursor::default() };
+                *cursor = ScanCursor { previous: Some(replica), ..ScanCursor::default() };
             }
         }
         Ok(scanned)
@@ -814,7 +814,7 @@ impl View {
         scanned: &mut ScrubResult,
     ) -> Result<Option<(ReplicaKey, Row)>, EngineError> {
         let rows = self.table(ROWS)?;
-        if cursor.place().is_none() {
+        if cursor.position().is_none() {
             check_rows(&rows)?;
         }
         if let Some((replica, _)) = cursor.replica
@@ -822,8 +822,8 @@ impl View {
         {
             return Ok(Some((replica, row)));
         }
-        let behind = cursor.replica.map(|(replica, _)| replica).or(cursor.behind);
-        let start = behind.map_or(Bound::Unbounded, |replica| Bound::Excluded(replica.0));
+        let previous = cursor.replica.map(|(replica, _)| replica).or(cursor.previous);
+        let start = previous.map_or(Bound::Unbounded, |replica| Bound::Excluded(replica.0));
         for entry in rows.range::<u64>((start, Bound::Unbounded))? {
             let (replica, row) = entry?;
             let replica = ReplicaKey(replica.value());
@@ -852,17 +852,17 @@ impl View {
         let table = self.table(ENTRIES)?;
         let after = cursor.after.clone();
         let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let (start, end) = placed(row.generation, &Query { start, ..Query::default() });
+        let (start, end) = full_bounds(row.generation, &Query { start, ..Query::default() });
         for entry in table.range::<&[u8]>((as_slices(&start), as_slices(&end)))? {
             if scanned.entries >= entries_max {
                 return Ok(false);
             }
-            let (place, record) = entry?;
-            let key = key_of(place.value());
+            let (full_key, record) = entry?;
+            let key = key_of(full_key.value());
             scanned.entries += 1;
             cursor.after = Some(Bytes::copy_from_slice(key));
             // Reading in order doesn't use the branch pages that a lookup uses, so look up the key as well.
-            if table.get(place.value())?.is_none_or(|found| found.value() != record.value()) {
+            if table.get(full_key.value())?.is_none_or(|found| found.value() != record.value()) {
                 scanned.damages.push(Damage::new(DamageKind::Structure).at(replica, Some(key)));
             }
             match unseal(replica, key, record.value()) {
@@ -879,21 +879,21 @@ impl View {
 
 impl ScanCursor {
     /// Returns the replica and key that were checked last.
-    pub(super) fn place(&self) -> Option<(ReplicaKey, Option<&[u8]>)> {
-        let replica = self.replica.map(|(replica, _)| replica).or(self.behind)?;
+    pub(super) fn position(&self) -> Option<(ReplicaKey, Option<&[u8]>)> {
+        let replica = self.replica.map(|(replica, _)| replica).or(self.previous)?;
         Some((replica, self.after.as_deref()))
     }
 }
 
 /// Returns the bounds of a query in the table of all entries.
-fn placed(generation: Generation, query: &Query<'_>) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+fn full_bounds(generation: Generation, query: &Query<'_>) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     let start = match query.start {
-        Bound::Unbounded => Bound::Included(generation.place(&[])),
-        start => start.map(|key| generation.place(key)),
+        Bound::Unbounded => Bound::Included(generation.full_key(&[])),
+        start => start.map(|key| generation.full_key(key)),
     };
     let end = match query.end {
-        Bound::Unbounded => Bound::Excluded(Generation(generation.0 + 1).place(&[])),
-        end => end.map(|key| generation.place(key)),
+        Bound::Unbounded => Bound::Excluded(Generation(generation.0 + 1).full_key(&[])),
+        end => end.map(|key| generation.full_key(key)),
     };
     (start, end)
 }

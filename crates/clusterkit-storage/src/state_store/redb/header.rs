@@ -63,7 +63,7 @@ pub(super) fn slot_offset(synced: u32) -> u64 {
 /// Returns the newest valid header. Errors about its version or owner are reliable, since its checksum
 /// matches.
 pub(super) fn read_newest(file: &dyn DiskFile, path: &Path, identity: Identity) -> Result<Header, OpenError> {
-    let slots = [read_whole(file, 0)?, read_whole(file, 1)?];
+    let slots = [read_slot(file, 0)?, read_slot(file, 1)?];
     let newest = slots.into_iter().flatten().max_by_key(|bytes| Header::decode(bytes).synced);
     let Some(bytes) = newest else {
         return Err(Damage::in_file(DamageKind::Header, path).into());
@@ -83,18 +83,18 @@ pub(super) fn read_newest(file: &dyn DiskFile, path: &Path, identity: Identity) 
 }
 
 /// Returns true if the disk has a valid slot for this sync.
-pub(super) fn is_whole(file: &dyn DiskFile, identity: Identity, synced: u32) -> Result<bool, DiskError> {
-    let found = read_whole(file, synced)?;
+pub(super) fn is_intact(file: &dyn DiskFile, identity: Identity, synced: u32) -> Result<bool, DiskError> {
+    let found = read_slot(file, synced)?;
     Ok(found.is_some_and(|bytes| identity_of(&bytes) == identity && Header::decode(&bytes).synced == synced))
 }
 
-fn read_whole(file: &dyn DiskFile, synced: u32) -> Result<Option<Vec<u8>>, DiskError> {
+fn read_slot(file: &dyn DiskFile, synced: u32) -> Result<Option<Vec<u8>>, DiskError> {
     let mut bytes = vec![0; SLOT_BYTES];
     let filled = file.read_at(slot_offset(synced), &mut bytes)?;
-    let is_whole = filled == SLOT_BYTES
+    let is_intact = filled == SLOT_BYTES
         && bytes[..4] == MAGIC
         && u32::from_le_bytes(array(&bytes[CHECKSUM_AT..FIXED_BYTES])) == checksum(&bytes);
-    Ok(is_whole.then_some(bytes))
+    Ok(is_intact.then_some(bytes))
 }
 
 fn identity_of(bytes: &[u8]) -> Identity {

@@ -16,17 +16,17 @@
 mod buffer;
 mod cache;
 mod compact;
+mod error;
 mod file;
 mod header;
 mod install;
 mod manifest;
 mod pages;
 mod record;
-mod renew;
+mod replace;
 mod space;
 #[cfg(test)]
 mod tests;
-mod trouble;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -284,7 +284,7 @@ impl StateStore for RedbStore {
     }
 
     fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
-        self.inner.renew(damage)
+        self.inner.replace_damaged(damage)
     }
 
     fn is_affected(&self, replica: ReplicaKey, damage: &Damage) -> bool {
@@ -403,7 +403,7 @@ impl ScrubCursor {
         if page < file.pages.page_count() {
             self.page += 1;
             let check = file.pages.check_page(page)?;
-            scrubbed.pages += u64::from(check != PageCheck::Unproved);
+            scrubbed.pages += u64::from(check != PageCheck::Unverified);
             if check == PageCheck::Damaged {
                 scrubbed.damages.push(file.pages.record_damage(Damage::new(DamageKind::Page { page })));
             }
@@ -419,7 +419,7 @@ impl ScrubCursor {
                 Ok(scanned.entries.max(1))
             }
             Err(StateError::Damaged(damage)) => {
-                let damage = match self.scan.place() {
+                let damage = match self.scan.position() {
                     Some((replica, key)) => damage.at(replica, key),
                     None => damage,
                 };

@@ -72,7 +72,7 @@ pub(super) struct Identity {
 /// One page file.
 ///
 /// Invariants:
-/// - `entries` has one entry for each page below `length`, and `proved` has one bit for each.
+/// - `entries` has one entry for each page below `length`, and `verified` has one bit for each.
 /// - Entries that are not written to the disk yet are in a group of `changed`.
 /// - Pages written from now on get `epoch`, which is above `synced`.
 pub(super) struct Pages {
@@ -100,7 +100,7 @@ struct State {
     entries: Vec<Entry>,
     /// Number of entries that belong to written pages.
     written_count: u64,
-    proved: Vec<AtomicU64>,
+    verified: Vec<AtomicU64>,
     changed: BTreeSet<u64>,
 }
 
@@ -123,8 +123,8 @@ enum Fault {
 pub(super) enum PageCheck {
     Damaged,
     /// The page was not read or written since the file was opened, so it may have remains of a crash.
-    Unproved,
-    Whole,
+    Unverified,
+    Intact,
 }
 
 impl fmt::Debug for Pages {
@@ -248,7 +248,7 @@ impl Pages {
     }
 
     /// Returns true if redb found inconsistent pages.
-    pub(super) fn is_contradictory(&self) -> bool {
+    pub(super) fn is_inconsistent(&self) -> bool {
         let is_structure =
             |fault: &Fault| matches!(fault, Fault::Damaged(damage) if damage.kind == DamageKind::Structure);
         lock(&self.fault).as_ref().is_some_and(is_structure)
@@ -264,20 +264,20 @@ impl Pages {
     /// Compares a page on disk with its checksum. Checks only pages that were read or written since the file
     /// was opened; see the module documentation.
     pub(super) fn check_page(&self, page: u64) -> Result<PageCheck, StateError> {
-        let is_whole = if page == 0 {
+        let is_intact = if page == 0 {
             let _writing = lock(&self.writing);
             let synced = self.synced();
-            synced == 0 || header::is_whole(&*self.file, self.identity, synced)?
+            synced == 0 || header::is_intact(&*self.file, self.identity, synced)?
         } else {
             let state = self.read_state();
-            if !state.is_proved(page) {
-                return Ok(PageCheck::Unproved);
+            if !state.is_verified(page) {
+                return Ok(PageCheck::Unverified);
             }
             let mut contents = [0; PAGE_BYTES];
             let filled = self.file.read_at(physical(page), &mut contents)?;
             filled == PAGE_BYTES && state.matches(self.identity, page, &contents)
         };
-        Ok(if is_whole { PageCheck::Whole } else { PageCheck::Damaged })
+        Ok(if is_intact { PageCheck::Intact } else { PageCheck::Damaged })
     }
 
     fn read_state(&self) -> RwLockReadGuard<'_, State> {
@@ -328,7 +328,7 @@ impl Pages {
                 self.take_out_of_service(DamageKind::Page { page });
                 return Err(io::ErrorKind::InvalidData.into());
             }
-            state.set_proved(page);
+            state.set_verified(page);
         }
         Ok(())
     }
@@ -366,7 +366,7 @@ impl Pages {
                 Entry { crc: checksum(self.identity, page, state.epoch, contents), epoch: state.epoch };
             let before = mem::replace(&mut state.entries[page as usize], entry);
             state.written_count += u64::from(before == Entry::default());
-            state.set_proved(page);
+            state.set_verified(page);
         }
         state.changed.insert(first / GROUP_PAGES);
         Ok(())
@@ -438,7 +438,7 @@ impl State {
             first_page: header.first_page,
             entries: Vec::new(),
             written_count: 0,
-            proved: Vec::new(),
+            verified: Vec::new(),
             changed: BTreeSet::new(),
         };
         state.set_length(header.length);
@@ -469,11 +469,11 @@ impl State {
             self.changed.insert(pages as u64 / GROUP_PAGES);
         }
         for page in pages..self.entries.len() {
-            self.clear_proved(page as u64);
+            self.clear_verified(page as u64);
         }
         self.written_count -= written_count(self.entries.get(pages..).unwrap_or_default());
         self.entries.resize(pages, Entry::default());
-        self.proved.resize_with(pages.div_ceil(64), AtomicU64::default);
+        self.verified.resize_with(pages.div_ceil(64), AtomicU64::default);
         let groups = (pages as u64).div_ceil(GROUP_PAGES);
         self.changed.retain(|group| *group < groups);
         self.length = length;
@@ -506,17 +506,17 @@ impl State {
         epoch != 0 && crc == checksum(identity, page, epoch, contents)
     }
 
-    fn is_proved(&self, page: u64) -> bool {
-        let word = self.proved.get((page / 64) as usize);
+    fn is_verified(&self, page: u64) -> bool {
+        let word = self.verified.get((page / 64) as usize);
         word.is_some_and(|word| word.load(Ordering::Relaxed) & (1 << (page % 64)) != 0)
     }
 
-    fn set_proved(&self, page: u64) {
-        self.proved[(page / 64) as usize].fetch_or(1 << (page % 64), Ordering::Relaxed);
+    fn set_verified(&self, page: u64) {
+        self.verified[(page / 64) as usize].fetch_or(1 << (page % 64), Ordering::Relaxed);
     }
 
-    fn clear_proved(&self, page: u64) {
-        self.proved[(page / 64) as usize].fetch_and(!(1 << (page % 64)), Ordering::Relaxed);
+    fn clear_verified(&self, page: u64) {
+        self.verified[(page / 64) as usize].fetch_and(!(1 << (page % 64)), Ordering::Relaxed);
     }
 }
 
@@ -537,12 +537,12 @@ fn written_count(entries: &[Entry]) -> u64 {
 }
 
 fn checksum(identity: Identity, page: u64, epoch: u32, contents: &[u8]) -> u32 {
-    let mut place = [0; 30];
-    place[..16].copy_from_slice(&identity.store.to_le_bytes());
-    place[16..18].copy_from_slice(&identity.file.to_le_bytes());
-    place[18..26].copy_from_slice(&page.to_le_bytes());
-    place[26..].copy_from_slice(&epoch.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&place), contents)
+    let mut prefix = [0; 30];
+    prefix[..16].copy_from_slice(&identity.store.to_le_bytes());
+    prefix[16..18].copy_from_slice(&identity.file.to_le_bytes());
+    prefix[18..26].copy_from_slice(&page.to_le_bytes());
+    prefix[26..].copy_from_slice(&epoch.to_le_bytes());
+    crc32c::crc32c_append(crc32c::crc32c(&prefix), contents)
 }
 
 fn physical(page: u64) -> u64 {

@@ -15,14 +15,14 @@ pub(super) struct Generation(pub(super) u64);
 
 impl Generation {
     /// Returns the key of an entry in the table of all entries.
-    pub(super) fn place(self, key: &[u8]) -> Vec<u8> {
+    pub(super) fn full_key(self, key: &[u8]) -> Vec<u8> {
         [&self.0.to_be_bytes(), key].concat()
     }
 }
 
 /// Returns the user's key from a key in the table of all entries.
-pub(super) fn key_of(place: &[u8]) -> &[u8] {
-    &place[PREFIX_BYTES.min(place.len())..]
+pub(super) fn key_of(full_key: &[u8]) -> &[u8] {
+    &full_key[PREFIX_BYTES.min(full_key.len())..]
 }
 
 /// Encodes a value with a checksum in front. The checksum covers the replica, the key and the value.

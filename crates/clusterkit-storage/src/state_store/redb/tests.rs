@@ -163,7 +163,7 @@ fn a_read_reports_that_the_store_was_poisoned_meanwhile() {
     let stopped = file.read_view(&view, |view| {
         store.inner.health.poison();
         let mut gathered = EntryCollector::new(usize::MAX, usize::MAX);
-        view.gather(
+        view.read_range(
             ReplicaKey(1),
             row.map(|row| row.generation),
             iter::empty(),
@@ -202,7 +202,7 @@ fn a_damaged_row_does_not_stop_checkpoints() {
     let store = open(&disk).unwrap();
     store.apply(ReplicaKey(1), &[], 1).unwrap();
     store.apply(ReplicaKey(2), &[], 5).unwrap();
-    store.inner.file_of(ReplicaKey(1)).spoil_row(ReplicaKey(1)).unwrap();
+    store.inner.file_of(ReplicaKey(1)).corrupt_row(ReplicaKey(1)).unwrap();
     for told in [store.checkpoint().unwrap(), store.replicas().unwrap()] {
         assert_eq!(told.indexes.into_iter().collect::<Vec<_>>(), [(ReplicaKey(2), 5)]);
         let [damage] = &told.damages[..] else { panic!("{:?}", told.damages) };

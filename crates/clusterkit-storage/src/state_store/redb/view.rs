@@ -73,10 +73,10 @@ impl StateView for ReplicaView {
     }
 
     fn range(&self, query: &Query<'_>) -> Result<RangeResult, StateError> {
-        let mut gathered = EntryCollector::new(query.entries_max, query.bytes_max);
+        let mut collector = EntryCollector::new(query.entries_max, query.bytes_max);
         let found = self.file.read_view(&self.stored, |view| {
-            view.gather(self.replica, self.generation, self.changes.range(query), query, &mut gathered)
+            view.read_range(self.replica, self.generation, self.changes.range(query), query, &mut collector)
         });
-        gathered.found(found).map_err(|(error, last)| with_location(error, self.replica, last.as_deref()))
+        collector.found(found).map_err(|(error, last)| with_location(error, self.replica, last.as_deref()))
     }
 }

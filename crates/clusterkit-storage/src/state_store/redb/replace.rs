@@ -27,9 +27,9 @@ impl RedbStore {
         damage: &Damage,
     ) -> Result<(), OpenError> {
         let mut manifest = manifest_of(disk, dir, options)?;
-        let is_meant = |number: &u16| damage.path.as_deref() == Some(&path_of(dir, *number));
-        let Some(number) = (0..options.file_count).find(is_meant) else { return Ok(()) };
-        keep_aside(disk, dir, number, &mut manifest)?;
+        let is_named = |number: &u16| damage.path.as_deref() == Some(&path_of(dir, *number));
+        let Some(number) = (0..options.file_count).find(is_named) else { return Ok(()) };
+        move_aside(disk, dir, number, &mut manifest)?;
         Ok(manifest.write(disk, dir)?)
     }
 }
@@ -44,24 +44,24 @@ impl StateFile {
 
 impl Inner {
     /// Replaces a damaged file. Snapshots and installations that still use the old file fail from the moment
-    /// it is condemned.
-    pub(super) fn renew(&self, damage: &Damage) -> Result<(), StateError> {
+    /// it is taken out of service.
+    pub(super) fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
         self.health.check()?;
         let mut manifest = lock(&self.manifest);
         let replaced = (0..).zip(self.files()).find(|(_, file)| file.is_replaced_for(damage));
         let Some((number, old)) = replaced else { return Ok(()) };
         old.pages.take_out_of_service(damage.kind);
-        keep_aside(&*self.disk, &self.dir, number, &mut manifest).map_err(|error| self.fail(error))?;
+        move_aside(&*self.disk, &self.dir, number, &mut manifest).map_err(|error| self.fail(error))?;
         self.write_manifest(&manifest)?;
-        let file = self.make_anew(Identity { store: manifest.store, file: number })?;
+        let file = self.recreate(Identity { store: manifest.store, file: number })?;
         manifest.synced[usize::from(number)] = file.pages.synced();
         self.write_manifest(&manifest)?;
-        let mut place = self.files[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner);
-        *place = Arc::new(file);
+        let mut slot = self.files[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner);
+        *slot = Arc::new(file);
         Ok(())
     }
 
-    fn make_anew(&self, identity: Identity) -> Result<StateFile, StateError> {
+    fn recreate(&self, identity: Identity) -> Result<StateFile, StateError> {
         let path = path_of(&self.dir, identity.file);
         let pages = Pages::create(&*self.disk, &path, identity, Arc::clone(&self.health));
         let file = StateFile::open(pages.map_err(|error| self.fail(error))?, self.file_cache_bytes)?;
@@ -72,7 +72,7 @@ impl Inner {
 }
 
 /// Renames a damaged file, unless it was never checkpointed, and marks it as new in the manifest in memory.
-fn keep_aside(disk: &dyn Disk, dir: &Path, number: u16, manifest: &mut Manifest) -> Result<(), DiskError> {
+fn move_aside(disk: &dyn Disk, dir: &Path, number: u16, manifest: &mut Manifest) -> Result<(), DiskError> {
     let synced = &mut manifest.synced[usize::from(number)];
     if *synced == 0 {
         return Ok(());

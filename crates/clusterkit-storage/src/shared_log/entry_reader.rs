@@ -92,11 +92,11 @@ pub(super) struct End {
 enum Read {
     Nothing,
     Torn(EntryHeader),
-    Whole(EntryHeader, Bytes),
+    Valid(EntryHeader, Bytes),
 }
 
 impl<'a> EntryReader<'a> {
-    /// Creates a walk that starts at the segment with index `at`.
+    /// Creates a reader that starts at the segment with index `at`.
     pub(super) fn new(sources: &'a [Source], at: usize) -> Self {
         EntryReader {
             sources,
@@ -114,13 +114,13 @@ impl<'a> EntryReader<'a> {
     pub(super) fn step(&mut self) -> Result<ReadStep, DiskError> {
         let (at, position) = (self.at, self.position);
         match self.read_entry(at, position)? {
-            Read::Whole(header, payload) if self.expects(&header) => {
-                self.pass(&header);
+            Read::Valid(header, payload) if self.expects(&header) => {
+                self.advance(&header);
                 Ok(ReadStep::Entry(FoundEntry { header, payload, at, position }))
             }
             Read::Torn(header) if self.expects(&header) => {
                 let jump = self.jump;
-                self.pass(&header);
+                self.advance(&header);
                 let lost = header.number..header.number + 1;
                 Ok(ReadStep::Gap(Gap { at, position, lost, header: Some(header), jump }))
             }
@@ -129,13 +129,13 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Returns the highest synced mark in all remaining entries.
-    pub(super) fn mark_behind(&mut self) -> Result<u64, DiskError> {
-        let mut walk = self.clone();
+    pub(super) fn highest_mark(&mut self) -> Result<u64, DiskError> {
+        let mut reader = self.clone();
         let mut mark = 0;
         loop {
-            match walk.step()? {
+            match reader.step()? {
                 ReadStep::End(_) => {
-                    self.unreadable = walk.unreadable;
+                    self.unreadable = reader.unreadable;
                     return Ok(mark);
                 }
                 ReadStep::Entry(found) => mark = mark.max(found.header.mark()),
@@ -154,7 +154,7 @@ impl<'a> EntryReader<'a> {
     /// Returns the payload of the table at the start of a segment, or `None` if there is no valid table.
     pub(super) fn table(&mut self, at: usize) -> Result<Option<Bytes>, DiskError> {
         Ok(match self.read_entry(at, 0)? {
-            Read::Whole(header, payload) if header.kind == EntryKind::Table => Some(payload),
+            Read::Valid(header, payload) if header.kind == EntryKind::Table => Some(payload),
             _ => None,
         })
     }
@@ -207,7 +207,7 @@ impl<'a> EntryReader<'a> {
             return Ok(Read::Nothing);
         };
         let payload = bytes.slice(HEADER_BYTES..(header.bytes() as usize).min(bytes.len()));
-        Ok(if header.fits(&payload) { Read::Whole(header, payload) } else { Read::Torn(header) })
+        Ok(if header.fits(&payload) { Read::Valid(header, payload) } else { Read::Torn(header) })
     }
 
     /// Returns true if this can be the next entry. A table is the first entry of each segment, and occurs
@@ -221,21 +221,21 @@ impl<'a> EntryReader<'a> {
         in_order && (header.kind == EntryKind::Table) == (self.position == 0)
     }
 
-    fn pass(&mut self, header: &EntryHeader) {
+    fn advance(&mut self, header: &EntryHeader) {
         self.number = Some(header.number + 1);
         self.position += header.bytes();
         self.jump = false;
         self.sealed = false;
         if header.kind == EntryKind::Seal {
-            self.pass_seal(header.offset);
+            self.follow_seal(header.offset);
         }
     }
 
     /// Continues in the segment that the seal names, or in the next one if that segment was freed. Segments
     /// in between were prepared too late to be used.
-    fn pass_seal(&mut self, named: u64) {
-        let behind = self.sources.iter().skip(self.at + 1);
-        let skipped = behind.take_while(|source| u64::from(source.id.0) < named).count();
+    fn follow_seal(&mut self, named: u64) {
+        let later = self.sources.iter().skip(self.at + 1);
+        let skipped = later.take_while(|source| u64::from(source.id.0) < named).count();
         let next = self.at + 1 + skipped;
         self.sealed = next == self.sources.len();
         if !self.sealed {
@@ -249,10 +249,10 @@ impl<'a> EntryReader<'a> {
     fn search(&mut self) -> Result<ReadStep, DiskError> {
         let (at, position, jump) = (self.at, self.position, self.jump);
         let number = self.number.unwrap_or(1);
-        for behind in at..self.sources.len() {
-            let from = if behind == at { position } else { 0 };
-            if let Some((found_at, header)) = self.search_in(behind, from, number)? {
-                self.at = behind;
+        for index in at..self.sources.len() {
+            let from = if index == at { position } else { 0 };
+            if let Some((found_at, header)) = self.search_in(index, from, number)? {
+                self.at = index;
                 self.position = found_at;
                 self.number = Some(header.number);
                 self.jump = false;
@@ -279,7 +279,7 @@ impl<'a> EntryReader<'a> {
         let searched_end = (written_end as usize + HEADER_BYTES).min(bytes.len());
         for start in candidates(bytes.get(from as usize..searched_end).unwrap_or_default(), number) {
             let found_at = from + start as u64;
-            if let Read::Whole(header, _) = self.read_entry(at, found_at)?
+            if let Read::Valid(header, _) = self.read_entry(at, found_at)?
                 && (header.kind == EntryKind::Table) == (found_at == 0)
             {
                 return Ok(Some((found_at, header)));
