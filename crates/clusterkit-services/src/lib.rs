@@ -18,5 +18,5 @@ mod rows;
 mod services;
 
 pub use request::{RequestOptions, Result, ServiceError};
+pub(crate) use services::Abort;
 pub use services::Services;
-pub(crate) use services::Stop;

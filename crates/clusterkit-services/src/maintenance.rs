@@ -18,13 +18,13 @@ const COMMANDS_PER_ROUND_MAX: usize = 8;
 const PARTITIONS_AT_ONCE_MAX: usize = 16;
 /// Interval of full rounds. These find new deadlines in partitions that had none, and partitions that this
 /// node has started to lead.
-const QUIET: Duration = Duration::from_secs(1);
+const FULL_ROUND_EVERY: Duration = Duration::from_secs(1);
 
 /// The background work of one service.
 #[derive(Debug, Clone)]
 pub(crate) struct MaintenanceTask {
     /// Query that returns the next deadline.
-    pub(crate) question: Bytes,
+    pub(crate) query: Bytes,
     /// Decodes the response to the query. Returns `None` if it is invalid, and `Some(None)` if there is no
     /// deadline.
     pub(crate) due: fn(&[u8]) -> Option<Option<LogTime>>,
@@ -52,18 +52,18 @@ impl MaintenanceTask {
     pub(crate) async fn run(self, data: &Data) {
         // The value is `None` until the partition was queried for the first time.
         let mut known: BTreeMap<PartitionId, Option<Due>> = BTreeMap::new();
-        let mut looked: Option<Instant> = None;
+        let mut full_round_at: Option<Instant> = None;
         let mut seen = None;
         loop {
             // Without a deadline, only full rounds can find new work.
-            let is_awaited = known.values().any(|due| due.is_none_or(|due| due.at.is_some()));
-            data.sleep(if is_awaited { self.every } else { QUIET }).await;
+            let has_deadline = known.values().any(|due| due.is_none_or(|due| due.at.is_some()));
+            data.sleep(if has_deadline { self.every } else { FULL_ROUND_EVERY }).await;
             let now = data.now();
-            let is_thorough = looked.is_none_or(|at| now.since(at) >= QUIET);
-            if is_thorough {
-                looked = Some(now);
-                let standing = (data.node().map(|node| node.topology().version), data.applied_count());
-                if !is_awaited && seen.replace(standing) == Some(standing) {
+            let is_full_round = full_round_at.is_none_or(|at| now.since(at) >= FULL_ROUND_EVERY);
+            if is_full_round {
+                full_round_at = Some(now);
+                let version = (data.node().map(|node| node.topology().version), data.applied_count());
+                if !has_deadline && seen.replace(version) == Some(version) {
                     continue;
                 }
                 let led = data.led_partitions();
@@ -76,7 +76,7 @@ impl MaintenanceTask {
             let is_wanted = |(partition, due): &(&PartitionId, &Option<Due>)| match due {
                 None => true,
                 Some(due) if due.at.is_some_and(|at| at <= now) => true,
-                Some(due) => (due.at.is_some() || is_thorough) && has_changed(**partition, due),
+                Some(due) => (due.at.is_some() || is_full_round) && has_changed(**partition, due),
             };
             let wanted: Vec<_> = known.iter().filter(is_wanted).map(|(partition, _)| *partition).collect();
             let wanted_count = wanted.len();
@@ -95,18 +95,18 @@ impl MaintenanceTask {
     /// query fails.
     async fn visit(&self, data: &Data, partition: PartitionId) -> Option<(PartitionId, Option<Due>)> {
         let options = ReadOptions { read: ReadConsistency::Leader, deadline: TIMEOUT, forward: false };
-        let answered = data.query(partition, self.question.clone(), &options).await.ok()?;
-        let at = (self.due)(&answered.response)?;
-        let left = at.map(|at| Duration::from_millis(at.0.saturating_sub(answered.time.0)));
+        let result = data.query(partition, self.query.clone(), &options).await.ok()?;
+        let at = (self.due)(&result.response)?;
+        let left = at.map(|at| Duration::from_millis(at.0.saturating_sub(result.time.0)));
         if left == Some(Duration::ZERO) {
-            self.carry_out(data, partition).await;
+            self.run_command(data, partition).await;
         }
         // The log's clock may run faster than real time to catch up with the wall clock.
         let at = left.map(|left| data.now() + left * 9 / 10);
-        Some((partition, Some(Due { applied: answered.applied, at })))
+        Some((partition, Some(Due { applied: result.applied, at })))
     }
 
-    async fn carry_out(&self, data: &Data, partition: PartitionId) {
+    async fn run_command(&self, data: &Data, partition: PartitionId) {
         // The command needs no session: if it is applied twice, the second one processes what has become due
         // since.
         let options = WriteOptions {
@@ -118,8 +118,8 @@ impl MaintenanceTask {
         };
         for _ in 0..COMMANDS_PER_ROUND_MAX {
             let written = data.write(partition, self.command.clone(), &options).await;
-            let answer = written.ok().and_then(|written| written.response);
-            if !answer.is_some_and(|answer| (self.has_more)(&answer)) {
+            let response = written.ok().and_then(|written| written.response);
+            if !response.is_some_and(|response| (self.has_more)(&response)) {
                 return;
             }
         }

@@ -47,7 +47,7 @@ impl RowKey {
 
     /// Returns the range of all keys that start with this one.
     pub(crate) fn all(self) -> Range<Bytes> {
-        let Range { start, end } = beginning(self.0);
+        let Range { start, end } = prefix_range(self.0);
         start.into()..end.into()
     }
 
@@ -74,7 +74,7 @@ impl From<RowKey> for Bytes {
 }
 
 /// Returns the range of all keys that begin with `start`. Its first byte is below 255.
-pub(crate) fn beginning(start: Vec<u8>) -> Range<Vec<u8>> {
+pub(crate) fn prefix_range(start: Vec<u8>) -> Range<Vec<u8>> {
     let mut end = start.clone();
     // Bytes of 255 at the end can't be incremented, so they are removed.
     while end.pop_if(|byte| *byte == u8::MAX).is_some() {}
@@ -92,10 +92,10 @@ pub(crate) fn read<T: DeserializeOwned>(row: impl AsRef<[u8]>) -> T {
     codec::read(row.as_ref()).expect("rows are as they were written")
 }
 
-/// Returns the query for the first rows of a range, or for those after `behind`.
-pub(crate) fn first<'a>(range: &'a Range<Bytes>, behind: Option<&'a Bytes>, entries_max: usize) -> Query<'a> {
+/// Returns the query for the first rows of a range, or for those that follow `after`.
+pub(crate) fn first<'a>(range: &'a Range<Bytes>, after: Option<&'a Bytes>, entries_max: usize) -> Query<'a> {
     Query {
-        start: behind.map_or(Bound::Included(&range.start[..]), |behind| Bound::Excluded(&behind[..])),
+        start: after.map_or(Bound::Included(&range.start[..]), |after| Bound::Excluded(&after[..])),
         end: Bound::Excluded(&range.end),
         entries_max,
         ..Query::default()

@@ -50,32 +50,32 @@ impl StateMachine for Services {
         }
     }
 
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        match service(question.payload) {
-            Some(SERVICE_QUEUE) => respond(question.payload, |namespace, query| {
-                queue::query(namespace, query, question.now, state)
+    fn query(&self, request: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        match service(request.payload) {
+            Some(SERVICE_QUEUE) => respond(request.payload, |namespace, query| {
+                queue::query(namespace, query, request.now, state)
             }),
             Some(SERVICE_GRAPH) => {
-                respond(question.payload, |namespace, query| graph::query(namespace, query, state))
+                respond(request.payload, |namespace, query| graph::query(namespace, query, state))
             }
-            _ => respond(question.payload, |namespace, query| kv::query(namespace, query, question, state)),
+            _ => respond(request.payload, |namespace, query| kv::query(namespace, query, request, state)),
         }
     }
 }
 
 /// Reason why a command of a service stops early.
-pub(crate) enum Stop<R> {
+pub(crate) enum Abort<R> {
     Refused(R),
     State(StateError),
 }
 
-impl<R> From<StateError> for Stop<R> {
+impl<R> From<StateError> for Abort<R> {
     fn from(error: StateError) -> Self {
         Self::State(error)
     }
 }
 
-impl<R> Stop<Refused<R>> {
+impl<R> Abort<Refused<R>> {
     /// Sets the position of the refused operation.
     pub(crate) fn at(self, position: usize) -> Self {
         match self {
@@ -86,21 +86,21 @@ impl<R> Stop<Refused<R>> {
 }
 
 /// Carries out the command `C` of a service. `R` is the response, `E` the reason of a refusal.
-type CarryOut<C, R, E> = fn(&Namespace, &C, &LogEntry<'_>, &mut Transaction<'_>) -> Result<R, Stop<E>>;
+type ApplyFn<C, R, E> = fn(&Namespace, &C, &LogEntry<'_>, &mut Transaction<'_>) -> Result<R, Abort<E>>;
 
 /// Applies a command. If it is refused, it changes nothing, and `refused` creates the response.
 fn apply<C: ServiceRequest, R: ServiceResponse, E>(
     entry: &LogEntry<'_>,
     state: &mut Transaction<'_>,
-    carry_out: CarryOut<C, R, E>,
+    run: ApplyFn<C, R, E>,
     refused: fn(E) -> R,
 ) -> Result<Bytes, StateError> {
-    respond(entry.command, |namespace, command| match carry_out(namespace, command, entry, state) {
-        Err(Stop::Refused(refusal)) => {
+    respond(entry.command, |namespace, command| match run(namespace, command, entry, state) {
+        Err(Abort::Refused(refusal)) => {
             state.rollback();
             Ok(refused(refusal))
         }
-        Err(Stop::State(error)) => Err(error),
+        Err(Abort::State(error)) => Err(error),
         Ok(response) => Ok(response),
     })
 }

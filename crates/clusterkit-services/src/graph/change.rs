@@ -8,7 +8,7 @@ use clusterkit_storage::state_store::StateError;
 
 use super::limits::{EDGES_REMOVED_MAX, HISTORY_MAX, OUTBOX_MAX};
 use super::row::{self, ElementRow, IndexRow};
-use super::{Stop, index, messages};
+use super::{Abort, index, messages};
 use crate::rows::first;
 use clusterkit_api::Namespace;
 use clusterkit_api::graph::{
@@ -22,7 +22,7 @@ pub(super) fn execute(
     (operations, layout): (&[GraphOperation], Layout),
     entry: &LogEntry<'_>,
     state: &mut Transaction<'_>,
-) -> Result<Vec<ChangedElement>, Stop> {
+) -> Result<Vec<ChangedElement>, Abort> {
     let waiting = messages::waiting(state)?;
     if waiting >= OUTBOX_MAX {
         return Err(GraphRefusal::OutboxFull.into());
@@ -32,14 +32,14 @@ pub(super) fn execute(
         layout,
         own: entry.partition,
         next: MessageId { epoch: entry.epoch, offset: entry.offset, index: 0 },
-        indexes: index::kept(namespace, state)?,
+        indexes: index::list(namespace, state)?,
         removed: 0,
         stats: state.get(&row::stats(namespace))?.map(row::read).unwrap_or_default(),
         state,
     };
     let mut changed = Vec::with_capacity(operations.len());
     for (position, operation) in operations.iter().enumerate() {
-        let cid = writer.carry_out(operation).map_err(|stop| stop.at(position))?;
+        let cid = writer.apply(operation).map_err(|abort| abort.at(position))?;
         changed.push(ChangedElement { id: operation.id().clone(), cid });
     }
     writer.finish(waiting);
@@ -72,17 +72,17 @@ impl Writer<'_, '_> {
     }
 
     /// Applies an operation. Returns the new CID of the node or edge, or its last CID if it was deleted.
-    fn carry_out(&mut self, operation: &GraphOperation) -> Result<Cid, Stop> {
+    fn apply(&mut self, operation: &GraphOperation) -> Result<Cid, Abort> {
         match operation {
             GraphOperation::CreateNode { id, properties } => {
                 self.must_be_missing(ElementKind::Node, id)?;
                 self.stats.nodes += 1;
-                self.enter((ElementKind::Node, None), id, (None, Some(properties)));
+                self.reindex((ElementKind::Node, None), id, (None, Some(properties)));
                 Ok(self.set(ElementKind::Node, id, check_block(node_block(id, properties))?, None))
             }
             GraphOperation::UpdateNode { id, properties, expect } => {
                 let (head, before) = self.find(ElementKind::Node, id, *expect)?;
-                self.enter((ElementKind::Node, None), id, (Some(before.properties()), Some(properties)));
+                self.reindex((ElementKind::Node, None), id, (Some(before.properties()), Some(properties)));
                 Ok(self.set(ElementKind::Node, id, check_block(node_block(id, properties))?, Some(&head)))
             }
             GraphOperation::DeleteNode { id, expect } => self.delete_node(id, *expect),
@@ -93,7 +93,7 @@ impl Writer<'_, '_> {
                 let (head, before) = self.find(ElementKind::Edge, id, *expect)?;
                 let Edge { label, from, to, properties: before, .. } = edge_of(before);
                 let block = check_block(edge_block(id, &label, (&from, &to), properties))?;
-                self.enter((ElementKind::Edge, Some(&label)), id, (Some(&before), Some(properties)));
+                self.reindex((ElementKind::Edge, Some(&label)), id, (Some(&before), Some(properties)));
                 Ok(self.set_edge(id, &label, (&from, &to), (block, Some(&head))))
             }
             GraphOperation::DeleteEdge { id, expect } => {
@@ -108,7 +108,7 @@ impl Writer<'_, '_> {
         Ok(self.state.get(&row::head(self.namespace, kind, id))?.map(row::read))
     }
 
-    fn must_be_missing(&self, kind: ElementKind, id: &ElementId) -> Result<(), Stop> {
+    fn must_be_missing(&self, kind: ElementKind, id: &ElementId) -> Result<(), Abort> {
         match self.head(kind, id)? {
             Some(ElementRow { cid, .. }) => Err(GraphRefusal::Exists { id: id.clone(), cid }.into()),
             None => Ok(()),
@@ -122,7 +122,7 @@ impl Writer<'_, '_> {
         kind: ElementKind,
         id: &ElementId,
         expect: Option<Cid>,
-    ) -> Result<(ElementRow, Block), Stop> {
+    ) -> Result<(ElementRow, Block), Abort> {
         let missing = || GraphRefusal::NotFound(id.clone());
         let head = self.head(kind, id)?.ok_or_else(missing)?;
         if expect.is_some_and(|expect| expect != head.cid) {
@@ -152,13 +152,13 @@ impl Writer<'_, '_> {
         }
         let mut earlier: Vec<Cid> = known.into_iter().filter(|known| *known != cid).collect();
         for gone in earlier.split_off(earlier.len().min(HISTORY_MAX)) {
-            self.forget(gone);
+            self.remove_block(gone);
         }
         self.state.put(row::head(self.namespace, kind, id), row::write(&ElementRow { cid, earlier }));
         cid
     }
 
-    fn forget(&mut self, cid: Cid) {
+    fn remove_block(&mut self, cid: Cid) {
         self.state.delete(row::block(self.namespace, &cid));
         let namespace = self.namespace.to_string();
         self.send(self.layout.of_block(&cid), &Message::BlockGone { namespace, cid });
@@ -166,10 +166,10 @@ impl Writer<'_, '_> {
 
     fn remove(&mut self, kind: ElementKind, id: &ElementId, head: &ElementRow) {
         self.state.delete(row::head(self.namespace, kind, id));
-        head.blocks().for_each(|cid| self.forget(cid));
+        head.blocks().for_each(|cid| self.remove_block(cid));
     }
 
-    fn delete_node(&mut self, id: &ElementId, expect: Option<Cid>) -> Result<Cid, Stop> {
+    fn delete_node(&mut self, id: &ElementId, expect: Option<Cid>) -> Result<Cid, Abort> {
         let (head, before) = self.find(ElementKind::Node, id, expect)?;
         let range = row::edges(self.namespace, false, id, None);
         let edges = self.state.range(&first(&range, None, EDGES_REMOVED_MAX + 1))?;
@@ -183,7 +183,7 @@ impl Writer<'_, '_> {
             self.delete_edge(&head, &edge);
         }
         self.stats.nodes -= 1;
-        self.enter((ElementKind::Node, None), id, (Some(before.properties()), None));
+        self.reindex((ElementKind::Node, None), id, (Some(before.properties()), None));
         self.remove(ElementKind::Node, id, &head);
         Ok(head.cid)
     }
@@ -194,7 +194,7 @@ impl Writer<'_, '_> {
         label: &Label,
         (from, to): (&ElementId, &ElementId),
         properties: &Properties,
-    ) -> Result<Cid, Stop> {
+    ) -> Result<Cid, Abort> {
         if self.layout.of(id) != self.layout.of(from) {
             let tag = String::from_utf8_lossy(tag(from.as_str().as_bytes())).into_owned();
             return Err(GraphRefusal::EdgeElsewhere { from: from.clone(), tag }.into());
@@ -204,7 +204,7 @@ impl Writer<'_, '_> {
         }
         self.must_be_missing(ElementKind::Edge, id)?;
         self.stats.edges += 1;
-        self.enter((ElementKind::Edge, Some(label)), id, (None, Some(properties)));
+        self.reindex((ElementKind::Edge, Some(label)), id, (None, Some(properties)));
         let block = check_block(edge_block(id, label, (from, to), properties))?;
         Ok(self.set_edge(id, label, (from, to), (block, None)))
     }
@@ -230,7 +230,7 @@ impl Writer<'_, '_> {
     fn delete_edge(&mut self, head: &ElementRow, edge: &Edge) {
         let Edge { id, label, from, to, properties, .. } = edge;
         self.stats.edges -= 1;
-        self.enter((ElementKind::Edge, Some(label)), id, (Some(properties), None));
+        self.reindex((ElementKind::Edge, Some(label)), id, (Some(properties), None));
         self.state.delete(row::edge(self.namespace, false, (from, label, id)));
         self.remove(ElementKind::Edge, id, head);
         let namespace = self.namespace.to_string();
@@ -239,17 +239,17 @@ impl Writer<'_, '_> {
     }
 
     /// Updates the indexes after a change of properties.
-    fn enter(
+    fn reindex(
         &mut self,
         (kind, label): (ElementKind, Option<&Label>),
         id: &ElementId,
         (before, after): (Option<&Properties>, Option<&Properties>),
     ) {
-        let of =
-            |(_, kept): &&(u64, IndexRow)| kept.index.kind() == kind && kept.index.label.as_ref() == label;
-        for (number, kept) in self.indexes.iter().filter(of) {
+        let covers =
+            |(_, def): &&(u64, IndexRow)| def.index.kind() == kind && def.index.label.as_ref() == label;
+        for (number, def) in self.indexes.iter().filter(covers) {
             let entry = |properties: Option<&Properties>| {
-                let value = index::key(properties?.get(&kept.index.property)?)?;
+                let value = index::key(properties?.get(&def.index.property)?)?;
                 Some(row::entry(*number, &value, id))
             };
             let (before, after) = (entry(before), entry(after));
@@ -264,7 +264,7 @@ impl Writer<'_, '_> {
     /// immediately.
     fn send(&mut self, to: PartitionId, message: &Message) {
         if to == self.own {
-            return messages::hear(message, self.state);
+            return messages::apply(message, self.state);
         }
         self.state.put(row::message(to, self.next), row::write(message));
         self.next.index += 1;

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use clusterkit_data::Transaction;
 use clusterkit_storage::state_store::StateError;
 
-use super::Stop;
+use super::Abort;
 use super::limits::{EXAMINED_BYTES_MAX, INDEXED_AT_ONCE_MAX, INDEXED_BYTES_MAX, INDEXES_MAX};
 use super::row::{self, ElementRow, IndexRow};
-use crate::rows::{beginning, first};
+use crate::rows::{first, prefix_range};
 use clusterkit_api::Namespace;
 use clusterkit_api::graph::{
     Block, Cid, Edge, ElementId, ElementSelection, Filter, GraphRefusal, GraphResponse, PropertyIndex,
@@ -35,8 +35,8 @@ pub(super) fn key(value: &PropertyValue) -> Option<Vec<u8>> {
         PropertyValue::Bool(value) => vec![BOOL, u8::from(*value)],
         PropertyValue::Int(number) => of_number(*number as f64),
         PropertyValue::Float(number) => of_number(*number),
-        PropertyValue::String(text) => ended(of_bytes(STRING, text.as_bytes())),
-        PropertyValue::Bytes(bytes) => ended(of_bytes(BYTES, bytes)),
+        PropertyValue::String(text) => terminated(of_bytes(STRING, text.as_bytes())),
+        PropertyValue::Bytes(bytes) => terminated(of_bytes(BYTES, bytes)),
         PropertyValue::Link(cid) => [&[LINK], &cid.digest()[..]].concat(),
         PropertyValue::Array(_) | PropertyValue::Map(_) => return None,
     })
@@ -73,7 +73,7 @@ fn of_bytes(kind: u8, bytes: &[u8]) -> Vec<u8> {
     key
 }
 
-fn ended(mut key: Vec<u8>) -> Vec<u8> {
+fn terminated(mut key: Vec<u8>) -> Vec<u8> {
     key.extend([0, 1]);
     key
 }
@@ -100,14 +100,14 @@ fn ranges(filter: &Filter, index: &PropertyIndex) -> Option<IndexRanges> {
             all.iter().filter_map(|filter| ranges(filter, index)).min_by_key(|ranges| ranges.rank)
         }
         Filter::Eq { property, value } if is_indexed(property) => {
-            Some(IndexRanges { rank: 0, ranges: vec![beginning(key(value)?)] })
+            Some(IndexRanges { rank: 0, ranges: vec![prefix_range(key(value)?)] })
         }
         Filter::In { property, values } if is_indexed(property) => {
-            let ranges = values.iter().map(|value| key(value).map(beginning));
+            let ranges = values.iter().map(|value| key(value).map(prefix_range));
             Some(IndexRanges { rank: 1, ranges: ranges.collect::<Option<_>>()? })
         }
         Filter::Prefix { property, prefix: text } if is_indexed(property) => {
-            Some(IndexRanges { rank: 2, ranges: vec![beginning(prefix(text))] })
+            Some(IndexRanges { rank: 2, ranges: vec![prefix_range(prefix(text))] })
         }
         Filter::Range { property, ge, gt, le, lt } if is_indexed(property) => {
             let (lower, upper) = (ge.as_ref().or(gt.as_ref()), le.as_ref().or(lt.as_ref()));
@@ -117,7 +117,7 @@ fn ranges(filter: &Filter, index: &PropertyIndex) -> Option<IndexRanges> {
             }
             if let Some(upper) = upper {
                 // If the bounds have different types, no value matches.
-                range.end = beginning(key(upper)?).end;
+                range.end = prefix_range(key(upper)?).end;
             }
             Some(IndexRanges { rank: 3, ranges: vec![range] })
         }
@@ -126,12 +126,12 @@ fn ranges(filter: &Filter, index: &PropertyIndex) -> Option<IndexRanges> {
 }
 
 /// Returns the indexes of a namespace and their numbers.
-pub(super) fn kept(
+pub(super) fn list(
     namespace: &Namespace,
     state: &Transaction<'_>,
 ) -> Result<Vec<(u64, IndexRow)>, StateError> {
     let found = state.range(&first(&row::indexes(namespace), None, INDEXES_MAX))?;
-    Ok(found.entries.iter().map(|(at, kept)| (row::read_index(at).1, row::read(kept))).collect())
+    Ok(found.entries.iter().map(|(at, stored)| (row::read_index(at).1, row::read(stored))).collect())
 }
 
 pub(super) fn create(
@@ -139,14 +139,14 @@ pub(super) fn create(
     index: &PropertyIndex,
     number: u64,
     state: &mut Transaction<'_>,
-) -> Result<GraphResponse, Stop> {
-    let known = kept(namespace, state)?;
-    if known.iter().all(|(_, kept)| kept.index != *index) {
+) -> Result<GraphResponse, Abort> {
+    let known = list(namespace, state)?;
+    if known.iter().all(|(_, stored)| stored.index != *index) {
         if known.len() >= INDEXES_MAX {
             return Err(GraphRefusal::IndexesFull.into());
         }
-        let kept = IndexRow { index: index.clone(), building: Some(Bytes::new()) };
-        state.put(row::index(namespace, number), row::write(&kept));
+        let stored = IndexRow { index: index.clone(), building: Some(Bytes::new()) };
+        state.put(row::index(namespace, number), row::write(&stored));
     }
     Ok(GraphResponse::Done { more: false })
 }
@@ -156,8 +156,8 @@ pub(super) fn delete(
     index: &PropertyIndex,
     state: &mut Transaction<'_>,
 ) -> Result<GraphResponse, StateError> {
-    for (number, kept) in kept(namespace, state)? {
-        if kept.index == *index {
+    for (number, stored) in list(namespace, state)? {
+        if stored.index == *index {
             state.delete(row::index(namespace, number));
             state.put(row::garbage(number), Bytes::new());
         }
@@ -178,29 +178,29 @@ pub(super) fn tick(state: &mut Transaction<'_>) -> Result<GraphResponse, StateEr
         return Ok(GraphResponse::Done { more: true });
     }
     let found = state.range(&first(&row::all_indexes(), None, usize::MAX))?;
-    let indexes = found.entries.into_iter().map(|(at, kept)| (at, row::read::<IndexRow>(&kept)));
-    let Some((at, mut kept)) = indexes.into_iter().find(|(_, kept)| kept.building.is_some()) else {
+    let indexes = found.entries.into_iter().map(|(at, stored)| (at, row::read::<IndexRow>(&stored)));
+    let Some((at, mut stored)) = indexes.into_iter().find(|(_, stored)| stored.building.is_some()) else {
         return Ok(GraphResponse::Done { more: false });
     };
     let (namespace, number) = row::read_index(&at);
-    let heads = row::heads(&namespace, kept.index.kind());
-    let behind = kept.building.take().filter(|behind| !behind.is_empty());
-    let found = state.range(&first(&heads, behind.as_ref(), INDEXED_AT_ONCE_MAX))?;
-    let (mut looked, mut entries) = (0, found.entries.into_iter());
+    let heads = row::heads(&namespace, stored.index.kind());
+    let after = stored.building.take().filter(|after| !after.is_empty());
+    let found = state.range(&first(&heads, after.as_ref(), INDEXED_AT_ONCE_MAX))?;
+    let (mut read_bytes, mut entries) = (0, found.entries.into_iter());
     while let Some((row, head)) = entries.next() {
         let ElementRow { cid, .. } = row::read(&head);
         let bytes = state.get(&row::block(&namespace, &cid))?.expect("every node and edge has a block");
-        if let Some(entry) = entry((number, &kept.index), cid, &bytes) {
+        if let Some(entry) = entry((number, &stored.index), cid, &bytes) {
             state.put(entry.0, entry.1);
         }
-        looked += bytes.len();
+        read_bytes += bytes.len();
         let is_last = entries.len() == 0;
-        if looked >= EXAMINED_BYTES_MAX || is_last {
-            kept.building = (!is_last || !found.is_complete).then_some(row);
+        if read_bytes >= EXAMINED_BYTES_MAX || is_last {
+            stored.building = (!is_last || !found.is_complete).then_some(row);
             break;
         }
     }
-    state.put(at, row::write(&kept));
+    state.put(at, row::write(&stored));
     Ok(GraphResponse::Done { more: true })
 }
 

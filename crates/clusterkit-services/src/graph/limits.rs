@@ -10,7 +10,7 @@ pub(super) const DELIVERED_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of partitions whose messages are read at once.
 pub(super) const RECEIVERS_MAX: usize = 64;
 /// Maximum size of the messages that a node has read but not delivered, in bytes.
-pub(super) const CARRIED_BYTES_MAX: usize = 32 << 20;
+pub(super) const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 /// Maximum length of a text or of bytes in an index key, in bytes. Longer values are compared after the
 /// lookup.
 pub(super) const INDEXED_BYTES_MAX: usize = 128;

@@ -14,23 +14,23 @@ use clusterkit_api::Namespace;
 use clusterkit_api::graph::{Block, GraphResponse, Message, MessageId, ReceivedMessages, check_label};
 
 /// Processes messages of another partition, except for those that were processed before.
-pub(super) fn take(told: &ReceivedMessages, state: &mut Transaction<'_>) -> Result<(), StateError> {
-    let from = told.from;
-    let mut last: Option<MessageId> = state.get(&row::heard(from))?.map(row::read);
-    for (stamp, message) in &told.messages {
-        if last.is_none_or(|last| last < *stamp) {
-            hear(message, state);
-            last = Some(*stamp);
+pub(super) fn receive(batch: &ReceivedMessages, state: &mut Transaction<'_>) -> Result<(), StateError> {
+    let from = batch.from;
+    let mut last: Option<MessageId> = state.get(&row::received(from))?.map(row::read);
+    for (id, message) in &batch.messages {
+        if last.is_none_or(|last| last < *id) {
+            apply(message, state);
+            last = Some(*id);
         }
     }
     if let Some(last) = last {
-        state.put(row::heard(from), row::write(&last));
+        state.put(row::received(from), row::write(&last));
     }
     Ok(())
 }
 
 /// Processes a message. An invalid message is ignored, because it may come from a newer version.
-pub(super) fn hear(message: &Message, state: &mut Transaction<'_>) {
+pub(super) fn apply(message: &Message, state: &mut Transaction<'_>) {
     let (Message::Edge { namespace, .. }
     | Message::EdgeGone { namespace, .. }
     | Message::Block { namespace, .. }
@@ -53,12 +53,12 @@ pub(super) fn hear(message: &Message, state: &mut Transaction<'_>) {
 }
 
 /// Removes messages that other partitions have processed.
-pub(super) fn forget(
-    heard: &[(PartitionId, MessageId)],
+pub(super) fn remove(
+    delivered: &[(PartitionId, MessageId)],
     state: &mut Transaction<'_>,
 ) -> Result<GraphResponse, StateError> {
     let mut count = 0;
-    for (to, through) in heard {
+    for (to, through) in delivered {
         let range = row::messages(*to, Some(*through));
         let found = state.range(&first(&range, None, usize::MAX))?;
         count += found.entries.len() as u64;

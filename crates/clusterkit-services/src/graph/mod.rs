@@ -21,7 +21,7 @@
 //! | stats | `s` namespace | number of nodes and edges |
 //! | total | `t` | number of undelivered messages |
 //! | message | `x` partition (4) epoch (8) offset (8) index (4) | an undelivered message to that partition |
-//! | heard | `y` partition (4) | the last processed message of that partition |
+//! | received | `y` partition (4) | the last processed message of that partition |
 
 mod change;
 mod index;
@@ -43,9 +43,9 @@ pub use store::GraphStore;
 pub(crate) use read::query;
 
 /// Reason why a command stops early.
-type Stop = crate::Stop<RefusedOperation>;
+type Abort = crate::Abort<RefusedOperation>;
 
-impl From<GraphRefusal> for Stop {
+impl From<GraphRefusal> for Abort {
     fn from(refusal: GraphRefusal) -> Self {
         Self::Refused(refusal.into())
     }
@@ -57,18 +57,18 @@ pub(crate) fn apply(
     command: &GraphCommand,
     entry: &LogEntry<'_>,
     state: &mut Transaction<'_>,
-) -> Result<GraphResponse, Stop> {
-    command.check_parts().map_err(Stop::Refused)?;
+) -> Result<GraphResponse, Abort> {
+    command.check_parts().map_err(Abort::Refused)?;
     match command {
         GraphCommand::Execute { operations, layout } => {
             let changed = change::execute(namespace, (operations, *layout), entry, state)?;
             Ok(GraphResponse::Executed(changed))
         }
-        GraphCommand::Deliver(told) => {
-            told.iter().try_for_each(|told| messages::take(told, state))?;
+        GraphCommand::Deliver(batches) => {
+            batches.iter().try_for_each(|batch| messages::receive(batch, state))?;
             Ok(GraphResponse::Done { more: false })
         }
-        GraphCommand::Delivered(heard) => Ok(messages::forget(heard, state)?),
+        GraphCommand::Delivered(delivered) => Ok(messages::remove(delivered, state)?),
         GraphCommand::CreateIndex(index) => index::create(namespace, index, entry.offset + 1, state),
         GraphCommand::DeleteIndex(index) => Ok(index::delete(namespace, index, state)?),
         GraphCommand::Tick => Ok(index::tick(state)?),

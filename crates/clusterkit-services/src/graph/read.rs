@@ -28,11 +28,11 @@ const ROWS_AT_ONCE: usize = 256;
 /// Answers a query.
 pub(crate) fn query(
     namespace: &Namespace,
-    question: &GraphPartitionQuery,
+    query: &GraphPartitionQuery,
     state: &View<'_>,
 ) -> Result<GraphPartitionResult, StateError> {
     let reader = Reader { namespace, state };
-    match question {
+    match query {
         GraphPartitionQuery::Block(cid) => {
             let block = state.get(&row::block(namespace, cid))?;
             Ok(GraphPartitionResult::Each(vec![block.map_or(Each::Missing, Each::Block)]))
@@ -48,7 +48,7 @@ pub(crate) fn query(
             Ok(GraphPartitionResult::History(head.iter().flat_map(ElementRow::blocks).collect()))
         }
         GraphPartitionQuery::Indexes => {
-            let indexes = reader.kept()?.into_iter().map(|(_, kept)| (kept.index, kept.building.is_none()));
+            let indexes = reader.indexes()?.into_iter().map(|(_, row)| (row.index, row.building.is_none()));
             Ok(GraphPartitionResult::Indexes(indexes.collect()))
         }
         GraphPartitionQuery::Owner(cid) => {
@@ -59,8 +59,8 @@ pub(crate) fn query(
             let waiting = state.get(&row::total())?.map_or(0, row::read);
             Ok(GraphPartitionResult::Stats { stats, waiting })
         }
-        GraphPartitionQuery::Sums(behind) => reader.sums(behind.as_ref()),
-        GraphPartitionQuery::Work(deaf) => reader.work(deaf),
+        GraphPartitionQuery::Sums(after) => reader.sums(after.as_ref()),
+        GraphPartitionQuery::Work(skipped) => reader.work(skipped),
     }
 }
 
@@ -71,9 +71,9 @@ struct Reader<'a> {
 
 /// The cost of an examined row.
 #[derive(Debug, Default)]
-struct Look {
+struct RowCost {
     /// Number of bytes that were read to examine the row.
-    looked: usize,
+    read_bytes: usize,
     /// Number of bytes that the row adds to the response. None if it isn't a result.
     taken: Option<usize>,
 }
@@ -82,41 +82,41 @@ struct Look {
 type Plan = (Option<PropertyIndex>, Vec<Range<Bytes>>);
 
 /// Cursor of the next page, number of examined rows, and the index that was used.
-type Sight = (Option<Bytes>, u32, Option<PropertyIndex>);
+type ScanEnd = (Option<Bytes>, u32, Option<PropertyIndex>);
 
 impl Reader<'_> {
-    /// Calls `see` for each row of the ranges, in order, starting after the previous page. Stops when the
+    /// Calls `visit` for each row of the ranges, in order, starting after the previous page. Stops when the
     /// page is full or a limit is reached. Returns the cursor of the next page and the number of examined
     /// rows.
     fn walk(
         &self,
         mut ranges: Vec<Range<Bytes>>,
         page: &PartitionPage,
-        mut see: impl FnMut(&Bytes, &Bytes) -> Result<Look, StateError>,
+        mut visit: impl FnMut(&Bytes, &Bytes) -> Result<RowCost, StateError>,
     ) -> Result<(Option<Bytes>, u32), StateError> {
         let examined_max = page.examined_max.clamp(1, EXAMINED_AT_ONCE_MAX);
-        let (mut examined, mut taken, mut bytes, mut looked) = (0, 0, 0, 0);
+        let (mut examined, mut taken, mut bytes, mut read_bytes) = (0, 0, 0, 0);
         ranges.sort_unstable_by(|one, other| (&one.start, &one.end).cmp(&(&other.start, &other.end)));
-        let mut behind = page.behind.clone();
+        let mut after = page.behind.clone();
         for range in ranges {
             loop {
-                let start = behind.as_ref().filter(|behind| **behind >= range.start);
+                let start = after.as_ref().filter(|after| **after >= range.start);
                 if start.is_some_and(|start| *start >= range.end) {
                     break;
                 }
                 let query = first(&range, start, ROWS_AT_ONCE);
                 let found = self.state.range(&Query { bytes_max: ANSWERED_BYTES_MAX, ..query })?;
                 for (row, value) in found.entries {
-                    let look = see(&row, &value)?;
+                    let cost = visit(&row, &value)?;
                     examined += 1;
-                    looked += look.looked;
-                    if let Some(size) = look.taken {
+                    read_bytes += cost.read_bytes;
+                    if let Some(size) = cost.taken {
                         (taken, bytes) = (taken + 1, bytes + size);
                     }
-                    behind = Some(row);
+                    after = Some(row);
                     let is_full = taken == page.limit.clamp(1, PAGE_MAX) || bytes >= ANSWERED_BYTES_MAX;
-                    if is_full || examined == examined_max || looked >= EXAMINED_BYTES_MAX {
-                        return Ok((behind, examined));
+                    if is_full || examined == examined_max || read_bytes >= EXAMINED_BYTES_MAX {
+                        return Ok((after, examined));
                     }
                 }
                 if found.is_complete {
@@ -132,9 +132,9 @@ impl Reader<'_> {
         Ok(self.state.get(&row::block(self.namespace, cid))?.expect("every node and edge has a block"))
     }
 
-    fn kept(&self) -> Result<Vec<(u64, IndexRow)>, StateError> {
+    fn indexes(&self) -> Result<Vec<(u64, IndexRow)>, StateError> {
         let found = self.range(&row::indexes(self.namespace), INDEXES_MAX)?;
-        Ok(found.entries.iter().map(|(at, kept)| (row::read_index(at).1, row::read(kept))).collect())
+        Ok(found.entries.iter().map(|(at, stored)| (row::read_index(at).1, row::read(stored))).collect())
     }
 
     fn range(&self, range: &Range<Bytes>, entries_max: usize) -> Result<RangeResult, StateError> {
@@ -143,17 +143,17 @@ impl Reader<'_> {
 
     /// Chooses the rows to search: the ranges of the most selective index, or all elements if no index helps.
     /// A later page uses the same rows as the first one. Returns `None` if these no longer exist.
-    fn plan(&self, selection: &ElementSelection, behind: Option<&Bytes>) -> Result<Option<Plan>, StateError> {
+    fn plan(&self, selection: &ElementSelection, after: Option<&Bytes>) -> Result<Option<Plan>, StateError> {
         let heads = row::heads(self.namespace, selection.kind);
-        let begun = behind.map(|behind| (heads.contains(behind), row::number_of_entry(behind)));
-        let indexes = if selection.filter.is_some() { self.kept()? } else { Vec::new() };
-        let places = indexes.into_iter().filter_map(|(number, kept)| {
-            let is_usable = kept.building.is_none() && begun.is_none_or(|(_, begun)| begun == Some(number));
-            let places = index::selected(selection, &kept.index).filter(|_| is_usable)?;
-            Some((places.rank, number, kept.index, places.ranges))
+        let resumed = after.map(|after| (heads.contains(after), row::number_of_entry(after)));
+        let indexes = if selection.filter.is_some() { self.indexes()? } else { Vec::new() };
+        let candidates = indexes.into_iter().filter_map(|(number, stored)| {
+            let is_usable = stored.building.is_none() && resumed.is_none_or(|(_, used)| used == Some(number));
+            let candidates = index::selected(selection, &stored.index).filter(|_| is_usable)?;
+            Some((candidates.rank, number, stored.index, candidates.ranges))
         });
-        let Some((_, number, index, ranges)) = places.min_by_key(|(rank, ..)| *rank) else {
-            let is_scanned = begun.is_none_or(|(is_head, _)| is_head);
+        let Some((_, number, index, ranges)) = candidates.min_by_key(|(rank, ..)| *rank) else {
+            let is_scanned = resumed.is_none_or(|(is_head, _)| is_head);
             return Ok(is_scanned.then(|| (None, vec![heads])));
         };
         let rows = |range: Range<Vec<u8>>| {
@@ -173,7 +173,7 @@ impl Reader<'_> {
         selection: &ElementSelection,
         page: &PartitionPage,
         mut take: impl FnMut(&Bytes, Bytes, Block) -> usize,
-    ) -> Result<Option<Sight>, StateError> {
+    ) -> Result<Option<ScanEnd>, StateError> {
         let ElementSelection { kind, label, filter } = selection;
         let Some((index, ranges)) = self.plan(selection, page.behind.as_ref())? else { return Ok(None) };
         let (cursor, examined) = self.walk(ranges, page, |at, value| {
@@ -185,17 +185,17 @@ impl Reader<'_> {
                 }
             };
             let bytes = self.bytes(&head.cid)?;
-            let looked = bytes.len();
+            let read_bytes = bytes.len();
             let Some(block) = Block::read_named(head.cid, &bytes) else {
-                return Ok(Look { looked, taken: None });
+                return Ok(RowCost { read_bytes, taken: None });
             };
             let is_labelled = match &block {
                 Block::Edge(edge) => label.as_ref().is_none_or(|label| *label == edge.label),
                 Block::Node(_) => true,
             };
-            let is_sought =
+            let is_match =
                 is_labelled && filter.as_ref().is_none_or(|filter| filter.holds(block.properties()));
-            Ok(Look { looked, taken: is_sought.then(|| take(at, bytes, block)) })
+            Ok(RowCost { read_bytes, taken: is_match.then(|| take(at, bytes, block)) })
         })?;
         Ok(Some((cursor, examined, index)))
     }
@@ -274,24 +274,24 @@ impl Reader<'_> {
                 }
             }
         }
-        if page.behind.as_ref().is_some_and(|behind| ranges.iter().all(|range| !range.contains(behind))) {
+        if page.behind.as_ref().is_some_and(|after| ranges.iter().all(|range| !range.contains(after))) {
             return Ok(GraphPartitionResult::CursorInvalid);
         }
         let mut blocks = Vec::new();
         let (cursor, examined) = self.walk(ranges, page, |at, value| {
             let is_incoming = row::is_incoming(at);
             let bytes = if is_incoming { value.clone() } else { self.bytes(&row::read(value))? };
-            let looked = bytes.len();
+            let read_bytes = bytes.len();
             let Some(Block::Edge(edge)) = Block::read(&bytes) else {
-                return Ok(Look { looked, taken: None });
+                return Ok(RowCost { read_bytes, taken: None });
             };
             // An edge from a node to itself is returned as an outgoing edge only.
             let is_twice = is_incoming && direction == Direction::Both && edge.from == edge.to;
-            let is_sought = !is_twice && filter.is_none_or(|filter| filter.holds(&edge.properties));
-            if is_sought {
+            let is_match = !is_twice && filter.is_none_or(|filter| filter.holds(&edge.properties));
+            if is_match {
                 blocks.push((at.clone(), bytes));
             }
-            Ok(Look { looked, taken: is_sought.then_some(looked) })
+            Ok(RowCost { read_bytes, taken: is_match.then_some(read_bytes) })
         })?;
         Ok(GraphPartitionResult::Blocks { blocks, cursor, examined, index: None })
     }
@@ -326,9 +326,9 @@ impl Reader<'_> {
         Ok(GraphPartitionResult::Each(each))
     }
 
-    fn sums(&self, behind: Option<&Bytes>) -> Result<GraphPartitionResult, StateError> {
+    fn sums(&self, after: Option<&Bytes>) -> Result<GraphPartitionResult, StateError> {
         let page =
-            PartitionPage { behind: behind.cloned(), limit: PAGE_MAX, examined_max: EXAMINED_AT_ONCE_MAX };
+            PartitionPage { behind: after.cloned(), limit: PAGE_MAX, examined_max: EXAMINED_AT_ONCE_MAX };
         let (mut out, mut incoming) = ((0, 0_u64), (0, 0_u64));
         let ranges = vec![row::all_edges(false), row::all_edges(true)];
         let (cursor, _) = self.walk(ranges, &page, |at, value| {
@@ -338,15 +338,15 @@ impl Reader<'_> {
             };
             let first = cid.digest()[..8].try_into().map(u64::from_be_bytes).unwrap_or_default();
             *sums = (sums.0 + 1, sums.1.wrapping_add(first));
-            Ok(Look { looked: value.len(), taken: None })
+            Ok(RowCost { read_bytes: value.len(), taken: None })
         })?;
         Ok(GraphPartitionResult::Sums { out, incoming, cursor })
     }
 
-    fn work(&self, deaf: &[PartitionId]) -> Result<GraphPartitionResult, StateError> {
+    fn work(&self, skipped: &[PartitionId]) -> Result<GraphPartitionResult, StateError> {
         let has = |range| Ok::<_, StateError>(!self.range(&range, 1)?.entries.is_empty());
         let indexes = self.range(&row::all_indexes(), usize::MAX)?.entries;
-        let is_building = indexes.iter().any(|(_, kept)| row::read::<IndexRow>(kept).building.is_some());
+        let is_building = indexes.iter().any(|(_, stored)| row::read::<IndexRow>(stored).building.is_some());
         let tick = is_building || has(row::all_garbage())?;
         let (mut messages, mut next) = (Vec::new(), Some(PartitionId(0)));
         while let Some(from) = next.filter(|_| messages.len() < RECEIVERS_MAX) {
@@ -355,7 +355,7 @@ impl Reader<'_> {
                 None => None,
                 Some((first, _)) => {
                     let (to, _) = row::read_message(&first);
-                    if !deaf.contains(&to) {
+                    if !skipped.contains(&to) {
                         messages.push((to, self.messages(to)?));
                     }
                     to.0.checked_add(1).map(PartitionId)

@@ -24,7 +24,7 @@ const ENTRY: u8 = b'p';
 const STATS: u8 = b's';
 const TOTAL: u8 = b't';
 const OUTBOX: u8 = b'x';
-const HEARD: u8 = b'y';
+const RECEIVED: u8 = b'y';
 
 /// The row of a node or an edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,8 +169,8 @@ pub(super) fn total() -> Bytes {
     begin(TOTAL).into()
 }
 
-pub(super) fn message(to: PartitionId, stamp: MessageId) -> Bytes {
-    begin(OUTBOX).u32(to.0).u64(stamp.epoch.0).u64(stamp.offset).u32(stamp.index).into()
+pub(super) fn message(to: PartitionId, id: MessageId) -> Bytes {
+    begin(OUTBOX).u32(to.0).u64(id.epoch.0).u64(id.offset).u32(id.index).into()
 }
 
 /// Returns the range of the messages to a partition: all, or up to and including one.
@@ -191,6 +191,6 @@ pub(super) fn read_message(row: &Bytes) -> (PartitionId, MessageId) {
 }
 
 /// Returns the key of the row with the last processed message of another partition.
-pub(super) fn heard(from: PartitionId) -> Bytes {
-    begin(HEARD).u32(from.0).into()
+pub(super) fn received(from: PartitionId) -> Bytes {
+    begin(RECEIVED).u32(from.0).into()
 }

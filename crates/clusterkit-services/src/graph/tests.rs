@@ -48,9 +48,9 @@ impl Lab {
         }
     }
 
-    fn ask(&self, partition: PartitionId, question: &GraphPartitionQuery) -> GraphPartitionResult {
-        let question = question.encode(&Namespace::default());
-        let asked = Asked::new(partition, self.offset, LogTime(0), &question);
+    fn ask(&self, partition: PartitionId, query: &GraphPartitionQuery) -> GraphPartitionResult {
+        let query = query.encode(&Namespace::default());
+        let asked = Asked::new(partition, self.offset, LogTime(0), &query);
         let view = View::new(&self.stores[partition.0 as usize], REPLICA);
         let answer = Services::new().query(&asked, &view).expect("reading from memory doesn't fail");
         GraphPartitionResult::decode(&answer).expect("an answer")
@@ -88,14 +88,13 @@ impl Lab {
     fn blocks(
         &self,
         partition: PartitionId,
-        question: impl Fn(PartitionPage) -> GraphPartitionQuery,
+        query: impl Fn(PartitionPage) -> GraphPartitionQuery,
     ) -> Vec<Block> {
         let (mut blocks, mut behind) = (Vec::new(), None);
         loop {
             // Small pages, to test cursors.
             let page = PartitionPage { behind, limit: 2, examined_max: 3 };
-            let GraphPartitionResult::Blocks { blocks: more, cursor, .. } =
-                self.ask(partition, &question(page))
+            let GraphPartitionResult::Blocks { blocks: more, cursor, .. } = self.ask(partition, &query(page))
             else {
                 panic!("unexpected response")
             };
@@ -108,14 +107,14 @@ impl Lab {
     }
 
     fn edges(&self, node: &ElementId, direction: Direction) -> BTreeSet<ElementId> {
-        let question = |page| GraphPartitionQuery::Edges {
+        let query = |page| GraphPartitionQuery::Edges {
             nodes: vec![node.clone()],
             direction,
             labels: Vec::new(),
             filter: None,
             page,
         };
-        let found = self.blocks(LAYOUT.of(node), question);
+        let found = self.blocks(LAYOUT.of(node), query);
         let count = found.len();
         let ids: BTreeSet<ElementId> =
             found.into_iter().filter_map(Block::edge).map(|edge| edge.id).collect();
@@ -259,8 +258,8 @@ fn compare(lab: &Lab, model: &Model) {
         for value in 0..4_i64 {
             let filter = Filter::Eq { property: "p".to_owned(), value: value.into() };
             let selection = ElementSelection { kind, label: label.clone(), filter: Some(filter.clone()) };
-            let question = |page| GraphPartitionQuery::Find { selection: selection.clone(), page };
-            let found = partitions().flat_map(|partition| lab.blocks(partition, question));
+            let query = |page| GraphPartitionQuery::Find { selection: selection.clone(), page };
+            let found = partitions().flat_map(|partition| lab.blocks(partition, query));
             let found: BTreeSet<ElementId> = found
                 .map(|block| match block {
                     Block::Edge(edge) => edge.id,
@@ -477,7 +476,7 @@ fn invalid_requests_and_messages_are_harmless() {
         &GraphCommand::Deliver(vec![ReceivedMessages { from: PartitionId(1), messages }]),
     );
     let page = PartitionPage { behind: None, limit: 9, examined_max: 9 };
-    let question = GraphPartitionQuery::Edges {
+    let query = GraphPartitionQuery::Edges {
         nodes: vec![id("a")],
         direction: Direction::Both,
         labels: vec![label],
@@ -485,7 +484,7 @@ fn invalid_requests_and_messages_are_harmless() {
         page,
     };
     let nothing = GraphPartitionResult::Blocks { blocks: Vec::new(), cursor: None, examined: 0, index: None };
-    assert_eq!(lab.ask(PartitionId(0), &question), nothing);
+    assert_eq!(lab.ask(PartitionId(0), &query), nothing);
 }
 
 /// Logs contain these bytes, so they must not change.

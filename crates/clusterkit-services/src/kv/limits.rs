@@ -9,7 +9,7 @@ use clusterkit_data::{COMMAND_BYTES_MAX, COMMAND_CHANGES_MAX};
 
 /// Maximum number of concurrent queries of a request that reads many keys. Each response may have up to
 /// [`READ_BYTES_MAX`].
-pub(super) const QUESTIONS_AT_ONCE_MAX: usize = 8;
+pub(super) const QUERIES_AT_ONCE_MAX: usize = 8;
 /// Interval at which the leader checks for expired entries.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Maximum size of a value that a batch keeps in memory between its conditions and its writes, in bytes.

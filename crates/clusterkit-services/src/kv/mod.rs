@@ -36,9 +36,9 @@ pub(crate) use read::query;
 use change::Changes;
 
 /// Reason why a command stops early.
-type Stop = crate::Stop<RefusedWrite>;
+type Abort = crate::Abort<RefusedWrite>;
 
-impl From<KvRefusal> for Stop {
+impl From<KvRefusal> for Abort {
     fn from(refusal: KvRefusal) -> Self {
         Self::Refused(refusal.into())
     }
@@ -50,8 +50,8 @@ pub(crate) fn apply(
     command: &KvCommand,
     entry: &LogEntry<'_>,
     state: &mut Transaction<'_>,
-) -> Result<KvResponse, Stop> {
-    command.check().map_err(Stop::Refused)?;
+) -> Result<KvResponse, Abort> {
+    command.check().map_err(Abort::Refused)?;
     let mut changes = Changes::new(namespace, state, entry);
     let response = match command {
         KvCommand::Batch(writes) => KvResponse::BatchWritten(changes.write(writes)?),

@@ -7,7 +7,7 @@ use clusterkit_core::id::PartitionId;
 use clusterkit_data::QueryError;
 
 use super::StoredValue;
-use super::limits::{GATHERED_BYTES_MAX, KEYS_MAX, QUESTIONS_AT_ONCE_MAX};
+use super::limits::{GATHERED_BYTES_MAX, KEYS_MAX, QUERIES_AT_ONCE_MAX};
 use crate::request::{Result, ServiceError, grouped, send_grouped};
 
 /// Reads keys, each with its partition. `read` reads keys of one partition, and may return fewer values than
@@ -41,7 +41,7 @@ where
         }
         Ok(found)
     };
-    let results = send_grouped(grouped(keys), QUESTIONS_AT_ONCE_MAX, read_part).await;
+    let results = send_grouped(grouped(keys), QUERIES_AT_ONCE_MAX, read_part).await;
     results.into_iter().map(Result::flatten).collect()
 }
 

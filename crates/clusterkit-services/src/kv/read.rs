@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clusterkit_core::replica::LogTime;
-use clusterkit_data::{QueryRequest as Asked, View};
+use clusterkit_data::{QueryRequest, View};
 use clusterkit_storage::state_store::{Query, StateError};
 
 use super::limits::{EXAMINED_BYTES_MAX, EXAMINED_ENTRIES_MAX, PAGE_ENTRIES_MAX, READ_BYTES_MAX};
@@ -14,18 +14,18 @@ use clusterkit_api::kv::{EntryInfo, KvQuery, KvQueryResult, Scan, ScanEntry, Sto
 /// Answers a query.
 pub(crate) fn query(
     namespace: &Namespace,
-    question: &KvQuery,
-    asked: &Asked<'_>,
+    query: &KvQuery,
+    request: &QueryRequest<'_>,
     state: &View<'_>,
 ) -> Result<KvQueryResult, StateError> {
-    if let Err(refusal) = question.check() {
+    if let Err(refusal) = query.check() {
         return Ok(KvQueryResult::Refused(refusal));
     }
-    let reader = Reader { namespace, asked, state };
-    Ok(match question {
+    let reader = Reader { namespace, request, state };
+    Ok(match query {
         KvQuery::Describe(keys) => {
-            let entries = reader.each(keys, EXAMINED_BYTES_MAX, |entry, _| entry)?;
-            KvQueryResult::Described { entries, now: asked.now }
+            let entries = reader.read_many(keys, EXAMINED_BYTES_MAX, |entry, _| entry)?;
+            KvQueryResult::Described { entries, now: request.now }
         }
         KvQuery::ExpiryDue => {
             let found = state.range(&first(&row::expiry_range(LogTime(u64::MAX)), None, 1))?;
@@ -36,7 +36,7 @@ pub(crate) fn query(
             let entry = reader.entry(key)?.map(|(entry, bytes)| value(entry, bytes));
             KvQueryResult::Read(entry)
         }
-        KvQuery::ReadMany(keys) => KvQueryResult::ReadMany(reader.each(keys, READ_BYTES_MAX, value)?),
+        KvQuery::ReadMany(keys) => KvQueryResult::ReadMany(reader.read_many(keys, READ_BYTES_MAX, value)?),
         KvQuery::Scan(scan) => reader.scan(scan)?,
         KvQuery::Stats => KvQueryResult::Stats(row::read_stats(state.get(&row::stats_key(namespace))?)),
     })
@@ -45,7 +45,7 @@ pub(crate) fn query(
 struct Reader<'a> {
     namespace: &'a Namespace,
     /// Has the current time.
-    asked: &'a Asked<'a>,
+    request: &'a QueryRequest<'a>,
     state: &'a View<'a>,
 }
 
@@ -60,17 +60,17 @@ impl Reader<'_> {
         // further step reads twice as many rows, because it is needed only if many rows have expired.
         let mut rows_next = entries_max + 1;
         let (mut entries, mut cursor) = (Vec::new(), scan.cursor.clone());
-        let mut behind: Option<Bytes> = cursor.as_ref().map(|key| row::entry_key(self.namespace, key).into());
+        let mut after: Option<Bytes> = cursor.as_ref().map(|key| row::entry_key(self.namespace, key).into());
         while rows_left > 0 && examined_left > 0 {
             // With values, no more is read than fits into the page.
             let bytes_max = if scan.with_values { bytes_left.min(examined_left) } else { examined_left };
-            let query = first(&range, behind.as_ref(), rows_next.min(rows_left));
+            let query = first(&range, after.as_ref(), rows_next.min(rows_left));
             let found = self.state.range(&Query { bytes_max, ..query })?;
             rows_next *= 2;
             for (at, row) in &found.entries {
                 let key = row::key_of(self.namespace, at);
                 let (description, value) = row::read_entry(row.clone());
-                if !has_expired(&description, self.asked) {
+                if !has_expired(&description, self.request) {
                     let bytes = key.len() + if scan.with_values { value.len() } else { 0 };
                     if entries.len() == entries_max || bytes > bytes_left && !entries.is_empty() {
                         return Ok(KvQueryResult::Page { entries, cursor });
@@ -86,17 +86,17 @@ impl Reader<'_> {
             if found.is_complete {
                 return Ok(KvQueryResult::Page { entries, cursor: None });
             }
-            behind = found.entries.last().map(|(at, _)| at.clone());
+            after = found.entries.last().map(|(at, _)| at.clone());
         }
         Ok(KvQueryResult::Page { entries, cursor })
     }
 
     /// Reads entries until their values exceed `bytes_max`. Returns at least one.
-    fn each<T>(
+    fn read_many<T>(
         &self,
         keys: &[Bytes],
         bytes_max: usize,
-        shown: impl Fn(EntryInfo, Bytes) -> T,
+        convert: impl Fn(EntryInfo, Bytes) -> T,
     ) -> Result<Vec<Option<T>>, StateError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for key in keys {
@@ -105,19 +105,19 @@ impl Reader<'_> {
             if bytes > bytes_max && !entries.is_empty() {
                 break;
             }
-            entries.push(found.map(|(entry, value)| shown(entry, value)));
+            entries.push(found.map(|(entry, value)| convert(entry, value)));
         }
         Ok(entries)
     }
 
     fn entry(&self, key: &[u8]) -> Result<Option<(EntryInfo, Bytes)>, StateError> {
         let row = self.state.get(&row::entry_key(self.namespace, key))?;
-        Ok(row.map(row::read_entry).filter(|(entry, _)| !has_expired(entry, self.asked)))
+        Ok(row.map(row::read_entry).filter(|(entry, _)| !has_expired(entry, self.request)))
     }
 }
 
-fn has_expired(entry: &EntryInfo, asked: &Asked<'_>) -> bool {
-    entry.expires_at.is_some_and(|at| asked.has_passed(at))
+fn has_expired(entry: &EntryInfo, request: &QueryRequest<'_>) -> bool {
+    entry.expires_at.is_some_and(|at| request.has_passed(at))
 }
 
 fn value(entry: EntryInfo, bytes: Bytes) -> StoredValue {

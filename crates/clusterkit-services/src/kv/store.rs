@@ -50,7 +50,7 @@ impl KvStore {
     /// still return them.
     pub async fn expire(&self) {
         let task = MaintenanceTask {
-            question: KvQuery::ExpiryDue.encode(&Namespace::default()),
+            query: KvQuery::ExpiryDue.encode(&Namespace::default()),
             due: |response| match KvQueryResult::decode(response) {
                 Ok(KvQueryResult::ExpiryDue(at)) => Some(at),
                 _ => None,
@@ -92,7 +92,7 @@ impl KvStore {
         }
     }
 
-    async fn ask(
+    async fn query(
         &self,
         partition: PartitionId,
         query: &KvQuery,
@@ -238,7 +238,7 @@ impl KvStore {
     /// ([`ServiceError::Query`]).
     pub async fn read(&self, key: &Bytes, options: &RequestOptions) -> Result<Reply<Option<StoredValue>>> {
         let query = KvQuery::Read(key.clone());
-        self.ask(self.partition(key)?, &query, options).await?.try_map(|result| match result {
+        self.query(self.partition(key)?, &query, options).await?.try_map(|result| match result {
             KvQueryResult::Read(entry) => Ok(entry),
             _ => Err(UNEXPECTED),
         })
@@ -256,7 +256,7 @@ impl KvStore {
         options: &RequestOptions,
     ) -> Result<Reply<(Option<EntryInfo>, LogTime)>> {
         let query = KvQuery::Describe(vec![key.clone()]);
-        self.ask(self.partition(key)?, &query, options).await?.try_map(|result| match result {
+        self.query(self.partition(key)?, &query, options).await?.try_map(|result| match result {
             KvQueryResult::Described { mut entries, now } => Ok((entries.pop().ok_or(UNEXPECTED)?, now)),
             _ => Err(UNEXPECTED),
         })
@@ -276,7 +276,7 @@ impl KvStore {
             // Queries may wait for each other, so each gets the remaining time.
             let deadline = until.since(self.data.now());
             let options = RequestOptions { deadline, ..options.clone() };
-            match self.ask(partition, &KvQuery::ReadMany(keys), &options).await?.value {
+            match self.query(partition, &KvQuery::ReadMany(keys), &options).await?.value {
                 KvQueryResult::ReadMany(entries) if !entries.is_empty() => Ok(entries),
                 _ => Err(UNEXPECTED),
             }
@@ -310,7 +310,7 @@ impl KvStore {
                 return Ok(ScanPage { entries, cursor: Some(ScanCursor { partition, key }) });
             }
             let part = Scan { cursor: key.take(), entries_max, bytes_max: bytes_left, ..scan.clone() };
-            let found = self.ask(partition, &KvQuery::Scan(part), options).await?.value;
+            let found = self.query(partition, &KvQuery::Scan(part), options).await?.value;
             let KvQueryResult::Page { entries: more, cursor: rest } = found else { return Err(UNEXPECTED) };
             let bytes = |entry: &ScanEntry| entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len);
             let bytes: usize = more.iter().map(bytes).sum();
@@ -331,7 +331,7 @@ impl KvStore {
     pub async fn stats(&self, options: &RequestOptions) -> Result<KvStats> {
         let mut stats = KvStats::default();
         for partition in self.partitions()? {
-            let KvQueryResult::Stats(part) = self.ask(partition, &KvQuery::Stats, options).await?.value
+            let KvQueryResult::Stats(part) = self.query(partition, &KvQuery::Stats, options).await?.value
             else {
                 return Err(UNEXPECTED);
             };

@@ -9,25 +9,25 @@ use clusterkit_storage::state_store::StateError;
 
 use super::change::Changes;
 use super::limits::{BATCH_WRITTEN_BYTES_MAX, KEPT_BYTES_MAX, OLD_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
-use super::{Stop, Version, row};
+use super::{Abort, Version, row};
 use clusterkit_api::kv::{
     Change, Condition, EntryInfo, Expiry, KvEventKind, KvLimit, KvRefusal, Write, WriteOutcome,
 };
 
 impl Changes<'_, '_> {
     /// Carries out all writes or none. Returns the result of each.
-    pub(super) fn write(&mut self, writes: &[Write]) -> Result<Vec<WriteOutcome>, Stop> {
+    pub(super) fn write(&mut self, writes: &[Write]) -> Result<Vec<WriteOutcome>, Abort> {
         let mut draft = Draft { changes: self, slots: BTreeMap::new(), written_bytes: 0, returned_bytes: 0 };
         for (position, write) in writes.iter().enumerate() {
             draft.load(&write.key)?;
-            draft.check(write).map_err(|refusal| Stop::from(refusal).at(position))?;
+            draft.check(write).map_err(|refusal| Abort::from(refusal).at(position))?;
         }
         let mut outcomes = Vec::with_capacity(writes.len());
         for (position, write) in writes.iter().enumerate() {
-            outcomes.push(draft.carry_out(write).map_err(|stop| stop.at(position))?);
+            outcomes.push(draft.apply(write).map_err(|abort| abort.at(position))?);
         }
         for (key, slot) in draft.slots {
-            slot.settle(key, self);
+            slot.store(key, self);
         }
         Ok(outcomes)
     }
@@ -83,7 +83,7 @@ impl<'a> Draft<'a, '_, '_> {
         }
     }
 
-    fn carry_out(&mut self, write: &'a Write) -> Result<WriteOutcome, Stop> {
+    fn apply(&mut self, write: &'a Write) -> Result<WriteOutcome, Abort> {
         let key = &write.key;
         match &write.change {
             Change::Append(suffix) => self.append(key, suffix),
@@ -98,7 +98,7 @@ impl<'a> Draft<'a, '_, '_> {
         }
     }
 
-    fn append(&mut self, key: &'a Bytes, suffix: &Bytes) -> Result<WriteOutcome, Stop> {
+    fn append(&mut self, key: &'a Bytes, suffix: &Bytes) -> Result<WriteOutcome, Abort> {
         let value = self.value(key)?.unwrap_or_default();
         KvLimit::ValueBytes.check(value.len() + suffix.len(), VALUE_BYTES_MAX)?;
         let value: Bytes = [&value[..], suffix].concat().into();
@@ -107,7 +107,7 @@ impl<'a> Draft<'a, '_, '_> {
         Ok(WriteOutcome::Appended { value_bytes, version: self.changes.version })
     }
 
-    fn count(&mut self, key: &'a Bytes, step: impl Fn(i64) -> Option<i64>) -> Result<WriteOutcome, Stop> {
+    fn count(&mut self, key: &'a Bytes, step: impl Fn(i64) -> Option<i64>) -> Result<WriteOutcome, Abort> {
         let number = self.value(key)?.map_or(Some(0), |value| read_number(&value));
         let value = step(number.ok_or(KvRefusal::NotANumber)?).ok_or(KvRefusal::NumberOverflow)?;
         self.set(key, value.to_string().into(), self.expires_at(key))?;
@@ -120,13 +120,13 @@ impl<'a> Draft<'a, '_, '_> {
         WriteOutcome::Deleted { existed }
     }
 
-    fn expire(&mut self, key: &'a Bytes, expires_at: LogTime) -> Result<WriteOutcome, Stop> {
+    fn expire(&mut self, key: &'a Bytes, expires_at: LogTime) -> Result<WriteOutcome, Abort> {
         let value = self.value(key)?.ok_or(KvRefusal::NotFound)?;
         self.set(key, value, Some(expires_at))?;
         Ok(WriteOutcome::Expires { expires_at, version: self.changes.version })
     }
 
-    fn get_set(&mut self, key: &'a Bytes, value: &Bytes, expiry: Expiry) -> Result<WriteOutcome, Stop> {
+    fn get_set(&mut self, key: &'a Bytes, value: &Bytes, expiry: Expiry) -> Result<WriteOutcome, Abort> {
         let old_value = self.value(key)?;
         self.returned_bytes += old_value.as_ref().map_or(0, Bytes::len);
         KvLimit::OldValueBytes.check(self.returned_bytes, OLD_VALUE_BYTES_MAX)?;
@@ -134,7 +134,7 @@ impl<'a> Draft<'a, '_, '_> {
         Ok(WriteOutcome::GetSet { old_value, version: self.changes.version })
     }
 
-    fn persist(&mut self, key: &'a Bytes) -> Result<WriteOutcome, Stop> {
+    fn persist(&mut self, key: &'a Bytes) -> Result<WriteOutcome, Abort> {
         if let Some(Entry { version, expires_at: None, .. }) = self.live(key) {
             return Ok(WriteOutcome::Persisted { changed: false, version: *version });
         }
@@ -143,7 +143,7 @@ impl<'a> Draft<'a, '_, '_> {
         Ok(WriteOutcome::Persisted { changed: true, version: self.changes.version })
     }
 
-    fn put(&mut self, key: &'a Bytes, value: &Bytes, expiry: Expiry) -> Result<WriteOutcome, Stop> {
+    fn put(&mut self, key: &'a Bytes, value: &Bytes, expiry: Expiry) -> Result<WriteOutcome, Abort> {
         let replaced = self.live(key).is_some();
         let expires_at = match expiry {
             Expiry::Keep => self.expires_at(key),
@@ -192,7 +192,7 @@ impl<'a> Draft<'a, '_, '_> {
 impl Slot {
     /// Stores the result. If an expired entry is replaced, it is removed first, so that watchers get its
     /// event.
-    fn settle(self, key: &Bytes, changes: &mut Changes<'_, '_>) {
+    fn store(self, key: &Bytes, changes: &mut Changes<'_, '_>) {
         let at = (changes.namespace, key);
         let live = self.stored.filter(|stored| !row::has_expired(stored.expires_at, changes.now));
         match self.entry {

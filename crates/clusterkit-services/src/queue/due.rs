@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use super::Stop;
-use super::ledger::{Ledger, place};
+use super::Abort;
+use super::change::{Changes, index_key};
 use super::limits::{DUE_MAX, GARBAGE_QUEUES_MAX, GARBAGE_ROWS_MAX, LOST_LEASES_MAX};
-use super::row::{self, Due, Job, Named, Owned};
+use super::row::{self, Due, Job, KeyRow, Owned};
 use clusterkit_api::queue::{JobId, JobState, QueueId, QueueResponse};
 
-impl Ledger<'_, '_> {
-    pub(super) fn tick(&mut self) -> Result<QueueResponse, Stop> {
+impl Changes<'_, '_> {
+    pub(super) fn tick(&mut self) -> Result<QueueResponse, Abort> {
         let (jobs, more) = self.advance()?;
         let is_clean = self.clean()?;
         Ok(QueueResponse::Done { jobs, more: more || !is_clean })
@@ -17,7 +17,7 @@ impl Ledger<'_, '_> {
 
     /// Processes everything that is due, the earliest first. Returns the number of processed timers, and true if
     /// there are more.
-    pub(super) fn advance(&mut self) -> Result<(u32, bool), Stop> {
+    pub(super) fn advance(&mut self) -> Result<(u32, bool), Abort> {
         let found = self.range(&row::timers(self.now), DUE_MAX)?;
         let count = u32::try_from(found.entries.len()).expect("the number is limited");
         for (timer, _) in found.entries {
@@ -30,8 +30,8 @@ impl Ledger<'_, '_> {
                 (at, Due::Key(queue, key)) => {
                     self.state.delete(timer);
                     let row = row::key(queue, &key);
-                    let named: Option<Named> = self.state.get(&row)?.map(row::read);
-                    if named.is_some_and(|named| named.until == at) {
+                    let key_row: Option<KeyRow> = self.state.get(&row)?.map(row::read);
+                    if key_row.is_some_and(|key_row| key_row.until == at) {
                         self.state.delete(row);
                     }
                 }
@@ -41,7 +41,7 @@ impl Ledger<'_, '_> {
         Ok((count, !found.is_complete))
     }
 
-    fn job_due(&mut self, id: JobId, mut job: Job) -> Result<(), Stop> {
+    fn job_due(&mut self, id: JobId, mut job: Job) -> Result<(), Abort> {
         let state = match job.state {
             JobState::Leased { until, .. } => {
                 self.queue(id.queue)?.totals.expired += 1;
@@ -56,11 +56,11 @@ impl Ledger<'_, '_> {
             JobState::Delayed { until } => JobState::Ready { since: until },
             JobState::Blocked { .. } | JobState::Dead { .. } | JobState::Ready { .. } => return Ok(()),
         };
-        Ok(self.place(id, &mut job, state)?)
+        Ok(self.set_state(id, &mut job, state)?)
     }
 
     /// Removes rows of deleted queues, together with their timers. Returns true if none are left.
-    fn clean(&mut self) -> Result<bool, Stop> {
+    fn clean(&mut self) -> Result<bool, Abort> {
         let garbage = self.range(&row::all_garbage(), GARBAGE_QUEUES_MAX)?;
         let mut rows_max = GARBAGE_ROWS_MAX;
         for (row, _) in garbage.entries {
@@ -89,11 +89,11 @@ impl Ledger<'_, '_> {
             Owned::Head => {}
             Owned::Job(id) => {
                 self.state.delete(row::body(id));
-                self.state.delete(place(id, &row::read(value)));
+                self.state.delete(index_key(id, &row::read(value)));
             }
             Owned::Key(key) => {
-                let named: Named = row::read(value);
-                self.state.delete(row::timer(named.until, &Due::Key(queue, key)));
+                let key_row: KeyRow = row::read(value);
+                self.state.delete(row::timer(key_row.until, &Due::Key(queue, key)));
             }
         }
         self.state.delete(row);

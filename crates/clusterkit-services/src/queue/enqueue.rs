@@ -6,10 +6,10 @@ use bytes::Bytes;
 use clusterkit_core::replica::LogTime;
 use clusterkit_storage::state_store::StateError;
 
-use super::ledger::Ledger;
+use super::change::Changes;
 use super::limits::{KEY_LIFETIME, REQUEST_KEY, REQUEST_KEY_LIFETIME};
-use super::row::{self, Body, Bucket, Due, Job, Named};
-use super::{RateLimit, Stop, later};
+use super::row::{self, Body, Bucket, Due, Job, KeyRow};
+use super::{Abort, RateLimit, later};
 use clusterkit_api::codec::millis;
 use clusterkit_api::queue::{
     EnqueuedJob, JobId, JobState, NewJob, QueueId, QueueLimit, QueueName, QueueRefusal, QueueResponse,
@@ -18,13 +18,13 @@ use clusterkit_api::queue::{
 /// Cost of a job, in millionths of a token.
 const TOKEN_MICROS: u64 = 1_000_000;
 
-impl Ledger<'_, '_> {
+impl Changes<'_, '_> {
     pub(super) fn enqueue(
         &mut self,
         name: &QueueName,
         lanes: Option<u32>,
         jobs: &[NewJob],
-    ) -> Result<QueueResponse, Stop> {
+    ) -> Result<QueueResponse, Abort> {
         let found = self.find(name)?;
         self.check_lanes(found, lanes)?;
         let mut known = match found {
@@ -39,7 +39,7 @@ impl Ledger<'_, '_> {
                 queue.bucket = queue.bucket.take(rate, count, now)?;
             }
         }
-        let queue = found.unwrap_or_else(|| self.make(name));
+        let queue = found.unwrap_or_else(|| self.create(name));
         if jobs.iter().any(|job| job.group.is_some()) {
             // Delayed jobs of the same groups that are due come before the new jobs.
             self.advance()?;
@@ -53,7 +53,7 @@ impl Ledger<'_, '_> {
             let job = JobId { queue, entry: self.entry, index };
             index += 1;
             if let Some(key) = &new.key {
-                self.name(key, job)?;
+                self.assign_key(key, job)?;
                 known.insert(key.clone(), job);
             }
             self.add_new(job, new)?;
@@ -63,12 +63,12 @@ impl Ledger<'_, '_> {
     }
 
     /// Returns the jobs that already exist for the keys of new jobs.
-    fn known(&self, queue: QueueId, jobs: &[NewJob]) -> Result<BTreeMap<Bytes, JobId>, Stop> {
+    fn known(&self, queue: QueueId, jobs: &[NewJob]) -> Result<BTreeMap<Bytes, JobId>, Abort> {
         let mut known = BTreeMap::new();
         for key in jobs.iter().filter_map(|job| job.key.as_ref()) {
-            let named: Option<Named> = self.state.get(&row::key(queue, key))?.map(row::read);
-            if let Some(named) = named.filter(|named| named.until > self.now) {
-                known.insert(key.clone(), named.job);
+            let key_row: Option<KeyRow> = self.state.get(&row::key(queue, key))?.map(row::read);
+            if let Some(key_row) = key_row.filter(|key_row| key_row.until > self.now) {
+                known.insert(key.clone(), key_row.job);
             }
         }
         Ok(known)
@@ -101,15 +101,15 @@ impl Ledger<'_, '_> {
     }
 
     /// Assigns a key to a job. If the key has expired but wasn't removed yet, its old timer is removed.
-    fn name(&mut self, key: &Bytes, job: JobId) -> Result<(), StateError> {
+    fn assign_key(&mut self, key: &Bytes, job: JobId) -> Result<(), StateError> {
         let (row, due) = (row::key(job.queue, key), Due::Key(job.queue, key.clone()));
-        let before: Option<Named> = self.state.get(&row)?.map(row::read);
+        let before: Option<KeyRow> = self.state.get(&row)?.map(row::read);
         if let Some(before) = before {
             self.state.delete(row::timer(before.until, &due));
         }
         let lifetime = if is_of_request(key) { REQUEST_KEY_LIFETIME } else { KEY_LIFETIME };
         let until = later(self.now, lifetime);
-        self.state.put(row, row::write(&Named { job, until }));
+        self.state.put(row, row::write(&KeyRow { job, until }));
         self.state.put(row::timer(until, &due), Bytes::new());
         Ok(())
     }
@@ -144,11 +144,11 @@ impl Bucket {
         }
         // A thousandth of a token per second is a millionth per millisecond.
         let gained = (now.0.saturating_sub(self.filled_at.0)).saturating_mul(rate.refill_millis);
-        let there = self.tokens_micros.saturating_add(gained).min(capacity(rate));
-        match there.checked_sub(wanted) {
+        let available = self.tokens_micros.saturating_add(gained).min(capacity(rate));
+        match available.checked_sub(wanted) {
             Some(tokens_micros) => Ok(Self { tokens_micros, filled_at: now }),
             None => {
-                let after_millis = (wanted - there).div_ceil(rate.refill_millis);
+                let after_millis = (wanted - available).div_ceil(rate.refill_millis);
                 Err(QueueRefusal::RateLimited { after_millis })
             }
         }

@@ -64,20 +64,20 @@ pub(super) fn spread(
     (lanes, turn): (u32, u32),
     request: Option<SessionRequest>,
 ) -> BTreeMap<u32, (Vec<usize>, Vec<NewJob>)> {
-    grouped(jobs.into_iter().enumerate().map(|(place, mut job)| {
+    grouped(jobs.into_iter().enumerate().map(|(position, mut job)| {
         let name = job.group.as_ref().or(job.key.as_ref());
         let lane = name.map_or(turn, |name| KeyHash::Crc16Slots.partition_of(name, lanes).0);
         if let Some(request) = request {
-            job.key.get_or_insert_with(|| key(request, place));
+            job.key.get_or_insert_with(|| key(request, position));
         }
         (lane, job)
     }))
 }
 
 /// The first byte keeps these keys apart from keys of users.
-fn key(request: SessionRequest, place: usize) -> Bytes {
+fn key(request: SessionRequest, position: usize) -> Bytes {
     let SessionRequest { session, sequence } = request;
-    let name = format!("{}.{}.{sequence}.{place}", session.epoch, session.offset);
+    let name = format!("{}.{}.{sequence}.{position}", session.epoch, session.offset);
     [&[REQUEST_KEY], name.as_bytes()].concat().into()
 }
 

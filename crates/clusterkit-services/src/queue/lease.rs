@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clusterkit_core::replica::LogTime;
 
-use super::ledger::Ledger;
+use super::change::Changes;
 use super::limits::{ANSWERED_BYTES_MAX, BACKOFF_FIRST, BACKOFF_MAX, JITTER_PERCENT, JOBS_MAX};
 use super::row::{self, Body, Job};
-use super::{Stop, later};
+use super::{Abort, later};
 use clusterkit_api::codec::millis;
 use clusterkit_api::queue::{
     JobId, JobLease, JobState, LeaseId, LeasedJob, Millis, QueueName, QueueResponse, SettleOutcome,
@@ -17,17 +17,17 @@ use clusterkit_api::queue::{
 pub(super) struct Failure<'a> {
     pub(super) reason: &'a str,
     pub(super) delay: Option<Millis>,
-    pub(super) chance: u64,
+    pub(super) seed: u64,
 }
 
-impl Ledger<'_, '_> {
+impl Changes<'_, '_> {
     pub(super) fn lease(
         &mut self,
         name: &QueueName,
         lanes: Option<u32>,
         jobs_max: u32,
         visibility: Option<Millis>,
-    ) -> Result<QueueResponse, Stop> {
+    ) -> Result<QueueResponse, Abort> {
         let queue = self.existing(name)?;
         self.check_lanes(Some(queue), lanes)?;
         self.advance()?;
@@ -39,69 +39,69 @@ impl Ledger<'_, '_> {
         let until = later(self.now, visibility.unwrap_or(settings.visibility).0);
         let jobs_max = (jobs_max as usize).clamp(1, JOBS_MAX);
         let mut bytes = 0;
-        for (place, _) in self.range(&row::owned(row::READY, queue).all(), jobs_max)?.entries {
-            let job = row::read_place(queue, &place);
+        for (key, _) in self.range(&row::owned(row::READY, queue).all(), jobs_max)?.entries {
+            let job = row::read_job_id(queue, &key);
             let found = self.state.get(&row::body(job))?.expect("a ready job has a body");
             bytes += found.len();
             if bytes > ANSWERED_BYTES_MAX && !leased.is_empty() {
                 break;
             }
-            leased.push(self.give(job, row::read(&found), until)?);
+            leased.push(self.grant(job, row::read(&found), until)?);
         }
         self.queue(queue)?.totals.leased += leased.len() as u64;
         Ok(QueueResponse::Leased(leased))
     }
 
-    fn give(&mut self, id: JobId, body: Body, until: LogTime) -> Result<LeasedJob, Stop> {
+    fn grant(&mut self, id: JobId, body: Body, until: LogTime) -> Result<LeasedJob, Abort> {
         let mut job = self.job(id)?.expect("a ready job exists");
         let lease = LeaseId(self.entry);
         (job.lease, job.tries) = (Some(lease), job.tries.saturating_add(1));
-        self.place(id, &mut job, JobState::Leased { lease, until })?;
+        self.set_state(id, &mut job, JobState::Leased { lease, until })?;
         let (Body { payload, headers }, Job { priority, tries, enqueued_at, .. }) = (body, job);
         Ok(LeasedJob { job: id, lease, until, payload, headers, priority, tries, enqueued_at })
     }
 
-    pub(super) fn ack(&mut self, held: &[JobLease]) -> Result<QueueResponse, Stop> {
-        self.each_held(held, |ledger, id, job| {
-            ledger.remove(id, &job)?;
-            ledger.queue(id.queue)?.totals.acked += 1;
+    pub(super) fn ack(&mut self, held: &[JobLease]) -> Result<QueueResponse, Abort> {
+        self.each_held(held, |changes, id, job| {
+            changes.remove(id, &job)?;
+            changes.queue(id.queue)?.totals.acked += 1;
             Ok(SettleOutcome::Done)
         })
     }
 
-    pub(super) fn extend(&mut self, held: &[JobLease], visibility: Duration) -> Result<QueueResponse, Stop> {
+    pub(super) fn extend(&mut self, held: &[JobLease], visibility: Duration) -> Result<QueueResponse, Abort> {
         let until = later(self.now, visibility);
-        self.each_held(held, |ledger, id, mut job| {
+        self.each_held(held, |changes, id, mut job| {
             // A later job of the group may have started since the lease expired.
-            if !ledger.is_its_turn(id, &job)? {
+            if !changes.claim_head(id, &job)? {
                 return Ok(SettleOutcome::Stale);
             }
             let lease = job.lease.expect("the lease was checked");
             recover_lease(&mut job);
-            ledger.place(id, &mut job, JobState::Leased { lease, until })?;
+            changes.set_state(id, &mut job, JobState::Leased { lease, until })?;
             Ok(SettleOutcome::Done)
         })
     }
 
-    pub(super) fn nack(&mut self, held: &[JobLease], failure: &Failure<'_>) -> Result<QueueResponse, Stop> {
+    pub(super) fn nack(&mut self, held: &[JobLease], failure: &Failure<'_>) -> Result<QueueResponse, Abort> {
         let now = self.now;
-        self.each_held(held, |ledger, id, mut job| {
-            ledger.queue(id.queue)?.totals.nacked += 1;
+        self.each_held(held, |changes, id, mut job| {
+            changes.queue(id.queue)?.totals.nacked += 1;
             recover_lease(&mut job);
             (job.lease, job.failures) = (None, job.failures.saturating_add(1));
             let delay =
-                failure.delay.map_or_else(|| backoff(job.failures, mixed(failure.chance, id)), |it| it.0);
+                failure.delay.map_or_else(|| backoff(job.failures, mixed(failure.seed, id)), |it| it.0);
             let state = match (job.failures > job.retries_max, millis::of(delay)) {
                 (true, _) => JobState::Dead { at: now, reason: failure.reason.to_owned() },
                 (false, 0) => JobState::Ready { since: now },
                 (false, _) => JobState::Delayed { until: later(now, delay) },
             };
-            ledger.place(id, &mut job, state)?;
+            changes.set_state(id, &mut job, state)?;
             Ok(SettleOutcome::Done)
         })
     }
 
-    pub(super) fn cancel(&mut self, jobs: &[JobId]) -> Result<QueueResponse, Stop> {
+    pub(super) fn cancel(&mut self, jobs: &[JobId]) -> Result<QueueResponse, Abort> {
         let mut outcomes = Vec::with_capacity(jobs.len());
         for id in jobs {
             let job = self.job_in(*id)?;
@@ -118,8 +118,8 @@ impl Ledger<'_, '_> {
     fn each_held(
         &mut self,
         held: &[JobLease],
-        act: impl Fn(&mut Self, JobId, Job) -> Result<SettleOutcome, Stop>,
-    ) -> Result<QueueResponse, Stop> {
+        act: impl Fn(&mut Self, JobId, Job) -> Result<SettleOutcome, Abort>,
+    ) -> Result<QueueResponse, Abort> {
         let mut outcomes = Vec::with_capacity(held.len());
         for JobLease { job: id, lease } in held {
             outcomes.push(match self.job_in(*id)? {
@@ -141,16 +141,16 @@ fn recover_lease(job: &mut Job) {
 
 /// Returns the delay after a number of failures: [`BACKOFF_FIRST`], doubled with each further failure, with
 /// jitter.
-fn backoff(failures: u32, chance: u64) -> Duration {
+fn backoff(failures: u32, seed: u64) -> Duration {
     let doublings = failures.saturating_sub(1).min(32);
     let delay = millis::of(BACKOFF_FIRST).saturating_mul(1 << doublings).min(millis::of(BACKOFF_MAX));
-    let percent = 100 - JITTER_PERCENT + chance % (2 * JITTER_PERCENT + 1);
+    let percent = 100 - JITTER_PERCENT + seed % (2 * JITTER_PERCENT + 1);
     Duration::from_millis(delay * percent / 100)
 }
 
 /// Derives a random number for each job from the random number of the command (a step of SplitMix64).
-fn mixed(chance: u64, id: JobId) -> u64 {
-    let mut mixed = chance ^ id.entry.rotate_left(32) ^ u64::from(id.index);
+fn mixed(seed: u64, id: JobId) -> u64 {
+    let mut mixed = seed ^ id.entry.rotate_left(32) ^ u64::from(id.index);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn each_failure_doubles_the_delay() {
         let check =
-            |failures, chance, expect| assert_eq!(backoff(failures, chance), Duration::from_millis(expect));
+            |failures, seed, expect| assert_eq!(backoff(failures, seed), Duration::from_millis(expect));
         check(1, 10, 100);
         check(1, 0, 90);
         check(1, 20, 110);

@@ -26,19 +26,19 @@ pub(super) const GARBAGE_ROWS_MAX: usize = 2_048;
 pub(super) const HEAD_START: Duration = Duration::from_millis(50);
 /// Timeout for asking a lane whether it has jobs. A lane may have no leader at the moment and must not delay
 /// the others.
-pub(super) const LANE_PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const LANE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of queues with several lanes that a node remembers. Above it, the node forgets all and
 /// learns them again.
 pub(super) const LANES_KNOWN_MAX: usize = 4_096;
 /// Maximum number of partitions that are queried concurrently.
 pub(super) const PARTITIONS_AT_ONCE_MAX: usize = 16;
-/// Maximum number of rows that a command changes for one of its jobs: job, body, place, key, timer of the
+/// Maximum number of rows that a command changes for one of its jobs: job, body, index row, key, timer of the
 /// key, and [`GROUP_ROWS`].
 const JOB_ROWS: usize = 5 + GROUP_ROWS;
-/// Maximum number of rows that change for a due job: job, old place, new place, and [`GROUP_ROWS`].
+/// Maximum number of rows that change for a due job: job, old and new index row, and [`GROUP_ROWS`].
 const DUE_ROWS: usize = 3 + GROUP_ROWS;
-/// Maximum number of rows that change when a group gets another head: old head, new head, job, old place and
-/// new place.
+/// Maximum number of rows that change when a group gets another head: old head, new head, job, old and new
+/// index row.
 const GROUP_ROWS: usize = 5;
 /// Maximum size of a row without data of users, in bytes.
 const ROW_BYTES_MAX: usize = 128 + NAMESPACE_BYTES_MAX + QUEUE_BYTES_MAX;

@@ -1,8 +1,8 @@
 //! Commands that change a queue or many of its jobs.
 
-use super::Stop;
+use super::Abort;
+use super::change::Changes;
 use super::lanes::share;
-use super::ledger::Ledger;
 use super::limits::DUE_MAX;
 use super::row::{self, Bucket, Job};
 use clusterkit_api::queue::{
@@ -10,18 +10,18 @@ use clusterkit_api::queue::{
     QueueSettings,
 };
 
-impl Ledger<'_, '_> {
+impl Changes<'_, '_> {
     pub(super) fn configure(
         &mut self,
         name: &QueueName,
         change: &QueueSetting,
-    ) -> Result<QueueResponse, Stop> {
+    ) -> Result<QueueResponse, Abort> {
         if let QueueSetting::Lanes(lanes) = change {
             self.check_lanes_change(name, *lanes)?;
         }
         let queue = match self.find(name)? {
             Some(queue) => queue,
-            None => self.make(name),
+            None => self.create(name),
         };
         let wakes_workers = match change {
             QueueSetting::Paused(false) => self.queue(queue)?.counts.ready > 0,
@@ -56,7 +56,7 @@ impl Ledger<'_, '_> {
     /// Refuses a change of the number of lanes, unless the queue is empty and has one lane. A node that knows of
     /// several lanes relies on their number, so it can never change again. Existing jobs and keys would be in the
     /// wrong lane.
-    fn check_lanes_change(&mut self, name: &QueueName, lanes: u32) -> Result<(), Stop> {
+    fn check_lanes_change(&mut self, name: &QueueName, lanes: u32) -> Result<(), Abort> {
         let found = self.find(name)?;
         let known = self.lanes(found)?;
         if known == lanes {
@@ -72,38 +72,38 @@ impl Ledger<'_, '_> {
         if known == 1 && is_empty { Ok(()) } else { Err(QueueRefusal::LanesFixed(known).into()) }
     }
 
-    pub(super) fn delete(&mut self, name: &QueueName) -> Result<QueueResponse, Stop> {
-        let mut queue = self.end(name)?;
+    pub(super) fn delete(&mut self, name: &QueueName) -> Result<QueueResponse, Abort> {
+        let mut queue = self.unregister(name)?;
         let jobs = total(queue.counts);
         // Keep the queue if it has several lanes. Nodes that know the number of lanes go on to use all of them,
         // and other nodes have to learn it from the first lane.
         if queue.settings.lanes > 1 {
             queue.settings = QueueSettings { lanes: queue.settings.lanes, ..QueueSettings::default() };
             (queue.counts, queue.totals) = (JobCounts::default(), JobTotals::default());
-            self.begin(queue);
+            self.register(queue);
         }
         Ok(done(jobs, false))
     }
 
-    pub(super) fn purge(&mut self, name: &QueueName) -> Result<QueueResponse, Stop> {
-        let mut queue = self.end(name)?;
+    pub(super) fn purge(&mut self, name: &QueueName) -> Result<QueueResponse, Abort> {
+        let mut queue = self.unregister(name)?;
         let jobs = total(queue.counts);
         queue.counts = JobCounts::default();
-        self.begin(queue);
+        self.register(queue);
         Ok(done(jobs, false))
     }
 
-    pub(super) fn purge_dead(&mut self, name: &QueueName, jobs_max: u32) -> Result<QueueResponse, Stop> {
+    pub(super) fn purge_dead(&mut self, name: &QueueName, jobs_max: u32) -> Result<QueueResponse, Abort> {
         let queue = self.existing(name)?;
-        self.each_dead(queue, jobs_max, |ledger, id, job| Ok(ledger.discard(id, &job)?))
+        self.each_dead(queue, jobs_max, |changes, id, job| Ok(changes.discard(id, &job)?))
     }
 
-    pub(super) fn replay(&mut self, name: &QueueName, jobs_max: u32) -> Result<QueueResponse, Stop> {
+    pub(super) fn replay(&mut self, name: &QueueName, jobs_max: u32) -> Result<QueueResponse, Abort> {
         let queue = self.existing(name)?;
         let since = self.now;
-        self.each_dead(queue, jobs_max, |ledger, id, mut job| {
+        self.each_dead(queue, jobs_max, |changes, id, mut job| {
             (job.tries, job.failures, job.lost_leases) = (0, 0, 0);
-            Ok(ledger.place(id, &mut job, JobState::Ready { since })?)
+            Ok(changes.set_state(id, &mut job, JobState::Ready { since })?)
         })
     }
 
@@ -111,10 +111,10 @@ impl Ledger<'_, '_> {
         &mut self,
         queue: QueueId,
         jobs_max: u32,
-        act: impl Fn(&mut Self, JobId, Job) -> Result<(), Stop>,
-    ) -> Result<QueueResponse, Stop> {
+        act: impl Fn(&mut Self, JobId, Job) -> Result<(), Abort>,
+    ) -> Result<QueueResponse, Abort> {
         let found = self.range(&row::owned(row::DEAD, queue).all(), (jobs_max as usize).clamp(1, DUE_MAX))?;
-        let mut dead: Vec<_> = found.entries.iter().map(|(place, _)| row::read_place(queue, place)).collect();
+        let mut dead: Vec<_> = found.entries.iter().map(|(key, _)| row::read_job_id(queue, key)).collect();
         // Jobs that become ready together keep the order in which they were added, also within their groups.
         dead.sort_unstable();
         let jobs = dead.len() as u64;

@@ -22,11 +22,11 @@
 //! | blocked | `w` queue length-of-group (1) group since (8) job | |
 //! | timer | `t` time (8) `j` queue job, or `k` queue idempotency-key | |
 
+mod change;
 mod due;
 mod enqueue;
 mod lanes;
 mod lease;
-mod ledger;
 mod limits;
 mod manage;
 mod read;
@@ -48,13 +48,13 @@ pub use store::{JobPage, LeaseRequest, QueueStore, ReadyWatch};
 
 pub(crate) use read::query;
 
+use change::Changes;
 use lease::Failure;
-use ledger::Ledger;
 
 /// Reason why a command stops early.
-type Stop = crate::Stop<QueueRefusal>;
+type Abort = crate::Abort<QueueRefusal>;
 
-impl From<QueueRefusal> for Stop {
+impl From<QueueRefusal> for Abort {
     fn from(refusal: QueueRefusal) -> Self {
         Self::Refused(refusal)
     }
@@ -66,28 +66,28 @@ pub(crate) fn apply(
     command: &QueueCommand,
     entry: &LogEntry<'_>,
     state: &mut Transaction<'_>,
-) -> Result<QueueResponse, Stop> {
+) -> Result<QueueResponse, Abort> {
     command.check()?;
-    let mut ledger = Ledger::new(namespace, state, entry);
+    let mut changes = Changes::new(namespace, state, entry);
     let response = match command {
-        QueueCommand::Ack(jobs) => ledger.ack(jobs),
-        QueueCommand::Cancel(jobs) => ledger.cancel(jobs),
-        QueueCommand::Configure { queue, change } => ledger.configure(queue, change),
-        QueueCommand::Delete(queue) => ledger.delete(queue),
-        QueueCommand::Enqueue { queue, jobs, lanes } => ledger.enqueue(queue, *lanes, jobs),
-        QueueCommand::Extend { jobs, visibility } => ledger.extend(jobs, *visibility),
+        QueueCommand::Ack(jobs) => changes.ack(jobs),
+        QueueCommand::Cancel(jobs) => changes.cancel(jobs),
+        QueueCommand::Configure { queue, change } => changes.configure(queue, change),
+        QueueCommand::Delete(queue) => changes.delete(queue),
+        QueueCommand::Enqueue { queue, jobs, lanes } => changes.enqueue(queue, *lanes, jobs),
+        QueueCommand::Extend { jobs, visibility } => changes.extend(jobs, *visibility),
         QueueCommand::Lease { queue, jobs_max, visibility, lanes } => {
-            ledger.lease(queue, *lanes, *jobs_max, *visibility)
+            changes.lease(queue, *lanes, *jobs_max, *visibility)
         }
         QueueCommand::Nack { jobs, reason, delay, chance } => {
-            ledger.nack(jobs, &Failure { reason, delay: *delay, chance: *chance })
+            changes.nack(jobs, &Failure { reason, delay: *delay, seed: *chance })
         }
-        QueueCommand::Purge(queue) => ledger.purge(queue),
-        QueueCommand::PurgeDead { queue, jobs_max } => ledger.purge_dead(queue, *jobs_max),
-        QueueCommand::Replay { queue, jobs_max } => ledger.replay(queue, *jobs_max),
-        QueueCommand::Tick => ledger.tick(),
+        QueueCommand::Purge(queue) => changes.purge(queue),
+        QueueCommand::PurgeDead { queue, jobs_max } => changes.purge_dead(queue, *jobs_max),
+        QueueCommand::Replay { queue, jobs_max } => changes.replay(queue, *jobs_max),
+        QueueCommand::Tick => changes.tick(),
     }?;
-    ledger.finish()?;
+    changes.finish()?;
     Ok(response)
 }
 

@@ -19,17 +19,17 @@ use clusterkit_api::queue::{
 /// Answers a query.
 pub(crate) fn query(
     namespace: &Namespace,
-    question: &QueueQuery,
+    query: &QueueQuery,
     now: LogTime,
     state: &View<'_>,
 ) -> Result<QueueQueryResult, StateError> {
     let reader = Reader { namespace, now, state };
-    match question {
+    match query {
         QueueQuery::Due => reader.due(),
-        QueueQuery::Everything(behind) => reader.everything(*behind),
+        QueueQuery::Everything(after) => reader.everything(*after),
         QueueQuery::Job(job) => reader.job(*job),
         QueueQuery::Peek { queue, page } => reader.page(queue, page),
-        QueueQuery::Queues(behind) => reader.queues(behind.as_ref()),
+        QueueQuery::Queues(after) => reader.queues(after.as_ref()),
         QueueQuery::Ready(queue) => reader.is_ready(queue),
         QueueQuery::Status(queue) => reader.status(queue),
     }
@@ -52,7 +52,7 @@ impl Reader<'_> {
 
     fn job(&self, id: JobId) -> Result<QueueQueryResult, StateError> {
         let is_own = self.queue(id.queue)?.is_some_and(|queue| queue.namespace == self.namespace.as_str());
-        Ok(QueueQueryResult::Job(if is_own { self.shown(id)? } else { None }))
+        Ok(QueueQueryResult::Job(if is_own { self.job_info(id)? } else { None }))
     }
 
     fn page(&self, name: &QueueName, page: &PeekRequest) -> Result<QueueQueryResult, StateError> {
@@ -62,41 +62,41 @@ impl Reader<'_> {
             JobSelection::Dead => row::DEAD,
             JobSelection::Ready => row::READY,
         };
-        let places = row::owned(kind, queue).all();
-        let behind = page.cursor.as_ref().filter(|cursor| places.contains(*cursor));
+        let range = row::owned(kind, queue).all();
+        let after = page.cursor.as_ref().filter(|cursor| range.contains(*cursor));
         let jobs_max = (page.jobs_max as usize).clamp(1, PAGE_JOBS_MAX);
-        let found = self.state.range(&first(&places, behind, jobs_max))?;
+        let found = self.state.range(&first(&range, after, jobs_max))?;
         let (mut jobs, mut cursor, mut bytes) = (Vec::new(), None, 0);
-        for (place, _) in found.entries {
-            let Some(job) = self.shown(row::read_place(queue, &place))? else { continue };
+        for (key, _) in found.entries {
+            let Some(job) = self.job_info(row::read_job_id(queue, &key))? else { continue };
             bytes += job_bytes(&job.payload, &job.headers);
             if bytes > ANSWERED_BYTES_MAX && !jobs.is_empty() {
                 return Ok(QueueQueryResult::Page { jobs, cursor });
             }
             jobs.push(job);
-            cursor = Some(place);
+            cursor = Some(key);
         }
         Ok(QueueQueryResult::Page { jobs, cursor: cursor.filter(|_| !found.is_complete) })
     }
 
-    fn everything(&self, behind: Option<QueueId>) -> Result<QueueQueryResult, StateError> {
-        let found = self.range(&row::queues(behind), PAGE_QUEUES_MAX)?;
+    fn everything(&self, after: Option<QueueId>) -> Result<QueueQueryResult, StateError> {
+        let found = self.range(&row::queues(after), PAGE_QUEUES_MAX)?;
         let mut queues = Vec::new();
         for (id, queue) in found.entries {
             let (id, queue): (_, Queue) = (row::read_queue(&id), row::read(&queue));
-            let status = self.described(id, &queue)?;
+            let status = self.status_of(id, &queue)?;
             queues.push((id, queue.namespace, queue.name, status));
         }
         Ok(QueueQueryResult::Everything { queues, more: !found.is_complete })
     }
 
-    fn queues(&self, behind: Option<&QueueName>) -> Result<QueueQueryResult, StateError> {
-        let found = self.range(&row::names(self.namespace, behind), PAGE_QUEUES_MAX)?;
+    fn queues(&self, after: Option<&QueueName>) -> Result<QueueQueryResult, StateError> {
+        let found = self.range(&row::names(self.namespace, after), PAGE_QUEUES_MAX)?;
         let mut queues = Vec::new();
         for (_, id) in found.entries {
             let id = row::read(id);
             if let Some(queue) = self.queue(id)? {
-                let status = self.described(id, &queue)?;
+                let status = self.status_of(id, &queue)?;
                 queues.push((queue.name, status));
             }
         }
@@ -112,10 +112,10 @@ impl Reader<'_> {
 
     fn status(&self, name: &QueueName) -> Result<QueueQueryResult, StateError> {
         let Some((id, queue)) = self.find(name)? else { return Ok(QueueQueryResult::QueueUnknown) };
-        Ok(QueueQueryResult::Status(self.described(id, &queue)?))
+        Ok(QueueQueryResult::Status(self.status_of(id, &queue)?))
     }
 
-    fn described(&self, id: QueueId, queue: &Queue) -> Result<QueueStatus, StateError> {
+    fn status_of(&self, id: QueueId, queue: &Queue) -> Result<QueueStatus, StateError> {
         let Queue { settings, counts, totals, .. } = queue;
         let ready_since = if counts.ready > 0 { self.ready_since(id)? } else { None };
         let (settings, counts, totals) = (*settings, *counts, *totals);
@@ -127,7 +127,7 @@ impl Reader<'_> {
         let mut since = None;
         for priority in 0..=PRIORITY_MAX {
             let first = self.range(&row::ready_of(id, priority), 1)?;
-            let first = first.entries.first().map(|(place, _)| row::read_since(place));
+            let first = first.entries.first().map(|(key, _)| row::read_since(key));
             since = since.into_iter().chain(first).min();
         }
         Ok(since)
@@ -143,7 +143,7 @@ impl Reader<'_> {
         Ok(self.state.get(&row::queue(id))?.map(row::read))
     }
 
-    fn shown(&self, id: JobId) -> Result<Option<JobInfo>, StateError> {
+    fn job_info(&self, id: JobId) -> Result<Option<JobInfo>, StateError> {
         let job: Option<Job> = self.state.get(&row::job(id))?.map(row::read);
         let body: Option<Body> = self.state.get(&row::body(id))?.map(row::read);
         Ok(job.zip(body).map(|(job, body)| info(id, job, body)))

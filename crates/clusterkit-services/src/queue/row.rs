@@ -76,7 +76,7 @@ pub(super) struct Body {
 
 /// The job that an idempotency key belongs to, and the time at which the key expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Named {
+pub(super) struct KeyRow {
     pub(super) job: JobId,
     pub(super) until: LogTime,
 }
@@ -110,10 +110,10 @@ pub(super) fn read_queue(row: &Bytes) -> QueueId {
     QueueId(row.slice(2..).get_u64())
 }
 
-/// Returns the range of all queues, or of those after `behind`.
-pub(super) fn queues(behind: Option<QueueId>) -> Range<Bytes> {
+/// Returns the range of all queues, or of those that follow `after`.
+pub(super) fn queues(after: Option<QueueId>) -> Range<Bytes> {
     let all = begin(QUEUE).all();
-    behind.map_or(all.start, |behind| queue(QueueId(behind.0 + 1)))..all.end
+    after.map_or(all.start, |after| queue(QueueId(after.0 + 1)))..all.end
 }
 
 pub(super) fn garbage(id: QueueId) -> Bytes {
@@ -148,7 +148,7 @@ pub(super) enum Owned {
 pub(super) fn read_owned(id: QueueId, row: &Bytes) -> Owned {
     match row[1] {
         HEAD => Owned::Head,
-        JOB => Owned::Job(read_place(id, row)),
+        JOB => Owned::Job(read_job_id(id, row)),
         _ => Owned::Key(row.slice(10..)),
     }
 }
@@ -158,7 +158,7 @@ pub(super) fn head(id: QueueId, group: &[u8]) -> Bytes {
     owned(HEAD, id).bytes(group).into()
 }
 
-/// Returns the place of a blocked job.
+/// Returns the index key of a blocked job.
 pub(super) fn blocked(id: JobId, group: &[u8], since: LogTime) -> Bytes {
     of_job(owned(BLOCKED, id.queue).short(group).u64(since.0), id)
 }
@@ -168,7 +168,7 @@ pub(super) fn all_blocked(queue: QueueId, group: &[u8]) -> Range<Bytes> {
     owned(BLOCKED, queue).short(group).all()
 }
 
-/// Returns the place of a ready job. Places are sorted by priority, highest first, then by the time at which
+/// Returns the index key of a ready job. The keys are sorted by priority, highest first, then by the time at which
 /// the job became ready.
 pub(super) fn ready(id: JobId, priority: u8, since: LogTime) -> Bytes {
     of_job(owned(READY, id.queue).bytes([PRIORITY_MAX - priority]).u64(since.0), id)
@@ -178,13 +178,13 @@ pub(super) fn dead(id: JobId, at: LogTime) -> Bytes {
     of_job(owned(DEAD, id.queue).u64(at.0), id)
 }
 
-/// Returns the job of a place. The key of each place ends with the job.
-pub(super) fn read_place(queue: QueueId, row: &Bytes) -> JobId {
+/// Returns the job of an index key. Each index key ends with the job.
+pub(super) fn read_job_id(queue: QueueId, row: &Bytes) -> JobId {
     let mut rest = row.slice(row.len() - 12..);
     JobId { queue, entry: rest.get_u64(), index: rest.get_u32() }
 }
 
-/// Returns the time in the place of a ready or blocked job.
+/// Returns the time in the index key of a ready or blocked job.
 pub(super) fn read_since(row: &Bytes) -> LogTime {
     LogTime(row.slice(row.len() - 20..).get_u64())
 }
@@ -205,7 +205,7 @@ pub(super) fn timer(at: LogTime, due: &Due) -> Bytes {
 pub(super) fn read_timer(row: &Bytes) -> (LogTime, Due) {
     let mut rest = row.slice(2..);
     let (at, kind, queue) = (LogTime(rest.get_u64()), rest.get_u8(), QueueId(rest.get_u64()));
-    let due = if kind == JOB { Due::Job(read_place(queue, row)) } else { Due::Key(queue, rest) };
+    let due = if kind == JOB { Due::Job(read_job_id(queue, row)) } else { Due::Key(queue, rest) };
     (at, due)
 }
 
@@ -214,11 +214,11 @@ pub(super) fn timers(until: LogTime) -> Range<Bytes> {
     begin(TIMER).up_to(until)
 }
 
-/// Returns the range of all queue names of a namespace, or of those after `behind`.
-pub(super) fn names(namespace: &Namespace, behind: Option<&QueueName>) -> Range<Bytes> {
+/// Returns the range of all queue names of a namespace, or of those that follow `after`.
+pub(super) fn names(namespace: &Namespace, after: Option<&QueueName>) -> Range<Bytes> {
     let names = begin(NAME).namespace(namespace);
     let all = names.clone().all();
-    behind.map_or(all.start, |behind| names.bytes(behind.as_str()).bytes([0]).into())..all.end
+    after.map_or(all.start, |after| names.bytes(after.as_str()).bytes([0]).into())..all.end
 }
 
 fn of_job(row: RowKey, id: JobId) -> Bytes {

@@ -15,7 +15,7 @@ use futures_util::stream::{self, StreamExt};
 
 use super::lanes::{Lanes, spread};
 use super::limits::{
-    ANSWERED_BYTES_MAX, HEAD_START, JOBS_MAX, LANE_PATIENCE, PARTITIONS_AT_ONCE_MAX, TICK_EVERY,
+    ANSWERED_BYTES_MAX, HEAD_START, JOBS_MAX, LANE_TIMEOUT, PARTITIONS_AT_ONCE_MAX, TICK_EVERY,
 };
 use crate::maintenance::MaintenanceTask;
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED, grouped, send_grouped};
@@ -64,19 +64,19 @@ impl QueueStore {
     /// expired leases, and rows of deleted queues. Run it once on each node. Without it, waiting workers may
     /// learn late that a delayed job became ready.
     pub async fn tick(&self) {
-        let chore = MaintenanceTask {
-            question: QueueQuery::Due.encode(&Namespace::default()),
-            due: |answer| match QueueQueryResult::decode(answer) {
+        let task = MaintenanceTask {
+            query: QueueQuery::Due.encode(&Namespace::default()),
+            due: |response| match QueueQueryResult::decode(response) {
                 Ok(QueueQueryResult::Due(at)) => Some(at),
                 _ => None,
             },
             command: QueueCommand::Tick.encode(&Namespace::default()),
-            has_more: |answer| {
-                matches!(QueueResponse::decode(answer), Ok(QueueResponse::Done { more: true, .. }))
+            has_more: |response| {
+                matches!(QueueResponse::decode(response), Ok(QueueResponse::Done { more: true, .. }))
             },
             every: TICK_EVERY,
         };
-        chore.run(&self.data).await;
+        task.run(&self.data).await;
     }
 
     /// Returns the partition of a queue. If the queue has several lanes, this is the partition of the first
@@ -123,7 +123,7 @@ impl QueueStore {
         }
     }
 
-    async fn ask(
+    async fn query(
         &self,
         partition: PartitionId,
         query: &QueueQuery,
@@ -160,7 +160,7 @@ impl QueueStore {
             let command = QueueCommand::Enqueue { queue: queue.clone(), jobs, lanes: Some(1) };
             match self.run(partition, &command, options).await {
                 Err(ServiceError::Queue(QueueRefusal::LanesOther(known))) => lanes = known,
-                answer => return enqueued(partition, answer?),
+                response => return enqueued(partition, response?),
             }
             self.lanes.learn(&options.namespace, queue, lanes);
             let QueueCommand::Enqueue { jobs: refused, .. } = command else {
@@ -176,14 +176,14 @@ impl QueueStore {
         };
         // A repeated request uses the same lane as before.
         let turn = options.session.map_or_else(|| self.lanes.next(lanes), of_request);
-        let loads = spread(jobs, (lanes, turn), options.session);
+        let groups = spread(jobs, (lanes, turn), options.session);
         let options = &RequestOptions { session: None, forward: true, ..options.clone() };
         let put = async |lane, jobs| {
             let (partition, lanes) = (self.lane(queue, lane)?, (lane == 0).then_some(lanes));
             let command = QueueCommand::Enqueue { queue: queue.clone(), jobs, lanes };
             enqueued(partition, self.run(partition, &command, options).await?)
         };
-        let results = send_grouped(loads, PARTITIONS_AT_ONCE_MAX, put).await;
+        let results = send_grouped(groups, PARTITIONS_AT_ONCE_MAX, put).await;
         let may_have_jobs = |result: &Result<_>| {
             matches!(result, Ok(_) | Err(ServiceError::Write(WriteError::OutcomeUnknown)))
         };
@@ -220,20 +220,20 @@ impl QueueStore {
         }
         let turn = self.lanes.next(lanes);
         let options = &RequestOptions { forward: true, ..options.clone() };
-        let look = |lane, patience: Duration| {
-            let (lane, deadline) = ((turn + lane) % lanes, patience.min(options.deadline));
-            let reads = RequestOptions { deadline, ..reads(options) };
-            async move { (lane, self.is_ready_in(queue, lane, &reads).await) }
+        let probe = |lane, timeout: Duration| {
+            let (lane, deadline) = ((turn + lane) % lanes, timeout.min(options.deadline));
+            let options = RequestOptions { deadline, ..for_reads(options) };
+            async move { (lane, self.is_ready_in(queue, lane, &options).await) }
         };
-        let first = stream::once(look(0, HEAD_START));
-        let others = stream::iter(1..=lanes).map(|lane| look(lane, LANE_PATIENCE));
-        let mut looks = Box::pin(first.chain(others.buffer_unordered(PARTITIONS_AT_ONCE_MAX)));
+        let first = stream::once(probe(0, HEAD_START));
+        let others = stream::iter(1..=lanes).map(|lane| probe(lane, LANE_TIMEOUT));
+        let mut probes = Box::pin(first.chain(others.buffer_unordered(PARTITIONS_AT_ONCE_MAX)));
         let jobs_max = (wanted.jobs_max as usize).clamp(1, JOBS_MAX);
-        let (mut jobs, mut bytes, mut failure, mut has_answer) = (Vec::new(), 0, None, false);
+        let (mut jobs, mut bytes, mut failure, mut has_response) = (Vec::new(), 0, None, false);
         while jobs.len() < jobs_max && bytes < ANSWERED_BYTES_MAX {
-            let looked =
-                if jobs.is_empty() { looks.next().await } else { looks.next().now_or_never().flatten() };
-            let Some((lane, found)) = looked else { break };
+            let probed =
+                if jobs.is_empty() { probes.next().await } else { probes.next().now_or_never().flatten() };
+            let Some((lane, found)) = probed else { break };
             let left = u32::try_from(jobs_max - jobs.len()).expect("the number is limited");
             let wanted = LeaseRequest { jobs_max: left, ..*wanted };
             let leased = match found {
@@ -243,14 +243,14 @@ impl QueueStore {
             };
             match leased {
                 Ok(more) => {
-                    has_answer = true;
+                    has_response = true;
                     bytes += more.iter().map(|(_, job)| job_bytes(&job.payload, &job.headers)).sum::<usize>();
                     jobs.extend(more);
                 }
                 Err(error) => failure = Some(error),
             }
         }
-        failure.filter(|_| !has_answer).map_or(Ok(jobs), Err)
+        failure.filter(|_| !has_response).map_or(Ok(jobs), Err)
     }
 
     async fn lease_in(
@@ -290,20 +290,20 @@ impl QueueStore {
             self.lanes.learn(&options.namespace, queue, known);
             lanes = known;
         }
-        let deadline = options.deadline.min(LANE_PATIENCE);
+        let deadline = options.deadline.min(LANE_TIMEOUT);
         let options = &RequestOptions { deadline, forward: true, ..options.clone() };
-        let look = |lane| self.is_ready_in(queue, lane, options);
-        let mut looks = stream::iter(0..lanes).map(look).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
-        let (mut failure, mut has_answer) = (None, false);
-        while let Some(found) = looks.next().await {
+        let probe = |lane| self.is_ready_in(queue, lane, options);
+        let mut probes = stream::iter(0..lanes).map(probe).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let (mut failure, mut has_response) = (None, false);
+        while let Some(found) = probes.next().await {
             match found {
                 Ok((true, _)) => return Ok(true),
-                Ok((false, _)) => has_answer = true,
+                Ok((false, _)) => has_response = true,
                 Err(error) => failure = Some(error),
             }
         }
         // A lane that doesn't respond may have no leader. Its watch reports when it has one again.
-        failure.filter(|_| !has_answer).map_or(Ok(false), Err)
+        failure.filter(|_| !has_response).map_or(Ok(false), Err)
     }
 
     /// Returns true if a lane has a job that can be leased, and the number of lanes that it knows. A lane that has
@@ -314,8 +314,8 @@ impl QueueStore {
         lane: u32,
         options: &RequestOptions,
     ) -> Result<(bool, u32)> {
-        let question = QueueQuery::Ready(queue.clone());
-        match self.ask(self.lane(queue, lane)?, &question, options).await {
+        let query = QueueQuery::Ready(queue.clone());
+        match self.query(self.lane(queue, lane)?, &query, options).await {
             Ok(QueueQueryResult::Ready { is_ready, lanes }) => Ok((is_ready, lanes)),
             Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => Ok((false, 1)),
             Ok(_) => Err(UNEXPECTED),
@@ -383,7 +383,7 @@ impl QueueStore {
     ///
     /// Fails if the partition doesn't respond in time ([`ServiceError::Query`]).
     pub async fn job(&self, job: JobHandle, options: &RequestOptions) -> Result<Option<JobInfo>> {
-        match self.ask(job.partition, &QueueQuery::Job(job.job), options).await? {
+        match self.query(job.partition, &QueueQuery::Job(job.job), options).await? {
             QueueQueryResult::Job(job) => Ok(job),
             _ => Err(UNEXPECTED),
         }
@@ -406,18 +406,18 @@ impl QueueStore {
         let cursor = peek.cursor.unwrap_or_default();
         let lane = cursor.first().map_or(0, |lane| u32::from(*lane)).min(lanes - 1);
         let cursor = (cursor.len() > 1).then(|| cursor.slice(1..));
-        let question = QueueQuery::Peek { queue: queue.clone(), page: PeekRequest { cursor, ..peek } };
+        let query = QueueQuery::Peek { queue: queue.clone(), page: PeekRequest { cursor, ..peek } };
         let partition = self.lane(queue, lane)?;
-        let (jobs, behind) = match self.ask(partition, &question, options).await {
+        let (jobs, after) = match self.query(partition, &query, options).await {
             Ok(QueueQueryResult::Page { jobs, cursor }) => (jobs, cursor),
             Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => (Vec::new(), None),
             Ok(_) => return Err(UNEXPECTED),
             Err(error) => return Err(error),
         };
         let next_lane = (lane + 1 < lanes).then(|| (lane + 1, Bytes::new()));
-        let cursor = behind.map(|behind| (lane, behind)).or(next_lane).map(|(lane, behind)| {
+        let cursor = after.map(|after| (lane, after)).or(next_lane).map(|(lane, after)| {
             let lane = u8::try_from(lane).expect("the number of lanes is limited");
-            Bytes::from([&[lane], &behind[..]].concat())
+            Bytes::from([&[lane], &after[..]].concat())
         });
         let jobs = jobs.into_iter().map(|job| (JobHandle { partition, job: job.job }, job)).collect();
         Ok(JobPage { jobs, cursor })
@@ -425,12 +425,12 @@ impl QueueStore {
 }
 
 /// Returns the options for reads that prepare a write.
-fn reads(options: &RequestOptions) -> RequestOptions {
+fn for_reads(options: &RequestOptions) -> RequestOptions {
     RequestOptions { read: ReadConsistency::Leader, ..options.clone() }
 }
 
-fn enqueued(partition: PartitionId, answer: QueueResponse) -> Result<Vec<(JobHandle, bool)>> {
-    let QueueResponse::Enqueued(jobs) = answer else { return Err(UNEXPECTED) };
+fn enqueued(partition: PartitionId, response: QueueResponse) -> Result<Vec<(JobHandle, bool)>> {
+    let QueueResponse::Enqueued(jobs) = response else { return Err(UNEXPECTED) };
     Ok(jobs.into_iter().map(|job| (JobHandle { partition, job: job.job }, job.is_known)).collect())
 }
 
@@ -449,11 +449,11 @@ impl ReadyWatch {
     /// Without this call, [`ready`](Self::ready) returns when a lane starts, because jobs may have become
     /// ready before.
     pub async fn begin(&mut self) {
-        let places = self.watches.iter_mut().map(|(watch, is_placed)| async {
+        let starts = self.watches.iter_mut().map(|(watch, has_started)| async {
             watch.position().await;
-            *is_placed = true;
+            *has_started = true;
         });
-        join_all(places).await;
+        join_all(starts).await;
     }
 
     /// Waits until jobs have become ready since the last call, or may have. Returns false when the node
@@ -472,23 +472,23 @@ impl ReadyWatch {
 }
 
 async fn until_ready(
-    (watch, is_placed): &mut (Watch, bool),
+    (watch, has_started): &mut (Watch, bool),
     namespace: &Namespace,
     queue: &QueueName,
 ) -> bool {
-    if !*is_placed {
+    if !*has_started {
         // Jobs that became ready before the start aren't reported.
-        *is_placed = watch.position().await.is_some();
-        return *is_placed;
+        *has_started = watch.position().await.is_some();
+        return *has_started;
     }
-    let is_meant = |event: &[u8]| match QueueEvent::decode(event) {
+    let is_match = |event: &[u8]| match QueueEvent::decode(event) {
         Ok((of, QueueEvent::Ready(ready))) => of == *namespace && ready == *queue,
         _ => false,
     };
     loop {
         match watch.next().await {
-            Some(Ok(events)) if !events.iter().any(|(_, event)| is_meant(event)) => {}
-            told => return told.is_some(),
+            Some(Ok(events)) if !events.iter().any(|(_, event)| is_match(event)) => {}
+            result => return result.is_some(),
         }
     }
 }

@@ -8,25 +8,25 @@ use clusterkit_core::time::Instant;
 use futures_util::stream::{self, StreamExt};
 
 use super::GraphStore;
-use crate::graph::limits::{CARRIED_BYTES_MAX, DELIVERED_BYTES_MAX, DELIVERED_MAX, PARTITIONS_AT_ONCE_MAX};
+use crate::graph::limits::{DELIVERED_BYTES_MAX, DELIVERED_MAX, IN_FLIGHT_BYTES_MAX, PARTITIONS_AT_ONCE_MAX};
 use crate::request::RequestOptions;
 use clusterkit_api::graph::{
     GraphCommand, GraphPartitionQuery, GraphPartitionResult, Message, MessageId, ReceivedMessages,
 };
 
 /// Interval at which new messages are looked for.
-const EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 /// Interval while nothing changes.
-const QUIET: Duration = Duration::from_millis(200);
+const IDLE_POLL_EVERY: Duration = Duration::from_millis(200);
 /// Maximum pause after a slow round.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Timeout of a query or command to a partition that this node leads.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a delivery to another partition.
-const HEARING_TIMEOUT: Duration = Duration::from_secs(1);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a partition is skipped after a failed delivery. It may have no leader, and must not delay
 /// the others.
-const DEAF_TIME: Duration = Duration::from_secs(3);
+const SKIP_TIME: Duration = Duration::from_secs(3);
 
 /// The undelivered messages and other work of a partition.
 struct Work {
@@ -45,14 +45,14 @@ impl GraphStore {
         // For each partition without remaining work, the offset up to which it was applied.
         let mut done: BTreeMap<PartitionId, u64> = BTreeMap::new();
         // Partitions that didn't respond, and the times until which they are skipped.
-        let mut deaf: BTreeMap<PartitionId, Instant> = BTreeMap::new();
-        let (mut pause, mut quiet_at) = (EVERY, None);
+        let mut skipped: BTreeMap<PartitionId, Instant> = BTreeMap::new();
+        let (mut pause, mut idle_at) = (POLL_EVERY, None);
         loop {
             self.data.sleep(pause).await;
             // Without changes of the state or the topology, there is no new work.
-            let standing = (self.data.applied_count(), self.data.node().map(|node| node.topology().version));
-            if quiet_at == Some(standing) {
-                pause = QUIET;
+            let version = (self.data.applied_count(), self.data.node().map(|node| node.topology().version));
+            if idle_at == Some(version) {
+                pause = IDLE_POLL_EVERY;
                 continue;
             }
             let begun = self.data.now();
@@ -63,32 +63,32 @@ impl GraphStore {
             };
             let wanted: Vec<_> = led.into_iter().filter(has_changed).collect();
             let count = wanted.len();
-            let settled = if count > 0 { self.carry(wanted, &mut deaf, &mut done).await } else { 0 };
-            quiet_at = (settled == count).then_some(standing);
-            pause = (self.data.now().since(begun) * 4).clamp(EVERY, PAUSE_MAX);
+            let settled = if count > 0 { self.run_round(wanted, &mut skipped, &mut done).await } else { 0 };
+            idle_at = (settled == count).then_some(version);
+            pause = (self.data.now().since(begun) * 4).clamp(POLL_EVERY, PAUSE_MAX);
         }
     }
 
     /// Does the work of some partitions. Adds those without remaining work to `done`, and returns their
     /// number.
-    async fn carry(
+    async fn run_round(
         &self,
         wanted: Vec<PartitionId>,
-        deaf: &mut BTreeMap<PartitionId, Instant>,
+        skipped: &mut BTreeMap<PartitionId, Instant>,
         done: &mut BTreeMap<PartitionId, u64>,
     ) -> usize {
         let now = self.data.now();
-        deaf.retain(|_, until| *until > now);
-        let left_alone: Vec<_> = deaf.keys().copied().collect();
-        let works = stream::iter(wanted).map(|partition| self.work_of(partition, &left_alone));
+        skipped.retain(|_, until| *until > now);
+        let skipped_ids: Vec<_> = skipped.keys().copied().collect();
+        let works = stream::iter(wanted).map(|partition| self.work_of(partition, &skipped_ids));
         let mut works = works.buffer_unordered(PARTITIONS_AT_ONCE_MAX).filter_map(std::future::ready).boxed();
-        let mut carried: BTreeMap<PartitionId, Vec<ReceivedMessages>> = BTreeMap::new();
+        let mut outgoing: BTreeMap<PartitionId, Vec<ReceivedMessages>> = BTreeMap::new();
         let (mut bytes, mut ticks, mut settled) = (0, Vec::new(), 0);
-        while bytes < CARRIED_BYTES_MAX
+        while bytes < IN_FLIGHT_BYTES_MAX
             && let Some(Work { from, applied, messages, tick }) = works.next().await
         {
             // The partition may have messages to partitions that are skipped at the moment.
-            if messages.is_empty() && !tick && left_alone.is_empty() {
+            if messages.is_empty() && !tick && skipped_ids.is_empty() {
                 done.insert(from, applied);
                 settled += 1;
             }
@@ -97,35 +97,35 @@ impl GraphStore {
             }
             for (to, messages) in messages {
                 bytes += messages.iter().map(|(_, message)| message.bytes()).sum::<usize>();
-                carried.entry(to).or_default().push(ReceivedMessages { from, messages });
+                outgoing.entry(to).or_default().push(ReceivedMessages { from, messages });
             }
         }
         drop(works);
-        let commands = carried.into_iter().flat_map(|(to, told)| gathered(told).map(move |told| (to, told)));
-        let told = stream::iter(commands).map(|(to, told)| self.tell(to, told));
-        let mut told = told.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
-        let mut heard: BTreeMap<PartitionId, Vec<(PartitionId, MessageId)>> = BTreeMap::new();
-        while let Some((to, lasts)) = told.next().await {
+        let commands = outgoing.into_iter().flat_map(|(to, all)| combine(all).map(move |part| (to, part)));
+        let sends = stream::iter(commands).map(|(to, batches)| self.send(to, batches));
+        let mut sends = sends.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
+        let mut acked: BTreeMap<PartitionId, Vec<(PartitionId, MessageId)>> = BTreeMap::new();
+        while let Some((to, lasts)) = sends.next().await {
             if lasts.is_none() {
-                deaf.insert(to, self.data.now() + DEAF_TIME);
+                skipped.insert(to, self.data.now() + SKIP_TIME);
             }
             for (from, last) in lasts.into_iter().flatten() {
-                heard.entry(from).or_default().push((to, last));
+                acked.entry(from).or_default().push((to, last));
             }
         }
-        let forgotten =
-            heard.into_iter().map(|(from, heard)| self.finish(from, GraphCommand::Delivered(heard)));
+        let removals =
+            acked.into_iter().map(|(from, acked)| self.finish(from, GraphCommand::Delivered(acked)));
         let ticked = ticks.into_iter().map(|partition| self.finish(partition, GraphCommand::Tick));
-        let commands: Vec<_> = forgotten.chain(ticked).collect();
+        let commands: Vec<_> = removals.chain(ticked).collect();
         stream::iter(commands).buffer_unordered(PARTITIONS_AT_ONCE_MAX).collect::<()>().await;
         settled
     }
 
-    async fn work_of(&self, partition: PartitionId, deaf: &[PartitionId]) -> Option<Work> {
-        let query = GraphPartitionQuery::Work(deaf.to_vec());
-        let seen = self.ask(partition, &query, &RequestOptions::of_leader(TIMEOUT)).await.ok()?;
-        let GraphPartitionResult::Work { messages, tick } = seen.value else { return None };
-        Some(Work { from: partition, applied: seen.position.end, messages, tick })
+    async fn work_of(&self, partition: PartitionId, skipped: &[PartitionId]) -> Option<Work> {
+        let query = GraphPartitionQuery::Work(skipped.to_vec());
+        let reply = self.read(partition, &query, &RequestOptions::of_leader(TIMEOUT)).await.ok()?;
+        let GraphPartitionResult::Work { messages, tick } = reply.value else { return None };
+        Some(Work { from: partition, applied: reply.position.end, messages, tick })
     }
 
     /// Sends a command to a partition that this node leads. If the command fails, the next round repeats it.
@@ -135,33 +135,33 @@ impl GraphStore {
 
     /// Delivers messages to a partition. Returns the id of the last message from each sender, or `None` after
     /// a failure.
-    async fn tell(
+    async fn send(
         &self,
         to: PartitionId,
-        told: Vec<ReceivedMessages>,
+        batches: Vec<ReceivedMessages>,
     ) -> (PartitionId, Option<Vec<(PartitionId, MessageId)>>) {
         // The command needs no session: the partition skips messages that it has already processed.
         let options =
-            RequestOptions { deadline: HEARING_TIMEOUT, repeat: false, ..RequestOptions::default() };
-        let last = |told: &ReceivedMessages| Some((told.from, told.messages.last()?.0));
-        let lasts = told.iter().filter_map(last).collect();
-        let command = GraphCommand::Deliver(told);
+            RequestOptions { deadline: DELIVERY_TIMEOUT, repeat: false, ..RequestOptions::default() };
+        let last = |batch: &ReceivedMessages| Some((batch.from, batch.messages.last()?.0));
+        let lasts = batches.iter().filter_map(last).collect();
+        let command = GraphCommand::Deliver(batches);
         let delivered = self.run(to, &command, &options).await;
         (to, delivered.is_ok().then_some(lasts))
     }
 }
 
 /// Combines the messages of several partitions into as few commands as possible.
-fn gathered(told: Vec<ReceivedMessages>) -> impl Iterator<Item = Vec<ReceivedMessages>> {
+fn combine(batches: Vec<ReceivedMessages>) -> impl Iterator<Item = Vec<ReceivedMessages>> {
     let (mut commands, mut count, mut bytes) = (Vec::new(), 0, 0);
-    for told in told {
-        let more: usize = told.messages.iter().map(|(_, message)| message.bytes()).sum();
-        (count, bytes) = (count + told.messages.len(), bytes + more);
+    for batch in batches {
+        let more: usize = batch.messages.iter().map(|(_, message)| message.bytes()).sum();
+        (count, bytes) = (count + batch.messages.len(), bytes + more);
         if commands.is_empty() || count > DELIVERED_MAX || bytes > DELIVERED_BYTES_MAX {
             commands.push(Vec::new());
-            (count, bytes) = (told.messages.len(), more);
+            (count, bytes) = (batch.messages.len(), more);
         }
-        commands.last_mut().expect("a command was added above").push(told);
+        commands.last_mut().expect("a command was added above").push(batch);
     }
     commands.into_iter()
 }

@@ -50,12 +50,12 @@ impl GraphStore {
         let reader =
             &PartitionReader { store: self, options, seen, until, budget, bytes: AtomicUsize::new(0) };
         let results = GraphResults { complete: true, ..GraphResults::default() };
-        let (is_partial, places) = (query.partial, BTreeMap::new());
-        let mut execution = QueryExecution { reader, is_partial, results, places };
-        execution.answer(&query.find, near).await?;
-        let QueryExecution { results, places, .. } = execution;
+        let (is_partial, positions) = (query.partial, BTreeMap::new());
+        let mut execution = QueryExecution { reader, is_partial, results, positions };
+        execution.run(&query.find, near).await?;
+        let QueryExecution { results, positions, .. } = execution;
         let complete = results.complete && results.next_cursor.is_none();
-        Ok(GraphResults { complete, places: places.into_values().collect(), ..results })
+        Ok(GraphResults { complete, places: positions.into_values().collect(), ..results })
     }
 
     /// Returns the execution plan of a query without running it.
@@ -80,12 +80,12 @@ impl GraphStore {
             return Ok(GraphExplained { partitions, ..GraphExplained::default() });
         }
         let (selection, mut explained) = (selection(&query.find), GraphExplained::default());
-        for found in self.ask_all(&GraphPartitionQuery::Indexes, options).await? {
+        for found in self.query_all(&GraphPartitionQuery::Indexes, options).await? {
             let GraphPartitionResult::Indexes(indexes) = found else { return Err(UNEXPECTED) };
             explained.partitions += 1;
-            let made = indexes.into_iter().filter(|(_, is_made)| *is_made);
+            let built = indexes.into_iter().filter(|(_, is_built)| *is_built);
             let ranked =
-                made.filter_map(|(index, _)| Some((index::selected(&selection, &index)?.rank, index)));
+                built.filter_map(|(index, _)| Some((index::selected(&selection, &index)?.rank, index)));
             match ranked.min_by_key(|(rank, _)| *rank) {
                 Some((_, index)) => *explained.indexes.entry(index.to_string()).or_default() += 1,
                 None => explained.scans += 1,
@@ -109,42 +109,42 @@ fn selection(find: &Find) -> ElementSelection {
 }
 
 /// Encodes a cursor: the partition, and the cursor within the partition.
-fn cursor(partition: PartitionId, behind: &[u8]) -> String {
-    format!("{}.{}", partition.0, to_base64_url(behind))
+fn cursor(partition: PartitionId, after: &[u8]) -> String {
+    format!("{}.{}", partition.0, to_base64_url(after))
 }
 
 fn read_cursor(text: Option<&String>) -> Result<(PartitionId, Option<Bytes>)> {
     let Some(text) = text else { return Ok((PartitionId(0), None)) };
-    let parts = text.split_once('.').and_then(|(partition, behind)| {
-        Some((PartitionId(partition.parse().ok()?), Some(from_base64(behind)?)))
+    let parts = text.split_once('.').and_then(|(partition, after)| {
+        Some((PartitionId(partition.parse().ok()?), Some(from_base64(after)?)))
     });
     parts.ok_or(ServiceError::CursorInvalid)
 }
 
 impl QueryExecution<'_> {
-    async fn answer(&mut self, find: &Find, near: Option<PartitionId>) -> Result<()> {
+    async fn run(&mut self, find: &Find, near: Option<PartitionId>) -> Result<()> {
         let selection = selection(find);
         match find {
             Find::Edges(FindEdges { from, to, limit, cursor, .. }) if from.is_some() || to.is_some() => {
                 let direction = if from.is_some() { Direction::Out } else { Direction::In };
                 let nodes: Vec<_> = from.iter().chain(to).take(1).cloned().collect();
                 let partition = self.reader.store.partition(&nodes[0])?;
-                let question = |page| GraphPartitionQuery::Edges {
+                let query = |page| GraphPartitionQuery::Edges {
                     nodes: nodes.clone(),
                     direction,
                     labels: selection.label.iter().cloned().collect(),
                     filter: selection.filter.clone(),
                     page,
                 };
-                self.gather(question, Some(partition), (*limit, cursor.as_ref())).await?;
+                self.gather(query, Some(partition), (*limit, cursor.as_ref())).await?;
                 if let (Some(_), Some(to)) = (from, to) {
                     self.results.edges.retain(|edge| edge.to == *to);
                 }
                 Ok(())
             }
             Find::Edges(FindEdges { limit, cursor, .. }) | Find::Nodes(FindNodes { limit, cursor, .. }) => {
-                let question = |page| GraphPartitionQuery::Find { selection: selection.clone(), page };
-                self.gather(question, near, (*limit, cursor.as_ref())).await
+                let query = |page| GraphPartitionQuery::Find { selection: selection.clone(), page };
+                self.gather(query, near, (*limit, cursor.as_ref())).await
             }
             Find::Walk(walk) => self.walk(walk).await,
             Find::Path(path) => self.path(path).await,
@@ -155,27 +155,27 @@ impl QueryExecution<'_> {
     /// Queries partitions in order until the page is full.
     async fn gather(
         &mut self,
-        question: impl Fn(PartitionPage) -> GraphPartitionQuery,
+        query: impl Fn(PartitionPage) -> GraphPartitionQuery,
         near: Option<PartitionId>,
-        (limit, begun): (Option<u32>, Option<&String>),
+        (limit, start_at): (Option<u32>, Option<&String>),
     ) -> Result<()> {
-        let (reader, question) = (self.reader, &question);
-        let (first, behind) = read_cursor(begun)?;
+        let (reader, query) = (self.reader, &query);
+        let (first, behind) = read_cursor(start_at)?;
         let partitions = reader.partitions(near)?;
-        if begun.is_some() && !partitions.contains(&first.0) {
+        if start_at.is_some() && !partitions.contains(&first.0) {
             return Err(ServiceError::CursorInvalid);
         }
         let limit = limit.unwrap_or(PAGE_DEFAULT);
         let part = |partition| {
             let behind = behind.clone().filter(|behind| partition == first.0 && !behind.is_empty());
             let partition = PartitionId(partition);
-            async move { (partition, reader.part(partition, question, Some(limit), behind).await) }
+            async move { (partition, reader.part(partition, query, Some(limit), behind).await) }
         };
         let parts = stream::iter(partitions.start.max(first.0)..partitions.end).map(part);
         let mut parts = parts.buffered(PARTITIONS_AT_ONCE_MAX);
         let (mut left, mut bytes) = (limit, 0);
         while let Some((partition, part)) = parts.next().await {
-            let Some((page, goes_on)) = self.accept(partition, part)? else { continue };
+            let Some((page, proceed)) = self.accept(partition, part)? else { continue };
             self.results.indexes.extend(page.index.as_ref().map(ToString::to_string));
             for (at, block) in page.blocks {
                 self.push(&block, 0)?;
@@ -189,7 +189,7 @@ impl QueryExecution<'_> {
                 self.results.next_cursor = Some(cursor(partition, &at));
                 return Ok(());
             }
-            if !goes_on {
+            if !proceed {
                 let next = PartitionId(partition.0 + 1);
                 self.results.next_cursor = partitions.contains(&next.0).then(|| cursor(next, &[]));
                 return Ok(());
@@ -209,9 +209,9 @@ impl QueryExecution<'_> {
         let mut parts =
             at_once(partitions.map(|partition| (partition, reader.count_in(partition, selection, by))));
         while let Some((partition, counted)) = parts.next().await {
-            let Some((found, goes_on)) = self.accept(partition, counted)? else { continue };
+            let Some((found, proceed)) = self.accept(partition, counted)? else { continue };
             groups.add(found.0.into_values());
-            if !goes_on || groups.0.len() > GROUPS_MAX && !self.stop(QueryLimit::Groups, GROUPS_MAX as u64)? {
+            if !proceed || groups.0.len() > GROUPS_MAX && !self.stop(QueryLimit::Groups, GROUPS_MAX as u64)? {
                 break;
             }
         }
@@ -235,20 +235,20 @@ impl PartitionReader<'_> {
     pub(super) async fn part(
         &self,
         partition: PartitionId,
-        question: impl Fn(PartitionPage) -> GraphPartitionQuery,
+        query: impl Fn(PartitionPage) -> GraphPartitionQuery,
         limit: Option<u32>,
-        begun: Option<Bytes>,
+        start_at: Option<Bytes>,
     ) -> Result<PartResult<Page>> {
-        let (mut blocks, mut looked, mut behind) = (Vec::new(), 0_u32, begun.clone());
+        let (mut blocks, mut total, mut behind) = (Vec::new(), 0_u32, start_at.clone());
         loop {
             let left = limit.map_or(PAGE_MAX, |limit| limit - blocks.len() as u32);
             let page = PartitionPage { behind, limit: left, examined_max: EXAMINED_AT_ONCE_MAX };
-            let Reply { value: found, position: place, .. } = self.ask(partition, &question(page)).await?;
+            let Reply { value: found, position, .. } = self.read(partition, &query(page)).await?;
             let (more, cursor, examined, index) = match found {
                 GraphPartitionResult::Blocks { blocks, cursor, examined, index } => {
                     (blocks, cursor, examined, index)
                 }
-                GraphPartitionResult::CursorInvalid if begun.is_some() => {
+                GraphPartitionResult::CursorInvalid if start_at.is_some() => {
                     return Err(ServiceError::CursorInvalid);
                 }
                 // The index that was used has been deleted. Start again.
@@ -259,13 +259,13 @@ impl PartitionReader<'_> {
                 _ => return Err(UNEXPECTED),
             };
             blocks.extend(more);
-            looked = looked.saturating_add(examined);
+            total = total.saturating_add(examined);
             let is_full = limit.is_some_and(|limit| {
                 let bytes: usize = blocks.iter().map(|(_, block): &(Bytes, Bytes)| block.len()).sum();
                 blocks.len() >= limit as usize || bytes >= ANSWERED_BYTES_MAX
             });
-            if cursor.is_none() || is_full || u64::from(looked) > self.budget {
-                return Ok(PartResult { found: Page { blocks, cursor, index }, place, examined: looked });
+            if cursor.is_none() || is_full || u64::from(total) > self.budget {
+                return Ok(PartResult { found: Page { blocks, cursor, index }, position, examined: total });
             }
             behind = cursor;
         }
@@ -277,11 +277,11 @@ impl PartitionReader<'_> {
         selection: &ElementSelection,
         by: Option<&String>,
     ) -> Result<PartResult<Groups>> {
-        let (mut all, mut looked, mut behind) = (Groups::default(), 0_u32, None);
+        let (mut all, mut total, mut behind) = (Groups::default(), 0_u32, None);
         loop {
             let page = PartitionPage { behind, limit: u32::MAX, examined_max: EXAMINED_AT_ONCE_MAX };
-            let question = GraphPartitionQuery::Count { selection: selection.clone(), by: by.cloned(), page };
-            let Reply { value: found, position: place, .. } = self.ask(partition, &question).await?;
+            let query = GraphPartitionQuery::Count { selection: selection.clone(), by: by.cloned(), page };
+            let Reply { value: found, position, .. } = self.read(partition, &query).await?;
             let (groups, cursor, examined) = match found {
                 GraphPartitionResult::Counted { groups, cursor, examined } => (groups, cursor, examined),
                 // The index that was used has been deleted. Start again.
@@ -292,9 +292,9 @@ impl PartitionReader<'_> {
                 _ => return Err(UNEXPECTED),
             };
             all.add(groups);
-            looked = looked.saturating_add(examined);
-            if cursor.is_none() || u64::from(looked) > self.budget {
-                return Ok(PartResult { found: all, place, examined: looked });
+            total = total.saturating_add(examined);
+            if cursor.is_none() || u64::from(total) > self.budget {
+                return Ok(PartResult { found: all, position, examined: total });
             }
             behind = cursor;
         }

@@ -123,7 +123,7 @@ impl GraphStore {
 
 // Reads.
 impl GraphStore {
-    async fn ask(
+    async fn read(
         &self,
         partition: PartitionId,
         query: &GraphPartitionQuery,
@@ -142,15 +142,16 @@ impl GraphStore {
     }
 
     /// Sends a query to all partitions, with a common deadline.
-    async fn ask_all(
+    async fn query_all(
         &self,
         query: &GraphPartitionQuery,
         options: &RequestOptions,
     ) -> Result<Vec<GraphPartitionResult>> {
         let until = self.data.now() + options.deadline;
-        let ask =
-            async |partition| Ok(self.ask(partition, query, &options.until(until, &self.data)?).await?.value);
-        self.in_all_partitions(ask).await
+        let send = async |partition| {
+            Ok(self.read(partition, query, &options.until(until, &self.data)?).await?.value)
+        };
+        self.in_all_partitions(send).await
     }
 
     async fn get(
@@ -160,7 +161,7 @@ impl GraphStore {
         options: &RequestOptions,
     ) -> Result<Reply<Option<Block>>> {
         let query = GraphPartitionQuery::Get { kind, ids: vec![id.clone()], filter: None };
-        let reply = self.ask(self.partition(id)?, &query, options).await?;
+        let reply = self.read(self.partition(id)?, &query, options).await?;
         reply.try_map(|found| Ok(only(found)?.and_then(|bytes| Block::read(&bytes))))
     }
 
@@ -194,8 +195,8 @@ impl GraphStore {
         id: &ElementId,
         options: &RequestOptions,
     ) -> Result<Vec<Cid>> {
-        let question = GraphPartitionQuery::History { kind, id: id.clone() };
-        let found = self.ask(self.partition(id)?, &question, options).await?.value;
+        let query = GraphPartitionQuery::History { kind, id: id.clone() };
+        let found = self.read(self.partition(id)?, &query, options).await?.value;
         let GraphPartitionResult::History(history) = found else { return Err(UNEXPECTED) };
         Ok(history)
     }
@@ -212,22 +213,22 @@ impl GraphStore {
             let left = options.until(until, &self.data)?;
             Ok(RequestOptions { deadline: left.deadline / part, ..left })
         };
-        let (whose, question) = (&GraphPartitionQuery::Owner(*cid), &GraphPartitionQuery::Block(*cid));
+        let (owner_query, query) = (&GraphPartitionQuery::Owner(*cid), &GraphPartitionQuery::Block(*cid));
         // Use only a part of the time for the partition that knows the owner, to leave time for the others.
-        let owner = self.ask(layout.of_block(cid), whose, &within(4)?).await;
+        let owner = self.read(layout.of_block(cid), owner_query, &within(4)?).await;
         if let Ok(Reply { value: GraphPartitionResult::Owner(Some((_, id))), .. }) = owner
-            && let Ok(found) = self.ask(layout.of(&id), question, &within(2)?).await
+            && let Ok(found) = self.read(layout.of(&id), query, &within(2)?).await
             && let Some(block) = only(found.value)?
         {
             return Ok(Some(block));
         }
         // The owner may not be known yet, so ask all partitions.
         let options = &within(1)?;
-        let ask = |partition| self.ask(PartitionId(partition), question, options);
-        let mut asked =
-            stream::iter(0..layout.partition_count).map(ask).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let send = |partition| self.read(PartitionId(partition), query, options);
+        let mut responses =
+            stream::iter(0..layout.partition_count).map(send).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         let mut failure = None;
-        while let Some(found) = asked.next().await {
+        while let Some(found) = responses.next().await {
             match found.and_then(|seen| only(seen.value)) {
                 Ok(None) => {}
                 Ok(block) => return Ok(block),
@@ -245,7 +246,7 @@ impl GraphStore {
     /// Fails if a partition doesn't respond in time ([`ServiceError::Query`]).
     pub async fn stats(&self, options: &RequestOptions) -> Result<GraphCounts> {
         let mut counts = GraphCounts { nodes: 0, edges: 0, waiting: 0 };
-        for found in self.ask_all(&GraphPartitionQuery::Stats, options).await? {
+        for found in self.query_all(&GraphPartitionQuery::Stats, options).await? {
             let GraphPartitionResult::Stats { stats, waiting } = found else { return Err(UNEXPECTED) };
             counts.nodes += stats.nodes;
             counts.edges += stats.edges;
@@ -260,13 +261,13 @@ impl GraphStore {
     ///
     /// Fails if a partition doesn't respond in time ([`ServiceError::Query`]).
     pub async fn indexes(&self, options: &RequestOptions) -> Result<Vec<GraphIndexState>> {
-        let found = self.ask_all(&GraphPartitionQuery::Indexes, options).await?;
+        let found = self.query_all(&GraphPartitionQuery::Indexes, options).await?;
         let partitions = found.len();
         let mut indexes: BTreeMap<PropertyIndex, u32> = BTreeMap::new();
         for found in found {
             let GraphPartitionResult::Indexes(found) = found else { return Err(UNEXPECTED) };
-            for (index, is_made) in found {
-                *indexes.entry(index).or_default() += u32::from(is_made);
+            for (index, is_built) in found {
+                *indexes.entry(index).or_default() += u32::from(is_built);
             }
         }
         let state = |(PropertyIndex { label, property }, partitions_made)| GraphIndexState {
@@ -287,10 +288,10 @@ impl GraphStore {
     pub async fn compare_edges(&self, options: &RequestOptions) -> Result<GraphCheck> {
         let until = self.data.now() + options.deadline;
         let pages_of = async |partition| {
-            let (mut pages, mut behind) = (Vec::new(), None);
+            let (mut pages, mut after) = (Vec::new(), None);
             loop {
-                let query = GraphPartitionQuery::Sums(behind);
-                let found = self.ask(partition, &query, &options.until(until, &self.data)?).await?.value;
+                let query = GraphPartitionQuery::Sums(after);
+                let found = self.read(partition, &query, &options.until(until, &self.data)?).await?.value;
                 let GraphPartitionResult::Sums { out, incoming, cursor } = found else {
                     return Err(UNEXPECTED);
                 };
@@ -298,7 +299,7 @@ impl GraphStore {
                 if cursor.is_none() {
                     return Ok(pages);
                 }
-                behind = cursor;
+                after = cursor;
             }
         };
         let pages = self.in_all_partitions(pages_of).await?;
@@ -339,14 +340,14 @@ struct QueryExecution<'a> {
     is_partial: bool,
     /// The results so far, without `places`.
     results: GraphResults,
-    places: BTreeMap<PartitionId, LogPosition>,
+    positions: BTreeMap<PartitionId, LogPosition>,
 }
 
 /// The results of one partition.
 struct PartResult<T> {
     found: T,
     /// The position in the log that the results reflect.
-    place: LogPosition,
+    position: LogPosition,
     /// Number of examined rows.
     examined: u32,
 }
@@ -354,10 +355,10 @@ struct PartResult<T> {
 impl PartitionReader<'_> {
     /// Sends a query to a partition. The caller has to count the examined rows with
     /// [`accept`](QueryExecution::accept).
-    async fn ask(
+    async fn read(
         &self,
         partition: PartitionId,
-        question: &GraphPartitionQuery,
+        query: &GraphPartitionQuery,
     ) -> Result<Reply<GraphPartitionResult>> {
         if self.bytes.load(Ordering::Relaxed) > GATHERED_BYTES_MAX {
             return Err(limit_reached(QueryLimit::Bytes, GATHERED_BYTES_MAX as u64));
@@ -372,9 +373,9 @@ impl PartitionReader<'_> {
             (read, _) => read,
         };
         let options = RequestOptions { read, deadline, ..self.options.clone() };
-        let seen = self.store.ask(partition, question, &options).await?;
-        self.bytes.fetch_add(size(&seen.value), Ordering::Relaxed);
-        Ok(seen)
+        let reply = self.store.read(partition, query, &options).await?;
+        self.bytes.fetch_add(size(&reply.value), Ordering::Relaxed);
+        Ok(reply)
     }
 }
 
@@ -387,9 +388,9 @@ impl QueryExecution<'_> {
     ) -> Result<(Vec<T>, bool)> {
         let (mut parts, mut all) = (at_once(parts), Vec::new());
         while let Some((partition, part)) = parts.next().await {
-            let Some((found, goes_on)) = self.accept(partition, part)? else { continue };
+            let Some((found, proceed)) = self.accept(partition, part)? else { continue };
             all.push(found);
-            if !goes_on {
+            if !proceed {
                 return Ok((all, false));
             }
         }
@@ -403,7 +404,7 @@ impl QueryExecution<'_> {
         partition: PartitionId,
         result: Result<PartResult<T>>,
     ) -> Result<Option<(T, bool)>> {
-        let PartResult { found, place, examined } = match result {
+        let PartResult { found, position, examined } = match result {
             Ok(result) => result,
             Err(ServiceError::LimitReached(reached)) if self.is_partial => {
                 self.cut_short(reached);
@@ -419,11 +420,11 @@ impl QueryExecution<'_> {
             }
             Err(error) => return Err(error),
         };
-        self.places.insert(place.partition, place);
+        self.positions.insert(position.partition, position);
         self.results.examined += u64::from(examined);
         let budget = self.reader.budget;
-        let goes_on = self.results.examined <= budget || self.stop(QueryLimit::Budget, budget)?;
-        Ok(Some((found, goes_on)))
+        let proceed = self.results.examined <= budget || self.stop(QueryLimit::Budget, budget)?;
+        Ok(Some((found, proceed)))
     }
 
     /// Stops the query at a limit. Returns false if an incomplete result is accepted, otherwise an error.

@@ -20,7 +20,7 @@ impl QueryExecution<'_> {
         let limit = walk.limit.unwrap_or(WALK_MAX) as usize;
         let mut known: BTreeSet<ElementId> = walk.start.iter().cloned().collect();
         let mut followed: BTreeSet<ElementId> = BTreeSet::new();
-        let mut reached = self.enter(known.iter().cloned().collect(), None, 0).await?;
+        let mut reached = self.add_nodes(known.iter().cloned().collect(), None, 0).await?;
         for depth in 1..=walk.depth.unwrap_or(1) {
             if reached.is_empty() || !self.has_room(limit)? {
                 break;
@@ -34,11 +34,11 @@ impl QueryExecution<'_> {
                 }
             }
             known.extend(next.iter().cloned());
-            reached = self.enter(next.into_iter().collect(), walk.nodes.as_ref(), depth).await?;
+            reached = self.add_nodes(next.into_iter().collect(), walk.nodes.as_ref(), depth).await?;
         }
         self.has_room(limit)?;
         self.results.nodes.truncate(limit);
-        self.keep_ends();
+        self.prune_edges();
         Ok(())
     }
 
@@ -51,7 +51,7 @@ impl QueryExecution<'_> {
     }
 
     /// Removes edges to nodes that aren't part of the results. Edges to missing nodes are kept.
-    fn keep_ends(&mut self) {
+    fn prune_edges(&mut self) {
         let nodes: BTreeSet<&ElementId> = self.results.nodes.iter().map(|node| &node.id).collect();
         let dangling: BTreeSet<&ElementId> = self.results.dangling.iter().collect();
         let is_kept = |id: &ElementId| nodes.contains(id) || dangling.contains(id);
@@ -59,31 +59,31 @@ impl QueryExecution<'_> {
     }
 
     /// Adds the nodes that match the filter to the results, and returns their ids.
-    async fn enter(
+    async fn add_nodes(
         &mut self,
         ids: Vec<ElementId>,
         filter: Option<&Filter>,
         depth: u32,
     ) -> Result<Vec<ElementId>> {
-        let mut entered = Vec::new();
+        let mut added = Vec::new();
         for (id, each) in self.nodes_of(ids, filter).await? {
             match each {
                 Each::Block(block) => {
                     self.push(&block, depth)?;
-                    entered.push(id);
+                    added.push(id);
                 }
                 Each::Missing => self.results.dangling.push(id),
                 Each::Other => {}
             }
         }
-        Ok(entered)
+        Ok(added)
     }
 
     /// Finds the shortest path, if there is one.
     pub(super) async fn path(&mut self, path: &Path) -> Result<()> {
         let Path { from, to, depth, direction, labels, edges, nodes } = path.clone();
         // The edges are followed as in a walk.
-        let way = &Walk { start: Vec::new(), depth: None, direction, labels, edges, nodes, limit: None };
+        let walk = &Walk { start: Vec::new(), depth: None, direction, labels, edges, nodes, limit: None };
         // For each visited node, the edge and the previous node. None for the start.
         let mut reached_by: BTreeMap<ElementId, Option<(Edge, ElementId)>> =
             BTreeMap::from([(from.clone(), None)]);
@@ -97,28 +97,28 @@ impl QueryExecution<'_> {
             if reached_by.len() > PATH_NODES_MAX && !self.stop(QueryLimit::Nodes, PATH_NODES_MAX as u64)? {
                 break;
             }
-            let Some(found) = self.edges_of(&reached, way).await? else { break };
+            let Some(found) = self.edges_of(&reached, walk).await? else { break };
             followed += 1;
             let here: BTreeSet<&ElementId> = reached.iter().collect();
             let mut next = BTreeSet::new();
             for edge in found {
                 let ends = [(&edge.from, &edge.to), (&edge.to, &edge.from)];
-                let ways = match way.direction {
+                let ways = match walk.direction {
                     Direction::Out => &ends[..1],
                     Direction::In => &ends[1..],
                     Direction::Both => &ends[..],
                 };
-                for (before, behind) in ways {
-                    if here.contains(before) && !reached_by.contains_key(*behind) {
-                        reached_by.insert((*behind).clone(), Some((edge.clone(), (*before).clone())));
-                        next.insert((*behind).clone());
+                for (before, after) in ways {
+                    if here.contains(before) && !reached_by.contains_key(*after) {
+                        reached_by.insert((*after).clone(), Some((edge.clone(), (*before).clone())));
+                        next.insert((*after).clone());
                     }
                 }
             }
             if next.contains(&to) {
                 break;
             }
-            let through = self.nodes_of(next.into_iter().collect(), way.nodes.as_ref()).await?;
+            let through = self.nodes_of(next.into_iter().collect(), walk.nodes.as_ref()).await?;
             let is_passed = |(id, each)| matches!(each, Each::Block(_)).then_some(id);
             reached = through.into_iter().filter_map(is_passed).collect();
         }
@@ -162,25 +162,25 @@ impl QueryExecution<'_> {
     }
 
     /// Returns the edges of several nodes. Returns `None` if the query has to stop.
-    async fn edges_of(&mut self, nodes: &[ElementId], way: &Walk) -> Result<Option<Vec<Edge>>> {
+    async fn edges_of(&mut self, nodes: &[ElementId], walk: &Walk) -> Result<Option<Vec<Edge>>> {
         let reader = self.reader;
         let parts = reader.grouped(nodes)?.into_iter().map(|(partition, nodes)| {
-            let question = move |page| GraphPartitionQuery::Edges {
+            let query = move |page| GraphPartitionQuery::Edges {
                 nodes: nodes.clone(),
-                direction: way.direction,
-                labels: way.labels.clone(),
-                filter: way.edges.clone(),
+                direction: walk.direction,
+                labels: walk.labels.clone(),
+                filter: walk.edges.clone(),
                 page,
             };
-            (partition, reader.part(partition, question, None, None))
+            (partition, reader.part(partition, query, None, None))
         });
-        let (pages, goes_on) = self.accept_all(parts).await?;
+        let (pages, proceed) = self.accept_all(parts).await?;
         let mut edges = BTreeMap::new();
         for (_, block) in pages.into_iter().flat_map(|page| page.blocks) {
             let edge = Block::read(&block).and_then(Block::edge).ok_or(UNEXPECTED)?;
             edges.insert(edge.id.clone(), edge);
         }
-        Ok(goes_on.then(|| edges.into_values().collect()))
+        Ok(proceed.then(|| edges.into_values().collect()))
     }
 
     /// Reads several nodes.
@@ -208,8 +208,8 @@ impl PartitionReader<'_> {
         let mut all = Vec::new();
         loop {
             let (kind, filter) = (ElementKind::Node, filter.cloned());
-            let question = GraphPartitionQuery::Get { kind, ids: ids.clone(), filter };
-            let Reply { value: found, position: place, .. } = self.ask(partition, &question).await?;
+            let query = GraphPartitionQuery::Get { kind, ids: ids.clone(), filter };
+            let Reply { value: found, position, .. } = self.read(partition, &query).await?;
             let GraphPartitionResult::Each(each) = found else { return Err(UNEXPECTED) };
             if each.is_empty() {
                 return Err(UNEXPECTED);
@@ -217,7 +217,7 @@ impl PartitionReader<'_> {
             let rest = ids.split_off(each.len().min(ids.len()));
             all.extend(ids.into_iter().zip(each));
             if rest.is_empty() {
-                return Ok(PartResult { found: all, place, examined });
+                return Ok(PartResult { found: all, position, examined });
             }
             ids = rest;
         }

@@ -102,10 +102,10 @@ fn the_encoding_of_responses_is_stable() {
 
 #[test]
 fn the_encoding_of_queries_is_stable() {
-    let check = |question: KvQuery, expect: &str| {
-        let bytes = question.encode(&n());
-        assert_eq!(hex(&bytes), format!("{HEADER}{expect}"), "{question:?}");
-        assert_eq!(KvQuery::decode(&bytes), Ok((n(), question)));
+    let check = |query: KvQuery, expect: &str| {
+        let bytes = query.encode(&n());
+        assert_eq!(hex(&bytes), format!("{HEADER}{expect}"), "{query:?}");
+        assert_eq!(KvQuery::decode(&bytes), Ok((n(), query)));
     };
     check(KvQuery::Describe(vec!["k".into()]), "0001016b");
     check(KvQuery::ExpiryDue, "01");

@@ -52,16 +52,16 @@ impl Lab {
         answers
     }
 
-    pub(super) fn ask(&self, question: &KvQuery) -> KvQueryResult {
-        self.ask_in(&Namespace::default(), question)
+    pub(super) fn ask(&self, query: &KvQuery) -> KvQueryResult {
+        self.ask_in(&Namespace::default(), query)
     }
 
-    pub(super) fn ask_in(&self, namespace: &Namespace, question: &KvQuery) -> KvQueryResult {
-        KvQueryResult::decode(&self.ask_bytes(&question.encode(namespace))).expect("an answer")
+    pub(super) fn ask_in(&self, namespace: &Namespace, query: &KvQuery) -> KvQueryResult {
+        KvQueryResult::decode(&self.ask_bytes(&query.encode(namespace))).expect("an answer")
     }
 
-    pub(super) fn ask_bytes(&self, question: &Bytes) -> Bytes {
-        let asked = Asked::new(PARTITION, self.offset, LogTime(self.now), question);
+    pub(super) fn ask_bytes(&self, query: &Bytes) -> Bytes {
+        let asked = Asked::new(PARTITION, self.offset, LogTime(self.now), query);
         Services::new()
             .query(&asked, &View::new(&self.store, REPLICA))
             .expect("reading from memory doesn't fail")

@@ -110,9 +110,9 @@ fn results_are_truncated_to_the_maximum_size_of_a_response() {
 
 #[test]
 fn queries_with_invalid_keys_are_refused() {
-    let check = |question: KvQuery, expect: KvRefusal| {
-        assert_eq!(question.check(), Err(expect));
-        assert_eq!(lab().ask(&question), KvQueryResult::Refused(expect));
+    let check = |query: KvQuery, expect: KvRefusal| {
+        assert_eq!(query.check(), Err(expect));
+        assert_eq!(lab().ask(&query), KvQueryResult::Refused(expect));
     };
     check(KvQuery::Read(Bytes::new()), KvRefusal::KeyEmpty);
     let (size, limit) = (KEY_BYTES_MAX as u64 + 1, KEY_BYTES_MAX as u64);

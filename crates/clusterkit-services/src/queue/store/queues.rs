@@ -14,7 +14,7 @@ use futures_util::stream::{self, StreamExt};
 
 use super::super::lanes::share;
 use super::super::limits::PARTITIONS_AT_ONCE_MAX;
-use super::{QueueStore, reads};
+use super::{QueueStore, for_reads};
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 
 impl QueueStore {
@@ -32,9 +32,9 @@ impl QueueStore {
     ) -> Result<()> {
         let until = self.data.now() + options.deadline;
         if let QueueSetting::Lanes(lanes) = change {
-            return self.declare(queue, lanes, until, options).await;
+            return self.set_lanes(queue, lanes, until, options).await;
         }
-        let lanes = match self.lane_count(queue, &reads(options)).await {
+        let lanes = match self.lane_count(queue, &for_reads(options)).await {
             Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => 1,
             lanes => lanes?,
         };
@@ -70,7 +70,7 @@ impl QueueStore {
 
     /// Sets the number of lanes. The other lanes get the settings of the first lane before nodes can learn of
     /// them.
-    async fn declare(
+    async fn set_lanes(
         &self,
         queue: &QueueName,
         lanes: u32,
@@ -81,7 +81,7 @@ impl QueueStore {
         if !(1..=count).contains(&lanes) {
             return Err(QueueRefusal::LanesInvalid.into());
         }
-        let settings = match self.status_in(queue, 0, &reads(options)).await {
+        let settings = match self.status_in(queue, 0, &for_reads(options)).await {
             Ok(QueueStatus { settings, .. }) if settings.lanes == lanes => {
                 self.lanes.learn(&options.namespace, queue, lanes);
                 return Ok(());
@@ -124,7 +124,7 @@ impl QueueStore {
         options: &RequestOptions,
     ) -> Result<u64> {
         let until = self.data.now() + options.deadline;
-        let lanes = self.lane_count(queue, &reads(options)).await?;
+        let lanes = self.lane_count(queue, &for_reads(options)).await?;
         let (mut done, mut left) = match action {
             QueueAction::Delete | QueueAction::Purge => (0, None),
             QueueAction::PurgeDead { jobs_max } | QueueAction::Replay { jobs_max } => (0, Some(jobs_max)),
@@ -154,7 +154,7 @@ impl QueueStore {
         let jobs_max = match dead_max {
             // Jobs that die in the meantime aren't included.
             Some(dead_max) => {
-                let dead = self.status_in(queue, lane, &reads(options)).await?.counts.dead;
+                let dead = self.status_in(queue, lane, &for_reads(options)).await?.counts.dead;
                 u32::try_from(dead).unwrap_or(u32::MAX).min(dead_max)
             }
             None => u32::MAX,
@@ -189,9 +189,9 @@ impl QueueStore {
     pub async fn status(&self, queue: &QueueName, options: &RequestOptions) -> Result<QueueStatus> {
         let mut status = self.status_in(queue, 0, options).await?;
         self.lanes.learn(&options.namespace, queue, status.settings.lanes);
-        let look = |lane| self.status_in(queue, lane, options);
+        let status_of = |lane| self.status_in(queue, lane, options);
         let lanes = 1..status.settings.lanes;
-        let mut others = stream::iter(lanes).map(look).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let mut others = stream::iter(lanes).map(status_of).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         while let Some(other) = others.next().await {
             match other {
                 // The lane has never had a job.
@@ -209,7 +209,7 @@ impl QueueStore {
         options: &RequestOptions,
     ) -> Result<QueueStatus> {
         let query = QueueQuery::Status(queue.clone());
-        match self.ask(self.lane(queue, lane)?, &query, options).await? {
+        match self.query(self.lane(queue, lane)?, &query, options).await? {
             QueueQueryResult::Status(status) => Ok(status),
             _ => Err(UNEXPECTED),
         }
@@ -251,8 +251,8 @@ impl QueueStore {
     ) -> Result<(PartitionId, Vec<(QueueName, QueueStatus)>)> {
         let mut all: Vec<(QueueName, QueueStatus)> = Vec::new();
         loop {
-            let behind = all.last().map(|(name, _)| name.clone());
-            let found = self.ask(partition, &QueueQuery::Queues(behind), options).await?;
+            let after = all.last().map(|(name, _)| name.clone());
+            let found = self.query(partition, &QueueQuery::Queues(after), options).await?;
             let QueueQueryResult::Queues { queues, more } = found else { return Err(UNEXPECTED) };
             let is_over = !more || queues.is_empty();
             all.extend(queues);
@@ -272,13 +272,13 @@ impl QueueStore {
         partition: PartitionId,
         options: &RequestOptions,
     ) -> Result<Vec<(String, QueueName, QueueStatus)>> {
-        let (mut all, mut behind) = (Vec::new(), None);
+        let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let found = self.ask(partition, &QueueQuery::Everything(behind), options).await?;
+            let found = self.query(partition, &QueueQuery::Everything(after), options).await?;
             let QueueQueryResult::Everything { queues, more } = found else { return Err(UNEXPECTED) };
-            behind = queues.last().map(|(id, ..)| *id);
+            after = queues.last().map(|(id, ..)| *id);
             all.extend(queues.into_iter().map(|(_, namespace, name, status)| (namespace, name, status)));
-            if !more || behind.is_none() {
+            if !more || after.is_none() {
                 return Ok(all);
             }
         }

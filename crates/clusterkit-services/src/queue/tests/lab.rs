@@ -50,9 +50,9 @@ impl Lab {
         answers
     }
 
-    pub(super) fn ask(&self, question: &QueueQuery) -> QueueQueryResult {
-        let question = question.encode(&Namespace::default());
-        let asked = Asked::new(PARTITION, self.offset, LogTime(self.now), &question);
+    pub(super) fn ask(&self, query: &QueueQuery) -> QueueQueryResult {
+        let query = query.encode(&Namespace::default());
+        let asked = Asked::new(PARTITION, self.offset, LogTime(self.now), &query);
         let answer = Services::new().query(&asked, &View::new(&self.store, REPLICA));
         QueueQueryResult::decode(&answer.expect("reading from memory doesn't fail")).expect("an answer")
     }

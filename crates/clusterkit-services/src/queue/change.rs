@@ -8,8 +8,8 @@ use clusterkit_core::replica::LogTime;
 use clusterkit_data::{LogEntry, Transaction};
 use clusterkit_storage::state_store::{RangeResult, StateError};
 
-use super::Stop;
-use super::row::{self, Bucket, Due, Job, Named, Queue};
+use super::Abort;
+use super::row::{self, Bucket, Due, Job, KeyRow, Queue};
 use crate::rows::first;
 use clusterkit_api::queue::{
     JobCounts, JobId, JobState, JobTotals, QueueEvent, QueueId, QueueName, QueueRefusal, QueueSettings,
@@ -19,12 +19,12 @@ use clusterkit_api::{Namespace, ServiceRequest};
 /// The changes of one command.
 ///
 /// Invariants after [`finish`](Self::finish):
-/// - A job has a row, a body, and one place: ready, blocked, dead, or a timer.
+/// - A job has a row, a body, and one index row: ready, blocked, dead, or a timer.
 /// - A group has a head if one of its jobs is ready, leased or waits for a retry. This job is the head.
 /// - A job is blocked only if its group has a head.
 /// - The counts of a queue match its jobs.
 /// - Each row of a deleted queue is either removed by the cleanup, or is a timer whose job or key is missing.
-pub(super) struct Ledger<'a, 's> {
+pub(super) struct Changes<'a, 's> {
     /// Namespace of the command.
     pub(super) namespace: &'a Namespace,
     pub(super) state: &'a mut Transaction<'s>,
@@ -39,7 +39,7 @@ pub(super) struct Ledger<'a, 's> {
     headless: BTreeSet<(QueueId, Bytes)>,
 }
 
-impl<'a, 's> Ledger<'a, 's> {
+impl<'a, 's> Changes<'a, 's> {
     pub(super) fn new(
         namespace: &'a Namespace,
         state: &'a mut Transaction<'s>,
@@ -68,13 +68,13 @@ impl<'a, 's> Ledger<'a, 's> {
 }
 
 // Queues.
-impl Ledger<'_, '_> {
+impl Changes<'_, '_> {
     pub(super) fn find(&self, name: &QueueName) -> Result<Option<QueueId>, StateError> {
         Ok(self.state.get(&row::name(self.namespace, name.as_str()))?.map(row::read))
     }
 
     /// Returns a queue, or refuses the command if the queue doesn't exist.
-    pub(super) fn existing(&self, name: &QueueName) -> Result<QueueId, Stop> {
+    pub(super) fn existing(&self, name: &QueueName) -> Result<QueueId, Abort> {
         Ok(self.find(name)?.ok_or(QueueRefusal::QueueUnknown)?)
     }
 
@@ -88,15 +88,15 @@ impl Ledger<'_, '_> {
 
     /// Refuses a command if its sender assumes another number of lanes. It would add jobs to the wrong lane, or
     /// miss jobs in other lanes.
-    pub(super) fn check_lanes(&mut self, found: Option<QueueId>, known: Option<u32>) -> Result<(), Stop> {
+    pub(super) fn check_lanes(&mut self, found: Option<QueueId>, known: Option<u32>) -> Result<(), Abort> {
         let Some(known) = known else { return Ok(()) };
         let lanes = self.lanes(found)?;
         if known == lanes { Ok(()) } else { Err(QueueRefusal::LanesOther(lanes).into()) }
     }
 
     /// Creates a queue with default settings.
-    pub(super) fn make(&mut self, name: &QueueName) -> QueueId {
-        self.begin(Queue {
+    pub(super) fn create(&mut self, name: &QueueName) -> QueueId {
+        self.register(Queue {
             namespace: self.namespace.as_str().to_owned(),
             name: name.clone(),
             settings: QueueSettings::default(),
@@ -107,7 +107,7 @@ impl Ledger<'_, '_> {
     }
 
     /// Gives a queue of this namespace a new id. No jobs belong to it yet.
-    pub(super) fn begin(&mut self, queue: Queue) -> QueueId {
+    pub(super) fn register(&mut self, queue: Queue) -> QueueId {
         let id = QueueId(self.entry);
         self.state.put(row::name(self.namespace, queue.name.as_str()), row::write(&id));
         self.queues.insert(id, queue);
@@ -115,7 +115,7 @@ impl Ledger<'_, '_> {
     }
 
     /// Deletes a queue, or refuses the command if the queue doesn't exist. Its rows are removed later.
-    pub(super) fn end(&mut self, name: &QueueName) -> Result<Queue, Stop> {
+    pub(super) fn unregister(&mut self, name: &QueueName) -> Result<Queue, Abort> {
         let id = self.existing(name)?;
         let queue = self.queue(id)?.clone();
         self.queues.remove(&id);
@@ -128,8 +128,8 @@ impl Ledger<'_, '_> {
 
     /// Returns an existing queue.
     pub(super) fn queue(&mut self, id: QueueId) -> Result<&mut Queue, StateError> {
-        let is_there = self.load(id)?;
-        assert!(is_there, "a queue that was found by its name or job exists");
+        let exists = self.load(id)?;
+        assert!(exists, "a queue that was found by its name or job exists");
         Ok(self.queues.get_mut(&id).expect("the queue was loaded above"))
     }
 
@@ -143,7 +143,7 @@ impl Ledger<'_, '_> {
 }
 
 // Jobs.
-impl Ledger<'_, '_> {
+impl Changes<'_, '_> {
     /// Returns a job. Returns `None` if the job or its queue doesn't exist.
     pub(super) fn job(&mut self, id: JobId) -> Result<Option<Job>, StateError> {
         if !self.load(id.queue)? {
@@ -162,24 +162,24 @@ impl Ledger<'_, '_> {
 
     pub(super) fn add(&mut self, id: JobId, mut job: Job, body: &row::Body) -> Result<(), StateError> {
         self.state.put(row::body(id), row::write(body));
-        self.take_turn(id, &mut job)?;
-        self.settle(id, &job)
+        self.block_unless_head(id, &mut job)?;
+        self.store_job(id, &job)
     }
 
     /// Changes the state of a job. A ready job becomes blocked if another job is the head of its group.
-    pub(super) fn place(&mut self, id: JobId, job: &mut Job, state: JobState) -> Result<(), StateError> {
-        self.unsettle(id, job)?;
+    pub(super) fn set_state(&mut self, id: JobId, job: &mut Job, state: JobState) -> Result<(), StateError> {
+        self.unindex_job(id, job)?;
         job.state = state;
         if matches!(job.state, JobState::Dead { .. }) {
-            self.give_up_turn(id, job)?;
+            self.release_head(id, job)?;
         }
-        self.take_turn(id, job)?;
-        self.settle(id, job)
+        self.block_unless_head(id, job)?;
+        self.store_job(id, job)
     }
 
     pub(super) fn remove(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
-        self.unsettle(id, job)?;
-        self.give_up_turn(id, job)?;
+        self.unindex_job(id, job)?;
+        self.release_head(id, job)?;
         self.state.delete(row::job(id));
         self.state.delete(row::body(id));
         Ok(())
@@ -189,19 +189,19 @@ impl Ledger<'_, '_> {
     pub(super) fn discard(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
         if let Some(key) = &job.key {
             let row = row::key(id.queue, key);
-            let named: Option<Named> = self.state.get(&row)?.map(row::read);
+            let key_row: Option<KeyRow> = self.state.get(&row)?.map(row::read);
             // The key may have expired and belong to a later job.
-            if let Some(named) = named.filter(|named| named.job == id) {
+            if let Some(key_row) = key_row.filter(|key_row| key_row.job == id) {
                 self.state.delete(row);
-                self.state.delete(row::timer(named.until, &Due::Key(id.queue, key.clone())));
+                self.state.delete(row::timer(key_row.until, &Due::Key(id.queue, key.clone())));
             }
         }
         self.remove(id, job)
     }
 
-    fn settle(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
+    fn store_job(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
         *count(&mut self.queue(id.queue)?.counts, &job.state) += 1;
-        self.state.put(place(id, job), Bytes::new());
+        self.state.put(index_key(id, job), Bytes::new());
         self.state.put(row::job(id), row::write(job));
         if matches!(job.state, JobState::Ready { .. }) {
             self.woken.insert(id.queue);
@@ -209,23 +209,23 @@ impl Ledger<'_, '_> {
         Ok(())
     }
 
-    fn unsettle(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
+    fn unindex_job(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
         *count(&mut self.queue(id.queue)?.counts, &job.state) -= 1;
-        self.state.delete(place(id, job));
+        self.state.delete(index_key(id, job));
         Ok(())
     }
 }
 
 // Groups.
-impl Ledger<'_, '_> {
+impl Changes<'_, '_> {
     fn head(&self, queue: QueueId, group: &[u8]) -> Result<Option<JobId>, StateError> {
         Ok(self.state.get(&row::head(queue, group))?.map(row::read))
     }
 
     /// Blocks a ready job if another job is the head of its group.
-    fn take_turn(&mut self, id: JobId, job: &mut Job) -> Result<(), StateError> {
+    fn block_unless_head(&mut self, id: JobId, job: &mut Job) -> Result<(), StateError> {
         if let JobState::Ready { since } = job.state
-            && !self.is_its_turn(id, job)?
+            && !self.claim_head(id, job)?
         {
             job.state = JobState::Blocked { since };
         }
@@ -234,7 +234,7 @@ impl Ledger<'_, '_> {
 
     /// Returns true if the job has no group or is the head of its group. If the group has no head, the job
     /// becomes the head.
-    pub(super) fn is_its_turn(&mut self, id: JobId, job: &Job) -> Result<bool, StateError> {
+    pub(super) fn claim_head(&mut self, id: JobId, job: &Job) -> Result<bool, StateError> {
         let Some(group) = &job.group else { return Ok(true) };
         let head = self.head(id.queue, group)?;
         if head.is_none() {
@@ -243,7 +243,7 @@ impl Ledger<'_, '_> {
         Ok(head.is_none_or(|head| head == id))
     }
 
-    fn give_up_turn(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
+    fn release_head(&mut self, id: JobId, job: &Job) -> Result<(), StateError> {
         if let Some(group) = &job.group
             && self.head(id.queue, group)? == Some(id)
         {
@@ -257,10 +257,10 @@ impl Ledger<'_, '_> {
     pub(super) fn advance_groups(&mut self) -> Result<(), StateError> {
         for (queue, group) in std::mem::take(&mut self.headless) {
             self.state.delete(row::head(queue, &group));
-            if let Some((place, _)) = self.range(&row::all_blocked(queue, &group), 1)?.entries.pop() {
-                let id = row::read_place(queue, &place);
+            if let Some((key, _)) = self.range(&row::all_blocked(queue, &group), 1)?.entries.pop() {
+                let id = row::read_job_id(queue, &key);
                 let mut job = self.job(id)?.expect("a blocked job exists");
-                self.place(id, &mut job, JobState::Ready { since: row::read_since(&place) })?;
+                self.set_state(id, &mut job, JobState::Ready { since: row::read_since(&key) })?;
             }
         }
         Ok(())
@@ -277,8 +277,8 @@ fn count<'c>(counts: &'c mut JobCounts, state: &JobState) -> &'c mut u64 {
     }
 }
 
-/// Returns the key of the row that holds a job's place.
-pub(super) fn place(id: JobId, job: &Job) -> Bytes {
+/// Returns the key of the row that indexes a job by its state.
+pub(super) fn index_key(id: JobId, job: &Job) -> Bytes {
     match &job.state {
         JobState::Blocked { since } => {
             row::blocked(id, job.group.as_ref().expect("only jobs of a group are blocked"), *since)
