@@ -23,23 +23,23 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::copies::RateLimiter;
-use crate::counts::{self, Counts, LogSize};
 use crate::detour::Detours;
 use crate::direct::PublishedLeases;
 use crate::engine::{Engine, Input};
 use crate::error::{QueryError, WriteError};
 use crate::events::EventHub;
-use crate::gateway::SessionPool;
 use crate::hooks::Hooks;
-use crate::left::OfflineReader;
 use crate::limits::{
     CACHE_BYTES_DEFAULT, COPY_RATE_DEFAULT, COPY_RATE_MIN, DISK_RESERVE_DEFAULT, INBOX_MAX, REQUESTS_MAX,
 };
 use crate::machine::StateMachine;
 use crate::messages::Messages;
+use crate::metrics::{self, Counters, LogSize};
+use crate::offline::OfflineReader;
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::relay::{self, RemoteEvents};
 use crate::router::Router;
+use crate::session_pool::SessionPool;
 use crate::shared::{Shared, Storage};
 use crate::snapshots::Incoming;
 use crate::storage::{
@@ -178,11 +178,11 @@ impl Options {
 #[derive(Clone)]
 pub struct Data {
     shared: Arc<Shared>,
-    begin: Arc<Mutex<Begin>>,
+    startup: Arc<Mutex<Startup>>,
 }
 
 /// Values that are used once, to open the storage and to start the engine.
-struct Begin {
+struct Startup {
     options: Options,
     inbox: Option<mpsc::Receiver<Input>>,
     /// When the storage was opened, and the replicas that were found in it.
@@ -209,12 +209,12 @@ impl Data {
             storage: OnceLock::new(),
             storage_events: Queue::new(|_| 0),
             inbox,
-            counts: Counts::default(),
+            counters: Counters::default(),
             events: EventHub::default(),
             relays: RemoteEvents::default(),
             incoming: Incoming::default(),
-            pace: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
-            gateway: SessionPool::default(),
+            copy_limiter: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
+            pool: SessionPool::default(),
             detours: Detours::default(),
             leases: PublishedLeases::default(),
             requests: Semaphore::new(REQUESTS_MAX),
@@ -224,8 +224,8 @@ impl Data {
             stop: CancellationToken::new(),
             failure: watch::Sender::new(None),
         });
-        let begin = Begin { options, inbox: Some(inputs), recovered: None };
-        Self { shared, begin: Arc::new(Mutex::new(begin)) }
+        let startup = Startup { options, inbox: Some(inputs), recovered: None };
+        Self { shared, startup: Arc::new(Mutex::new(startup)) }
     }
 
     /// Starts the node with its partitions, and waits until the node is a member of its cluster.
@@ -253,7 +253,7 @@ impl Data {
         let shared = Arc::downgrade(&self.shared);
         let measured = shared.clone();
         builder
-            .metrics(move || measured.upgrade().map_or_else(Vec::new, |shared| counts::measures(&shared)))
+            .metrics(move || measured.upgrade().map_or_else(Vec::new, |shared| metrics::collect(&shared)))
             .handler(Arc::new(Hooks { shared: shared.clone() }))
             .messages(Arc::new(Messages { shared }))
             .open_storage(move |data_dir, earlier| Ok(data.open(data_dir, earlier)?))
@@ -267,13 +267,13 @@ impl Data {
         data_dir: &Path,
         earlier: &EarlierRun,
     ) -> Result<BTreeMap<PartitionId, ReplicaUid>, OpenError> {
-        let mut begin = self.begin.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut startup = self.startup.lock().unwrap_or_else(PoisonError::into_inner);
         if self.shared.storage.get().is_some() {
             return Err(OpenError::OpenedBefore);
         }
         let Options {
             dir, sessions, memory, cache_bytes, disk_reserve, segment_bytes, clock, disk, io, ..
-        } = &begin.options;
+        } = &startup.options;
         let started_at = clock.now();
         let on_disk = state_store::Options {
             cache_bytes: *cache_bytes,
@@ -314,31 +314,31 @@ impl Data {
             tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node");
         }
         let sink = self.shared.storage_events.clone();
-        let tell = Arc::new(move |event| sink.push(event));
+        let emit = Arc::new(move |event| sink.push(event));
         let running =
-            opened.storage.start(&self.shared.machine, sessions, tell).map_err(OpenError::Threads)?;
+            opened.storage.start(&self.shared.machine, sessions, emit).map_err(OpenError::Threads)?;
         self.shared.storage.get_or_init(|| Storage::new(running));
         let damaged = opened.recovered.iter().filter(|(_, recovered)| recovered.is_damaged());
         let damaged = damaged.map(|(key, _)| (key.partition, key.uid)).collect();
-        begin.recovered = Some((started_at, opened.recovered));
+        startup.recovered = Some((started_at, opened.recovered));
         Ok(damaged)
     }
 
     /// Runs the replicas from when `node` is a member of its cluster until it stops. Does nothing if the
     /// replicas are already running, or if the node's builder wasn't passed to [`attach`](Self::attach).
     pub fn run(&self, node: &ClusterKit) {
-        let mut begin = self.begin.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut startup = self.startup.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(storage) = self.shared.storage.get().and_then(Storage::handles) else { return };
-        let Some((started_at, recovered)) = begin.recovered.take() else { return };
-        let mut inbox = begin.inbox.take().expect("the inbox is taken together with the recovered replicas");
-        let config = begin.options.replicas.clone();
+        let Some((started_at, recovered)) = startup.recovered.take() else { return };
+        let mut inbox = startup.inbox.take().expect("the inbox is taken with the recovered replicas");
+        let config = startup.options.replicas.clone();
         let (shared, node) = (self.shared.clone(), node.clone());
         // Requests may arrive as soon as the node listens. They wait until the engine runs. `node` is set
         // only here.
         drop(shared.node.set(node.clone()));
         self.shared.tracker.spawn(async move {
-            let left = OfflineReader::new(shared.clone(), storage.clone(), node.clone(), recovered);
-            if let Some(recovered) = left.serve(&mut inbox).await {
+            let offline = OfflineReader::new(shared.clone(), storage.clone(), node.clone(), recovered);
+            if let Some(recovered) = offline.serve(&mut inbox).await {
                 let (me, incarnation) = (node.node_id().clone(), node.protocol().incarnation());
                 let replicas = Replicas::new(config, me, incarnation, started_at, recovered);
                 let engine = Engine::new(shared.clone(), storage, node.clone(), replicas);
@@ -431,10 +431,10 @@ impl Data {
     pub async fn query(
         &self,
         partition: PartitionId,
-        question: impl Into<Bytes>,
+        query: impl Into<Bytes>,
         options: &ReadOptions,
     ) -> Result<QueryResponse, QueryError> {
-        self.router().query(partition, question.into(), options).await
+        self.router().query(partition, query.into(), options).await
     }
 
     /// Watches the events that the state machine emits for the commands of a partition, in order, starting at
@@ -492,14 +492,14 @@ impl Data {
     /// this node has no replica, or isn't running.
     #[must_use]
     pub fn applied_offset(&self, partition: PartitionId) -> Option<u64> {
-        self.shared.events.place(partition).map(|place| place.offset)
+        self.shared.events.position(partition).map(|position| position.offset)
     }
 
     /// Returns the number of records that this node has applied since it started, in all partitions. While
     /// this number is unchanged, the states of the partitions that this node leads are unchanged, too.
     #[must_use]
     pub fn applied_count(&self) -> u64 {
-        self.shared.counts.applied.get()
+        self.shared.counters.applied.get()
     }
 
     /// Returns the number of partitions in the cluster. `None` before the cluster has formed.
@@ -511,7 +511,7 @@ impl Data {
     /// Returns the size of this node's log. `None` while the storage isn't open.
     #[must_use]
     pub fn log_size(&self) -> Option<LogSize> {
-        self.shared.storage.get().and_then(Storage::handles).map(|queues| queues.log_counts.size())
+        self.shared.storage.get().and_then(Storage::handles).map(|queues| queues.log_metrics.size())
     }
 
     /// Returns the node that the partitions belong to. `None` before [`run`](Self::run) is called.

@@ -16,7 +16,7 @@ use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 use tokio::sync::watch;
 
-use crate::limits::{SILENCE_CHECK_EVERY, SILENCE_MAX};
+use crate::limits::{PROBE_EVERY, SILENCE_MAX};
 use crate::storage::lock;
 
 /// State of the links to the other nodes, and the partitions whose records are outdated.
@@ -40,7 +40,7 @@ pub(crate) struct NewerEpoch {
 struct Link {
     silent_since: Option<Instant>,
     /// When the node was last probed.
-    checked_at: Option<Instant>,
+    probed_at: Option<Instant>,
 }
 
 impl Detours {
@@ -70,7 +70,7 @@ impl Detours {
         *silent_since = Some(silent_since.map_or(since, |known| known.min(since)));
     }
 
-    pub(crate) fn note_heard(&self, node: &NodeId) {
+    pub(crate) fn note_response(&self, node: &NodeId) {
         if let Some(link) = lock(&self.links).get_mut(node) {
             link.silent_since = None;
         }
@@ -84,12 +84,12 @@ impl Detours {
 
     /// Returns true if `node` is due to be probed. Only one of the requests that wait for the node gets
     /// `true`.
-    pub(crate) fn is_check_due(&self, now: Instant, node: &NodeId) -> bool {
+    pub(crate) fn is_probe_due(&self, now: Instant, node: &NodeId) -> bool {
         let mut links = lock(&self.links);
-        let checked_at = &mut links.entry(node.clone()).or_default().checked_at;
-        let is_due = checked_at.is_none_or(|at| at + SILENCE_CHECK_EVERY <= now);
+        let probed_at = &mut links.entry(node.clone()).or_default().probed_at;
+        let is_due = probed_at.is_none_or(|at| at + PROBE_EVERY <= now);
         if is_due {
-            *checked_at = Some(now);
+            *probed_at = Some(now);
         }
         is_due
     }
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(around(&detours, later), "e e e");
         detours.note_silent(begun, &id("e"));
         assert_eq!(around(&detours, later), "- - -", "no other node is available");
-        detours.note_heard(&id("b"));
+        detours.note_response(&id("b"));
         assert_eq!(around(&detours, later), "- - -", "the node answers again");
     }
 

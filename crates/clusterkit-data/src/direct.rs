@@ -1,4 +1,4 @@
-//! Linearizable queries that are answered in the task that asks. This is possible while the leader's lease is
+//! Linearizable queries that are answered in the caller's task. This is possible while the leader's lease is
 //! published, if everything that the query reads is in memory. All other queries go through the engine.
 
 use std::collections::BTreeMap;
@@ -40,24 +40,24 @@ impl PublishedLeases {
     }
 
     /// Answers a query, if possible. Returns `None` if the engine has to answer it.
-    pub(crate) fn answer(
+    pub(crate) fn query(
         &self,
         clock: &dyn Clock,
         partition: PartitionId,
-        question: &Bytes,
+        query: &Bytes,
     ) -> Option<QueryResponse> {
-        let begun = self.get(partition)?;
+        let initial = self.get(partition)?;
         let now = clock.now();
-        if !begun.lease.is_valid(now) {
+        if !initial.lease.is_valid(now) {
             return None;
         }
-        let needed = (begun.lease.time(now), begun.lease.commit);
+        let needed = (initial.lease.time(now), initial.lease.commit);
         let QueryResult { response, applied, time, passed } =
-            begun.worker.answer_from_memory(begun.key, question, needed)?;
+            initial.worker.query_in_memory(initial.key, query, needed)?;
         let current = self.get(partition)?;
         // Before something is shown as expired, the engine may have to commit a record with that time.
-        let is_valid = passed == LogTime(0) && current.lease.confirms(&begun.lease, clock.now());
-        is_valid.then(|| QueryResponse { epoch: begun.lease.epoch, applied, time, response })
+        let is_valid = passed == LogTime(0) && current.lease.confirms(&initial.lease, clock.now());
+        is_valid.then(|| QueryResponse { epoch: initial.lease.epoch, applied, time, response })
     }
 
     fn get(&self, partition: PartitionId) -> Option<Arc<PublishedLease>> {

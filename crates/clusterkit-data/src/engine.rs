@@ -22,11 +22,13 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::coop::consume_budget;
 use tokio_util::sync::CancellationToken;
 
-use crate::behind::{FollowerKey, LaggingFollowers};
+use crate::control_plane;
 use crate::copies::ReceivedBytes;
 use crate::error::{QueryError, WriteError};
+use crate::lagging::{FollowerKey, LaggingFollowers};
 use crate::limits::{
-    ANSWERS_MAX, CLOCK_WARNING_PAUSE, NOTICE_BYTES_MAX, SNAPSHOTS_MAX, SWEEP_EVERY, TURN_MAX, WISHES_MAX,
+    CLOCK_WARNING_PAUSE, CONTROL_CALLS_MAX, NOTICE_BYTES_MAX, RESULTS_MAX, SNAPSHOTS_MAX, SWEEP_EVERY,
+    TURN_MAX,
 };
 use crate::notice::Notice;
 use crate::options::{QueryResponse, WriteResponse};
@@ -37,7 +39,6 @@ use crate::storage::{
     ApplyResult, DiskSpace, KeptTail, LogInput, QUEUED_BYTES_MAX, QueryResult, QueuedQuery, StateInput,
     StorageEvent, StorageHandles,
 };
-use crate::wishes;
 
 /// Inputs of the engine, besides topologies and events of the storage.
 #[derive(Debug)]
@@ -68,8 +69,8 @@ pub(crate) enum Input {
         tail: KeptTail,
         reply: oneshot::Sender<Option<SnapshotHeader>>,
     },
-    /// The transfer of a snapshot has ended. `taken` is the end of the snapshot, if the follower accepted it.
-    SnapshotSent { key: ReplicaKey, to: NodeId, number: u64, taken: Option<u64> },
+    /// The transfer of a snapshot has ended. `end` is its end offset, if the follower accepted it.
+    SnapshotSent { key: ReplicaKey, to: NodeId, number: u64, end: Option<u64> },
     /// A snapshot was received completely. Replies `true` if it is installed.
     SnapshotReceived { header: SnapshotHeader, reply: oneshot::Sender<bool> },
     /// A report about the disk space of another node.
@@ -100,7 +101,7 @@ pub(crate) struct CatchUpProgress {
 pub(crate) struct ReadRequest {
     pub(crate) read: ReadConsistency,
     pub(crate) deadline: Instant,
-    pub(crate) question: Bytes,
+    pub(crate) query: Bytes,
 }
 
 #[derive(Debug)]
@@ -113,7 +114,7 @@ struct PendingWrite {
 #[derive(Debug)]
 struct PendingRead {
     read: ReadConsistency,
-    question: Bytes,
+    query: Bytes,
     reply: ReadReply,
     /// Dropped with this struct, which shows the storage that the client no longer waits for the response.
     awaited: Arc<()>,
@@ -121,7 +122,7 @@ struct PendingRead {
 
 /// Responses of the state machine to the applied records of a partition, while writes wait for some of them.
 #[derive(Default)]
-struct Answers {
+struct ApplyResults {
     /// The responses by offset. Those up to the last replied write are removed, unless a write still waits for all
     /// replicas.
     kept: BTreeMap<u64, ApplyResult>,
@@ -135,17 +136,17 @@ struct Answers {
 
 /// Owner of a node's replicas.
 ///
-/// Invariant: `answers` has an entry for each partition with `writes` that wait for a response of the state machine.
+/// Invariant: `results` has an entry for each partition with `writes` that wait for a response of the state machine.
 pub(crate) struct Engine {
     shared: Arc<Shared>,
     storage: StorageHandles,
     node: ClusterKit,
     replicas: Replicas,
     writes: BTreeMap<RequestId, PendingWrite>,
-    answers: BTreeMap<PartitionId, Answers>,
+    results: BTreeMap<PartitionId, ApplyResults>,
     reads: BTreeMap<ReadId, PendingRead>,
     outbox: BTreeMap<NodeId, Notice>,
-    wishes: BTreeSet<ControlRequestKey>,
+    control_requests: BTreeSet<ControlRequestKey>,
     /// Partitions that were reported as stalled, with their commit offsets at that time.
     stalled: BTreeMap<PartitionId, u64>,
     snapshots: Arc<Semaphore>,
@@ -153,7 +154,7 @@ pub(crate) struct Engine {
     sending: BTreeMap<FollowerKey, (u64, CancellationToken)>,
     snapshot_last: u64,
     disks: DiskSpaces,
-    behind: LaggingFollowers,
+    lagging: LaggingFollowers,
     streamed: ReceivedBytes,
     awaiting_active: Vec<(PartitionId, Epoch, oneshot::Sender<bool>)>,
     awaiting_adopted: Vec<(PartitionId, PartitionVersion, oneshot::Sender<()>)>,
@@ -179,15 +180,15 @@ impl Engine {
             node,
             replicas,
             writes: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            results: BTreeMap::new(),
             reads: BTreeMap::new(),
             outbox: BTreeMap::new(),
-            wishes: BTreeSet::new(),
+            control_requests: BTreeSet::new(),
             stalled: BTreeMap::new(),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             sending: BTreeMap::new(),
             snapshot_last: 0,
-            behind: LaggingFollowers::default(),
+            lagging: LaggingFollowers::default(),
             streamed: ReceivedBytes::default(),
             awaiting_active: Vec::new(),
             awaiting_adopted: Vec::new(),
@@ -199,7 +200,7 @@ impl Engine {
     pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Input>) {
         let mut topology = self.node.watch();
         self.adopt(&topology.current());
-        self.look_at_disks();
+        self.update_disks();
         self.shared.running.send_replace(true);
         self.end_turn();
         let mut inputs = Vec::with_capacity(TURN_MAX);
@@ -221,7 +222,7 @@ impl Engine {
         tokio::select! {
             biased;
             () = self.shared.stop.cancelled() => return false,
-            () = self.shared.storage_events.ready() => return self.take_events(),
+            () = self.shared.storage_events.ready() => return self.handle_events(),
             newer = topology.changed() => match newer {
                 Some(newer) => self.adopt(&newer),
                 None => return false,
@@ -230,7 +231,7 @@ impl Engine {
                 if count == 0 {
                     return false;
                 }
-                inputs.drain(..).for_each(|input| self.take(input));
+                inputs.drain(..).for_each(|input| self.handle_input(input));
             }
             () = self.shared.clock.sleep_until(due) => {}
         }
@@ -246,13 +247,13 @@ impl Engine {
         if self.sweep_at <= now {
             self.sweep_at = now + SWEEP_EVERY;
             self.sweep();
-            self.shared.incoming.give_up_silent(now);
+            self.shared.incoming.abandon_idle(now);
             self.streamed.retain(self.node.node_id(), self.replicas.topology());
             let (sending, replicas) = (&self.sending, &self.replicas);
-            let lacking = |(key, follower): &FollowerKey| replicas.first_missing_offset(*key, follower);
-            self.behind.look(now, |place| sending.contains_key(place), lacking);
+            let first_missing = |(key, follower): &FollowerKey| replicas.first_missing_offset(*key, follower);
+            self.lagging.release(now, |follower| sending.contains_key(follower), first_missing);
             self.note_commits();
-            self.look_at_disks();
+            self.update_disks();
         }
     }
 
@@ -267,8 +268,8 @@ impl Engine {
         }
     }
 
-    fn look_at_disks(&mut self) {
-        self.disks.look(&self.shared, &self.node, self.storage.disk.space());
+    fn update_disks(&mut self) {
+        self.disks.update(&self.shared, &self.node, self.storage.disk.space());
     }
 
     /// Removes writes whose clients no longer wait.
@@ -302,9 +303,9 @@ impl Engine {
         }
     }
 
-    fn take_events(&mut self) -> bool {
+    fn handle_events(&mut self) -> bool {
         for event in self.shared.storage_events.take(TURN_MAX) {
-            if !self.take_event(event) {
+            if !self.handle_event(event) {
                 return false;
             }
         }
@@ -312,11 +313,11 @@ impl Engine {
         true
     }
 
-    fn take_event(&mut self, event: StorageEvent) -> bool {
+    fn handle_event(&mut self, event: StorageEvent) -> bool {
         let (now, wall_ms) = self.time();
         match event {
-            StorageEvent::Applied { key, first, end, answers, events } => {
-                self.note_answers(key.partition, answers);
+            StorageEvent::Applied { key, first, end, results, events } => {
+                self.keep_results(key.partition, results);
                 self.moved.insert(key.partition);
                 // Events of a replica that was removed are ignored.
                 if let Some(epochs) = self.replicas.epochs(key) {
@@ -324,7 +325,7 @@ impl Engine {
                 }
                 // Counted only after the events are published: a reader that sees the new count also sees the
                 // new offset.
-                self.shared.counts.applied.add(end - first);
+                self.shared.counters.applied.add(end - first);
                 self.replicas.handle_applied(now, wall_ms, key, end);
             }
             StorageEvent::Damaged { key } => {
@@ -335,7 +336,7 @@ impl Engine {
                     self.replicas.handle_durable(now, wall_ms, key, op);
                 }
             }
-            StorageEvent::Evaluated { read, answer } => self.finish_read(read, answer),
+            StorageEvent::QueryDone { read, result } => self.finish_read(read, result),
             StorageEvent::Failed(error) => {
                 self.shared.fail(error);
                 return false;
@@ -344,23 +345,23 @@ impl Engine {
                 self.replicas.handle_fetched(now, wall_ms, key, token, (first, records));
             }
             StorageEvent::Released { key, start } => self.replicas.handle_released(key, start),
-            StorageEvent::SpaceChanged => self.look_at_disks(),
+            StorageEvent::SpaceChanged => self.update_disks(),
         }
         true
     }
 
-    fn note_answers(&mut self, partition: PartitionId, answers: Vec<(u64, ApplyResult)>) {
-        if let Some(Answers { kept, .. }) = self.answers.get_mut(&partition) {
-            kept.extend(answers);
+    fn keep_results(&mut self, partition: PartitionId, results: Vec<(u64, ApplyResult)>) {
+        if let Some(ApplyResults { kept, .. }) = self.results.get_mut(&partition) {
+            kept.extend(results);
             // There are more responses than writes that can wait. The oldest ones belong to writes whose
-            // clients gave up, or that were answered without them.
-            while kept.len() > ANSWERS_MAX {
+            // clients gave up, or that were acknowledged without a response.
+            while kept.len() > RESULTS_MAX {
                 kept.pop_first();
             }
         }
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         let (now, wall_ms) = self.time();
         match input {
             Input::AwaitActive { partition, epoch, reply } => {
@@ -379,11 +380,11 @@ impl Engine {
             Input::SnapshotHeader { key, to, end, tail, reply } => {
                 let header = self.replicas.snapshot_header(key, &to, end);
                 if header.is_some() {
-                    self.behind.insert(now, (key, to), end, tail);
+                    self.lagging.insert(now, (key, to), end, tail);
                 }
                 drop(reply.send(header));
             }
-            Input::SnapshotSent { key, to, number, taken } => self.end_snapshot(&(key, to), number, taken),
+            Input::SnapshotSent { key, to, number, end } => self.end_snapshot(&(key, to), number, end),
             Input::SnapshotReceived { header, reply } => {
                 let installs = self.replicas.handle_snapshot(now, wall_ms, &header);
                 if installs {
@@ -396,10 +397,10 @@ impl Engine {
             Input::Space { from, space } => self.disks.handle_report(now, from, space),
             Input::Status { partition, reply } => {
                 // A read that begins after this response must see everything that the status shows as committed.
-                self.carry_out_all();
+                self.execute_actions();
                 drop(reply.send(self.replicas.status(now, partition)));
             }
-            Input::ControlRequestEnded { key } => drop(self.wishes.remove(&key)),
+            Input::ControlRequestEnded { key } => drop(self.control_requests.remove(&key)),
         }
     }
 }
@@ -415,7 +416,7 @@ impl Engine {
         let record = self.replicas.topology().partition(partition);
         let nodes = self.disks.without_room(record, &write.entry, &*self.shared.machine);
         if !nodes.is_empty() {
-            self.shared.counts.writes_without_space.add(1);
+            self.shared.counters.writes_without_space.add(1);
             return drop(reply.send(Err(WriteError::NoSpace { nodes })));
         }
         let ack = write.ack;
@@ -429,9 +430,9 @@ impl Engine {
             Ok(request) => {
                 self.writes.insert(request, PendingWrite { partition, ack, reply });
                 if ack != Ack::Leader {
-                    let answers = self.answers.entry(partition).or_default();
-                    answers.waiting += 1;
-                    answers.waiting_for_all += usize::from(ack == Ack::All);
+                    let results = self.results.entry(partition).or_default();
+                    results.waiting += 1;
+                    results.waiting_for_all += usize::from(ack == Ack::All);
                 }
             }
             Err(error) => drop(reply.send(Err(self.refusal(partition, error)))),
@@ -457,13 +458,13 @@ impl Engine {
     }
 
     /// Returns the nodes whose replicas are unavailable. If the control plane has no majority either, the
-    /// topology doesn't show which nodes failed, so nodes that this node no longer hears are included.
+    /// topology doesn't show which nodes failed, so followers that no longer respond are included.
     fn missing(&self, partition: PartitionId) -> Vec<NodeId> {
         let topology = self.replicas.topology();
         let Some(record) = topology.partition(partition) else { return Vec::new() };
-        let away = self.replicas.unavailable_followers(self.shared.clock.now(), partition);
+        let unavailable = self.replicas.unavailable_followers(self.shared.clock.now(), partition);
         let is_missing = |node: &&NodeId| {
-            !topology.is_live(node) || !record.in_sync.contains(*node) || away.contains(*node)
+            !topology.is_live(node) || !record.in_sync.contains(*node) || unavailable.contains(*node)
         };
         record.replicas.iter().map(|replica| &replica.node).filter(is_missing).cloned().collect()
     }
@@ -471,10 +472,10 @@ impl Engine {
     fn end_write(&mut self, request: RequestId) -> Option<PendingWrite> {
         let write = self.writes.remove(&request)?;
         if write.ack != Ack::Leader
-            && let Some(answers) = self.answers.get_mut(&write.partition)
+            && let Some(results) = self.results.get_mut(&write.partition)
         {
-            answers.waiting -= 1;
-            answers.waiting_for_all -= usize::from(write.ack == Ack::All);
+            results.waiting -= 1;
+            results.waiting_for_all -= usize::from(write.ack == Ack::All);
         }
         Some(write)
     }
@@ -485,7 +486,7 @@ impl Engine {
         let result = match outcome {
             WriteOutcome::Unknown => {
                 let partition = write.partition;
-                self.shared.counts.writes_unknown.add(1);
+                self.shared.counters.writes_unknown.add(1);
                 tracing::debug!(target: "clusterkit::data", %partition, "the outcome of a write is unknown");
                 Err(WriteError::OutcomeUnknown)
             }
@@ -493,12 +494,12 @@ impl Engine {
                 Ok(WriteResponse { epoch, offset, response: None, replayed: false })
             }
             WriteOutcome::Done { epoch, offset } => {
-                let answers = self.answers.entry(write.partition).or_default();
-                answers.replied = Some(offset);
-                let answer = answers.kept.get(&offset).cloned();
-                // Without an answer, the record was applied, but its response is no longer known. This is the
+                let results = self.results.entry(write.partition).or_default();
+                results.replied = Some(offset);
+                let applied = results.kept.get(&offset).cloned();
+                // Without a result, the record was applied, but its response is no longer known. This is the
                 // same as a lost response.
-                answer.unwrap_or(Err(WriteError::OutcomeUnknown)).map(|(response, replayed)| WriteResponse {
+                applied.unwrap_or(Err(WriteError::OutcomeUnknown)).map(|(response, replayed)| WriteResponse {
                     epoch,
                     offset,
                     response: Some(response),
@@ -506,29 +507,29 @@ impl Engine {
                 })
             }
         };
-        self.shared.counts.writes_done.add(u64::from(is_done));
+        self.shared.counters.writes_done.add(u64::from(is_done));
         // The client may be gone.
         drop(write.reply.send(result));
     }
 
-    fn begin_read(&mut self, partition: PartitionId, wish: ReadRequest, reply: ReadReply) {
+    fn begin_read(&mut self, partition: PartitionId, request: ReadRequest, reply: ReadReply) {
         if self.storage.query_queue.bytes() > QUEUED_BYTES_MAX {
             return drop(reply.send(Err(QueryError::Overloaded)));
         }
         let (now, wall_ms) = self.time();
-        let ReadRequest { read, deadline, question } = wish;
+        let ReadRequest { read, deadline, query } = request;
         match self.replicas.read(now, wall_ms, partition, read, deadline) {
             Ok(id) => {
-                let pending = PendingRead { read, question, reply, awaited: Arc::default() };
+                let pending = PendingRead { read, query, reply, awaited: Arc::default() };
                 self.reads.insert(id, pending);
             }
             Err(error) => drop(reply.send(Err(query_error(error)))),
         }
     }
 
-    fn finish_read(&mut self, read: ReadId, answer: Result<QueryResult, QueryError>) {
+    fn finish_read(&mut self, read: ReadId, result: Result<QueryResult, QueryError>) {
         let (now, wall_ms) = self.time();
-        let passed = answer.as_ref().map_or(LogTime(0), |evaluated| evaluated.passed);
+        let passed = result.as_ref().map_or(LogTime(0), |result| result.passed);
         match self.replicas.finish_read(now, wall_ms, read, passed) {
             ReadOutcome::Again | ReadOutcome::Gone => {}
             ReadOutcome::Done(ReadMetadata { epoch, applied, by_lease }) => {
@@ -536,21 +537,21 @@ impl Engine {
                     self.count_read(pending.read, by_lease);
                     // Commands were applied while the query waited for its turn. `seen` is the offset of the
                     // state that was queried.
-                    let answered = |QueryResult { response, applied: seen, time, .. }| QueryResponse {
+                    let to_response = |QueryResult { response, applied: seen, time, .. }| QueryResponse {
                         epoch,
                         applied: applied.max(seen),
                         time,
                         response,
                     };
                     // The client may be gone.
-                    drop(pending.reply.send(answer.map(answered)));
+                    drop(pending.reply.send(result.map(to_response)));
                 }
             }
         }
     }
 
     fn count_read(&self, read: ReadConsistency, by_lease: bool) {
-        let counts = &self.shared.counts;
+        let counts = &self.shared.counters;
         let count = match read {
             ReadConsistency::Linearizable if by_lease => &counts.reads_by_lease,
             ReadConsistency::Linearizable => &counts.reads_by_barrier,
@@ -568,8 +569,8 @@ impl Engine {
 
     fn serve(&mut self, key: ReplicaKey, read: ReadId, time: LogTime) {
         let Some(pending) = self.reads.get(&read) else { return };
-        let (question, is_awaited) = (pending.question.clone(), Arc::downgrade(&pending.awaited));
-        self.storage.query_queue.push(QueuedQuery { key, read, question, time, is_awaited });
+        let (query, is_awaited) = (pending.query.clone(), Arc::downgrade(&pending.awaited));
+        self.storage.query_queue.push(QueuedQuery { key, read, query, time, is_awaited });
     }
 }
 
@@ -577,37 +578,37 @@ impl Engine {
 impl Engine {
     /// Carries out all actions of the replicas, and notifies waiting hooks.
     fn end_turn(&mut self) {
-        self.carry_out_all();
+        self.execute_actions();
         for (to, notice) in std::mem::take(&mut self.outbox) {
             self.send(&to, notice);
         }
-        self.forget_answers();
-        self.look_at_stalled();
-        self.tell_those_who_wait();
+        self.prune_results();
+        self.check_stalled();
+        self.notify_waiters();
     }
 
-    fn carry_out_all(&mut self) {
+    fn execute_actions(&mut self) {
         while let Some(action) = self.replicas.poll_action() {
-            self.carry_out(action);
+            self.execute(action);
         }
     }
 
     /// Removes responses that no write waits for. Replies are sent in the order of the log, except for writes
     /// that wait for all replicas. A new leader may reply long after it has applied a record (rule L3).
-    fn forget_answers(&mut self) {
-        self.answers.retain(|_, answers| {
-            if let Some(offset) = answers.replied.take()
-                && answers.waiting_for_all == 0
+    fn prune_results(&mut self) {
+        self.results.retain(|_, results| {
+            if let Some(offset) = results.replied.take()
+                && results.waiting_for_all == 0
             {
-                answers.kept = answers.kept.split_off(&(offset + 1));
+                results.kept = results.kept.split_off(&(offset + 1));
             }
-            answers.waiting > 0
+            results.waiting > 0
         });
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
-            Action::Alarm { partition, alarm } => self.hear_alarm(partition, &alarm),
+            Action::Alarm { partition, alarm } => self.handle_alarm(partition, &alarm),
             Action::Apply { replica, first, records } => {
                 self.storage.states.push(StateInput::Apply { key: replica, first, records });
             }
@@ -635,14 +636,14 @@ impl Engine {
                 self.storage.states.push(StateInput::Remove { key: replica });
             }
             Action::Reply { request, outcome } => self.reply(request, outcome),
-            Action::Send { to, message } => self.gather(&to, &message),
+            Action::Send { to, message } => self.enqueue(&to, &message),
             Action::SendSnapshot { replica, to } => self.send_snapshot(replica, to),
             Action::Serve { replica, read, time } => self.serve(replica, read, time),
-            Action::RequestControlPlane(wish) => self.wish(wish),
+            Action::RequestControlPlane(request) => self.request_control_plane(request),
         }
     }
 
-    fn hear_alarm(&mut self, partition: PartitionId, alarm: &Alarm) {
+    fn handle_alarm(&mut self, partition: PartitionId, alarm: &Alarm) {
         match alarm {
             Alarm::Damaged => {
                 let record = self.replicas.topology().partition(partition);
@@ -652,10 +653,10 @@ impl Engine {
                 self.node.protocol().report_damaged(partition, uid);
             }
             Alarm::ClockBehind { behind_ms } => {
-                // All partitions that this node starts to lead at the same time report the same.
+                // All partitions that this node starts to lead at the same time raise this alarm.
                 let now = self.shared.clock.now();
-                let is_said = self.clock_warned_at.is_some_and(|at| now.since(at) < CLOCK_WARNING_PAUSE);
-                if !is_said {
+                let has_warned = self.clock_warned_at.is_some_and(|at| now.since(at) < CLOCK_WARNING_PAUSE);
+                if !has_warned {
                     self.clock_warned_at = Some(now);
                     tracing::warn!(
                         target: "clusterkit::data", %partition, behind_ms,
@@ -667,7 +668,7 @@ impl Engine {
         }
     }
 
-    fn gather(&mut self, to: &NodeId, message: &Message) {
+    fn enqueue(&mut self, to: &NodeId, message: &Message) {
         let notice = self.outbox.entry(to.clone()).or_default();
         notice.push(message);
         if notice.len() >= NOTICE_BYTES_MAX
@@ -693,50 +694,50 @@ impl Engine {
         if let Some((_, before)) = self.sending.insert((key, to.clone()), (number, aborted.clone())) {
             before.cancel();
         }
-        let (shared, node, places) = (self.shared.clone(), self.node.clone(), self.snapshots.clone());
+        let (shared, node, permits) = (self.shared.clone(), self.node.clone(), self.snapshots.clone());
         self.shared.tracker.spawn(async move {
             let sent = async {
-                let _place = places.acquire_owned().await.ok()?;
+                let _permit = permits.acquire_owned().await.ok()?;
                 snapshots::send(&shared, &node, key, &to).await
             };
             // A panic, for example of the store, counts as a failed transfer, so that the next one can begin.
             let sent = AssertUnwindSafe(sent.boxed()).catch_unwind();
             // An aborted transfer has a successor, which reports its own end.
             if let Some(sent) = aborted.run_until_cancelled(sent).await {
-                let taken = sent.ok().flatten();
-                shared.send_input(Input::SnapshotSent { key, to, number, taken }).await;
+                let end = sent.ok().flatten();
+                shared.send_input(Input::SnapshotSent { key, to, number, end }).await;
             }
         });
     }
 
-    fn end_snapshot(&mut self, place: &FollowerKey, number: u64, taken: Option<u64>) {
-        if self.sending.get(place).is_some_and(|(newest, _)| *newest == number) {
-            self.sending.remove(place);
-            self.replicas.handle_snapshot_ended(place.0, &place.1, taken);
+    fn end_snapshot(&mut self, follower: &FollowerKey, number: u64, end: Option<u64>) {
+        if self.sending.get(follower).is_some_and(|(newest, _)| *newest == number) {
+            self.sending.remove(follower);
+            self.replicas.handle_snapshot_ended(follower.0, &follower.1, end);
         }
     }
 
-    fn wish(&mut self, wish: ControlPlaneRequest) {
-        let key = match &wish {
+    fn request_control_plane(&mut self, request: ControlPlaneRequest) {
+        let key = match &request {
             ControlPlaneRequest::Handoff { partition, version, .. } => (*partition, *version, 0),
             ControlPlaneRequest::Resign { partition, version, .. } => (*partition, *version, 1),
             ControlPlaneRequest::SetInSync(proposal) => (proposal.partition, proposal.version, 2),
             ControlPlaneRequest::Stalled { partition, epoch, .. } => {
-                return self.say_stalled(*partition, *epoch);
+                return self.report_stalled(*partition, *epoch);
             }
         };
         // The replicas repeat the request until the partition's record changes.
-        if self.wishes.len() >= WISHES_MAX || !self.wishes.insert(key) {
+        if self.control_requests.len() >= CONTROL_CALLS_MAX || !self.control_requests.insert(key) {
             return;
         }
         let (shared, node) = (self.shared.clone(), self.node.clone());
         self.shared.tracker.spawn(async move {
-            wishes::send(&*shared.clock, &node, wish).await;
+            control_plane::send(&*shared.clock, &node, request).await;
             shared.send_input(Input::ControlRequestEnded { key }).await;
         });
     }
 
-    fn say_stalled(&mut self, partition: PartitionId, epoch: Epoch) {
+    fn report_stalled(&mut self, partition: PartitionId, epoch: Epoch) {
         if let Some(status) = self.replicas.status(self.shared.clock.now(), partition) {
             self.stalled.insert(partition, status.commit);
             self.node.protocol().report_no_progress(partition, epoch);
@@ -744,7 +745,7 @@ impl Engine {
     }
 
     /// Withdraws the reports of stalled partitions that make progress again.
-    fn look_at_stalled(&mut self) {
+    fn check_stalled(&mut self) {
         let now = self.shared.clock.now();
         let (replicas, node) = (&self.replicas, &self.node);
         self.stalled.retain(|partition, commit| {
@@ -758,7 +759,7 @@ impl Engine {
         });
     }
 
-    fn tell_those_who_wait(&mut self) {
+    fn notify_waiters(&mut self) {
         let now = self.shared.clock.now();
         let (replicas, topology) = (&self.replicas, self.replicas.topology());
         let is_active = |partition: PartitionId, epoch: Epoch| {
@@ -768,18 +769,18 @@ impl Engine {
             (known > epoch || known == epoch && active).then_some(known == epoch)
         };
         // Hooks that have ended no longer wait.
-        let answered = self.awaiting_active.extract_if(.., |(partition, epoch, reply)| {
+        let finished = self.awaiting_active.extract_if(.., |(partition, epoch, reply)| {
             reply.is_closed() || is_active(*partition, *epoch).is_some()
         });
-        for (partition, epoch, reply) in answered {
+        for (partition, epoch, reply) in finished {
             // Fails if the hook has ended, which then needs no response.
             let _ = reply.send(is_active(partition, epoch).unwrap_or_default());
         }
-        let answered = self.awaiting_adopted.extract_if(.., |(partition, version, reply)| {
+        let finished = self.awaiting_adopted.extract_if(.., |(partition, version, reply)| {
             let record = topology.partition(*partition);
             reply.is_closed() || record.is_some_and(|record| record.version >= *version)
         });
-        answered.for_each(|(_, _, reply)| reply.send(()).unwrap_or_default());
+        finished.for_each(|(_, _, reply)| reply.send(()).unwrap_or_default());
     }
 }
 

@@ -90,7 +90,7 @@ pub enum WriteError {
 pub enum LimitExceeded {
     /// The response is too large. Its size, in bytes.
     #[error("the command's response has {0} bytes, the limit is {RESPONSE_BYTES_MAX}")]
-    Answer(u64),
+    Response(u64),
     /// The changed keys and values are too large. A lower bound of their total size, in bytes.
     #[error("the command changes at least {0} bytes, the limit is {COMMAND_BYTES_MAX}")]
     Bytes(u64),

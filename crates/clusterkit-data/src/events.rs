@@ -78,22 +78,22 @@ impl EventBuffer {
         }
     }
 
-    /// Compares the epoch of the last command before `place` in this log with the epoch that `place`
+    /// Compares the epoch of the last command before `from` in this log with the epoch that `from`
     /// contains.
-    fn compare(&self, place: WatchPosition) -> Ordering {
-        let here = self.epochs.before(place.offset.min(self.end));
-        place.epoch.map_or(Ordering::Equal, |told| here.cmp(&told))
+    fn compare(&self, from: WatchPosition) -> Ordering {
+        let own = self.epochs.before(from.offset.min(self.end));
+        from.epoch.map_or(Ordering::Equal, |epoch| own.cmp(&epoch))
     }
 
-    fn events_from(&self, place: Option<WatchPosition>) -> PartitionEvents {
-        let Some(place) = place else { return self.since(self.end) };
+    fn events_from(&self, from: Option<WatchPosition>) -> PartitionEvents {
+        let Some(from) = from else { return self.since(self.end) };
         let (applied, epochs) = (self.end, || self.epochs.between(self.end, self.end).collect());
-        match self.compare(place) {
-            _ if place.offset < self.start => PartitionEvents::Forgotten { applied, epochs: epochs() },
+        match self.compare(from) {
+            _ if from.offset < self.start => PartitionEvents::Forgotten { applied, epochs: epochs() },
             Ordering::Greater => PartitionEvents::Diverged { applied, epochs: epochs() },
             // An unclean election has undone what this replica has at that position.
-            Ordering::Less if place.offset <= self.end => PartitionEvents::NotHeld,
-            Ordering::Less | Ordering::Equal => self.since(place.offset),
+            Ordering::Less if from.offset <= self.end => PartitionEvents::NotHeld,
+            Ordering::Less | Ordering::Equal => self.since(from.offset),
         }
     }
 }
@@ -110,7 +110,7 @@ impl EventHub {
     }
 
     /// Starts again at `applied`, because an unclean election has undone the known commands.
-    pub(crate) fn begin_anew(&self, key: ReplicaKey, applied: u64, epochs: &EpochIndex) {
+    pub(crate) fn reset(&self, key: ReplicaKey, applied: u64, epochs: &EpochIndex) {
         lock(&self.partitions).entry(key.partition).or_default().begin(key.uid, applied, epochs);
     }
 
@@ -141,15 +141,15 @@ impl EventHub {
         }
     }
 
-    /// Returns the events of a partition from a position on, or the current position if `place` is `None`.
-    pub(crate) fn tell(&self, partition: PartitionId, place: Option<WatchPosition>) -> PartitionEvents {
+    /// Returns the events of a partition from a position on, or the current position if `from` is `None`.
+    pub(crate) fn read(&self, partition: PartitionId, from: Option<WatchPosition>) -> PartitionEvents {
         let partitions = lock(&self.partitions);
         let kept = partitions.get(&partition).filter(|kept| kept.uid.is_some());
-        kept.map_or(PartitionEvents::NotHeld, |kept| kept.events_from(place))
+        kept.map_or(PartitionEvents::NotHeld, |kept| kept.events_from(from))
     }
 
     /// Returns the position up to which the events of a partition are known.
-    pub(crate) fn place(&self, partition: PartitionId) -> Option<WatchPosition> {
+    pub(crate) fn position(&self, partition: PartitionId) -> Option<WatchPosition> {
         let partitions = lock(&self.partitions);
         let kept = partitions.get(&partition).filter(|kept| kept.uid.is_some())?;
         Some(WatchPosition::within(kept.end, &kept.epochs))
@@ -173,7 +173,7 @@ mod tests {
         /// Returns the events from `from` on and the next position. `None` if some of the events aren't
         /// known.
         fn since(&self, partition: PartitionId, from: u64) -> Option<(Vec<(u64, Bytes)>, u64)> {
-            match self.tell(partition, Some(from.into())) {
+            match self.read(partition, Some(from.into())) {
                 PartitionEvents::Events { first, events, next, .. } => {
                     assert_eq!(first, from);
                     Some((events, next))
@@ -216,14 +216,14 @@ mod tests {
     #[test]
     fn a_watch_from_now_on_gets_the_current_position() {
         let hub = EventHub::default();
-        assert_eq!(hub.tell(P, None), PartitionEvents::NotHeld);
+        assert_eq!(hub.read(P, None), PartitionEvents::NotHeld);
         hub.publish(key(1), 9..12, vec![event(10), event(11)], &first());
         let epochs = first();
         assert_eq!(
-            hub.tell(P, None),
+            hub.read(P, None),
             PartitionEvents::Events { first: 12, events: vec![], next: 12, epochs: epochs.clone() }
         );
-        assert_eq!(hub.tell(P, Some(8.into())), PartitionEvents::Forgotten { applied: 12, epochs });
+        assert_eq!(hub.read(P, Some(8.into())), PartitionEvents::Forgotten { applied: 12, epochs });
     }
 
     #[test]
@@ -283,8 +283,8 @@ mod tests {
         // Epoch 2 began at offset 4. Its records from offset 6 on were undone, and epoch 4 continues there.
         hub.publish(key(1), 2..9, vec![event(3), event(7)], &epochs(&[(1, 0), (2, 4), (4, 6)]));
         let check = |offset, epoch, expect: Option<&[u64]>| {
-            let told = hub.tell(P, Some(WatchPosition { offset, epoch: Some(Epoch(epoch)) }));
-            let events = match &told {
+            let events = hub.read(P, Some(WatchPosition { offset, epoch: Some(Epoch(epoch)) }));
+            let events = match &events {
                 PartitionEvents::Events { events, .. } => {
                     Some(events.iter().map(|(offset, _)| *offset).collect::<Vec<_>>())
                 }
@@ -303,7 +303,7 @@ mod tests {
         check(20, 5, Some(&[]));
         let behind = WatchPosition { offset: 8, epoch: Some(Epoch(5)) };
         assert_eq!(
-            hub.tell(P, Some(behind)),
+            hub.read(P, Some(behind)),
             PartitionEvents::NotHeld,
             "this replica has commands there that will be undone"
         );
@@ -313,23 +313,23 @@ mod tests {
     fn relayed_events_behave_like_local_events() {
         let (here, there) = (EventHub::default(), EventHub::default());
         here.publish(key(1), 0..9, vec![event(7)], &epochs(&[(1, 0), (2, 4), (4, 6)]));
-        let relay = |place| match here.tell(P, place) {
+        let relay = |from| match here.read(P, from) {
             PartitionEvents::Events { first, events, next, epochs } => {
                 there.publish(key(0), first..next, events, &epochs);
             }
-            PartitionEvents::Diverged { applied, epochs } => there.begin_anew(key(0), applied, &epochs),
+            PartitionEvents::Diverged { applied, epochs } => there.reset(key(0), applied, &epochs),
             other => panic!("{other:?}"),
         };
         relay(Some(5.into()));
         let places = (5..12).flat_map(|offset| (1..6).map(move |epoch| (offset, epoch)));
         for (offset, epoch) in places {
-            let place = Some(WatchPosition { offset, epoch: Some(Epoch(epoch)) });
-            assert_eq!(there.tell(P, place), here.tell(P, place), "{offset} of epoch {epoch}");
+            let from = Some(WatchPosition { offset, epoch: Some(Epoch(epoch)) });
+            assert_eq!(there.read(P, from), here.read(P, from), "{offset} of epoch {epoch}");
         }
-        let lost = there.place(P);
-        here.begin_anew(key(2), 3, &epochs(&[(1, 0), (5, 2)]));
+        let lost = there.position(P);
+        here.reset(key(2), 3, &epochs(&[(1, 0), (5, 2)]));
         relay(lost);
-        assert_eq!(there.place(P), Some(WatchPosition { offset: 3, epoch: Some(Epoch(5)) }));
-        assert!(matches!(there.tell(P, lost), PartitionEvents::Diverged { applied: 3, .. }));
+        assert_eq!(there.position(P), Some(WatchPosition { offset: 3, epoch: Some(Epoch(5)) }));
+        assert!(matches!(there.read(P, lost), PartitionEvents::Diverged { applied: 3, .. }));
     }
 }

@@ -32,21 +32,21 @@ impl Hooks {
 }
 
 /// Sends a request to the engine. Returns `None` if the engine ends, or if the stage is cancelled.
-async fn ask<T>(
+async fn call_engine<T>(
     shared: &Shared,
     context: &Context,
     input: impl FnOnce(oneshot::Sender<T>) -> Input,
 ) -> Option<T> {
-    let asked = async {
+    let call = async {
         if !shared.is_running().await {
             return None;
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         shared.send_input(input(reply)).await;
-        answer.await.ok()
+        response.await.ok()
     };
     tokio::select! {
-        answer = asked => answer,
+        response = call => response,
         () = context.cancelled().cancelled() => None,
     }
 }
@@ -68,10 +68,10 @@ async fn watch(
             () = context.cancelled().cancelled() => return false,
             () = pause => {}
         }
-        let copied = ask(shared, context, |reply| Input::Copied { partition, reply }).await.flatten();
+        let copied = call_engine(shared, context, |reply| Input::Copied { partition, reply }).await.flatten();
         let Some(CatchUpProgress { key, streamed, applied }) = copied else { continue };
         let before = copy;
-        copy = copy.after(shared.incoming.arriving(key), streamed, applied);
+        copy = copy.after(shared.incoming.progress(key), streamed, applied);
         if copy != before {
             let (bytes, bytes_total) = copy.progress();
             context.progress(bytes, bytes_total);
@@ -86,7 +86,7 @@ impl PartitionHandler for Hooks {
         let version = version.unwrap_or_default();
         let partition = stage.partition;
         let adopt = |reply| Input::AwaitAdopted { partition, version, reply };
-        ask(&*self.shared()?, &stage.context, adopt).await.ok_or_else(not_running)
+        call_engine(&*self.shared()?, &stage.context, adopt).await.ok_or_else(not_running)
     }
 
     /// The leader adds a replica to the in-sync set by itself, and reports once the replica is complete. A
@@ -151,7 +151,7 @@ impl PartitionHandler for Hooks {
     async fn activate(&self, stage: Activate) -> HookResult {
         let (partition, epoch): (_, Epoch) = (stage.partition, stage.epoch);
         let activate = |reply| Input::AwaitActive { partition, epoch, reply };
-        match ask(&*self.shared()?, &stage.context, activate).await {
+        match call_engine(&*self.shared()?, &stage.context, activate).await {
             Some(true) => Ok(()),
             Some(false) => Err(HookError::outdated("a newer epoch has begun")),
             None => Err(not_running()),
@@ -178,9 +178,9 @@ impl PartitionHandler for Hooks {
         if !*shared.running.borrow() {
             return None;
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         shared.send_input(Input::Position { partition, reply }).await;
-        answer.await.ok().flatten()
+        response.await.ok().flatten()
     }
 }
 

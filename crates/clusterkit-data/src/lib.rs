@@ -8,38 +8,37 @@
 //! `docs/data.md` describes the requirements of a state machine, the guarantees and costs of each kind of
 //! write and read, and the behaviour when nodes fail.
 
-mod behind;
+mod compression;
+mod control_plane;
 mod copies;
-mod counts;
 mod data;
 mod detour;
 mod direct;
 mod engine;
 mod error;
 mod events;
-mod gateway;
 mod hooks;
-mod left;
+mod lagging;
 mod limits;
 mod machine;
 mod messages;
+mod metrics;
 mod notice;
+mod offline;
 mod options;
-mod packing;
 mod relay;
 mod router;
+mod session_pool;
 mod shared;
 mod snapshots;
 mod space;
 mod storage;
 mod watch;
 mod wire;
-mod wishes;
 
 pub use clusterkit_core::replica::{Ack, LogTime, ReadConsistency, SessionId, SessionRequest};
 pub use clusterkit_storage::state_store::{Order, Query, RangeResult, StateError};
 
-pub use counts::LogSize;
 pub use data::{Data, Options};
 pub use error::{LimitExceeded, QueryError, WriteError};
 pub use limits::{
@@ -47,6 +46,7 @@ pub use limits::{
     DISK_RESERVE_DEFAULT, FILES_MAX, KEY_BYTES_MAX, RESPONSE_BYTES_MAX, VALUE_BYTES_MAX,
 };
 pub use machine::{LogEntry, QueryRequest, StateMachine, Transaction, View};
+pub use metrics::LogSize;
 pub use options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 pub use storage::{OpenError, StorageError};
 pub use watch::{EventsLost, Watch, WatchPosition};

@@ -35,23 +35,23 @@ pub(crate) const TURN_MAX: usize = 512;
 /// Size from which on a batch of messages to another node is sent, in bytes. A single message may be larger.
 pub(crate) const NOTICE_BYTES_MAX: usize = 1 << 20;
 /// Minimum size of a message body to be compressed, in bytes.
-pub(crate) const PACKED_BYTES_MIN: usize = 16 << 10;
+pub(crate) const LZ4_BYTES_MIN: usize = 16 << 10;
 /// Size of the sample from the middle of a message body that decides whether the body is compressed, in
 /// bytes.
 pub(crate) const SAMPLE_BYTES: usize = 2 << 10;
 /// Maximum decompressed size of a message body, in bytes. Equals the maximum size of any message.
-pub(crate) const UNPACKED_BYTES_MAX: usize = 64 << 20;
+pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of concurrent requests to the control plane.
-pub(crate) const WISHES_MAX: usize = 256;
+pub(crate) const CONTROL_CALLS_MAX: usize = 256;
 /// Maximum number of client requests that a node holds, forwards or answers at the same time.
 pub(crate) const REQUESTS_MAX: usize = 65_536;
 /// How long a request waits before it looks up its route again, unless the partition's record changes
 /// earlier.
 pub(crate) const ROUTE_PAUSE: Duration = Duration::from_millis(20);
 /// How long a node may leave a request unanswered before it is probed, and the interval between two probes.
-pub(crate) const SILENCE_CHECK_EVERY: Duration = Duration::from_millis(150);
-/// Maximum time until a node answers a probe. Pauses of 100 to 200 ms are common on busy machines.
-pub(crate) const SILENCE_ANSWER_MAX: Duration = Duration::from_millis(250);
+pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(150);
+/// Timeout of a probe. Pauses of 100 to 200 ms are common on busy machines.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a node may be silent, or a newer topology missing, before requests are sent through another node.
 /// After a leader's process is killed, requests don't wait this long: a new leader takes over earlier.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(400);
@@ -66,15 +66,15 @@ pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of snapshots that a node sends at the same time, and that it receives at the same time.
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
 /// Maximum time until the receiver of a snapshot acknowledges a chunk.
-pub(crate) const SNAPSHOT_PIECE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long log records are kept for a follower that was sent a snapshot and makes no progress. Must be
 /// longer than the installation of a snapshot takes.
 pub(crate) const TAIL_KEPT_MAX: Duration = Duration::from_mins(1);
 /// Timeout of a request to the control plane. Afterwards the engine sends the request again. About as long as
 /// it takes to replace a controller that hangs.
-pub(crate) const WISH_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an incoming snapshot may receive no chunk before it is abandoned.
-pub(crate) const SNAPSHOT_SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// Interval at which a waiting hook checks the progress of its replica.
 pub(crate) const HOOK_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of events that a node keeps per partition, for watches that are slow or resume.
@@ -92,7 +92,7 @@ pub const DISK_RESERVE_DEFAULT: u64 = 3 * SEGMENT_BYTES_DEFAULT;
 /// Interval at which a node repeats the report that its disk is short of space.
 pub(crate) const SPACE_REPORT_EVERY: Duration = Duration::from_secs(2);
 /// How long the report of a node that is short of disk space is valid.
-pub(crate) const SPACE_REPORT_LIFE: Duration = Duration::from_secs(10);
+pub(crate) const SPACE_REPORT_TTL: Duration = Duration::from_secs(10);
 /// Timeout of a report about disk space.
 pub(crate) const SPACE_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request for events waits at the other node if nothing happens in its partitions.
@@ -102,32 +102,31 @@ pub(crate) const EVENTS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node isn't asked again for the events of a partition after it couldn't provide them.
 pub(crate) const EVENTS_RETRY: Duration = Duration::from_millis(100);
 /// Maximum number of concurrent requests for events to one node. A newer request ends the earlier ones.
-pub(crate) const EVENTS_ASKED_MAX: usize = 2;
+pub(crate) const EVENTS_REQUESTS_MAX: usize = 2;
 /// Maximum number of partitions in a request for events.
-pub(crate) const EVENTS_PLACES_MAX: usize = PARTITIONS_MAX as usize;
+pub(crate) const EVENTS_CURSORS_MAX: usize = PARTITIONS_MAX as usize;
 /// Size of the events after which no further partition is added to a response, in bytes. The last partition
 /// may exceed it.
-pub(crate) const EVENTS_ANSWER_BYTES: usize = 4 << 20;
+pub(crate) const EVENTS_RESPONSE_BYTES: usize = 4 << 20;
 /// Maximum distance between the sequence numbers that this node uses at the same time in one of its sessions.
 /// Must be less than the number of responses that a session keeps.
-pub(crate) const GATEWAY_WINDOW: u64 = 48;
+pub(crate) const SESSION_WINDOW: u64 = 48;
 /// Maximum number of sessions that a node has open with a partition.
-pub(crate) const GATEWAY_SESSIONS_MAX: usize = 64;
+pub(crate) const POOL_SESSIONS_MAX: usize = 64;
 /// How many sessions of this node a write tries before it fails.
 pub(crate) const SESSION_ATTEMPTS_MAX: usize = 4;
 /// Maximum number of responses of a partition that are kept for writes that aren't acknowledged yet.
-pub(crate) const ANSWERS_MAX: usize = 16_384;
+pub(crate) const RESULTS_MAX: usize = 16_384;
 /// Idle time after which a node no longer uses one of its sessions and lets it expire: half of the default
 /// session timeout.
-pub(crate) const GATEWAY_IDLE_MAX: Duration = Duration::from_mins(5);
+pub(crate) const SESSION_IDLE_MAX: Duration = Duration::from_mins(5);
 
 // Each of the concurrent transfers sends its chunk, which is at most one large entry, long before the
 // receiver abandons it.
 const _: () = assert!(
     (SNAPSHOTS_MAX * (KEY_BYTES_MAX + VALUE_BYTES_MAX + SNAPSHOT_CHUNK_BYTES)) as u64 / COPY_RATE_MIN
-        <= SNAPSHOT_SILENCE_MAX.as_secs() / 2
+        <= SNAPSHOT_IDLE_MAX.as_secs() / 2
 );
 // A node that doesn't answer the probe counts as silent at once.
-const _: () =
-    assert!(SILENCE_CHECK_EVERY.as_millis() + SILENCE_ANSWER_MAX.as_millis() >= SILENCE_MAX.as_millis());
-const _: () = assert!(ANSWERS_MAX >= 2 * clusterkit_core::replica::WRITES_MAX);
+const _: () = assert!(PROBE_EVERY.as_millis() + PROBE_TIMEOUT.as_millis() >= SILENCE_MAX.as_millis());
+const _: () = assert!(RESULTS_MAX >= 2 * clusterkit_core::replica::WRITES_MAX);

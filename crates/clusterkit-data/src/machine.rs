@@ -29,7 +29,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Applies a command and returns the response for the client that sent it. A command that can't be
     /// carried out changes nothing and returns a response that says so, because the command is already in the
     /// log. If a command changes or returns more data than the limits allow, all its changes are undone, and
-    /// the client gets an [`LimitExceeded`].
+    /// the client gets a [`LimitExceeded`].
     ///
     /// # Errors
     ///
@@ -51,7 +51,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// # Errors
     ///
     /// The same as those of [`apply`](Self::apply).
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError>;
+    fn query(&self, query: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError>;
 }
 
 /// A command and its position in the log.
@@ -109,8 +109,8 @@ pub struct QueryRequest<'a> {
 impl<'a> QueryRequest<'a> {
     /// Creates a query, for tests of a state machine.
     #[must_use]
-    pub fn new(partition: PartitionId, applied: u64, now: LogTime, question: &'a Bytes) -> Self {
-        Self { partition, applied, now, payload: question, logged: now, passed: Cell::default() }
+    pub fn new(partition: PartitionId, applied: u64, now: LogTime, query: &'a Bytes) -> Self {
+        Self { partition, applied, now, payload: query, logged: now, passed: Cell::default() }
     }
 
     /// Sets the time of the last applied record, where it is earlier than `now`.
@@ -152,7 +152,7 @@ enum Source<'a> {
     /// A state to which nothing was ever applied.
     Nothing,
     /// A state as it was at one moment.
-    Moment(&'a dyn StateView),
+    Pinned(&'a dyn StateView),
     Store(&'a dyn StateStore, ReplicaKey),
 }
 
@@ -165,7 +165,7 @@ impl<'a> View<'a> {
 
     /// Creates a view of a state at one moment, or of an empty state if `state` is `None`.
     pub(crate) fn of(state: Option<&'a dyn StateView>) -> Self {
-        Self { source: state.map_or(Source::Nothing, Source::Moment) }
+        Self { source: state.map_or(Source::Nothing, Source::Pinned) }
     }
 
     /// Returns the value of a key.
@@ -177,7 +177,7 @@ impl<'a> View<'a> {
         let key = prefixed(key.as_ref());
         match self.source {
             Source::Nothing => Ok(None),
-            Source::Moment(state) => state.get(&key),
+            Source::Pinned(state) => state.get(&key),
             Source::Store(store, replica) => store.get(replica, &key),
         }
     }
@@ -193,7 +193,7 @@ impl<'a> View<'a> {
         let inner = Query { start: as_slice(&start), end: as_slice(&end), ..query.clone() };
         let mut found = match self.source {
             Source::Nothing => RangeResult { entries: Vec::new(), is_complete: true },
-            Source::Moment(state) => state.range(&inner)?,
+            Source::Pinned(state) => state.range(&inner)?,
             Source::Store(store, replica) => store.range(replica, &inner)?,
         };
         for (key, _) in &mut found.entries {
@@ -279,9 +279,9 @@ impl<'a> Transaction<'a> {
 
     /// Ends a command with its response. If the response or the changes exceed a limit, undoes all changes of
     /// the command. This depends only on the command itself, not on the commands before it in the batch.
-    pub(crate) fn settle(&mut self, answer: &Bytes) -> Result<(), LimitExceeded> {
+    pub(crate) fn end_command(&mut self, response: &Bytes) -> Result<(), LimitExceeded> {
         let too_long =
-            (answer.len() > RESPONSE_BYTES_MAX).then_some(LimitExceeded::Answer(answer.len() as u64));
+            (response.len() > RESPONSE_BYTES_MAX).then_some(LimitExceeded::Response(response.len() as u64));
         let Some(excess) = self.effect.excess.or(too_long) else {
             self.bytes += std::mem::take(&mut self.effect).bytes;
             return Ok(());
@@ -324,11 +324,11 @@ impl<'a> Transaction<'a> {
         let own = |bound: Bound<&[u8]>| bound.map(Bytes::copy_from_slice);
         let (mut start, mut end) = (own(query.start), own(query.end));
         // Previous commands may have deleted many of the first entries, so each round reads more entries.
-        let mut looked = entries_max;
+        let mut fetch_count = entries_max;
         loop {
             let bounds = Query { start: as_slice(&start), end: as_slice(&end), ..query.clone() };
-            let rest = Query { entries_max: looked, ..bounds };
-            looked = (2 * looked).min(STATE_ENTRIES_MAX);
+            let rest = Query { entries_max: fetch_count, ..bounds };
+            fetch_count = (2 * fetch_count).min(STATE_ENTRIES_MAX);
             let found = self.view.range(&rest)?;
             for (key, value) in self.overlay(&rest, &found) {
                 bytes += key.len() + value.len();
@@ -471,7 +471,7 @@ mod tests {
         let mut state = Transaction::new(View::new(&store, REPLICA));
         state.put("a", "1");
         state.delete("b");
-        assert_eq!(state.settle(&Bytes::new()), Ok(()));
+        assert_eq!(state.end_command(&Bytes::new()), Ok(()));
         let (bytes, count) = (state.bytes(), state.count());
         let settled = state.range(&Query::default()).expect("the state is readable");
         state.delete("a");
@@ -480,7 +480,7 @@ mod tests {
         state.put("c", "2");
         state.emit("told");
         state.put("d", vec![0; VALUE_BYTES_MAX + 1]);
-        assert_eq!(state.settle(&Bytes::new()), Err(LimitExceeded::Value(VALUE_BYTES_MAX as u64 + 1)));
+        assert_eq!(state.end_command(&Bytes::new()), Err(LimitExceeded::Value(VALUE_BYTES_MAX as u64 + 1)));
         assert_eq!((state.bytes(), state.count(), state.take_events()), (bytes, count, vec![]));
         assert_eq!(state.range(&Query::default()).expect("the state is readable"), settled);
     }

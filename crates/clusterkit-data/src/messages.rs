@@ -40,20 +40,20 @@ impl MessageHandler for Messages {
             None => Response::Refused,
             Some(Request::Write { partition, entry, ack, deadline_ms, detour }) => {
                 let router = Router::for_other_node(&shared);
-                Response::Written(match detour {
-                    false => router.write_here(partition, entry, ack, deadline_ms).await,
-                    true => router.write_on(partition, entry, ack, deadline_ms).await,
+                Response::Write(match detour {
+                    false => router.write_local(partition, entry, ack, deadline_ms).await,
+                    true => router.relay_write(partition, entry, ack, deadline_ms).await,
                 })
             }
-            Some(Request::Query { partition, question, read, deadline_ms, detour }) => {
+            Some(Request::Query { partition, query, read, deadline_ms, detour }) => {
                 let router = Router::for_other_node(&shared);
-                Response::Answered(match detour {
-                    false => router.query_here(partition, question, read, deadline_ms).await,
-                    true => router.query_on(partition, question, read, deadline_ms).await,
+                Response::Query(match detour {
+                    false => router.query_local(partition, query, read, deadline_ms).await,
+                    true => router.relay_query(partition, query, read, deadline_ms).await,
                 })
             }
-            Some(Request::Events { places, wait_ms }) => {
-                Response::Told(relay::answer(&shared, from, places, wait_ms).await)
+            Some(Request::Events { cursors, wait_ms }) => {
+                Response::Events(relay::respond(&shared, from, cursors, wait_ms).await)
             }
             Some(Request::Space(space)) => {
                 shared.send_input(Input::Space { from, space }).await;

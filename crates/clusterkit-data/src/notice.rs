@@ -1,6 +1,6 @@
 //! Encoding of the messages between the replicas of two nodes. Many messages are sent together in a notice.
 //!
-//! A notice is [compressed](crate::packing) if that saves enough. It consists of a version (1 byte) and the
+//! A notice is [compressed](crate::compression) if that saves enough. It consists of a version (1 byte) and the
 //! messages, each with its length (4 bytes) and its kind (1 byte). The messages that are sent for every write
 //! have their own layout, so that they are cheap to encode and their payloads are slices of the received
 //! notice. All other messages are encoded by postcard. Numbers are little-endian.
@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use clusterkit_core::id::{Epoch, Incarnation, PartitionId, ReplicaUid};
 use clusterkit_core::replica::{Message, Record, ReplicaMessage, ReplicaMessageBody};
 
-use crate::packing;
+use crate::compression;
 use crate::storage::{decode_record, put_record};
 
 const VERSION: u8 = 2;
@@ -34,10 +34,10 @@ pub(crate) struct Notice {
 impl Notice {
     pub(crate) fn push(&mut self, message: &Message) {
         if self.bytes.is_empty() {
-            self.bytes = packing::begin(NOTICE_BYTES);
+            self.bytes = compression::begin(NOTICE_BYTES);
             self.bytes.put_u8(VERSION);
         }
-        put_measured(&mut self.bytes, |bytes| put_message(message, bytes));
+        put_prefixed(&mut self.bytes, |bytes| put_message(message, bytes));
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -45,12 +45,12 @@ impl Notice {
     }
 
     pub(crate) fn into_bytes(self) -> Bytes {
-        packing::pack(self.bytes)
+        compression::compress(self.bytes)
     }
 }
 
 /// Writes the length of the data that `put` writes, and then the data.
-fn put_measured(bytes: &mut BytesMut, put: impl FnOnce(&mut BytesMut)) {
+fn put_prefixed(bytes: &mut BytesMut, put: impl FnOnce(&mut BytesMut)) {
     let at = bytes.len();
     bytes.put_u32_le(0);
     put(bytes);
@@ -66,7 +66,7 @@ fn put_message(message: &Message, bytes: &mut BytesMut) {
                 bytes.put_u64_le(*start);
                 bytes.put_u64_le(previous_epoch.0);
                 bytes.put_u64_le(*commit);
-                records.iter().for_each(|record| put_measured(bytes, |bytes| put_record(record, bytes)));
+                records.iter().for_each(|record| put_prefixed(bytes, |bytes| put_record(record, bytes)));
             }
             ReplicaMessageBody::Ack { durable, commit } => {
                 put_head(KIND_ACK, replica, bytes);
@@ -96,20 +96,20 @@ fn put_other(message: &Message, bytes: &mut BytesMut) {
 /// Decodes the messages of a notice, up to the first one that is not understood. Their payloads are slices of
 /// the notice.
 pub(crate) fn messages(notice: &Bytes) -> impl Iterator<Item = Message> + use<> {
-    let notice = packing::unpack(notice).unwrap_or_default();
+    let notice = compression::decompress(notice).unwrap_or_default();
     let is_known = notice.first() == Some(&VERSION);
     let mut at = if is_known { 1 } else { notice.len() };
     std::iter::from_fn(move || {
         let mut rest = &notice[at..];
-        let message = take_measured(&mut rest).and_then(|fields| read_message(&notice, fields));
+        let message = take_prefixed(&mut rest).and_then(|fields| read_message(&notice, fields));
         // Nothing after a message that is not understood is decoded.
         at = if message.is_some() { notice.len() - rest.len() } else { notice.len() };
         message
     })
 }
 
-/// Reads data that [`put_measured`] wrote.
-fn take_measured<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+/// Reads data that [`put_prefixed`] wrote.
+fn take_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = bytes.try_get_u32_le().ok()? as usize;
     let (taken, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
@@ -149,7 +149,7 @@ fn read_head(fields: &mut &[u8]) -> Option<impl FnOnce(ReplicaMessageBody) -> Me
 fn read_records(notice: &Bytes, mut fields: &[u8]) -> Option<Vec<Record>> {
     let mut records = Vec::new();
     while !fields.is_empty() {
-        let record = take_measured(&mut fields)?;
+        let record = take_prefixed(&mut fields)?;
         records.push(decode_record(notice.slice_ref(record)).ok()?);
     }
     Some(records)

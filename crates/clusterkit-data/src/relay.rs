@@ -1,7 +1,7 @@
 //! Receives the events of partitions that this node has no replica of, for the watches on this node.
 //!
 //! One task ([`run`]) follows all these partitions, however many watches there are. It sends one request to
-//! each node that it follows partitions on, and that node responds once there are events ([`answer`]). So a
+//! each node that it follows partitions on, and that node responds once there are events ([`respond`]). So a
 //! quiet partition costs nothing. Received events are kept like those of this node's own replicas. When a
 //! followed node fails, or the partition moves, the task continues at the next node from the last position.
 
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::events::EventHub;
 use crate::limits::{
-    EVENTS_ANSWER_BYTES, EVENTS_ASKED_MAX, EVENTS_PLACES_MAX, EVENTS_RETRY, EVENTS_TIMEOUT, EVENTS_WAIT,
+    EVENTS_CURSORS_MAX, EVENTS_REQUESTS_MAX, EVENTS_RESPONSE_BYTES, EVENTS_RETRY, EVENTS_TIMEOUT, EVENTS_WAIT,
 };
 use crate::shared::Shared;
 use crate::storage::lock;
@@ -37,15 +37,15 @@ pub(crate) struct RemoteEvents {
     /// Events that were received from other nodes.
     pub(crate) events: EventHub,
     /// Partitions that are watched through other nodes.
-    wanted: watch::Sender<BTreeMap<PartitionId, Wanted>>,
-    /// Source of `Wanted::number`.
+    watched: watch::Sender<BTreeMap<PartitionId, Watched>>,
+    /// Source of `Watched::number`.
     number: AtomicU64,
     /// For each node that requests events from this one: ends its latest request.
-    asking: Mutex<BTreeMap<NodeId, CancellationToken>>,
+    requests: Mutex<BTreeMap<NodeId, CancellationToken>>,
 }
 
 #[derive(Debug, Default)]
-struct Wanted {
+struct Watched {
     /// Number of watches.
     count: usize,
     /// Changes each time the partition is watched again after a pause. A request from before the pause starts
@@ -62,13 +62,13 @@ pub(crate) struct FollowGuard {
 impl FollowGuard {
     pub(crate) fn begin(shared: &Arc<Shared>, partition: PartitionId) -> Self {
         let relays = &shared.relays;
-        relays.wanted.send_if_modified(|wanted| {
-            let wanted = wanted.entry(partition).or_default();
-            wanted.count += 1;
-            if wanted.count == 1 {
-                wanted.number = relays.number.fetch_add(1, Ordering::Relaxed);
+        relays.watched.send_if_modified(|watched| {
+            let watched = watched.entry(partition).or_default();
+            watched.count += 1;
+            if watched.count == 1 {
+                watched.number = relays.number.fetch_add(1, Ordering::Relaxed);
             }
-            wanted.count == 1
+            watched.count == 1
         });
         Self { shared: shared.clone(), partition }
     }
@@ -77,11 +77,11 @@ impl FollowGuard {
 impl Drop for FollowGuard {
     fn drop(&mut self) {
         let relays = &self.shared.relays;
-        relays.wanted.send_if_modified(|wanted| {
-            let of_this = wanted.get_mut(&self.partition).expect("the partition is followed");
-            of_this.count -= 1;
-            if of_this.count == 0 {
-                wanted.remove(&self.partition);
+        relays.watched.send_if_modified(|watched| {
+            let entry = watched.get_mut(&self.partition).expect("the partition is followed");
+            entry.count -= 1;
+            if entry.count == 0 {
+                watched.remove(&self.partition);
                 relays.events.forget(self.partition);
             }
             // Until its next response, the current request asks for this partition in vain. This does no
@@ -93,30 +93,30 @@ impl Drop for FollowGuard {
 
 impl RemoteEvents {
     /// Keeps the events that a node sent for a partition, if the partition is still watched.
-    fn keep(&self, partition: PartitionId, told: PartitionEvents) {
+    fn keep(&self, partition: PartitionId, reply: PartitionEvents) {
         // Borrowed until the events are stored: the end of the last watch removes them after that.
-        let wanted = self.wanted.borrow();
-        if !wanted.contains_key(&partition) {
+        let watched = self.watched.borrow();
+        if !watched.contains_key(&partition) {
             return;
         }
         // All replicas emit the same events, so the uid of the replica doesn't matter.
         let key = ReplicaKey { partition, uid: ReplicaUid(0) };
-        match told {
+        match reply {
             PartitionEvents::Events { first, events, next, epochs } => {
                 self.events.publish(key, first..next, events, &epochs);
             }
             // A watch that missed events requests them itself.
             PartitionEvents::Forgotten { applied, epochs } => self.events.begin(key, applied, &epochs),
             PartitionEvents::NotHeld => {}
-            PartitionEvents::Diverged { applied, epochs } => self.events.begin_anew(key, applied, &epochs),
+            PartitionEvents::Diverged { applied, epochs } => self.events.reset(key, applied, &epochs),
         }
     }
 
     /// Registers a new request for events of a node, and ends the node's previous request.
     fn supersede(&self, node: NodeId) -> CancellationToken {
         let token = CancellationToken::new();
-        let mut asking = lock(&self.asking);
-        if let Some(last) = asking.insert(node, token.clone()) {
+        let mut requests = lock(&self.requests);
+        if let Some(last) = requests.insert(node, token.clone()) {
             last.cancel();
         }
         token
@@ -126,18 +126,18 @@ impl RemoteEvents {
 // The responding side.
 
 /// A partition, and the position from which on its events are requested. `None` means from now on.
-pub(crate) type Place = (PartitionId, Option<WatchPosition>);
+pub(crate) type Cursor = (PartitionId, Option<WatchPosition>);
 
 /// Returns the events of partitions that this node holds to another node, as soon as there are any, and after
 /// `wait_ms` in any case.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     shared: &Arc<Shared>,
     from: NodeId,
-    mut places: Vec<Place>,
+    mut cursors: Vec<Cursor>,
     wait_ms: u32,
 ) -> Vec<(PartitionId, PartitionEvents)> {
-    places.truncate(EVENTS_PLACES_MAX);
-    let mut changes: Vec<_> = places.iter().map(|(partition, _)| shared.events.watch(*partition)).collect();
+    cursors.truncate(EVENTS_CURSORS_MAX);
+    let mut changes: Vec<_> = cursors.iter().map(|(partition, _)| shared.events.watch(*partition)).collect();
     let wait = Duration::from_millis(u64::from(wait_ms)).min(EVENTS_WAIT);
     let superseded = if wait.is_zero() { CancellationToken::new() } else { shared.relays.supersede(from) };
     let time_is_up = shared.clock.sleep_until(shared.clock.now() + wait);
@@ -149,12 +149,12 @@ pub(crate) async fn answer(
         }
     };
     tokio::pin!(ended);
-    if places.is_empty() || wait.is_zero() {
-        return tell(&shared.events, &places, |_| true);
+    if cursors.is_empty() || wait.is_zero() {
+        return collect(&shared.events, &cursors, |_| true);
     }
     loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        let news = tell(&shared.events, &places, is_news);
+        let news = collect(&shared.events, &cursors, has_news);
         if !news.is_empty() {
             return news;
         }
@@ -165,32 +165,32 @@ pub(crate) async fn answer(
         }
     }
     // Responds even if nothing happened: a partition may have advanced without an event.
-    tell(&shared.events, &places, |_| true)
+    collect(&shared.events, &cursors, |_| true)
 }
 
 /// Returns the available events, up to a size limit. The other node requests the rest again.
-fn tell(
+fn collect(
     events: &EventHub,
-    places: &[Place],
-    wanted: fn(&(Place, PartitionEvents)) -> bool,
+    cursors: &[Cursor],
+    filter: fn(&(Cursor, PartitionEvents)) -> bool,
 ) -> Vec<(PartitionId, PartitionEvents)> {
     let mut bytes = 0;
-    let told = places.iter().map(|place| (*place, events.tell(place.0, place.1))).filter(wanted);
-    let told = told.take_while(|(_, told)| {
-        let is_room = bytes < EVENTS_ANSWER_BYTES;
-        bytes += event_bytes(told);
-        is_room
+    let replies = cursors.iter().map(|cursor| (*cursor, events.read(cursor.0, cursor.1))).filter(filter);
+    let replies = replies.take_while(|(_, reply)| {
+        let has_room = bytes < EVENTS_RESPONSE_BYTES;
+        bytes += event_bytes(reply);
+        has_room
     });
-    told.map(|((partition, _), told)| (partition, told)).collect()
+    replies.map(|((partition, _), reply)| (partition, reply)).collect()
 }
 
-fn is_news((place, told): &(Place, PartitionEvents)) -> bool {
-    let PartitionEvents::Events { events, .. } = told else { return true };
-    !events.is_empty() || place.1.is_none()
+fn has_news((cursor, reply): &(Cursor, PartitionEvents)) -> bool {
+    let PartitionEvents::Events { events, .. } = reply else { return true };
+    !events.is_empty() || cursor.1.is_none()
 }
 
-fn event_bytes(told: &PartitionEvents) -> usize {
-    let PartitionEvents::Events { events, .. } = told else { return 0 };
+fn event_bytes(reply: &PartitionEvents) -> usize {
+    let PartitionEvents::Events { events, .. } = reply else { return 0 };
     events.iter().map(|(_, event)| event.len()).sum()
 }
 
@@ -199,44 +199,44 @@ fn event_bytes(told: &PartitionEvents) -> usize {
 /// Returns true if this node's own replica has all events soon after they happen. A replica that lags, or is
 /// still being copied, doesn't.
 pub(crate) fn is_own(topology: &Topology, partition: PartitionId, me: &NodeId) -> bool {
-    topology.partition(partition).is_some_and(|record| tells(record, me))
+    topology.partition(partition).is_some_and(|record| has_events(record, me))
 }
 
 /// Returns the other nodes that can provide the events of a partition, best first.
 pub(crate) fn sources(topology: &Topology, partition: PartitionId, me: &NodeId) -> Vec<NodeId> {
     let Some(record) = topology.partition(partition) else { return Vec::new() };
     let holders =
-        record.holders().filter(|node| *node != me && topology.is_live(node) && tells(record, node));
+        record.holders().filter(|node| *node != me && topology.is_live(node) && has_events(record, node));
     holders.cloned().collect()
 }
 
-fn tells(record: &Partition, node: &NodeId) -> bool {
+fn has_events(record: &Partition, node: &NodeId) -> bool {
     record.leader.as_ref() == Some(node) || record.is_electable(node)
 }
 
 /// Requests events from a node. Returns `None` if the node doesn't respond.
-pub(crate) async fn ask(
+pub(crate) async fn fetch(
     node: &ClusterKit,
     source: &NodeId,
-    places: Vec<Place>,
+    cursors: Vec<Cursor>,
     wait: Duration,
 ) -> Option<Vec<(PartitionId, PartitionEvents)>> {
     let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-    let body = wire::encode(&Request::Events { places, wait_ms });
-    let answer = node.request(source, Lane::Data, body, wait + EVENTS_TIMEOUT).await.ok()?;
-    match wire::decode(&answer)? {
-        Response::Told(told) => Some(told),
+    let body = wire::encode(&Request::Events { cursors, wait_ms });
+    let response = node.request(source, Lane::Data, body, wait + EVENTS_TIMEOUT).await.ok()?;
+    match wire::decode(&response)? {
+        Response::Events(reply) => Some(reply),
         _ => None,
     }
 }
 
 /// Follows the partitions that are watched on this node and held by others, until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>, node: ClusterKit) {
-    let (mut wanted, mut topology) = (shared.relays.wanted.subscribe(), node.watch());
+    let (mut watched, mut topology) = (shared.relays.watched.subscribe(), node.watch());
     let mut relay = Relay::new(shared.clone(), node);
     loop {
-        wanted.mark_unchanged();
-        let retry_at = relay.ask_around(&topology);
+        watched.mark_unchanged();
+        let retry_at = relay.send_requests(&topology);
         let retry = async {
             match retry_at {
                 Some(at) => shared.clock.sleep_until(at).await,
@@ -244,9 +244,9 @@ pub(crate) async fn run(shared: Arc<Shared>, node: ClusterKit) {
             }
         };
         tokio::select! {
-            Some(asked) = relay.under_way.next() => relay.hear(asked),
+            Some(finished) = relay.in_flight.next() => relay.handle_response(finished),
             changed = topology.changed() => if changed.is_none() { return },
-            changed = wanted.changed() => if changed.is_err() { return },
+            changed = watched.changed() => if changed.is_err() { return },
             () = retry => {}
             () = shared.stop.cancelled() => return,
         }
@@ -257,15 +257,15 @@ pub(crate) async fn run(shared: Arc<Shared>, node: ClusterKit) {
 struct Relay {
     shared: Arc<Shared>,
     node: ClusterKit,
-    under_way: FuturesUnordered<BoxFuture<'static, FinishedRequest>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, FinishedRequest>>,
     /// For each node with open requests: the newest request, and the number of requests.
-    asked: BTreeMap<NodeId, Newest>,
+    open: BTreeMap<NodeId, Newest>,
     /// Nodes that couldn't provide the events of a partition, and until when they aren't asked again.
     avoided: BTreeMap<(PartitionId, NodeId), Instant>,
     number: u64,
 }
 
-/// Partitions, each with its `Wanted::number`.
+/// Partitions, each with its `Watched::number`.
 type Partitions = BTreeSet<(PartitionId, u64)>;
 
 #[derive(Default)]
@@ -280,35 +280,35 @@ struct FinishedRequest {
     source: NodeId,
     number: u64,
     partitions: Partitions,
-    told: Option<Vec<(PartitionId, PartitionEvents)>>,
+    reply: Option<Vec<(PartitionId, PartitionEvents)>>,
 }
 
 impl Relay {
     fn new(shared: Arc<Shared>, node: ClusterKit) -> Self {
-        let (under_way, asked, avoided) = (FuturesUnordered::new(), BTreeMap::new(), BTreeMap::new());
-        Self { shared, node, under_way, asked, avoided, number: 0 }
+        let (in_flight, open, avoided) = (FuturesUnordered::new(), BTreeMap::new(), BTreeMap::new());
+        Self { shared, node, in_flight, open, avoided, number: 0 }
     }
 
     /// Starts the missing requests. Returns when to try again, if no node can currently provide the events of
     /// a partition.
-    fn ask_around(&mut self, topology: &TopologyWatch) -> Option<Instant> {
+    fn send_requests(&mut self, topology: &TopologyWatch) -> Option<Instant> {
         let (topology, now) = (topology.current(), self.shared.clock.now());
         self.avoided.retain(|_, until| *until > now);
         let mut groups: BTreeMap<NodeId, Partitions> = BTreeMap::new();
         let mut retry_at = None;
-        for (&partition, wanted) in &*self.shared.relays.wanted.borrow() {
+        for (&partition, watched) in &*self.shared.relays.watched.borrow() {
             let sources = sources(&topology, partition, self.node.node_id());
             let avoided = |source: &NodeId| self.avoided.get(&(partition, source.clone())).copied();
             match sources.iter().find(|source| avoided(source).is_none()) {
                 Some(source) => {
-                    groups.entry(source.clone()).or_default().insert((partition, wanted.number));
+                    groups.entry(source.clone()).or_default().insert((partition, watched.number));
                 }
                 None => retry_at = sources.iter().filter_map(avoided).chain(retry_at).min(),
             }
         }
         for (source, partitions) in groups {
-            let newest = self.asked.entry(source.clone()).or_default();
-            if !partitions.is_subset(&newest.partitions) && newest.count < EVENTS_ASKED_MAX {
+            let newest = self.open.entry(source.clone()).or_default();
+            if !partitions.is_subset(&newest.partitions) && newest.count < EVENTS_REQUESTS_MAX {
                 self.begin(source, partitions);
             }
         }
@@ -318,40 +318,40 @@ impl Relay {
     fn begin(&mut self, source: NodeId, partitions: Partitions) {
         self.number += 1;
         let number = self.number;
-        let newest = self.asked.entry(source.clone()).or_default();
+        let newest = self.open.entry(source.clone()).or_default();
         *newest = Newest { number, partitions: partitions.clone(), count: newest.count + 1 };
         let (node, events) = (self.node.clone(), &self.shared.relays.events);
-        let mut places: Vec<_> =
-            partitions.iter().map(|(partition, _)| (*partition, events.place(*partition))).collect();
+        let mut cursors: Vec<_> =
+            partitions.iter().map(|(partition, _)| (*partition, events.position(*partition))).collect();
         // If a response is full, the next request starts with another partition.
-        let turn = number % places.len().max(1) as u64;
-        places.rotate_left(turn as usize);
-        let asked = async move {
-            let told = ask(&node, &source, places, EVENTS_WAIT).await;
-            FinishedRequest { source, number, partitions, told }
+        let first = number % cursors.len().max(1) as u64;
+        cursors.rotate_left(first as usize);
+        let request = async move {
+            let reply = fetch(&node, &source, cursors, EVENTS_WAIT).await;
+            FinishedRequest { source, number, partitions, reply }
         };
-        self.under_way.push(asked.boxed());
+        self.in_flight.push(request.boxed());
     }
 
-    fn hear(&mut self, asked: FinishedRequest) {
-        let FinishedRequest { source, number, partitions, told } = asked;
-        if let Some(newest) = self.asked.get_mut(&source) {
+    fn handle_response(&mut self, finished: FinishedRequest) {
+        let FinishedRequest { source, number, partitions, reply } = finished;
+        if let Some(newest) = self.open.get_mut(&source) {
             newest.count -= 1;
             if newest.number == number {
                 newest.partitions.clear();
             }
             if newest.count == 0 {
-                self.asked.remove(&source);
+                self.open.remove(&source);
             }
         }
         let nothing =
             || partitions.iter().map(|(partition, _)| (*partition, PartitionEvents::NotHeld)).collect();
-        for (partition, told) in told.unwrap_or_else(nothing) {
-            if told == PartitionEvents::NotHeld {
+        for (partition, reply) in reply.unwrap_or_else(nothing) {
+            if reply == PartitionEvents::NotHeld {
                 let until = self.shared.clock.now() + EVENTS_RETRY;
                 self.avoided.insert((partition, source.clone()), until);
             }
-            self.shared.relays.keep(partition, told);
+            self.shared.relays.keep(partition, reply);
         }
     }
 }

@@ -17,11 +17,11 @@ use tokio::sync::oneshot;
 
 use crate::engine::{Input, ReadRequest};
 use crate::error::{QueryError, WriteError};
-use crate::gateway::{AcquireResult, SessionPool};
 use crate::limits::{
-    DEADLINE_MAX, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, SILENCE_ANSWER_MAX, SILENCE_CHECK_EVERY, SILENCE_MAX,
+    DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, SILENCE_MAX,
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
+use crate::session_pool::{AcquireResult, SessionPool};
 use crate::shared::Shared;
 use crate::wire::{self, Request, Response};
 
@@ -44,7 +44,7 @@ enum Attempt<T, E> {
     Done(Result<T, E>),
     /// Nothing was done, for this reason. Another attempt may succeed after a short time, or once the
     /// topology has changed.
-    Again(E),
+    Retry(E),
 }
 
 impl<'a> Router<'a> {
@@ -66,20 +66,20 @@ impl<'a> Router<'a> {
         entry: Operation,
         options: &WriteOptions,
     ) -> Result<WriteResponse, WriteError> {
-        let Ok(_place) = self.shared.requests.try_acquire() else { return Err(WriteError::Overloaded) };
-        if self.is_alone() {
+        let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(WriteError::Overloaded) };
+        if self.is_offline() {
             return Err(WriteError::NoPartition);
         }
         let deadline = self.shared.clock.now() + options.deadline.min(DEADLINE_MAX);
         match entry {
             Operation::Write { request: None, payload } if options.repeat && options.ack != Ack::Leader => {
-                self.write_numbered(partition, payload, options, deadline).await
+                self.write_in_session(partition, payload, options, deadline).await
             }
-            entry => self.write_by(partition, entry, options, deadline).await,
+            entry => self.route_write(partition, entry, options, deadline).await,
         }
     }
 
-    async fn write_numbered(
+    async fn write_in_session(
         &self,
         partition: PartitionId,
         payload: Bytes,
@@ -87,56 +87,57 @@ impl<'a> Router<'a> {
         deadline: Instant,
     ) -> Result<WriteResponse, WriteError> {
         for _ in 0..SESSION_ATTEMPTS_MAX {
-            let borrowed = self.borrow(partition, options, deadline).await?;
-            let entry = Operation::Write { request: Some(borrowed.request), payload: payload.clone() };
-            let options = WriteOptions { request: Some(borrowed.request), ..options.clone() };
-            match self.write_by(partition, entry, &options, deadline).await {
+            let guard = self.acquire_session(partition, options, deadline).await?;
+            let entry = Operation::Write { request: Some(guard.request), payload: payload.clone() };
+            let options = WriteOptions { request: Some(guard.request), ..options.clone() };
+            match self.route_write(partition, entry, &options, deadline).await {
                 // The session was idle for too long, or was removed to make room. No attempt of the write
                 // took effect.
-                Err(WriteError::SessionExpired | WriteError::SessionTooOld) => borrowed.end(),
+                Err(WriteError::SessionExpired | WriteError::SessionTooOld) => guard.end(),
                 result => return result,
             }
         }
         Err(WriteError::Unavailable)
     }
 
-    async fn borrow(
+    async fn acquire_session(
         &self,
         partition: PartitionId,
         options: &WriteOptions,
         deadline: Instant,
-    ) -> Result<Borrowed<'_>, WriteError> {
-        let gateway = &self.shared.gateway;
+    ) -> Result<SessionGuard<'_>, WriteError> {
+        let pool = &self.shared.pool;
         // One task opens the session for all writes that need it.
         let mut turn = None;
         // The first round only waits for the turn.
         for _ in 0..=SESSION_ATTEMPTS_MAX {
             let now = self.shared.clock.now();
-            match gateway.acquire(now, partition) {
-                AcquireResult::Lent(request) => return Ok(Borrowed { gateway, partition, request }),
+            match pool.acquire(now, partition) {
+                AcquireResult::Acquired(request) => return Ok(SessionGuard { pool, partition, request }),
                 AcquireResult::Exhausted => return Err(WriteError::Overloaded),
                 AcquireResult::OpenAnother if turn.is_none() => {
-                    turn = self.within(deadline.since(now), gateway.turn(partition).lock_owned()).await;
+                    turn = self.within(deadline.since(now), pool.turn(partition).lock_owned()).await;
                     if turn.is_none() {
                         return Err(WriteError::Unavailable);
                     }
                 }
                 AcquireResult::OpenAnother => {
                     let options = WriteOptions { ack: Ack::InSync, request: None, ..options.clone() };
-                    let opened = self.write_by(partition, Operation::OpenSession, &options, deadline).await;
+                    let opened =
+                        self.route_write(partition, Operation::OpenSession, &options, deadline).await;
                     let WriteResponse { epoch, offset, .. } = opened.map_err(|error| match error {
                         // Whether the session was opened doesn't matter: nothing was written in it.
                         WriteError::OutcomeUnknown => WriteError::Unavailable,
                         error => error,
                     })?;
-                    gateway.opened(self.shared.clock.now(), partition, SessionId { epoch, offset });
+                    pool.opened(self.shared.clock.now(), partition, SessionId { epoch, offset });
                 }
             }
         }
         Err(WriteError::Overloaded)
     }
 
-    async fn write_by(
+    async fn route_write(
         &self,
         partition: PartitionId,
         entry: Operation,
@@ -145,75 +146,75 @@ impl<'a> Router<'a> {
     ) -> Result<WriteResponse, WriteError> {
         let node = self.node(deadline).await.ok_or(WriteError::Unavailable)?;
         let mut topology = node.watch();
-        let mut why = WriteError::Unavailable;
+        let mut last_error = WriteError::Unavailable;
         let mut tries = 0;
         loop {
             let seen = topology.current();
             let Some(record) = seen.partition(partition) else { return Err(WriteError::NoPartition) };
             tries += 1;
-            let patience = deadline.since(self.shared.clock.now());
+            let timeout = deadline.since(self.shared.clock.now());
             let is_stopped = self.shared.stop.is_cancelled();
-            if is_stopped && why != WriteError::OutcomeUnknown {
-                why = WriteError::Stopped;
+            if is_stopped && last_error != WriteError::OutcomeUnknown {
+                last_error = WriteError::Stopped;
             }
-            if is_stopped || patience.is_zero() {
-                return Err(why);
+            if is_stopped || timeout.is_zero() {
+                return Err(last_error);
             }
             let attempt = match self.next_hop(node, &seen, (partition, record.leader.as_ref()), tries) {
                 Some(hop) if hop.is_here(node) => {
-                    self.write_once(partition, entry.clone(), options.ack, patience).await
+                    self.write_once(partition, entry.clone(), options.ack, timeout).await
                 }
                 _ if !options.forward => {
                     let other = record.leader.clone().filter(|leader| leader != node.node_id());
                     let (leader, epoch) = (other, record.epoch);
                     return Err(WriteError::NotLeader { leader, epoch });
                 }
-                Some(hop) => self.forward_write(node, &hop, (partition, &entry), options.ack, patience).await,
-                None => Attempt::Again(WriteError::Unavailable),
+                Some(hop) => self.forward_write(node, &hop, (partition, &entry), options.ack, timeout).await,
+                None => Attempt::Retry(WriteError::Unavailable),
             };
-            if let Attempt::Again(WriteError::NotLeader { epoch, .. }) = &attempt {
+            if let Attempt::Retry(WriteError::NotLeader { epoch, .. }) = &attempt {
                 self.note_epoch(node, partition, *epoch);
             }
             match attempt {
                 Attempt::Done(Ok(written)) => return Ok(written),
                 Attempt::Done(Err(WriteError::OutcomeUnknown)) if can_repeat(&entry) => {
-                    why = WriteError::OutcomeUnknown;
+                    last_error = WriteError::OutcomeUnknown;
                 }
                 // The session returns the same error to every attempt of the write.
                 Attempt::Done(Err(error @ WriteError::EffectTooLarge(_))) => return Err(error),
                 // Once an attempt may have taken effect, a later refusal doesn't change that.
                 Attempt::Done(Err(WriteError::SessionExpired | WriteError::SessionTooOld))
-                    if why == WriteError::OutcomeUnknown =>
+                    if last_error == WriteError::OutcomeUnknown =>
                 {
-                    return Err(why);
+                    return Err(last_error);
                 }
-                Attempt::Done(Err(_)) | Attempt::Again(_) if why == WriteError::OutcomeUnknown => {}
+                Attempt::Done(Err(_)) | Attempt::Retry(_) if last_error == WriteError::OutcomeUnknown => {}
                 Attempt::Done(Err(error)) => return Err(error),
                 // A client that asked for forwarding doesn't have to find the leader itself.
-                Attempt::Again(WriteError::NotLeader { .. }) if options.forward => {
-                    why = WriteError::Unavailable;
+                Attempt::Retry(WriteError::NotLeader { .. }) if options.forward => {
+                    last_error = WriteError::Unavailable;
                 }
-                Attempt::Again(reason) => why = reason,
+                Attempt::Retry(reason) => last_error = reason,
             }
             self.pause(&mut topology, partition, record, deadline).await;
         }
     }
 
     /// Writes for another node that can't reach the leader.
-    pub(crate) async fn write_on(
+    pub(crate) async fn relay_write(
         &self,
         partition: PartitionId,
         entry: Operation,
         ack: Ack,
         deadline_ms: u32,
     ) -> Result<WriteResponse, WriteError> {
-        let Ok(_place) = self.shared.requests.try_acquire() else { return Err(WriteError::Overloaded) };
+        let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(WriteError::Overloaded) };
         let deadline = self.shared.clock.now() + duration(deadline_ms);
-        self.write_by(partition, entry, &WriteOptions { ack, ..WriteOptions::default() }, deadline).await
+        self.route_write(partition, entry, &WriteOptions { ack, ..WriteOptions::default() }, deadline).await
     }
 
     /// Writes for another node if this node leads the partition. Never forwards the write.
-    pub(crate) async fn write_here(
+    pub(crate) async fn write_local(
         &self,
         partition: PartitionId,
         entry: Operation,
@@ -222,7 +223,7 @@ impl<'a> Router<'a> {
     ) -> Result<WriteResponse, WriteError> {
         match self.write_once(partition, entry, ack, duration(deadline_ms)).await {
             Attempt::Done(result) => result,
-            Attempt::Again(reason) => Err(reason),
+            Attempt::Retry(reason) => Err(reason),
         }
     }
 
@@ -231,25 +232,25 @@ impl<'a> Router<'a> {
         partition: PartitionId,
         entry: Operation,
         ack: Ack,
-        patience: Duration,
+        timeout: Duration,
     ) -> Attempt<WriteResponse, WriteError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, received) = oneshot::channel();
         let write = Write { entry, ack, wall_ms: self.shared.clock.wall().0 };
         // If the inbox is full, the write fails at once: it would wait in vain.
         match self.shared.inbox.try_send(Input::Propose { partition, write, reply }) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => return Attempt::Done(Err(WriteError::Overloaded)),
             // This node is stopping; another node will lead.
-            Err(TrySendError::Closed(_)) => return Attempt::Again(WriteError::Unavailable),
+            Err(TrySendError::Closed(_)) => return Attempt::Retry(WriteError::Unavailable),
         }
-        let answer = tokio::select! {
+        let received = tokio::select! {
             biased;
-            answer = self.within(patience, answer) => answer,
+            received = self.within(timeout, received) => received,
             // Another node leads by now. It may have received the record that was proposed here.
-            () = self.outdated(partition) => None,
+            () = self.until_outdated(partition) => None,
         };
-        match answer {
-            Some(Ok(Err(error @ WriteError::NotLeader { .. }))) => Attempt::Again(error),
+        match received {
+            Some(Ok(Err(error @ WriteError::NotLeader { .. }))) => Attempt::Retry(error),
             Some(Ok(result)) => Attempt::Done(result),
             // The engine has ended, or the time is up. The proposed record may still be committed.
             Some(Err(_)) | None => Attempt::Done(Err(WriteError::OutcomeUnknown)),
@@ -262,35 +263,35 @@ impl<'a> Router<'a> {
         hop: &Hop,
         (partition, entry): (PartitionId, &Operation),
         ack: Ack,
-        patience: Duration,
+        timeout: Duration,
     ) -> Attempt<WriteResponse, WriteError> {
-        let (deadline_ms, detour) = (millis(patience), hop.is_detour);
+        let (deadline_ms, detour) = (millis(timeout), hop.is_detour);
         let request = Request::Write { partition, entry: entry.clone(), ack, deadline_ms, detour };
-        let asked = self.exchange(node, &hop.node, &request, patience);
+        let exchange = self.exchange(node, &hop.node, &request, timeout);
         let unknown = Attempt::Done(Err(WriteError::OutcomeUnknown));
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = asked => answer,
-            () = replaced(node, partition, &hop.node), if !hop.is_detour => return unknown,
+            response = exchange => response,
+            () = until_replaced(node, partition, &hop.node), if !hop.is_detour => return unknown,
             // A write that can't be repeated keeps waiting for the response.
-            () = self.silence(node, &hop.node), if can_repeat(entry) => return unknown,
+            () = self.until_silent(node, &hop.node), if can_repeat(entry) => return unknown,
         };
-        if answer.is_ok() {
+        if response.is_ok() {
             node.protocol().note_forwarded(&hop.node);
         }
-        match answer {
-            Ok(Some(Response::Written(Err(error @ WriteError::NotLeader { .. })))) => Attempt::Again(error),
-            Ok(Some(Response::Written(Err(WriteError::Stopped)))) => Attempt::Again(WriteError::Unavailable),
-            Ok(Some(Response::Written(result))) => Attempt::Done(result),
-            Ok(Some(Response::Refused)) => Attempt::Again(WriteError::Unavailable),
+        match response {
+            Ok(Some(Response::Write(Err(error @ WriteError::NotLeader { .. })))) => Attempt::Retry(error),
+            Ok(Some(Response::Write(Err(WriteError::Stopped)))) => Attempt::Retry(WriteError::Unavailable),
+            Ok(Some(Response::Write(result))) => Attempt::Done(result),
+            Ok(Some(Response::Refused)) => Attempt::Retry(WriteError::Unavailable),
             // The receiver may run a newer release, and may have carried out the write.
             Ok(_) => unknown,
             Err(MessageError::TooLarge { bytes, bytes_max: limit }) => {
                 Attempt::Done(Err(WriteError::TooLarge { bytes, limit }))
             }
-            Err(MessageError::NotReady | MessageError::NoHandler) => Attempt::Again(WriteError::Unavailable),
+            Err(MessageError::NotReady | MessageError::NoHandler) => Attempt::Retry(WriteError::Unavailable),
             Err(error) if error.was_sent() => unknown,
-            Err(_) => Attempt::Again(WriteError::Unavailable),
+            Err(_) => Attempt::Retry(WriteError::Unavailable),
         }
     }
 }
@@ -301,45 +302,45 @@ impl Router<'_> {
     pub(crate) async fn query(
         &self,
         partition: PartitionId,
-        question: Bytes,
+        query: Bytes,
         options: &ReadOptions,
     ) -> Result<QueryResponse, QueryError> {
-        let Ok(_place) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
+        let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
         let deadline = self.shared.clock.now() + options.deadline.min(DEADLINE_MAX);
-        if self.is_alone() {
+        if self.is_offline() {
             if options.read != ReadConsistency::Any {
                 return Err(QueryError::NoPartition);
             }
-            // The replicas of the previous run answer: see `left`.
-            let patience = millis(options.deadline);
-            let answered = self.query_here(partition, question.clone(), ReadConsistency::Any, patience).await;
-            if answered.is_ok() || self.is_alone() {
-                return answered;
+            // The replicas of the previous run answer: see `offline`.
+            let timeout = millis(options.deadline);
+            let result = self.query_local(partition, query.clone(), ReadConsistency::Any, timeout).await;
+            if result.is_ok() || self.is_offline() {
+                return result;
             }
         }
-        self.query_by(partition, question, options, deadline).await
+        self.route_query(partition, query, options, deadline).await
     }
 
-    async fn query_by(
+    async fn route_query(
         &self,
         partition: PartitionId,
-        question: Bytes,
+        query: Bytes,
         options: &ReadOptions,
         deadline: Instant,
     ) -> Result<QueryResponse, QueryError> {
         let node = self.node(deadline).await.ok_or(QueryError::Unavailable)?;
         let mut topology = node.watch();
-        let mut why = QueryError::Unavailable;
+        let mut last_error = QueryError::Unavailable;
         let mut tries = 0;
         loop {
             let seen = topology.current();
             let Some(record) = seen.partition(partition) else { return Err(QueryError::NoPartition) };
-            let patience = deadline.since(self.shared.clock.now());
+            let timeout = deadline.since(self.shared.clock.now());
             if self.shared.stop.is_cancelled() {
                 return Err(QueryError::Stopped);
             }
-            if patience.is_zero() {
-                return Err(why);
+            if timeout.is_zero() {
+                return Err(last_error);
             }
             let target = target(node, record, options.read, tries);
             let is_here = target.as_ref() == Some(node.node_id());
@@ -350,26 +351,24 @@ impl Router<'_> {
             };
             let attempt = match hop {
                 Some(hop) if hop.is_here(node) => {
-                    self.query_once(partition, question.clone(), options.read, patience).await
+                    self.query_once(partition, query.clone(), options.read, timeout).await
                 }
                 _ if !options.forward => {
                     let (leader, epoch) = (target.filter(|_| !is_here), record.epoch);
                     return Err(QueryError::NotLeader { leader, epoch });
                 }
-                Some(hop) => {
-                    self.forward_query(node, &hop, (partition, &question), options.read, patience).await
-                }
-                None => Attempt::Again(QueryError::Unavailable),
+                Some(hop) => self.forward_query(node, &hop, (partition, &query), options.read, timeout).await,
+                None => Attempt::Retry(QueryError::Unavailable),
             };
-            if let Attempt::Again(QueryError::NotLeader { epoch, .. }) = &attempt {
+            if let Attempt::Retry(QueryError::NotLeader { epoch, .. }) = &attempt {
                 self.note_epoch(node, partition, *epoch);
             }
             match attempt {
                 Attempt::Done(result) => return result,
-                Attempt::Again(QueryError::NotLeader { .. }) if options.forward => {
-                    why = QueryError::Unavailable;
+                Attempt::Retry(QueryError::NotLeader { .. }) if options.forward => {
+                    last_error = QueryError::Unavailable;
                 }
-                Attempt::Again(reason) => why = reason,
+                Attempt::Retry(reason) => last_error = reason,
             }
             tries += 1;
             self.pause(&mut topology, partition, record, deadline).await;
@@ -377,62 +376,62 @@ impl Router<'_> {
     }
 
     /// Queries for another node that can't reach the leader.
-    pub(crate) async fn query_on(
+    pub(crate) async fn relay_query(
         &self,
         partition: PartitionId,
-        question: Bytes,
+        query: Bytes,
         read: ReadConsistency,
         deadline_ms: u32,
     ) -> Result<QueryResponse, QueryError> {
-        let Ok(_place) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
+        let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
         let deadline = self.shared.clock.now() + duration(deadline_ms);
-        self.query_by(partition, question, &ReadOptions { read, ..ReadOptions::default() }, deadline).await
+        self.route_query(partition, query, &ReadOptions { read, ..ReadOptions::default() }, deadline).await
     }
 
     /// Answers the query of another node from this node's replica.
-    pub(crate) async fn query_here(
+    pub(crate) async fn query_local(
         &self,
         partition: PartitionId,
-        question: Bytes,
+        query: Bytes,
         read: ReadConsistency,
         deadline_ms: u32,
     ) -> Result<QueryResponse, QueryError> {
-        match self.query_once(partition, question, read, duration(deadline_ms)).await {
+        match self.query_once(partition, query, read, duration(deadline_ms)).await {
             Attempt::Done(result) => result,
-            Attempt::Again(reason) => Err(reason),
+            Attempt::Retry(reason) => Err(reason),
         }
     }
 
     async fn query_once(
         &self,
         partition: PartitionId,
-        question: Bytes,
+        query: Bytes,
         read: ReadConsistency,
-        patience: Duration,
+        timeout: Duration,
     ) -> Attempt<QueryResponse, QueryError> {
         if read == ReadConsistency::Linearizable
-            && let Some(response) = self.shared.leases.answer(&*self.shared.clock, partition, &question)
+            && let Some(response) = self.shared.leases.query(&*self.shared.clock, partition, &query)
         {
-            self.shared.counts.reads_by_lease.add(1);
+            self.shared.counters.reads_by_lease.add(1);
             return Attempt::Done(Ok(response));
         }
-        let deadline = self.shared.clock.now() + patience;
+        let deadline = self.shared.clock.now() + timeout;
         let by_leader = needs_leader(read);
-        let read = ReadRequest { read, deadline, question };
-        let (reply, answer) = oneshot::channel();
+        let read = ReadRequest { read, deadline, query };
+        let (reply, received) = oneshot::channel();
         match self.shared.inbox.try_send(Input::Read { partition, read, reply }) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => return Attempt::Done(Err(QueryError::Overloaded)),
-            Err(TrySendError::Closed(_)) => return Attempt::Again(QueryError::Unavailable),
+            Err(TrySendError::Closed(_)) => return Attempt::Retry(QueryError::Unavailable),
         }
-        let answer = tokio::select! {
+        let received = tokio::select! {
             biased;
-            answer = self.within(patience, answer) => answer,
-            () = self.outdated(partition), if by_leader => return Attempt::Again(QueryError::Unavailable),
+            received = self.within(timeout, received) => received,
+            () = self.until_outdated(partition), if by_leader => return Attempt::Retry(QueryError::Unavailable),
         };
-        match answer {
+        match received {
             Some(Ok(Err(error @ (QueryError::NotLeader { .. } | QueryError::Damaged)))) => {
-                Attempt::Again(error)
+                Attempt::Retry(error)
             }
             Some(Ok(result)) => Attempt::Done(result),
             Some(Err(_)) => Attempt::Done(Err(QueryError::Stopped)),
@@ -444,33 +443,33 @@ impl Router<'_> {
         &self,
         node: &ClusterKit,
         hop: &Hop,
-        (partition, question): (PartitionId, &Bytes),
+        (partition, query): (PartitionId, &Bytes),
         read: ReadConsistency,
-        patience: Duration,
+        timeout: Duration,
     ) -> Attempt<QueryResponse, QueryError> {
-        let (deadline_ms, detour) = (millis(patience), hop.is_detour);
-        let request = Request::Query { partition, question: question.clone(), read, deadline_ms, detour };
-        let asked = self.exchange(node, &hop.node, &request, patience);
+        let (deadline_ms, detour) = (millis(timeout), hop.is_detour);
+        let request = Request::Query { partition, query: query.clone(), read, deadline_ms, detour };
+        let exchange = self.exchange(node, &hop.node, &request, timeout);
         let by_leader = needs_leader(read) && !hop.is_detour;
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = asked => answer,
-            () = replaced(node, partition, &hop.node), if by_leader => {
-                return Attempt::Again(QueryError::Unavailable);
+            response = exchange => response,
+            () = until_replaced(node, partition, &hop.node), if by_leader => {
+                return Attempt::Retry(QueryError::Unavailable);
             }
-            () = self.silence(node, &hop.node) => return Attempt::Again(QueryError::Unavailable),
+            () = self.until_silent(node, &hop.node) => return Attempt::Retry(QueryError::Unavailable),
         };
-        if answer.is_ok() {
+        if response.is_ok() {
             node.protocol().note_forwarded(&hop.node);
         }
-        match answer {
-            Ok(Some(Response::Answered(Err(error)))) => match error {
+        match response {
+            Ok(Some(Response::Query(Err(error)))) => match error {
                 QueryError::Overloaded | QueryError::NoPartition => Attempt::Done(Err(error)),
-                _ => Attempt::Again(error),
+                _ => Attempt::Retry(error),
             },
-            Ok(Some(Response::Answered(result))) => Attempt::Done(result),
+            Ok(Some(Response::Query(result))) => Attempt::Done(result),
             // A query changes nothing, so it may be repeated.
-            _ => Attempt::Again(QueryError::Unavailable),
+            _ => Attempt::Retry(QueryError::Unavailable),
         }
     }
 }
@@ -493,10 +492,10 @@ impl Router<'_> {
         };
         if let Some(target) = target
             && detours.is_silent(now, target)
-            && detours.is_check_due(now, target)
+            && detours.is_probe_due(now, target)
         {
             let (shared, node, target) = (self.shared.clone(), node.clone(), target.clone());
-            self.shared.tracker.spawn(async move { Router::new(&shared).check(&node, &target, now).await });
+            self.shared.tracker.spawn(async move { Router::new(&shared).probe(&node, &target, now).await });
         }
         Some(Hop { node: around, is_detour: true })
     }
@@ -516,64 +515,64 @@ impl Router<'_> {
         node: &ClusterKit,
         to: &NodeId,
         request: &Request,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<Response>, MessageError> {
         let begun = self.shared.clock.now();
-        let answer = node.request(to, Lane::Data, wire::encode(request), patience).await;
-        match &answer {
-            Ok(_) => self.shared.detours.note_heard(to),
+        let response = node.request(to, Lane::Data, wire::encode(request), timeout).await;
+        match &response {
+            Ok(_) => self.shared.detours.note_response(to),
             Err(MessageError::NotSent { reason: NotSent::TimedOut | NotSent::Unreachable(_) }) => {
                 self.shared.detours.note_silent(begun, to);
             }
             Err(_) => {}
         }
-        answer.map(|body| wire::decode(&body))
+        response.map(|body| wire::decode(&body))
     }
 
     /// Probes a node with a request that it answers at once, and notes whether it does. The node has been
     /// silent since `since`.
-    async fn check(&self, node: &ClusterKit, of: &NodeId, since: Instant) {
-        let nothing = Request::Events { places: Vec::new(), wait_ms: 0 };
-        if self.exchange(node, of, &nothing, SILENCE_ANSWER_MAX).await.is_err() {
-            self.shared.detours.note_silent(since, of);
+    async fn probe(&self, node: &ClusterKit, peer: &NodeId, since: Instant) {
+        let request = Request::Events { cursors: Vec::new(), wait_ms: 0 };
+        if self.exchange(node, peer, &request, PROBE_TIMEOUT).await.is_err() {
+            self.shared.detours.note_silent(since, peer);
         }
     }
 
     /// Ends once a node turns out not to answer at all. Keeps waiting for a node that is only slow with one
     /// request.
-    async fn silence(&self, node: &ClusterKit, of: &NodeId) {
+    async fn until_silent(&self, node: &ClusterKit, peer: &NodeId) {
         let (detours, clock) = (&self.shared.detours, &self.shared.clock);
         let begun = clock.now();
         // The node was silent before, but gets the request all the same because no other node is left. It may
         // answer again. One of the waiting requests probes the node, and the others wait for the outcome.
-        if detours.is_silent(begun, of) {
-            if detours.is_check_due(begun, of) {
-                self.check(node, of, begun).await;
+        if detours.is_silent(begun, peer) {
+            if detours.is_probe_due(begun, peer) {
+                self.probe(node, peer, begun).await;
             } else {
-                clock.sleep_until(begun + SILENCE_ANSWER_MAX).await;
+                clock.sleep_until(begun + PROBE_TIMEOUT).await;
             }
         }
-        while !detours.is_silent(clock.now(), of) {
-            clock.sleep_until(clock.now() + SILENCE_CHECK_EVERY).await;
-            if detours.is_check_due(clock.now(), of) {
-                self.check(node, of, begun).await;
+        while !detours.is_silent(clock.now(), peer) {
+            clock.sleep_until(clock.now() + PROBE_EVERY).await;
+            if detours.is_probe_due(clock.now(), peer) {
+                self.probe(node, peer, begun).await;
             }
         }
     }
 
     /// Ends once this node has missed a newer epoch of a partition for so long that it can't know the leader.
-    async fn outdated(&self, partition: PartitionId) {
+    async fn until_outdated(&self, partition: PartitionId) {
         let mut outdated = self.shared.detours.watch_outdated();
         loop {
             let since = outdated.borrow_and_update().get(&partition).map(|newer| newer.known_since);
-            let lasts = async {
+            let expired = async {
                 match since {
                     Some(since) => self.shared.clock.sleep_until(since + SILENCE_MAX).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                () = lasts => return,
+                () = expired => return,
                 // The sender lives as long as `Shared`.
                 _ = outdated.changed() => {}
             }
@@ -594,23 +593,23 @@ impl Hop {
 // Waiting.
 impl Router<'_> {
     /// Returns true if this node was restarted and finds no majority of its cluster.
-    fn is_alone(&self) -> bool {
+    fn is_offline(&self) -> bool {
         let is_starting = !*self.shared.running.borrow();
         is_starting
             && self.shared.node.get().is_some_and(|node| node.protocol().last_known_topology().is_some())
     }
 
     async fn node(&self, deadline: Instant) -> Option<&ClusterKit> {
-        let patience = deadline.since(self.shared.clock.now());
-        let running = self.within(patience, self.shared.is_running()).await;
+        let timeout = deadline.since(self.shared.clock.now());
+        let running = self.within(timeout, self.shared.is_running()).await;
         running.filter(|running| *running).and_then(|_| self.shared.node.get())
     }
 
-    async fn within<T>(&self, patience: Duration, future: impl Future<Output = T>) -> Option<T> {
+    async fn within<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             done = future => Some(done),
-            () = self.shared.clock.sleep_until(self.shared.clock.now() + patience) => None,
+            () = self.shared.clock.sleep_until(self.shared.clock.now() + timeout) => None,
         }
     }
 
@@ -622,20 +621,20 @@ impl Router<'_> {
         seen: &Partition,
         deadline: Instant,
     ) {
-        let patience = deadline.since(self.shared.clock.now()).min(ROUTE_PAUSE);
+        let timeout = deadline.since(self.shared.clock.now()).min(ROUTE_PAUSE);
         let moved = topology
             .wait_for(|newer| newer.partition(partition).is_none_or(|record| record.version != seen.version));
         // In both cases the route is looked up again.
-        drop(self.within(patience, moved).await);
+        drop(self.within(timeout, moved).await);
     }
 }
 
 /// Ends once a node other than `leader` leads the partition. A leader that hangs no longer answers.
-async fn replaced(node: &ClusterKit, partition: PartitionId, leader: &NodeId) {
+async fn until_replaced(node: &ClusterKit, partition: PartitionId, leader: &NodeId) {
     let mut topology = node.watch();
     let replaced = topology.wait_for(|newer| {
-        let now = newer.partition(partition).and_then(|record| record.leader.as_ref());
-        now.is_some_and(|now| now != leader)
+        let current = newer.partition(partition).and_then(|record| record.leader.as_ref());
+        current.is_some_and(|current| current != leader)
     });
     // If the node is stopping, the topology no longer changes, and the node's requests end as well.
     drop(replaced.await);
@@ -646,22 +645,22 @@ fn needs_leader(read: ReadConsistency) -> bool {
 }
 
 /// A session request of this node that a client's write uses until it is answered.
-struct Borrowed<'a> {
-    gateway: &'a SessionPool,
+struct SessionGuard<'a> {
+    pool: &'a SessionPool,
     partition: PartitionId,
     request: SessionRequest,
 }
 
-impl Borrowed<'_> {
+impl SessionGuard<'_> {
     /// Removes the session, because it has ended.
     fn end(self) {
-        self.gateway.ended(self.partition, self.request.session);
+        self.pool.ended(self.partition, self.request.session);
     }
 }
 
-impl Drop for Borrowed<'_> {
+impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
-        self.gateway.release(self.partition, self.request);
+        self.pool.release(self.partition, self.request);
     }
 }
 
@@ -686,8 +685,8 @@ fn target(node: &ClusterKit, record: &Partition, read: ReadConsistency, tries: u
     holders.get(tries % holders.len().max(1)).copied().cloned()
 }
 
-fn millis(patience: Duration) -> u32 {
-    u32::try_from(patience.as_millis()).unwrap_or(u32::MAX).max(1)
+fn millis(timeout: Duration) -> u32 {
+    u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
 fn duration(deadline_ms: u32) -> Duration {

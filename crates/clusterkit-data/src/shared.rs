@@ -10,14 +10,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::copies::RateLimiter;
-use crate::counts::Counts;
 use crate::detour::Detours;
 use crate::direct::PublishedLeases;
 use crate::engine::Input;
 use crate::events::EventHub;
-use crate::gateway::SessionPool;
 use crate::machine::StateMachine;
+use crate::metrics::Counters;
 use crate::relay::RemoteEvents;
+use crate::session_pool::SessionPool;
 use crate::snapshots::Incoming;
 use crate::storage::{Queue, Running, Snapshots, StorageError, StorageEvent, StorageHandles};
 
@@ -32,13 +32,13 @@ pub(crate) struct Shared {
     /// Events of the storage that the engine hasn't taken yet. Bounded by what the engine has requested.
     pub(crate) storage_events: Arc<Queue<StorageEvent>>,
     pub(crate) inbox: mpsc::Sender<Input>,
-    pub(crate) counts: Counts,
+    pub(crate) counters: Counters,
     pub(crate) events: EventHub,
     pub(crate) relays: RemoteEvents,
     pub(crate) incoming: Incoming,
     /// Limits the rate at which snapshots are sent.
-    pub(crate) pace: RateLimiter,
-    pub(crate) gateway: SessionPool,
+    pub(crate) copy_limiter: RateLimiter,
+    pub(crate) pool: SessionPool,
     pub(crate) detours: Detours,
     pub(crate) leases: PublishedLeases,
     /// Limits the number of client requests that are in progress.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::copies::SnapshotProgress;
 use crate::engine::Input;
-use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_PIECE_TIMEOUT, SNAPSHOT_SILENCE_MAX, SNAPSHOTS_MAX};
+use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOTS_MAX};
 use crate::shared::Shared;
 use crate::storage::{Receiver, lock};
 use crate::wire::{self, Request, Response};
@@ -50,26 +50,26 @@ async fn try_send(
     shared.send_input(Input::SnapshotHeader { key, to: to.clone(), end, tail, reply }).await;
     let header = header.await.ok().flatten().ok_or("the follower no longer needs the snapshot")?;
     let transfer = shared.incoming.transfer_next();
-    ask(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
+    call(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
     for number in 0.. {
         let read = move || reader.next_chunk(SNAPSHOT_CHUNK_BYTES).map(|entries| (entries, reader));
         let (entries, rest) = shared.io.run(0, read).await?;
         reader = rest;
         let Some(entries) = entries else { break };
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
-        let next_at = shared.pace.take(shared.clock.now(), bytes);
-        ask(node, to, &Request::SnapshotPiece { transfer, number, entries }).await?;
-        shared.counts.copied_to_others.add(bytes as u64);
+        let next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
+        call(node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
+        shared.counters.copied_out.add(bytes as u64);
         shared.clock.sleep_until(next_at).await;
     }
-    ask(node, to, &Request::SnapshotEnd { transfer }).await?;
+    call(node, to, &Request::SnapshotEnd { transfer }).await?;
     Ok(end)
 }
 
 /// Sends a request of a snapshot transfer, and waits until the receiver has accepted it.
-async fn ask(node: &ClusterKit, to: &NodeId, request: &Request) -> Result<(), BoxError> {
-    let answer = node.request(to, Lane::Bulk, wire::encode(request), SNAPSHOT_PIECE_TIMEOUT).await?;
-    match wire::decode(&answer) {
+async fn call(node: &ClusterKit, to: &NodeId, request: &Request) -> Result<(), BoxError> {
+    let response = node.request(to, Lane::Bulk, wire::encode(request), SNAPSHOT_CHUNK_TIMEOUT).await?;
+    match wire::decode(&response) {
         Some(Response::Snapshot(true)) => Ok(()),
         _ => Err("the receiver refused the snapshot".into()),
     }
@@ -99,8 +99,8 @@ struct Receiving {
     /// `None` while a chunk is being stored.
     receiver: Option<Receiver>,
     number_next: u64,
-    arriving: SnapshotProgress,
-    heard_at: Instant,
+    progress: SnapshotProgress,
+    received_at: Instant,
 }
 
 impl Incoming {
@@ -114,25 +114,25 @@ impl Incoming {
     pub(crate) fn close(&self) {
         let mut state = lock(&self.state);
         state.is_closed = true;
-        let given_up = std::mem::take(&mut state.receiving);
+        let abandoned = std::mem::take(&mut state.receiving);
         drop(state);
-        drop(given_up);
+        drop(abandoned);
     }
 
     /// Abandons snapshots that have received no chunk for too long, because their senders have ended or
     /// started again. Their data takes up disk space, and they keep other snapshots from being received.
-    pub(crate) fn give_up_silent(&self, now: Instant) {
-        let is_silent =
-            |_: &ReplicaKey, receiving: &mut Receiving| now.since(receiving.heard_at) >= SNAPSHOT_SILENCE_MAX;
-        let silent: Vec<_> = lock(&self.state).receiving.extract_if(.., is_silent).collect();
-        for (key, receiving) in silent {
+    pub(crate) fn abandon_idle(&self, now: Instant) {
+        let is_idle =
+            |_: &ReplicaKey, receiving: &mut Receiving| now.since(receiving.received_at) >= SNAPSHOT_IDLE_MAX;
+        let idle: Vec<_> = lock(&self.state).receiving.extract_if(.., is_idle).collect();
+        for (key, receiving) in idle {
             tracing::info!(target: "clusterkit::data", partition = %key.partition, from = %receiving.from, "abandoned an incoming snapshot that received no more data");
         }
     }
 
     /// Returns the progress of the snapshot that is being received for a replica, if there is one.
-    pub(crate) fn arriving(&self, key: ReplicaKey) -> Option<SnapshotProgress> {
-        lock(&self.state).receiving.get(&key).map(|receiving| receiving.arriving)
+    pub(crate) fn progress(&self, key: ReplicaKey) -> Option<SnapshotProgress> {
+        lock(&self.state).receiving.get(&key).map(|receiving| receiving.progress)
     }
 
     /// Handles a request of a snapshot transfer. Returns false if the snapshot or its chunk is refused.
@@ -141,8 +141,8 @@ impl Incoming {
             Request::SnapshotBegin { transfer, header, digest } => {
                 self.begin(shared, (from, transfer), header, digest).await
             }
-            Request::SnapshotPiece { transfer, number, entries } => {
-                self.piece(shared, (&from, transfer), number, entries).await
+            Request::SnapshotChunk { transfer, number, entries } => {
+                self.receive_chunk(shared, (&from, transfer), number, entries).await
             }
             Request::SnapshotEnd { transfer } => self.end(shared, (&from, transfer)).await,
             _ => false,
@@ -178,8 +178,8 @@ impl Incoming {
             digest,
             receiver: Some(receiver),
             number_next: 0,
-            arriving: SnapshotProgress { entries_total: digest.entries, ..SnapshotProgress::default() },
-            heard_at: now,
+            progress: SnapshotProgress { entries_total: digest.entries, ..SnapshotProgress::default() },
+            received_at: now,
         };
         let mut state = lock(&self.state);
         let is_open = !state.is_closed;
@@ -190,7 +190,7 @@ impl Incoming {
         is_open
     }
 
-    async fn piece(
+    async fn receive_chunk(
         &self,
         shared: &Arc<Shared>,
         transfer: (&NodeId, u64),
@@ -209,12 +209,12 @@ impl Incoming {
             }
             return false;
         };
-        let is_it = |receiving: &&mut Receiving| receiving.is(transfer);
-        let Some(receiving) = state.receiving.get_mut(&key).filter(is_it) else { return false };
+        let is_current = |receiving: &&mut Receiving| receiving.is(transfer);
+        let Some(receiving) = state.receiving.get_mut(&key).filter(is_current) else { return false };
         receiving.receiver = Some(receiver);
-        shared.counts.copied_from_others.add(bytes as u64);
-        receiving.arriving.bytes += bytes as u64;
-        receiving.arriving.entries += count;
+        shared.counters.copied_in.add(bytes as u64);
+        receiving.progress.bytes += bytes as u64;
+        receiving.progress.entries += count;
         true
     }
 
@@ -231,7 +231,7 @@ impl Incoming {
             return None;
         }
         receiving.number_next += 1;
-        receiving.heard_at = shared.clock.now();
+        receiving.received_at = shared.clock.now();
         Some((*key, receiving.receiver.take()?))
     }
 
@@ -319,9 +319,9 @@ mod tests {
             "too many snapshots are being received"
         );
         let now = shared.clock.now();
-        incoming.give_up_silent(now);
+        incoming.abandon_idle(now);
         assert_eq!(lock(&incoming.state).receiving.len(), SNAPSHOTS_MAX);
-        incoming.give_up_silent(now + SNAPSHOT_SILENCE_MAX);
+        incoming.abandon_idle(now + SNAPSHOT_IDLE_MAX);
         assert!(lock(&incoming.state).receiving.is_empty());
         assert!(!incoming.handle(shared, from, Request::SnapshotEnd { transfer: 0 }).await);
     }

@@ -11,7 +11,7 @@ use clusterkit_core::replica::Operation;
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Partition;
 
-use crate::limits::{SPACE_REPORT_EVERY, SPACE_REPORT_LIFE, SPACE_REPORT_TIMEOUT};
+use crate::limits::{SPACE_REPORT_EVERY, SPACE_REPORT_TIMEOUT, SPACE_REPORT_TTL};
 use crate::machine::StateMachine;
 use crate::shared::Shared;
 use crate::storage::{DiskSpace, SpaceLevel};
@@ -49,7 +49,7 @@ impl DiskSpaces {
     #[must_use]
     fn handle_own(&mut self, now: Instant, own: DiskSpace) -> bool {
         self.own = own;
-        self.others.retain(|_, (_, heard_at)| now.since(*heard_at) < SPACE_REPORT_LIFE);
+        self.others.retain(|_, (_, received_at)| now.since(*received_at) < SPACE_REPORT_TTL);
         let (level, reported_at) = self.reported;
         let is_repeated = own.level != SpaceLevel::Ample && now.since(reported_at) >= SPACE_REPORT_EVERY;
         let is_due = own.level != level || is_repeated;
@@ -61,10 +61,10 @@ impl DiskSpaces {
 
     /// Updates the disk space of this node, informs the other nodes if necessary, and updates the node's
     /// health.
-    pub(crate) fn look(&mut self, shared: &Arc<Shared>, node: &ClusterKit, own: DiskSpace) {
-        let is_to_be_told = self.handle_own(shared.clock.now(), own);
+    pub(crate) fn update(&mut self, shared: &Arc<Shared>, node: &ClusterKit, own: DiskSpace) {
+        let must_report = self.handle_own(shared.clock.now(), own);
         node.protocol().set_health_reasons(self.health_reasons());
-        if !is_to_be_told {
+        if !must_report {
             return;
         }
         let (body, topology) = (wire::encode(&Request::Space(own)), node.topology());
@@ -72,9 +72,9 @@ impl DiskSpaces {
         for to in others {
             let (to, stop, node, body) = (to.clone(), shared.stop.clone(), node.clone(), body.clone());
             shared.tracker.spawn(async move {
-                let told = node.request(&to, Lane::Data, body, SPACE_REPORT_TIMEOUT);
+                let report = node.request(&to, Lane::Data, body, SPACE_REPORT_TIMEOUT);
                 // A lost report is repeated later.
-                drop(stop.run_until_cancelled(told).await);
+                drop(stop.run_until_cancelled(report).await);
             });
         }
     }
@@ -160,7 +160,7 @@ mod tests {
         spaces.handle_report(now, other.clone(), space(SpaceLevel::Ample));
         assert_eq!(full(&spaces), []);
         spaces.handle_report(now, other.clone(), space(SpaceLevel::Low));
-        let _ = spaces.handle_own(now + SPACE_REPORT_LIFE, space(SpaceLevel::Low));
+        let _ = spaces.handle_own(now + SPACE_REPORT_TTL, space(SpaceLevel::Low));
         assert_eq!(full(&spaces), [node("a")]);
     }
 

@@ -114,8 +114,8 @@ impl Watch {
     /// watch can still be used.
     pub async fn next(&mut self) -> Option<Result<Events, EventsLost>> {
         loop {
-            if let Some(told) = self.step().await? {
-                return Some(told);
+            if let Some(result) = self.step().await? {
+                return Some(result);
             }
         }
     }
@@ -130,7 +130,7 @@ impl Watch {
         let mut topology = node.watch();
         let is_own = relay::is_own(&topology.current(), self.partition, node.node_id());
         self.listen(is_own);
-        match self.hub().tell(self.partition, self.next) {
+        match self.hub().read(self.partition, self.next) {
             PartitionEvents::Events { events, next, epochs, .. } => {
                 let has_begun = self.next.is_none();
                 self.advance(next, &epochs);
@@ -143,7 +143,7 @@ impl Watch {
             }
             PartitionEvents::NotHeld => {}
             PartitionEvents::Diverged { applied, epochs } => {
-                return Some(self.lose(WatchPosition::within(applied, &epochs)));
+                return Some(self.report_lost(WatchPosition::within(applied, &epochs)));
             }
         }
         let (Source::Own(changed) | Source::Others { changed, .. }) = &mut self.source;
@@ -184,13 +184,13 @@ impl Watch {
     /// Advances to `next`. A source that is behind this position is ignored, because it doesn't know the
     /// position's epoch.
     fn advance(&mut self, next: u64, epochs: &EpochIndex) {
-        if self.next.is_none_or(|place| place.offset < next) {
+        if self.next.is_none_or(|known| known.offset < next) {
             self.next = Some(WatchPosition::within(next, epochs));
         }
     }
 
     /// Continues at `applied`, and returns an error that reports the gap.
-    fn lose(&mut self, applied: WatchPosition) -> Option<Result<Events, EventsLost>> {
+    fn report_lost(&mut self, applied: WatchPosition) -> Option<Result<Events, EventsLost>> {
         let from = self.next.replace(applied)?.offset;
         Some(Err(EventsLost { partition: self.partition, from, next: applied.offset }))
     }
@@ -205,8 +205,8 @@ impl Watch {
         let from = self.next?;
         let mut is_forgotten = false;
         for source in relay::sources(&node.topology(), self.partition, node.node_id()) {
-            let told = relay::ask(node, &source, vec![(self.partition, Some(from))], Duration::ZERO).await;
-            match told.into_iter().flatten().next() {
+            let reply = relay::fetch(node, &source, vec![(self.partition, Some(from))], Duration::ZERO).await;
+            match reply.into_iter().flatten().next() {
                 Some((_, PartitionEvents::Events { events, next, epochs, .. })) if next > from.offset => {
                     self.advance(next, &epochs);
                     return (!events.is_empty()).then_some(Ok(events));
@@ -223,6 +223,6 @@ impl Watch {
             self.shared.clock.sleep_until(self.shared.clock.now() + EVENTS_RETRY).await;
             return None;
         }
-        self.lose(applied)
+        self.report_lost(applied)
     }
 }

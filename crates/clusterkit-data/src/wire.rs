@@ -23,21 +23,21 @@ pub(crate) enum Request {
     /// the leader: the receiver routes the write itself, and forwards it only to the leader.
     Write { partition: PartitionId, entry: Operation, ack: Ack, deadline_ms: u32, detour: bool },
     /// A client's query. `detour` is as in `Write`.
-    Query { partition: PartitionId, question: Bytes, read: ReadConsistency, deadline_ms: u32, detour: bool },
+    Query { partition: PartitionId, query: Bytes, read: ReadConsistency, deadline_ms: u32, detour: bool },
     /// Begins the transfer of a snapshot. `digest` covers all its entries.
     SnapshotBegin { transfer: u64, header: SnapshotHeader, digest: Digest },
     /// A chunk of the snapshot's entries.
-    SnapshotPiece {
+    SnapshotChunk {
         transfer: u64,
         number: u64,
-        #[serde(with = "crate::packing::entries")]
+        #[serde(with = "crate::compression::entries")]
         entries: Vec<(Bytes, Bytes)>,
     },
     /// All entries of the snapshot were sent.
     SnapshotEnd { transfer: u64 },
     /// Requests the events of partitions, from these positions on, or from now on. The response is sent once
     /// there are events, when `wait_ms` has passed, or when the same node sends another request.
-    Events { places: Vec<(PartitionId, Option<WatchPosition>)>, wait_ms: u32 },
+    Events { cursors: Vec<(PartitionId, Option<WatchPosition>)>, wait_ms: u32 },
     /// Reports the disk space of the sender.
     Space(DiskSpace),
 }
@@ -61,14 +61,14 @@ pub(crate) enum PartitionEvents {
 /// Response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
-    Written(Result<WriteResponse, WriteError>),
-    Answered(Result<QueryResponse, QueryError>),
+    Write(Result<WriteResponse, WriteError>),
+    Query(Result<QueryResponse, QueryError>),
     /// True if the snapshot or its chunk is accepted.
     Snapshot(bool),
     /// The request was not understood.
     Refused,
     /// The events of each partition that has any.
-    Told(Vec<(PartitionId, PartitionEvents)>),
+    Events(Vec<(PartitionId, PartitionEvents)>),
     /// The report was received.
     Received,
 }
@@ -91,7 +91,7 @@ mod tests {
         let entry = |at: u32| (Bytes::from(at.to_string()), Bytes::from(vec![7; at as usize]));
         for count in [0, 1, 500] {
             let piece =
-                Request::SnapshotPiece { transfer: 1, number: 2, entries: (0..count).map(entry).collect() };
+                Request::SnapshotChunk { transfer: 1, number: 2, entries: (0..count).map(entry).collect() };
             let bytes = encode(&piece);
             assert_eq!(decode(&bytes), Some(piece));
             assert_eq!(decode::<Request>(&bytes.slice(..bytes.len() - 1)), None);

@@ -19,7 +19,7 @@ const KIND_NO_OP: u8 = 0;
 const KIND_OPEN_SESSION: u8 = 1;
 const KIND_WRITE: u8 = 2;
 const KIND_REQUEST: u8 = 3;
-const OUTCOME_ANSWER: u8 = 0;
+const OUTCOME_RESPONSE: u8 = 0;
 const OUTCOME_EXCESS: u8 = 1;
 const HEADER_BYTES: usize = 18;
 const REQUEST_BYTES: usize = 24;
@@ -95,7 +95,7 @@ pub(crate) fn decode_record(mut bytes: Bytes) -> Result<Record, UnknownFormat> {
 /// limit.
 pub(crate) fn encode_outcome(outcome: &Result<Bytes, LimitExceeded>) -> Bytes {
     match outcome {
-        Ok(answer) => [&[OUTCOME_ANSWER], &answer[..]].concat().into(),
+        Ok(response) => [&[OUTCOME_RESPONSE], &response[..]].concat().into(),
         Err(excess) => postcard::to_extend(excess, vec![OUTCOME_EXCESS])
             .expect("encoding into memory cannot fail")
             .into(),
@@ -108,7 +108,7 @@ pub(crate) fn decode_outcome(mut bytes: Bytes) -> Result<Result<Bytes, LimitExce
         return Err(UnknownFormat);
     }
     match bytes.get_u8() {
-        OUTCOME_ANSWER => Ok(Ok(bytes)),
+        OUTCOME_RESPONSE => Ok(Ok(bytes)),
         OUTCOME_EXCESS => postcard::from_bytes(&bytes).map(Err).map_err(|_| UnknownFormat),
         _ => Err(UnknownFormat),
     }

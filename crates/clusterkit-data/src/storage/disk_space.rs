@@ -17,8 +17,8 @@ use super::limits::SPARE_BYTES;
 use super::shared::lock;
 
 const SPARE_NAME: &str = "spare";
-/// Size of the pieces in which the spare file is written, in bytes.
-const SPARE_PIECE_BYTES: usize = 1 << 20;
+/// Size of the chunks in which the spare file is written, in bytes.
+const SPARE_CHUNK_BYTES: usize = 1 << 20;
 
 /// Operations that the free disk space allows. Later levels allow fewer operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -119,7 +119,7 @@ impl DiskGauge {
         // If the disk can't be measured, the previous values remain.
         let Ok(free_bytes) = self.disk.free_bytes(&self.dir) else { return false };
         if free_bytes < SPARE_BYTES {
-            self.give_spare_up();
+            self.remove_spare();
         }
         let mut space = lock(&self.space);
         let is_stalled = self.stalled.load(Ordering::Acquire) > 0;
@@ -127,12 +127,12 @@ impl DiskGauge {
         let before = std::mem::replace(&mut space.level, level);
         space.free_bytes = free_bytes;
         if level != before {
-            tell(&space, before);
+            log_level_change(&space, before);
         }
         level != before
     }
 
-    fn give_spare_up(&self) {
+    fn remove_spare(&self) {
         let mut has_spare = lock(&self.has_spare);
         if *has_spare {
             *has_spare = false;
@@ -156,8 +156,8 @@ impl DiskGauge {
 
     fn write_spare(&self) -> Result<(), DiskError> {
         let file = self.disk.open(&self.dir.join(SPARE_NAME), OpenMode::Create)?;
-        let piece = vec![0; SPARE_PIECE_BYTES];
-        (0..SPARE_BYTES).step_by(SPARE_PIECE_BYTES).try_for_each(|at| file.write_at(at, &piece))
+        let chunk = vec![0; SPARE_CHUNK_BYTES];
+        (0..SPARE_BYTES).step_by(SPARE_CHUNK_BYTES).try_for_each(|at| file.write_at(at, &chunk))
     }
 
     /// Notes that a worker has begun or stopped to wait for disk space.
@@ -174,7 +174,7 @@ impl DiskGauge {
     }
 }
 
-fn tell(space: &DiskSpace, before: SpaceLevel) {
+fn log_level_change(space: &DiskSpace, before: SpaceLevel) {
     let DiskSpace { level, free_bytes, reserve_bytes } = *space;
     match level {
         SpaceLevel::Ample => info!(free_bytes, "the disk has enough free space again"),

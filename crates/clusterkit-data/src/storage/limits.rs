@@ -14,8 +14,8 @@ use crate::limits::{COMMAND_BYTES_MAX, COMMAND_CHANGES_MAX, RESPONSE_BYTES_MAX};
 pub(crate) const STATE_THREADS: usize = 2;
 /// Number of threads that answer queries. While fewer queries than this are slow, the others don't have to
 /// wait for them.
-pub(crate) const QUESTION_THREADS: usize = 4;
-/// Maximum number of entries that a query may read in the task that asks. Other tasks and writes wait meanwhile.
+pub(crate) const QUERY_THREADS: usize = 4;
+/// Maximum number of entries that a query may read in the caller's task. Other tasks and writes wait meanwhile.
 pub(crate) const DIRECT_READS_MAX: usize = 16;
 /// Maximum size of each of these entries, in bytes.
 pub(crate) const DIRECT_READ_BYTES_MAX: usize = 64 << 10;
@@ -29,17 +29,17 @@ pub(crate) const STEP_INPUTS_MAX: usize = 4_096;
 pub(crate) const STEP_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of reads or upkeep tasks that wait for their thread. Beyond this, the log worker does the
 /// work itself.
-pub(crate) const ERRANDS_MAX: usize = 1_024;
+pub(crate) const BACKGROUND_TASKS_MAX: usize = 1_024;
 /// Maximum time between two checkpoints of the states. After a restart, the records since the last checkpoint
 /// are applied again. Each checkpoint costs two syncs per changed file, and delays writes.
 pub(crate) const CHECKPOINT_PAUSE: Duration = Duration::from_secs(5);
 /// Size of the records that are appended to the log before an early checkpoint, in bytes.
 pub(crate) const CHECKPOINT_BYTES: u64 = 64 << 20;
-/// The same while disk space is short: the free space doesn't yet show the data that is still to be written.
+/// [`CHECKPOINT_BYTES`] while disk space is short: the free space doesn't yet show the data that is still to be written.
 pub(crate) const CHECKPOINT_BYTES_SCARCE: u64 = 16 << 20;
 /// How often a worker that waits for disk space tries again, and how often the log worker measures a disk
 /// that is short of space.
-pub(crate) const ROOM_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const SPACE_RETRY: Duration = Duration::from_secs(1);
 /// Size of the spare file that is removed when the disk is full, in bytes. The disk counts as full when it
 /// has less free space than this.
 pub(crate) const SPARE_BYTES: u64 = 4 << 20;
@@ -51,7 +51,7 @@ pub(crate) const RECORDS_KEPT: u64 = 4_096;
 /// take up less space than these segments, because a replica that is far behind then catches up faster with a
 /// snapshot. With more segments, all replicas keep fewer records. With twice as many, they keep none.
 pub(crate) const KEPT_SEGMENTS: usize = 16;
-/// Minimum of this number, for small states. Also used while disk space is scarce.
+/// Lower bound of [`KEPT_SEGMENTS`], for small states. Also used while disk space is scarce.
 pub(crate) const KEPT_SEGMENTS_MIN: usize = 2;
 /// Number of log segments from which on no records are kept for followers that are sent a snapshot.
 pub(crate) const TAILS_SEGMENTS_MAX: usize = 128;
@@ -61,7 +61,7 @@ pub(crate) const RECLAIM_ENTRIES: usize = 32_768;
 pub(crate) const SCRUB_UNITS: usize = 4_096;
 /// Number of maintenance steps between two complete checks for damage: ten minutes, or less if much is
 /// written.
-pub(crate) const SCRUB_REST: u32 = 120;
+pub(crate) const SCRUB_PAUSE_STEPS: u32 = 120;
 /// Number of log segments above which the log is compacted.
 pub(crate) const COMPACT_SEGMENTS: usize = 8;
 /// Size of the data that one step of the log worker moves to compact the log, in bytes.

@@ -19,12 +19,12 @@ use super::codec::{Note, decode_record, encode_record, versioned};
 use super::disk_space::SpaceLevel;
 use super::limits::{
     CHECKPOINT_BYTES, CHECKPOINT_BYTES_SCARCE, COMPACT_BYTES, COMPACT_SEGMENTS, KEPT_SEGMENTS,
-    KEPT_SEGMENTS_MIN, RECORDS_KEPT, ROOM_PAUSE, TAILS_SEGMENTS_MAX,
+    KEPT_SEGMENTS_MIN, RECORDS_KEPT, SPACE_RETRY, TAILS_SEGMENTS_MAX,
 };
 use super::shared::Shared;
-use super::snapshot::{Installation, Installed, NotArrived};
+use super::snapshot::{InstallFailed, Installation, Installed};
 use super::{StorageError, StorageEvent};
-use crate::counts::LogSize;
+use crate::metrics::LogSize;
 
 /// An input of the log worker.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) enum LogInput {
         key: ReplicaKey,
         /// Number of the change.
         op: LogChangeId,
-        /// The change.
+        /// Change to make.
         change: LogChange,
     },
     /// From the maintenance: the states are durable up to these offsets.
@@ -67,7 +67,7 @@ pub(crate) enum LogInput {
         key: ReplicaKey,
     },
     /// From the upkeep thread: segments were prepared and freed.
-    Upkept(FinishedUpkeep),
+    UpkeepDone(FinishedUpkeep),
 }
 
 impl LogInput {
@@ -82,22 +82,22 @@ impl LogInput {
     }
 }
 
-/// Work that the log worker leaves to other threads, because it would have to wait for it.
+/// Slow work that the log worker passes to other threads.
 #[derive(Debug)]
 pub(crate) enum BackgroundTask {
     /// Make a checkpoint, because much was written since the last one.
     Checkpoint,
-    /// Install a snapshot, and report it by [`LogInput::Installed`].
+    /// Install a snapshot, and report the result with [`LogInput::Installed`].
     Install(Installation),
     /// Read records, and report them.
-    Read(ReadErrand),
-    /// Prepare and free segments, and report it by [`LogInput::Upkept`].
+    Read(ReadTask),
+    /// Prepare and free segments, and report the result with [`LogInput::UpkeepDone`].
     Upkeep(PendingUpkeep),
 }
 
 /// A request to read records back.
 #[derive(Debug)]
-pub(crate) struct ReadErrand {
+pub(crate) struct ReadTask {
     key: ReplicaKey,
     token: FetchToken,
     first: u64,
@@ -130,14 +130,14 @@ pub(crate) struct LogWorker {
     half_created: Option<ReplicaKey>,
     /// Size of the records that were appended since the last checkpoint, in bytes.
     appended_bytes: u64,
-    is_upkeep_under_way: bool,
+    is_upkeep_running: bool,
     /// True if the disk was full. The next upkeep then waits for the next checkpoint.
-    is_upkeep_put_off: bool,
+    is_upkeep_deferred: bool,
     /// Number of records below a checkpoint that each replica keeps while there is room.
     pub(super) records_kept: u64,
     /// What the last checkpoint kept.
     kept: Kept,
-    errands: Vec<BackgroundTask>,
+    tasks: Vec<BackgroundTask>,
 }
 
 /// Records that are kept although a checkpoint covers them.
@@ -173,11 +173,11 @@ impl LogWorker {
             waiting: VecDeque::new(),
             half_created: None,
             appended_bytes: 0,
-            is_upkeep_under_way: false,
-            is_upkeep_put_off: false,
+            is_upkeep_running: false,
+            is_upkeep_deferred: false,
             records_kept: RECORDS_KEPT,
             kept: Kept::default(),
-            errands: Vec::new(),
+            tasks: Vec::new(),
         }
     }
 
@@ -188,14 +188,14 @@ impl LogWorker {
             return Vec::new();
         }
         let was_stalled = !self.waiting.is_empty();
-        let carried_out = inputs.into_iter().try_for_each(|input| self.take(input));
-        let carried_out = carried_out.and_then(|()| self.try_waiting());
+        let executed = inputs.into_iter().try_for_each(|input| self.handle_input(input));
+        let executed = executed.and_then(|()| self.try_waiting());
         self.note_stalled(was_stalled);
-        let outcome = carried_out.and_then(|()| self.sync()).and_then(|()| self.keep_up());
+        let outcome = executed.and_then(|()| self.sync()).and_then(|()| self.start_upkeep());
         if let Err(error) = outcome {
             self.shared.fail(error);
         }
-        std::mem::take(&mut self.errands)
+        std::mem::take(&mut self.tasks)
     }
 
     /// Closes the log, after making everything durable.
@@ -209,14 +209,14 @@ impl LogWorker {
 
     /// Returns how long to wait for inputs before the next step. `None` means without limit; there is a limit
     /// only while disk space is short.
-    pub(super) fn patience(&self) -> Option<Duration> {
+    pub(super) fn timeout(&self) -> Option<Duration> {
         let is_ample = self.shared.disk.space().level == SpaceLevel::Ample;
-        (!is_ample || !self.waiting.is_empty()).then_some(ROOM_PAUSE)
+        (!is_ample || !self.waiting.is_empty()).then_some(SPACE_RETRY)
     }
 
     /// Carries out an input, unless it has to wait. Inputs that may free disk space don't wait for disk
     /// space.
-    fn take(&mut self, input: LogInput) -> Result<(), StorageError> {
+    fn handle_input(&mut self, input: LogInput) -> Result<(), StorageError> {
         let Some(input) = self.unless_installing(input) else { return Ok(()) };
         if let LogInput::Remove { key } = &input {
             self.waiting.retain(|waiting| !matches!(waiting, LogInput::Change { key: of, .. } if of == key));
@@ -225,14 +225,14 @@ impl LogWorker {
             self.waiting.push_back(input);
             return Ok(());
         }
-        self.carry_out(input)
+        self.execute(input)
     }
 
     fn try_waiting(&mut self) -> Result<(), StorageError> {
         while let Some(input) = self.waiting.pop_front() {
             let count = self.waiting.len();
             if let Some(input) = self.unless_installing(input) {
-                self.carry_out(input)?;
+                self.execute(input)?;
             }
             if self.waiting.len() > count {
                 break;
@@ -246,16 +246,16 @@ impl LogWorker {
         let is_stalled = !self.waiting.is_empty();
         if is_stalled && !was_stalled {
             // After a checkpoint, the log can release the records that the states contain.
-            self.errands.push(BackgroundTask::Checkpoint);
+            self.tasks.push(BackgroundTask::Checkpoint);
         }
         if is_stalled == was_stalled {
-            self.shared.look_at_disk();
+            self.shared.measure_disk();
         } else {
             self.shared.note_stalled(is_stalled);
         }
     }
 
-    fn carry_out(&mut self, input: LogInput) -> Result<(), StorageError> {
+    fn execute(&mut self, input: LogInput) -> Result<(), StorageError> {
         match input {
             LogInput::Change { key, op, change } => self.change(key, op, change),
             LogInput::Checkpointed(indexes) => self.handle_checkpoint(indexes),
@@ -266,7 +266,7 @@ impl LogWorker {
                 Ok(())
             }
             LogInput::Remove { key } => self.remove(key),
-            LogInput::Upkept(finished) => self.finish_upkeep(finished),
+            LogInput::UpkeepDone(finished) => self.finish_upkeep(finished),
         }
     }
 
@@ -287,8 +287,8 @@ impl LogWorker {
         self.log.sync().map_err(log_failed)?;
         let durable = std::mem::take(&mut self.unsynced);
         if !durable.is_empty() {
-            self.shared.log_counts.syncs.note(begun.elapsed());
-            self.shared.tell(StorageEvent::Durable(durable));
+            self.shared.log_metrics.syncs.note(begun.elapsed());
+            self.shared.emit(StorageEvent::Durable(durable));
         }
         Ok(())
     }
@@ -305,11 +305,11 @@ impl LogWorker {
                 self.log.truncate(stream_of(key), *end).map_err(ChangeFailure::from)
             }
         };
-        if let Err(ChangeFailure::NoRoom(why)) = outcome {
-            self.wait_for_room(LogInput::Change { key, op, change }, &*why);
+        if let Err(ChangeFailure::NoRoom(cause)) = outcome {
+            self.wait_for_room(LogInput::Change { key, op, change }, &*cause);
             return Ok(());
         }
-        let is_done = self.weigh(key, outcome)?;
+        let is_done = self.check(key, outcome)?;
         // An installed snapshot is durable only after the second step.
         if is_done && !matches!(change, LogChange::Install(_)) {
             self.unsynced.push((key, op));
@@ -318,18 +318,18 @@ impl LogWorker {
     }
 
     /// Puts a refused input at the front of the waiting ones.
-    fn wait_for_room(&mut self, input: LogInput, why: &(dyn std::error::Error + 'static)) {
-        debug!(error = why, "the log has no room");
+    fn wait_for_room(&mut self, input: LogInput, cause: &(dyn std::error::Error + 'static)) {
+        debug!(error = cause, "the log has no room");
         self.waiting.push_front(input);
     }
 
     /// Returns true if a change was made. Otherwise its replica is damaged, or there is no room for the
     /// change.
-    fn weigh(&self, key: ReplicaKey, outcome: Result<(), ChangeFailure>) -> Result<bool, StorageError> {
+    fn check(&self, key: ReplicaKey, outcome: Result<(), ChangeFailure>) -> Result<bool, StorageError> {
         match outcome {
             Ok(()) => Ok(true),
-            Err(ChangeFailure::Damaged(why)) => {
-                self.shared.damage(key, &*why);
+            Err(ChangeFailure::Damaged(cause)) => {
+                self.shared.damage(key, &*cause);
                 Ok(false)
             }
             Err(ChangeFailure::NoRoom(_)) => Ok(false),
@@ -345,7 +345,7 @@ impl LogWorker {
         let is_ample = self.shared.disk.space().level == SpaceLevel::Ample;
         let checkpoint_bytes = if is_ample { CHECKPOINT_BYTES } else { CHECKPOINT_BYTES_SCARCE };
         if before < checkpoint_bytes && self.appended_bytes >= checkpoint_bytes {
-            self.errands.push(BackgroundTask::Checkpoint);
+            self.tasks.push(BackgroundTask::Checkpoint);
         }
         Ok(())
     }
@@ -373,15 +373,15 @@ impl LogWorker {
     /// a checkpoint in another thread, so that no other log has to wait. It begins after the sync that ends
     /// this step.
     fn begin_install(&mut self, key: ReplicaKey, op: LogChangeId, end: u64) -> Result<(), ChangeFailure> {
-        let arrived = self.shared.take_arrived(key, end).ok_or_else(|| damaged(NotArrived))?;
+        let received = self.shared.take_received(key, end).ok_or_else(|| damaged(InstallFailed))?;
         let note = self.written.get(&key).copied().unwrap_or(Note::new(key.partition));
         if let Err(error) = self.write_note(key, Note { installing: Some(end), ..note }) {
             // The snapshot is needed again when there is room.
-            let _ = self.shared.keep_arrived(key, end, arrived);
+            let _ = self.shared.keep_received(key, end, received);
             return Err(error.into());
         }
         self.installing.insert(key, Vec::new());
-        self.errands.push(BackgroundTask::Install(Installation { key, op, arrived }));
+        self.tasks.push(BackgroundTask::Install(Installation { key, op, received }));
         Ok(())
     }
 
@@ -390,25 +390,25 @@ impl LogWorker {
         // The replica may have been removed in the meantime.
         let Some(waiting) = self.installing.remove(&key) else { return Ok(()) };
         let outcome = match outcome {
-            Ok(end) => match self.begin_anew(key, end) {
-                Err(ChangeFailure::NoRoom(why)) => {
+            Ok(end) => match self.reset(key, end) {
+                Err(ChangeFailure::NoRoom(cause)) => {
                     self.installing.insert(key, waiting);
-                    self.wait_for_room(LogInput::Installed(Installed { key, op, outcome: Ok(end) }), &*why);
+                    self.wait_for_room(LogInput::Installed(Installed { key, op, outcome: Ok(end) }), &*cause);
                     return Ok(());
                 }
                 outcome => outcome,
             },
             Err(refusal) => Err(refusal),
         };
-        if !self.weigh(key, outcome)? {
+        if !self.check(key, outcome)? {
             return Ok(());
         }
         self.unsynced.push((key, op));
-        waiting.into_iter().try_for_each(|input| self.take(input))
+        waiting.into_iter().try_for_each(|input| self.handle_input(input))
     }
 
     /// Does the third step of an installation: the log continues after the snapshot.
-    fn begin_anew(&mut self, key: ReplicaKey, end: u64) -> Result<(), ChangeFailure> {
+    fn reset(&mut self, key: ReplicaKey, end: u64) -> Result<(), ChangeFailure> {
         self.log.reset(stream_of(key), end)?;
         self.commits.remove(&key);
         self.write_note(key, Note { commit: end, ..Note::new(key.partition) })?;
@@ -423,7 +423,7 @@ impl LogWorker {
             // The stream may be missing.
             Ok(()) | Err(ChangeFailure::Damaged(_)) => {}
             Err(ChangeFailure::Failed(error)) => return Err(error),
-            Err(ChangeFailure::NoRoom(why)) => self.wait_for_room(LogInput::Remove { key }, &*why),
+            Err(ChangeFailure::NoRoom(cause)) => self.wait_for_room(LogInput::Remove { key }, &*cause),
         }
         Ok(())
     }
@@ -434,7 +434,7 @@ impl LogWorker {
     fn handle_checkpoint(&mut self, mut indexes: BTreeMap<StateKey, u64>) -> Result<(), StorageError> {
         self.appended_bytes = 0;
         let kept = self.kept();
-        self.is_upkeep_put_off = false;
+        self.is_upkeep_deferred = false;
         let is_kept_the_same = kept == self.kept;
         self.kept = kept;
         let before = std::mem::take(&mut self.checkpointed);
@@ -449,7 +449,7 @@ impl LogWorker {
                 if matches!(outcome, Err(ChangeFailure::NoRoom(_))) {
                     refused.push(*state);
                 }
-                self.weigh(key, outcome)?;
+                self.check(key, outcome)?;
             }
         }
         // The next checkpoint tries again.
@@ -457,7 +457,7 @@ impl LogWorker {
         self.checkpointed = indexes;
         for (key, commit) in std::mem::take(&mut self.commits) {
             let outcome = self.note_commit(key, commit);
-            self.weigh(key, outcome)?;
+            self.check(key, outcome)?;
         }
         Ok(())
     }
@@ -468,7 +468,7 @@ impl LogWorker {
     fn kept(&self) -> Kept {
         let level = self.shared.disk.space().level;
         // A full disk has no room for kept records.
-        let is_full = self.is_upkeep_put_off || level >= SpaceLevel::Low;
+        let is_full = self.is_upkeep_deferred || level >= SpaceLevel::Low;
         let segments = if is_full { usize::MAX } else { self.log.segment_count() };
         let room = if level == SpaceLevel::Ample { self.kept_segments() } else { KEPT_SEGMENTS_MIN };
         let left = (2 * room).saturating_sub(segments).min(room);
@@ -500,7 +500,7 @@ impl LogWorker {
             return Ok(());
         }
         self.log.release(stream_of(key), below)?;
-        self.shared.tell(StorageEvent::Released { key, start: below });
+        self.shared.emit(StorageEvent::Released { key, start: below });
         Ok(())
     }
 
@@ -534,42 +534,42 @@ impl LogWorker {
     ) -> Result<(), StorageError> {
         let first = range.start;
         match self.log.begin_read(stream_of(key), range, bytes_max as u64) {
-            Ok(pending) => self.errands.push(BackgroundTask::Read(ReadErrand { key, token, first, pending })),
+            Ok(pending) => self.tasks.push(BackgroundTask::Read(ReadTask { key, token, first, pending })),
             Err(ReadError::Poisoned) => return Err(log_failed(LogError::Poisoned)),
             Err(error) => {
                 if matches!(error, ReadError::Damaged { .. }) {
                     self.shared.damage(key, &error);
                 }
-                self.shared.tell(StorageEvent::Fetched { key, token, first, records: Vec::new() });
+                self.shared.emit(StorageEvent::Fetched { key, token, first, records: Vec::new() });
             }
         }
         Ok(())
     }
 
-    fn keep_up(&mut self) -> Result<(), StorageError> {
+    fn start_upkeep(&mut self) -> Result<(), StorageError> {
         let (segments, bytes) = (self.log.segment_count() as u64, self.log.live_bytes());
-        self.shared.log_counts.note_size(LogSize { segments, bytes });
+        self.shared.log_metrics.note_size(LogSize { segments, bytes });
         // Segments with little needed data take up space that is needed elsewhere.
         let is_low = self.shared.disk.space().level >= SpaceLevel::Low;
         if self.log.segment_count() > if is_low { 1 } else { COMPACT_SEGMENTS } {
             self.compact()?;
         }
-        if !self.is_upkeep_under_way
-            && !self.is_upkeep_put_off
+        if !self.is_upkeep_running
+            && !self.is_upkeep_deferred
             && let Some(pending) = self.log.begin_upkeep()
         {
-            self.is_upkeep_under_way = true;
-            self.errands.push(BackgroundTask::Upkeep(pending));
+            self.is_upkeep_running = true;
+            self.tasks.push(BackgroundTask::Upkeep(pending));
         }
         Ok(())
     }
 
     fn finish_upkeep(&mut self, finished: FinishedUpkeep) -> Result<(), StorageError> {
-        self.is_upkeep_under_way = false;
+        self.is_upkeep_running = false;
         match self.log.finish_upkeep(finished) {
             Err(error @ ChangeError::DiskFull(_)) => {
                 warn!(error = &error as &dyn std::error::Error, "could not prepare a segment of the log");
-                self.is_upkeep_put_off = true;
+                self.is_upkeep_deferred = true;
                 Ok(())
             }
             outcome => outcome.map_err(StorageError::Log),
@@ -601,7 +601,7 @@ impl LogWorker {
     }
 }
 
-impl ReadErrand {
+impl ReadTask {
     /// Reads the records and reports them. If they can't be read, marks the replica as damaged and reports no
     /// records.
     pub(crate) fn run(self, shared: &Shared) {
@@ -616,7 +616,7 @@ impl ReadErrand {
             shared.damage(key, &*error);
             Vec::new()
         });
-        shared.tell(StorageEvent::Fetched { key, token, first, records });
+        shared.emit(StorageEvent::Fetched { key, token, first, records });
     }
 }
 

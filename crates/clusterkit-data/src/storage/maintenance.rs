@@ -5,7 +5,7 @@ use std::sync::Arc;
 use clusterkit_storage::state_store::{Damage, StateError};
 
 use super::disk_space::{SpaceLevel, state_headroom};
-use super::limits::{COMPACT_FILES, RECLAIM_ENTRIES, SCRUB_REST, SCRUB_UNITS};
+use super::limits::{COMPACT_FILES, RECLAIM_ENTRIES, SCRUB_PAUSE_STEPS, SCRUB_UNITS};
 use super::shared::{Shared, lock};
 use super::snapshot::Installation;
 use super::{LogInput, StorageError};
@@ -14,14 +14,14 @@ use super::{LogInput, StorageError};
 pub(crate) struct Maintenance {
     shared: Arc<Shared>,
     /// Number of steps until the next check for damage.
-    scrub_rest: u32,
+    scrub_pause: u32,
     /// Snapshots that wait until the disk has room for a checkpoint. There is at most one per replica.
     waiting: Vec<Installation>,
 }
 
 impl Maintenance {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, scrub_rest: 0, waiting: Vec::new() }
+        Self { shared, scrub_pause: 0, waiting: Vec::new() }
     }
 
     /// Installs snapshots, makes all states durable, and does a part of the other maintenance. Returns inputs
@@ -31,33 +31,33 @@ impl Maintenance {
             return Vec::new();
         }
         self.waiting.extend(installations);
-        self.shared.look_at_disk();
+        self.shared.measure_disk();
         if !self.has_room() {
             return Vec::new();
         }
         self.shared.disk.keep_spare();
         let installations = std::mem::take(&mut self.waiting);
-        self.keep_order(installations).unwrap_or_else(|error| {
+        self.run(installations).unwrap_or_else(|error| {
             self.shared.fail(StorageError::State(error));
             Vec::new()
         })
     }
 
-    fn keep_order(&mut self, installations: Vec<Installation>) -> Result<Vec<LogInput>, StateError> {
-        let found = self.look_for_damage()?;
+    fn run(&mut self, installations: Vec<Installation>) -> Result<Vec<LogInput>, StateError> {
+        let found = self.scrub()?;
         let store = &self.shared.store;
         let installed: Vec<_> =
             installations.into_iter().map(|installation| installation.run(&self.shared)).collect();
         let durable = store.checkpoint()?;
         let installed = installed.into_iter().map(|installed| LogInput::Installed(installed.after(&durable)));
-        let mut told: Vec<_> = installed.collect();
+        let mut inputs: Vec<_> = installed.collect();
         let reclaimed = store.reclaim(RECLAIM_ENTRIES)?;
-        self.give_space_back()?;
+        self.compact()?;
         let damages = [durable.damages, reclaimed.damages, found].concat();
         damages.into_iter().for_each(|damage| self.shared.note_damage(damage));
-        self.shared.take_damages().iter().try_for_each(|damage| self.mend(damage))?;
-        told.push(LogInput::Checkpointed(durable.indexes));
-        Ok(told)
+        self.shared.take_damages().iter().try_for_each(|damage| self.repair(damage))?;
+        inputs.push(LogInput::Checkpointed(durable.indexes));
+        Ok(inputs)
     }
 
     /// Returns true if the disk has room for a checkpoint. A checkpoint without enough room would stop the
@@ -71,7 +71,7 @@ impl Maintenance {
     }
 
     /// Returns the space of removed entries to the disk.
-    fn give_space_back(&self) -> Result<(), StateError> {
+    fn compact(&self) -> Result<(), StateError> {
         let is_short = self.shared.disk.space().level >= SpaceLevel::Low;
         for _ in 0..COMPACT_FILES {
             if !self.shared.store.compact(is_short)? {
@@ -83,32 +83,32 @@ impl Maintenance {
 
     /// Checks a part of the stored data for damage. Pauses after a complete check, because a small store
     /// would otherwise be read all the time.
-    fn look_for_damage(&mut self) -> Result<Vec<Damage>, StateError> {
-        if self.scrub_rest > 0 {
-            self.scrub_rest -= 1;
+    fn scrub(&mut self) -> Result<Vec<Damage>, StateError> {
+        if self.scrub_pause > 0 {
+            self.scrub_pause -= 1;
             return Ok(Vec::new());
         }
         let scrubbed = self.shared.store.scrub(SCRUB_UNITS)?;
-        self.scrub_rest = if scrubbed.is_complete { SCRUB_REST } else { 0 };
+        self.scrub_pause = if scrubbed.is_complete { SCRUB_PAUSE_STEPS } else { 0 };
         Ok(scrubbed.damages)
     }
 
     /// Deletes damaged data. The affected replicas have been out of service since the damage was noted.
-    fn mend(&self, damage: &Damage) -> Result<(), StateError> {
+    fn repair(&self, damage: &Damage) -> Result<(), StateError> {
         if let Some(state) = damage.replica
             && let Some(key) = self.shared.key_of(state)
         {
             let slot = self.shared.slot(key);
             let mut slot = lock(&slot);
             *slot = None;
-            passing_damage(self.shared.store.drop_replica(state))?;
+            ignore_damage(self.shared.store.drop_replica(state))?;
         }
-        passing_damage(self.shared.store.replace_damaged(damage))
+        ignore_damage(self.shared.store.replace_damaged(damage))
     }
 }
 
 /// Ignores errors caused by damage: data that is already damaged is no reason to stop.
-fn passing_damage(outcome: Result<(), StateError>) -> Result<(), StateError> {
+fn ignore_damage(outcome: Result<(), StateError>) -> Result<(), StateError> {
     match outcome {
         Err(StateError::Damaged(_)) => Ok(()),
         outcome => outcome,

@@ -14,7 +14,7 @@
 //! | `open` | opens the storage, and recovers the replicas of an earlier run |
 //! | `log_worker` | changes, syncs, reads and compacts the log |
 //! | `state_worker` | applies records to states |
-//! | `question_worker` | answers queries |
+//! | `query_worker` | answers queries |
 //! | `maintenance` | makes checkpoints, frees space, finds and repairs damage |
 //! | `snapshot` | states that are sent to other nodes or received from them |
 //! | `disk_space` | measures the free disk space |
@@ -53,7 +53,7 @@ mod limits;
 mod log_worker;
 mod maintenance;
 mod open;
-mod question_worker;
+mod query_worker;
 mod queue;
 mod rows;
 mod shared;
@@ -80,7 +80,7 @@ pub(crate) use self::log_worker::{BackgroundTask, LogInput, LogWorker};
 pub(crate) use self::maintenance::Maintenance;
 pub use self::open::OpenError;
 pub(crate) use self::open::{NodeStorage, Options, StateOptions, set_aside};
-pub(crate) use self::question_worker::{QueryResult, QueryWorker, QueuedQuery};
+pub(crate) use self::query_worker::{QueryResult, QueryWorker, QueuedQuery};
 pub(crate) use self::queue::{Queue, StateQueue};
 pub(crate) use self::shared::lock;
 pub(crate) use self::snapshot::{Receiver, Snapshots};
@@ -106,7 +106,7 @@ pub(crate) enum StorageEvent {
         /// Offset after the last record.
         end: u64,
         /// Result of each record, by offset.
-        answers: Vec<(u64, ApplyResult)>,
+        results: Vec<(u64, ApplyResult)>,
         /// Events that the state machine emitted, by offset.
         events: Vec<(u64, Bytes)>,
     },
@@ -119,11 +119,11 @@ pub(crate) enum StorageEvent {
     /// These changes, and all changes before them, are durable.
     Durable(Vec<(ReplicaKey, LogChangeId)>),
     /// A query was answered.
-    Evaluated {
+    QueryDone {
         /// Id of the query.
         read: ReadId,
         /// Result of the query.
-        answer: Result<QueryResult, QueryError>,
+        result: Result<QueryResult, QueryError>,
     },
     /// The storage has stopped. This is reported once. The node must stop.
     Failed(StorageError),

@@ -165,22 +165,22 @@ impl NodeStorage {
         disk.create_dir_all(dir)?;
         let lock = disk.lock(&dir.join(LOCK_NAME)).map_err(OpenError::Lock)?;
         let identity = Identity::read(&**disk, dir)?;
-        if identity.is_some_and(|identity| identity.is_made) {
-            check_there(&**disk, dir, &options.state)?;
+        if identity.is_some_and(|identity| identity.is_created) {
+            check_complete(&**disk, dir, &options.state)?;
         }
         let identity = match identity {
             Some(identity) => identity,
-            None => Identity { name: options.identity, is_made: false }.write(&**disk, dir)?,
+            None => Identity { id: options.identity, is_created: false }.write(&**disk, dir)?,
         };
         let (mut log, recovery) =
             SharedLog::open(Arc::clone(disk), &dir.join(LOG_NAME), &options.log).map_err(OpenError::Log)?;
         if recovery != shared_log::Recovery::default() {
             info!(?recovery, "the log was not closed properly and was recovered");
         }
-        let store = open_states(disk, dir, &options.state, identity.name)?;
-        if !identity.is_made {
-            note_gone(&mut log, &options.placed)?;
-            Identity { is_made: true, ..identity }.write(&**disk, dir)?;
+        let store = open_states(disk, dir, &options.state, identity.id)?;
+        if !identity.is_created {
+            mark_lost(&mut log, &options.placed)?;
+            Identity { is_created: true, ..identity }.write(&**disk, dir)?;
         }
         let storage = Self {
             io: options.io.clone(),
@@ -202,13 +202,13 @@ impl NodeStorage {
         self,
         machine: &Arc<dyn StateMachine>,
         sessions: &SessionConfig,
-        tell: EventSink,
+        emit: EventSink,
     ) -> Workers {
         let Self { disk, log, store, notes, damaged, damages, lock, .. } = self;
         let keys = notes.keys().copied().collect();
         let closed = CancellationToken::new();
-        let hold = DirectoryGuard::new(lock, &closed);
-        let shared = Arc::new(Shared::new((store, hold), disk, tell, keys, damaged, damages));
+        let guard = DirectoryGuard::new(lock, &closed);
+        let shared = Arc::new(Shared::new((store, guard), disk, emit, keys, damaged, damages));
         let state = |_| StateWorker::new(Arc::clone(&shared), Arc::clone(machine), sessions.clone());
         Workers {
             log: LogWorker::new(log, Arc::clone(&shared), notes),
@@ -230,10 +230,10 @@ impl NodeStorage {
         self,
         machine: &Arc<dyn StateMachine>,
         sessions: &SessionConfig,
-        tell: EventSink,
+        emit: EventSink,
     ) -> std::io::Result<Running> {
         let io = self.io.clone();
-        Running::start(self.workers(machine, sessions, tell), &io)
+        Running::start(self.workers(machine, sessions, emit), &io)
     }
 }
 
@@ -254,8 +254,8 @@ pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, 
 /// Identity of the storage, and whether the storage was created completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
-    name: u128,
-    is_made: bool,
+    id: u128,
+    is_created: bool,
 }
 
 impl Identity {
@@ -263,13 +263,13 @@ impl Identity {
         let path = dir.join(IDENTITY_NAME);
         let Some(body) = read_checked(disk, &path).map_err(OpenError::Identity)? else { return Ok(None) };
         match unversioned(&body) {
-            Ok((name, is_made)) => Ok(Some(Self { name, is_made })),
+            Ok((id, is_created)) => Ok(Some(Self { id, is_created })),
             Err(UnknownFormat) => Err(OpenError::IdentityUnknown { path }),
         }
     }
 
     fn write(self, disk: &dyn Disk, dir: &Path) -> Result<Self, OpenError> {
-        let body = versioned(&(self.name, self.is_made));
+        let body = versioned(&(self.id, self.is_created));
         write_checked(disk, &dir.join(IDENTITY_NAME), &body).map_err(OpenError::IdentityUnwritten)?;
         Ok(self)
     }
@@ -277,7 +277,7 @@ impl Identity {
 
 /// Checks that storage which was created completely still has its log, and its states if they belong on the
 /// disk.
-fn check_there(disk: &dyn Disk, dir: &Path, state: &StateOptions) -> Result<(), OpenError> {
+fn check_complete(disk: &dyn Disk, dir: &Path, state: &StateOptions) -> Result<(), OpenError> {
     let is_on_disk = matches!(state, StateOptions::Disk(_));
     let parts = [Some(LOG_NAME), is_on_disk.then_some(STATE_NAME)];
     for path in parts.into_iter().flatten().map(|name| dir.join(name)) {
@@ -290,7 +290,7 @@ fn check_there(disk: &dyn Disk, dir: &Path, state: &StateOptions) -> Result<(), 
 
 /// Handles new storage on a node that may hold replicas: their data is lost. Each replica is noted as
 /// committed beyond the end of its log, which counts as damage at every start until the replica is removed.
-fn note_gone(log: &mut SharedLog, placed: &BTreeMap<PartitionId, ReplicaUid>) -> Result<(), OpenError> {
+fn mark_lost(log: &mut SharedLog, placed: &BTreeMap<PartitionId, ReplicaUid>) -> Result<(), OpenError> {
     for (partition, uid) in placed {
         warn!(%partition, uid = uid.0, "a replica is lost, because the storage of this node is missing");
         let stream = StreamId(uid.0);
@@ -308,10 +308,10 @@ fn open_states(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     options: &StateOptions,
-    name: u128,
+    id: u128,
 ) -> Result<Arc<dyn StateStore>, OpenError> {
     let StateOptions::Disk(options) = options else { return Ok(Arc::new(MemoryStore::new())) };
-    let (dir, options) = (dir.join(STATE_NAME), state_store::Options { store: name, ..options.clone() });
+    let (dir, options) = (dir.join(STATE_NAME), state_store::Options { store: id, ..options.clone() });
     let mut left = options.file_count;
     loop {
         match RedbStore::open(Arc::clone(disk), &dir, &options) {
@@ -386,7 +386,7 @@ impl Opened {
             Ok(applied) => applied,
             Err(error) => {
                 self.storage.notes.insert(key, note);
-                self.take_row_error(key, error)?;
+                self.handle_row_error(key, error)?;
                 return Ok(damaged(&status, note));
             }
         };
@@ -404,7 +404,7 @@ impl Opened {
             applied: applied.end,
             damaged: false,
         };
-        recovered.damaged = !self.read_on(key, &mut recovered);
+        recovered.damaged = !self.read_unapplied(key, &mut recovered);
         Ok(recovered)
     }
 
@@ -433,7 +433,7 @@ impl Opened {
     }
 
     /// Reads the records that are not applied yet. Returns true if all of them are readable.
-    fn read_on(&self, key: ReplicaKey, recovered: &mut RecoveredReplica) -> bool {
+    fn read_unapplied(&self, key: ReplicaKey, recovered: &mut RecoveredReplica) -> bool {
         let mut next = recovered.applied.max(recovered.log_start);
         while next < recovered.log_end {
             let read = self.storage.log.read(stream_of(key), next..recovered.log_end, RECOVERY_BYTES);
@@ -448,7 +448,7 @@ impl Opened {
         true
     }
 
-    fn take_row_error(&mut self, key: ReplicaKey, error: RowError) -> Result<(), OpenError> {
+    fn handle_row_error(&mut self, key: ReplicaKey, error: RowError) -> Result<(), OpenError> {
         warn!(partition = %key.partition, uid = key.uid.0, error = &error as &dyn std::error::Error, "the state of a replica is damaged");
         let damage = match error {
             RowError::Row(UnknownFormat) => None,

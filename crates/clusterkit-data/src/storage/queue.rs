@@ -19,7 +19,7 @@ pub(crate) struct Queue<T> {
     waiting: Mutex<Waiting<T>>,
     bytes_of: fn(&T) -> usize,
     /// Wakes the workers that wait for inputs.
-    bell: Notify,
+    notify: Notify,
 }
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl<T> Queue<T> {
     /// Creates a queue. `bytes_of` returns the size of an input.
     pub(crate) fn new(bytes_of: fn(&T) -> usize) -> Arc<Self> {
         let waiting = Waiting { inputs: VecDeque::new(), bytes: 0, is_closed: false };
-        Arc::new(Self { waiting: Mutex::new(waiting), bytes_of, bell: Notify::new() })
+        Arc::new(Self { waiting: Mutex::new(waiting), bytes_of, notify: Notify::new() })
     }
 
     /// Adds an input at the end. Never blocks. Drops the input if the queue is closed.
@@ -53,7 +53,7 @@ impl<T> Queue<T> {
         waiting.bytes += bytes;
         waiting.inputs.push_back((bytes, input));
         drop(waiting);
-        self.bell.notify_one();
+        self.notify.notify_one();
         Ok(())
     }
 
@@ -85,7 +85,7 @@ impl<T> Queue<T> {
             if let Some(input) = self.take(1).pop() {
                 if !lock(&self.waiting).inputs.is_empty() {
                     // Wakes the next worker.
-                    self.bell.notify_one();
+                    self.notify.notify_one();
                 }
                 return Some(input);
             }
@@ -99,12 +99,12 @@ impl<T> Queue<T> {
     pub(crate) async fn ready(&self) {
         loop {
             // Created before the check, so that no later notification is missed.
-            let rung = self.bell.notified();
-            let has_news = |waiting: &Waiting<T>| waiting.is_closed || !waiting.inputs.is_empty();
-            if has_news(&lock(&self.waiting)) {
+            let notified = self.notify.notified();
+            let is_ready = |waiting: &Waiting<T>| waiting.is_closed || !waiting.inputs.is_empty();
+            if is_ready(&lock(&self.waiting)) {
                 return;
             }
-            rung.await;
+            notified.await;
         }
     }
 
@@ -131,7 +131,7 @@ impl<T> Queue<T> {
     /// Closes the queue. Waiting inputs can still be taken.
     pub(super) fn close(&self) {
         lock(&self.waiting).is_closed = true;
-        self.bell.notify_waiters();
+        self.notify.notify_waiters();
     }
 }
 

@@ -23,9 +23,9 @@ use crate::machine::USER_PREFIX;
 const EPOCHS_KEY: &[u8] = b"e";
 const TIME_KEY: &[u8] = b"t";
 const SESSION_PREFIX: u8 = b's';
-const ANSWER_PREFIX: u8 = b'a';
+const RESPONSE_PREFIX: u8 = b'a';
 
-const _: () = assert!(USER_PREFIX != SESSION_PREFIX && USER_PREFIX != ANSWER_PREFIX);
+const _: () = assert!(USER_PREFIX != SESSION_PREFIX && USER_PREFIX != RESPONSE_PREFIX);
 const _: () = assert!(USER_PREFIX != EPOCHS_KEY[0] && USER_PREFIX != TIME_KEY[0]);
 
 /// Position, epochs and time of the records that were applied to a state.
@@ -82,20 +82,20 @@ pub(crate) fn read_time(state: &dyn StateView) -> Result<LogTime, RowError> {
 /// Reads the sessions of a state.
 pub(crate) fn read_sessions(store: &dyn StateStore, state: StateKey) -> Result<Sessions, RowError> {
     let mut sessions = Vec::new();
-    each(store, state, SESSION_PREFIX, |key, row| {
+    for_each_row(store, state, SESSION_PREFIX, |key, row| {
         let (used_at, floor) = unversioned(row)?;
         sessions.push((session_in(key)?, SessionRow { used_at, floor }));
         Ok(())
     })?;
-    let mut answers = Vec::new();
-    each(store, state, ANSWER_PREFIX, |key, answer| {
+    let mut responses = Vec::new();
+    for_each_row(store, state, RESPONSE_PREFIX, |key, response| {
         let (session, mut sequence) = key.split_at_checked(17).ok_or(UnknownFormat)?;
         let session = session_in(session)?;
         let sequence = if sequence.len() == 8 { sequence.get_u64() } else { return Err(UnknownFormat) };
-        answers.push(((session, sequence), answer.clone()));
+        responses.push(((session, sequence), response.clone()));
         Ok(())
     })?;
-    Ok(Sessions::restored(sessions, answers))
+    Ok(Sessions::restored(sessions, responses))
 }
 
 /// Returns the rows of the sessions that changed.
@@ -104,13 +104,13 @@ pub(crate) fn session_changes(changes: SessionChanges) -> Vec<Change> {
         let row = row.map(|row| versioned(&(row.used_at, row.floor)));
         Change::new(session_key(SESSION_PREFIX, id).freeze(), row)
     };
-    let answer = |((id, sequence), answer): ((SessionId, u64), Option<Bytes>)| {
-        let mut key = session_key(ANSWER_PREFIX, id);
+    let response = |((id, sequence), response): ((SessionId, u64), Option<Bytes>)| {
+        let mut key = session_key(RESPONSE_PREFIX, id);
         key.put_u64(sequence);
-        Change::new(key.freeze(), answer)
+        Change::new(key.freeze(), response)
     };
     let SessionChanges { sessions, answers } = changes;
-    sessions.into_iter().map(session).chain(answers.into_iter().map(answer)).collect()
+    sessions.into_iter().map(session).chain(answers.into_iter().map(response)).collect()
 }
 
 fn session_key(prefix: u8, id: SessionId) -> BytesMut {
@@ -131,7 +131,7 @@ fn session_in(key: &[u8]) -> Result<SessionId, UnknownFormat> {
 }
 
 /// Calls `visit` for each row whose key begins with `prefix`.
-fn each(
+fn for_each_row(
     store: &dyn StateStore,
     state: StateKey,
     prefix: u8,

@@ -15,10 +15,10 @@ use tracing::error;
 use super::disk_space::DiskGauge;
 use super::limits::DAMAGES_MAX;
 use super::rows::{Applied, RowError, read_sessions};
-use super::snapshot::Arrived;
+use super::snapshot::Received;
 use super::tails::Tails;
 use super::{EventSink, StorageError, StorageEvent};
-use crate::counts::LogCounts;
+use crate::metrics::LogMetrics;
 
 /// State that the workers share.
 ///
@@ -28,15 +28,15 @@ use crate::counts::LogCounts;
 /// - no event is reported, and the store is not called, while the table is locked.
 pub(crate) struct Shared {
     pub(super) store: Arc<dyn StateStore>,
-    tell: EventSink,
+    emit: EventSink,
     failed: AtomicBool,
     /// Measurements of the log.
-    pub(super) log_counts: Arc<LogCounts>,
+    pub(super) log_metrics: Arc<LogMetrics>,
     pub(super) tails: Arc<Tails>,
     pub(super) disk: Arc<DiskGauge>,
     table: Mutex<Table>,
     /// The last field, so that everything is closed before the directory is unlocked.
-    _hold: DirectoryGuard,
+    _guard: DirectoryGuard,
 }
 
 /// Keeps the directory locked while anything in it is open.
@@ -58,7 +58,7 @@ struct Table {
     keys: BTreeMap<ReplicaUid, ReplicaKey>,
     damaged: BTreeSet<ReplicaKey>,
     slots: BTreeMap<ReplicaKey, Arc<Mutex<Slot>>>,
-    arrived: BTreeMap<(ReplicaKey, u64), Arrived>,
+    received: BTreeMap<(ReplicaKey, u64), Received>,
     damages: Vec<Damage>,
 }
 
@@ -74,9 +74,9 @@ pub(super) struct Loaded {
 
 impl Shared {
     pub(super) fn new(
-        (store, hold): (Arc<dyn StateStore>, DirectoryGuard),
+        (store, guard): (Arc<dyn StateStore>, DirectoryGuard),
         disk: DiskGauge,
-        tell: EventSink,
+        emit: EventSink,
         keys: BTreeSet<ReplicaKey>,
         damaged: BTreeSet<ReplicaKey>,
         damages: Vec<Damage>,
@@ -85,38 +85,38 @@ impl Shared {
         let table = Table { keys, damaged, damages, ..Table::default() };
         Self {
             store,
-            tell,
+            emit,
             failed: AtomicBool::new(false),
-            log_counts: Arc::default(),
+            log_metrics: Arc::default(),
             tails: Arc::default(),
             disk: Arc::new(disk),
             table: Mutex::new(table),
-            _hold: hold,
+            _guard: guard,
         }
     }
 
-    pub(super) fn tell(&self, event: StorageEvent) {
-        (self.tell)(event);
+    pub(super) fn emit(&self, event: StorageEvent) {
+        (self.emit)(event);
     }
 
     /// Measures the free disk space, and reports if the level has changed.
-    pub(super) fn look_at_disk(&self) {
+    pub(super) fn measure_disk(&self) {
         if self.disk.measure() {
-            self.tell(StorageEvent::SpaceChanged);
+            self.emit(StorageEvent::SpaceChanged);
         }
     }
 
     /// Notes that a worker has begun or stopped to wait for disk space.
     pub(super) fn note_stalled(&self, is_stalled: bool) {
         self.disk.note_stalled(is_stalled);
-        self.look_at_disk();
+        self.measure_disk();
     }
 
     /// Stops the storage, and reports the first failure.
     pub(super) fn fail(&self, reason: StorageError) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             error!(error = &reason as &dyn std::error::Error, "the storage of this node has failed");
-            self.tell(StorageEvent::Failed(reason));
+            self.emit(StorageEvent::Failed(reason));
         }
     }
 
@@ -135,7 +135,7 @@ impl Shared {
         table.keys.remove(&key.uid);
         table.damaged.remove(&key);
         table.slots.remove(&key);
-        let dropped: Vec<_> = table.arrived.extract_if((key, 0)..=(key, u64::MAX), |_, _| true).collect();
+        let dropped: Vec<_> = table.received.extract_if((key, 0)..=(key, u64::MAX), |_, _| true).collect();
         drop(table);
         drop(dropped);
     }
@@ -153,12 +153,12 @@ impl Shared {
         lock(&self.table).damaged.contains(&key)
     }
 
-    /// Marks a replica as damaged and reports it. The replica is not served any more.
-    pub(super) fn damage(&self, key: ReplicaKey, why: &(dyn std::error::Error + 'static)) {
+    /// Marks a replica as damaged and emits an event. The replica is not served any more.
+    pub(super) fn damage(&self, key: ReplicaKey, cause: &(dyn std::error::Error + 'static)) {
         let is_new = lock(&self.table).damaged.insert(key);
         if is_new {
-            error!(partition = %key.partition, uid = key.uid.0, error = why, "a replica is damaged");
-            self.tell(StorageEvent::Damaged { key });
+            error!(partition = %key.partition, uid = key.uid.0, error = cause, "a replica is damaged");
+            self.emit(StorageEvent::Damaged { key });
         }
     }
 
@@ -228,11 +228,11 @@ impl Shared {
 
     /// Keeps a snapshot that was received completely. Returns false if there already is one with the same
     /// end, because that one may be about to be installed.
-    pub(super) fn keep_arrived(&self, key: ReplicaKey, end: u64, arrived: Arrived) -> bool {
-        let surplus = match lock(&self.table).arrived.entry((key, end)) {
-            Entry::Occupied(_) => Some(arrived),
-            Entry::Vacant(place) => {
-                place.insert(arrived);
+    pub(super) fn keep_received(&self, key: ReplicaKey, end: u64, received: Received) -> bool {
+        let surplus = match lock(&self.table).received.entry((key, end)) {
+            Entry::Occupied(_) => Some(received),
+            Entry::Vacant(slot) => {
+                slot.insert(received);
                 None
             }
         };
@@ -240,8 +240,8 @@ impl Shared {
         surplus.is_none()
     }
 
-    pub(super) fn take_arrived(&self, key: ReplicaKey, end: u64) -> Option<Arrived> {
-        lock(&self.table).arrived.remove(&(key, end))
+    pub(super) fn take_received(&self, key: ReplicaKey, end: u64) -> Option<Received> {
+        lock(&self.table).received.remove(&(key, end))
     }
 }
 

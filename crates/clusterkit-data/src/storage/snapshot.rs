@@ -32,7 +32,7 @@ pub(crate) struct Receiver {
 
 /// A snapshot that was received completely, but is not installed yet.
 #[derive(Debug)]
-pub(crate) struct Arrived {
+pub(crate) struct Received {
     install: Box<dyn Install>,
     digest: Digest,
 }
@@ -84,7 +84,7 @@ impl Snapshots {
 
     /// Deletes a snapshot that was received completely but will not be installed.
     pub(crate) fn discard(&self, key: ReplicaKey, end: u64) {
-        drop(self.shared.take_arrived(key, end));
+        drop(self.shared.take_received(key, end));
     }
 }
 
@@ -123,7 +123,7 @@ impl Receiver {
     #[must_use]
     pub(crate) fn ready(self, digest: Digest) -> bool {
         let Self { install, shared, key } = self;
-        shared.keep_arrived(key, digest.applied_index, Arrived { install, digest })
+        shared.keep_received(key, digest.applied_index, Received { install, digest })
     }
 }
 
@@ -133,7 +133,7 @@ pub(crate) struct Installation {
     pub(super) key: ReplicaKey,
     /// The log change that requires the installation.
     pub(super) op: LogChangeId,
-    pub(super) arrived: Arrived,
+    pub(super) received: Received,
 }
 
 /// Result of an installation: the end of the new state, which is durable.
@@ -147,25 +147,25 @@ pub(crate) struct Installed {
 /// A snapshot could not be installed.
 #[derive(Debug, thiserror::Error)]
 #[error("the snapshot could not be installed")]
-pub(super) struct NotArrived;
+pub(super) struct InstallFailed;
 
 impl Installation {
     /// Replaces the state by the snapshot, while nothing is being applied to the state.
     pub(super) fn run(self, shared: &Shared) -> Installed {
-        let Self { key, op, arrived } = self;
+        let Self { key, op, received } = self;
         let slot = shared.slot(key);
         let mut slot = lock(&slot);
         if shared.is_damaged(key) {
-            return Installed { key, op, outcome: Err(damaged(NotArrived)) };
+            return Installed { key, op, outcome: Err(damaged(InstallFailed)) };
         }
         *slot = None;
-        let end = arrived.digest.applied_index;
-        let outcome = arrived.install.finish(arrived.digest).map(|()| end);
+        let end = received.digest.applied_index;
+        let outcome = received.install.finish(received.digest).map(|()| end);
         drop(slot);
         let outcome = outcome.map_err(|error| match error {
             WriteError::State(error) => {
                 shared.note_state_error(key, error);
-                damaged(NotArrived)
+                damaged(InstallFailed)
             }
             error => damaged(error),
         });
@@ -177,7 +177,7 @@ impl Installed {
     /// Checks that a later checkpoint, `durable`, contains the new state.
     pub(super) fn after(mut self, durable: &Replicas) -> Self {
         if self.outcome.as_ref().is_ok_and(|end| durable.indexes.get(&state_of(self.key)) != Some(end)) {
-            self.outcome = Err(damaged(NotArrived));
+            self.outcome = Err(damaged(InstallFailed));
         }
         self
     }

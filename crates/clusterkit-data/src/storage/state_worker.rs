@@ -9,7 +9,7 @@ use clusterkit_core::replica::{Operation, Record, ReplicaKey, SessionConfig, Ses
 use clusterkit_storage::state_store::{self, StateError};
 
 use super::codec::{UnknownFormat, decode_outcome, encode_outcome};
-use super::limits::{PART_BYTES, PART_CHANGES, ROOM_PAUSE};
+use super::limits::{PART_BYTES, PART_CHANGES, SPACE_RETRY};
 use super::rows::{Applied, session_changes};
 use super::shared::{Loaded, Shared, lock, state_of};
 use super::{ApplyResult, StorageError, StorageEvent};
@@ -83,13 +83,13 @@ struct Batch {
 /// Results of applied records.
 #[derive(Default)]
 struct Outcome {
-    answers: Vec<(u64, ApplyResult)>,
+    results: Vec<(u64, ApplyResult)>,
     events: Vec<(u64, Bytes)>,
 }
 
 impl Outcome {
     fn append(&mut self, more: &mut Self) {
-        self.answers.append(&mut more.answers);
+        self.results.append(&mut more.results);
         self.events.append(&mut more.events);
     }
 }
@@ -101,7 +101,7 @@ struct Part<'a> {
     /// Position before the first record of this part.
     before: Applied,
     /// Size of the responses, in bytes.
-    answer_bytes: usize,
+    response_bytes: usize,
 }
 
 impl StateWorker {
@@ -137,8 +137,8 @@ impl StateWorker {
 
     /// Returns how long to wait for inputs before the next step. `None` means without limit; there is a limit
     /// only while a batch waits for disk space.
-    pub(super) fn patience(&self) -> Option<Duration> {
-        (!self.waiting.is_empty()).then_some(ROOM_PAUSE)
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        (!self.waiting.is_empty()).then_some(SPACE_RETRY)
     }
 
     /// Applies a batch. Returns the batch if the disk has no room for all of it.
@@ -149,31 +149,31 @@ impl StateWorker {
         if self.shared.has_failed() || self.shared.is_damaged(key) {
             return None;
         }
-        let next = batch.first + batch.outcome.answers.len() as u64;
+        let next = batch.first + batch.outcome.results.len() as u64;
         let loaded = self.shared.load(key, &mut slot).filter(|loaded| loaded.applied.end == next)?;
         let applied = self.apply_records(loaded, &mut batch);
         let end = loaded.applied.end;
         match applied {
             Ok(()) => {
                 drop(slot);
-                let Batch { first, outcome: Outcome { answers, events }, .. } = batch;
-                self.shared.tell(StorageEvent::Applied { key, first, end, answers, events });
+                let Batch { first, outcome: Outcome { results, events }, .. } = batch;
+                self.shared.emit(StorageEvent::Applied { key, first, end, results, events });
                 None
             }
-            Err(halt) => {
+            Err(failure) => {
                 *slot = None;
                 drop(slot);
-                if matches!(halt, ApplyFailure::Apply(state_store::WriteError::Full { .. })) {
+                if matches!(failure, ApplyFailure::Apply(state_store::WriteError::Full { .. })) {
                     return Some(batch);
                 }
-                self.halt(key, halt);
+                self.handle_failure(key, failure);
                 None
             }
         }
     }
 
-    fn halt(&self, key: ReplicaKey, halt: ApplyFailure) {
-        match halt {
+    fn handle_failure(&self, key: ReplicaKey, failure: ApplyFailure) {
+        match failure {
             ApplyFailure::Apply(state_store::WriteError::State(error)) => {
                 self.shared.note_state_error(key, error);
             }
@@ -185,14 +185,14 @@ impl StateWorker {
     /// Applies the records of the batch that are not in the state yet.
     fn apply_records(&self, loaded: &mut Loaded, batch: &mut Batch) -> Result<(), ApplyFailure> {
         let Batch { key, records, outcome, .. } = batch;
-        let (key, done) = (*key, outcome.answers.len());
+        let (key, done) = (*key, outcome.results.len());
         // Results of the records in the current part. They become valid once the part is written.
         let mut of_part = Outcome::default();
         let mut part = self.part(key, loaded);
         for record in &records[done..] {
             let offset = loaded.applied.end;
-            let answer = self.apply_record(key, loaded, record, &mut part)?;
-            of_part.answers.push((offset, answer));
+            let result = self.apply_record(key, loaded, record, &mut part)?;
+            of_part.results.push((offset, result));
             of_part.events.extend(part.transaction.take_events().into_iter().map(|event| (offset, event)));
             loaded.applied.epochs.note(record.epoch, offset);
             loaded.applied.time = loaded.applied.time.max(record.time);
@@ -212,7 +212,7 @@ impl StateWorker {
 
     fn part(&self, key: ReplicaKey, loaded: &Loaded) -> Part<'_> {
         let view = View::new(&*self.shared.store, state_of(key));
-        Part { transaction: Transaction::new(view), before: loaded.applied.clone(), answer_bytes: 0 }
+        Part { transaction: Transaction::new(view), before: loaded.applied.clone(), response_bytes: 0 }
     }
 
     fn apply_record(
@@ -223,23 +223,23 @@ impl StateWorker {
         part: &mut Part<'_>,
     ) -> Result<ApplyResult, ApplyFailure> {
         let offset = loaded.applied.end;
-        let verdict = loaded.sessions.decide(&self.sessions, offset, record);
-        let (SessionDecision::Apply, Operation::Write { request, payload }) = (&verdict, &record.entry)
+        let decision = loaded.sessions.decide(&self.sessions, offset, record);
+        let (SessionDecision::Apply, Operation::Write { request, payload }) = (&decision, &record.entry)
         else {
-            return answer_of(verdict).map_err(ApplyFailure::Row);
+            return result_of(decision).map_err(ApplyFailure::Row);
         };
         let command = Command::new(key.partition, (record.epoch, offset), record.time, payload);
-        let answer = self.machine.apply(&command, &mut part.transaction);
-        let answer = answer.map_err(|error| ApplyFailure::Apply(error.into()))?;
-        let outcome = part.transaction.settle(&answer).map(|()| answer);
+        let response = self.machine.apply(&command, &mut part.transaction);
+        let response = response.map_err(|error| ApplyFailure::Apply(error.into()))?;
+        let outcome = part.transaction.end_command(&response).map(|()| response);
         if let Some(request) = request {
             // A refusal is kept like a response, so that a late copy of a refused command doesn't take
             // effect.
             let kept = encode_outcome(&outcome);
-            part.answer_bytes += kept.len();
+            part.response_bytes += kept.len();
             loaded.sessions.note_answer(&self.sessions, *request, kept);
         }
-        Ok(outcome.map(|answer| (answer, false)).map_err(WriteError::EffectTooLarge))
+        Ok(outcome.map(|response| (response, false)).map_err(WriteError::EffectTooLarge))
     }
 
     /// Writes a part to the store, with the library's own rows.
@@ -269,17 +269,17 @@ impl StateWorker {
 impl Part<'_> {
     fn is_full(&self, loaded: &Loaded) -> bool {
         let count = self.transaction.count() + loaded.sessions.changed_count();
-        self.transaction.bytes() + self.answer_bytes >= PART_BYTES || count >= PART_CHANGES
+        self.transaction.bytes() + self.response_bytes >= PART_BYTES || count >= PART_CHANGES
     }
 }
 
-fn answer_of(verdict: SessionDecision) -> Result<ApplyResult, UnknownFormat> {
-    Ok(match verdict {
+fn result_of(decision: SessionDecision) -> Result<ApplyResult, UnknownFormat> {
+    Ok(match decision {
         SessionDecision::Apply | SessionDecision::Nothing | SessionDecision::SessionOpened(_) => {
             Ok((Bytes::new(), false))
         }
         SessionDecision::Repeated(kept) => {
-            decode_outcome(kept)?.map(|answer| (answer, true)).map_err(WriteError::EffectTooLarge)
+            decode_outcome(kept)?.map(|response| (response, true)).map_err(WriteError::EffectTooLarge)
         }
         SessionDecision::SessionExpired => Err(WriteError::SessionExpired),
         SessionDecision::TooOld => Err(WriteError::SessionTooOld),

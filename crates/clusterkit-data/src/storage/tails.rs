@@ -24,7 +24,7 @@ struct Table {
 #[derive(Debug)]
 pub(crate) struct KeptTail {
     tails: Arc<Tails>,
-    place: (ReplicaKey, u64),
+    id: (ReplicaKey, u64),
 }
 
 impl Tails {
@@ -32,9 +32,9 @@ impl Tails {
     pub(crate) fn keep(self: &Arc<Self>, key: ReplicaKey) -> KeptTail {
         let mut table = lock(&self.0);
         table.number_last += 1;
-        let place = (key, table.number_last);
-        table.starts.insert(place, 0);
-        KeptTail { tails: Arc::clone(self), place }
+        let id = (key, table.number_last);
+        table.starts.insert(id, 0);
+        KeptTail { tails: Arc::clone(self), id }
     }
 
     /// Returns the offset from which on each log is kept.
@@ -51,12 +51,12 @@ impl Tails {
 impl KeptTail {
     /// Releases the records below `start`.
     pub(crate) fn begin_at(&self, start: u64) {
-        lock(&self.tails.0).starts.insert(self.place, start);
+        lock(&self.tails.0).starts.insert(self.id, start);
     }
 }
 
 impl Drop for KeptTail {
     fn drop(&mut self) {
-        lock(&self.tails.0).starts.remove(&self.place);
+        lock(&self.tails.0).starts.remove(&self.id);
     }
 }

@@ -9,8 +9,8 @@ use clusterkit_storage::worker::IoMode;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::limits::{CHECKPOINT_PAUSE, ERRANDS_MAX, QUESTION_THREADS};
-use super::log_worker::ReadErrand;
+use super::limits::{BACKGROUND_TASKS_MAX, CHECKPOINT_PAUSE, QUERY_THREADS};
+use super::log_worker::ReadTask;
 use super::open::Workers;
 use super::queue::Queue;
 use super::shared::Shared;
@@ -19,7 +19,7 @@ use super::{
     BackgroundTask, DiskGauge, LogInput, LogWorker, Maintenance, QueryWorker, QueuedQuery, Snapshots,
     StateInput, StateQueue, StateWorker, StorageError,
 };
-use crate::counts::LogCounts;
+use crate::metrics::LogMetrics;
 
 /// Queues and handles through which the storage is used.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub(crate) struct StorageHandles {
     /// Sends and receives snapshots.
     pub(crate) snapshots: Snapshots,
     /// Measurements of the log.
-    pub(crate) log_counts: Arc<LogCounts>,
+    pub(crate) log_metrics: Arc<LogMetrics>,
     /// Free space of the disk.
     pub(crate) disk: Arc<DiskGauge>,
 }
@@ -47,15 +47,15 @@ pub(crate) struct Running {
     pub(crate) handles: StorageHandles,
     /// Cancelled once the directory is unlocked.
     pub(crate) closed: CancellationToken,
-    errands: ErrandQueues,
+    tasks: TaskQueues,
     workers: Vec<JoinHandle<()>>,
-    servants: Vec<JoinHandle<()>>,
+    background: Vec<JoinHandle<()>>,
 }
 
 /// Queues of the threads that work for the log worker.
 #[derive(Clone)]
-struct ErrandQueues {
-    reads: Arc<Queue<ReadErrand>>,
+struct TaskQueues {
+    reads: Arc<Queue<ReadTask>>,
     upkeep: Arc<Queue<PendingUpkeep>>,
     /// Each element requests a checkpoint. Some also have a snapshot to install before the checkpoint.
     checkpoints: Arc<Queue<Option<Installation>>>,
@@ -67,13 +67,13 @@ impl Running {
         let handles = StorageHandles {
             log: Queue::new(LogInput::bytes),
             states: StateQueue(std::array::from_fn(|_| Queue::new(StateInput::bytes))),
-            query_queue: Queue::new(|query: &QueuedQuery| query.question.len()),
+            query_queue: Queue::new(|queued: &QueuedQuery| queued.query.len()),
             query_worker,
             snapshots,
-            log_counts: Arc::clone(&shared.log_counts),
+            log_metrics: Arc::clone(&shared.log_metrics),
             disk: Arc::clone(&shared.disk),
         };
-        let errands = ErrandQueues {
+        let tasks = TaskQueues {
             reads: Queue::new(|_| 0),
             upkeep: Queue::new(|_| 0),
             checkpoints: Queue::new(|_| 0),
@@ -81,25 +81,25 @@ impl Running {
         let mut running = Self {
             handles: handles.clone(),
             closed,
-            errands: errands.clone(),
+            tasks: tasks.clone(),
             workers: Vec::new(),
-            servants: Vec::new(),
+            background: Vec::new(),
         };
-        let run = run_log(log, handles.log.clone(), (errands.clone(), shared.clone()), io.clone());
+        let run = run_log(log, handles.log.clone(), (tasks.clone(), shared.clone()), io.clone());
         running.workers.extend(spawn(io, "log", &shared, run)?);
         for (state, inputs) in states.into_iter().zip(handles.states.0) {
             running.workers.extend(spawn(io, "states", &shared, run_state(state, inputs))?);
         }
-        for _ in 0..QUESTION_THREADS {
-            let run = run_questions(handles.query_worker.clone(), handles.query_queue.clone());
-            running.workers.extend(spawn(io, "questions", &shared, run)?);
+        for _ in 0..QUERY_THREADS {
+            let run = run_queries(handles.query_worker.clone(), handles.query_queue.clone());
+            running.workers.extend(spawn(io, "queries", &shared, run)?);
         }
-        let reads = run_reads(errands.reads, shared.clone());
-        running.servants.extend(spawn(io, "log-reads", &shared, reads)?);
-        let upkeep = run_upkeep(errands.upkeep, handles.log.clone());
-        running.servants.extend(spawn(io, "log-upkeep", &shared, upkeep)?);
-        let maintenance = run_maintenance(maintenance, errands.checkpoints, handles.log, io.clone());
-        running.servants.extend(spawn(io, "maintenance", &shared, maintenance)?);
+        let reads = run_reads(tasks.reads, shared.clone());
+        running.background.extend(spawn(io, "log-reads", &shared, reads)?);
+        let upkeep = run_upkeep(tasks.upkeep, handles.log.clone());
+        running.background.extend(spawn(io, "log-upkeep", &shared, upkeep)?);
+        let maintenance = run_maintenance(maintenance, tasks.checkpoints, handles.log, io.clone());
+        running.background.extend(spawn(io, "maintenance", &shared, maintenance)?);
         Ok(running)
     }
 }
@@ -111,9 +111,9 @@ fn spawn(
     shared: &Arc<Shared>,
     work: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<Option<JoinHandle<()>>> {
-    let watch = Watch(Arc::clone(shared));
+    let guard = PanicGuard(Arc::clone(shared));
     io.spawn(name, async move {
-        let _watch = watch;
+        let _guard = guard;
         work.await;
     })
 }
@@ -125,10 +125,10 @@ impl Drop for Running {
         self.handles.states.0.iter().for_each(|queue| queue.close());
         self.handles.query_queue.close();
         join(&mut self.workers);
-        self.errands.reads.close();
-        self.errands.upkeep.close();
-        self.errands.checkpoints.close();
-        join(&mut self.servants);
+        self.tasks.reads.close();
+        self.tasks.upkeep.close();
+        self.tasks.checkpoints.close();
+        join(&mut self.background);
     }
 }
 
@@ -140,9 +140,9 @@ fn join(threads: &mut Vec<JoinHandle<()>>) {
 }
 
 /// Detects a panic of a worker, and stops the storage.
-struct Watch(Arc<Shared>);
+struct PanicGuard(Arc<Shared>);
 
-impl Drop for Watch {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if thread::panicking() {
             self.0.fail(StorageError::Panicked);
@@ -153,35 +153,35 @@ impl Drop for Watch {
 async fn run_log(
     mut worker: LogWorker,
     queue: Arc<Queue<LogInput>>,
-    (errands, shared): (ErrandQueues, Arc<Shared>),
+    (tasks, shared): (TaskQueues, Arc<Shared>),
     io: IoMode,
 ) {
     // Prepares the segments of a new log before the first append.
-    hand_out(worker.step(Vec::new()), &queue, &errands, &shared);
-    while let Some(inputs) = queue.wait(worker.patience()).await {
+    dispatch(worker.step(Vec::new()), &queue, &tasks, &shared);
+    while let Some(inputs) = queue.wait(worker.timeout()).await {
         io.pass_syncs(1).await;
-        hand_out(worker.step(inputs), &queue, &errands, &shared);
+        dispatch(worker.step(inputs), &queue, &tasks, &shared);
     }
     if let Err(error) = worker.close() {
         warn!(error = &error as &dyn std::error::Error, "could not close the log");
     }
 }
 
-fn hand_out(outputs: Vec<BackgroundTask>, queue: &Queue<LogInput>, errands: &ErrandQueues, shared: &Shared) {
-    for errand in outputs {
-        match errand {
+fn dispatch(outputs: Vec<BackgroundTask>, queue: &Queue<LogInput>, tasks: &TaskQueues, shared: &Shared) {
+    for task in outputs {
+        match task {
             // One waiting request is enough.
-            BackgroundTask::Checkpoint => drop(errands.checkpoints.try_push(None, 1)),
+            BackgroundTask::Checkpoint => drop(tasks.checkpoints.try_push(None, 1)),
             // There is at most one per replica.
-            BackgroundTask::Install(installation) => errands.checkpoints.push(Some(installation)),
+            BackgroundTask::Install(installation) => tasks.checkpoints.push(Some(installation)),
             BackgroundTask::Read(read) => {
-                if let Err(read) = errands.reads.try_push(read, ERRANDS_MAX) {
+                if let Err(read) = tasks.reads.try_push(read, BACKGROUND_TASKS_MAX) {
                     read.run(shared);
                 }
             }
             BackgroundTask::Upkeep(pending) => {
-                if let Err(pending) = errands.upkeep.try_push(pending, ERRANDS_MAX) {
-                    queue.push(LogInput::Upkept(pending.run()));
+                if let Err(pending) = tasks.upkeep.try_push(pending, BACKGROUND_TASKS_MAX) {
+                    queue.push(LogInput::UpkeepDone(pending.run()));
                 }
             }
         }
@@ -189,38 +189,38 @@ fn hand_out(outputs: Vec<BackgroundTask>, queue: &Queue<LogInput>, errands: &Err
 }
 
 async fn run_state(mut worker: StateWorker, inputs: Arc<Queue<StateInput>>) {
-    while let Some(inputs) = inputs.wait(worker.patience()).await {
+    while let Some(inputs) = inputs.wait(worker.timeout()).await {
         worker.step(inputs);
     }
 }
 
-async fn run_questions(worker: Arc<QueryWorker>, asked: Arc<Queue<QueuedQuery>>) {
-    while let Some(asked) = asked.wait_for_one().await {
-        worker.step(&asked);
+async fn run_queries(worker: Arc<QueryWorker>, queue: Arc<Queue<QueuedQuery>>) {
+    while let Some(query) = queue.wait_for_one().await {
+        worker.step(&query);
     }
 }
 
-async fn run_reads(reads: Arc<Queue<ReadErrand>>, shared: Arc<Shared>) {
+async fn run_reads(reads: Arc<Queue<ReadTask>>, shared: Arc<Shared>) {
     while let Some(reads) = reads.wait(None).await {
         reads.into_iter().for_each(|read| read.run(&shared));
     }
 }
 
-async fn run_upkeep(upkeep: Arc<Queue<PendingUpkeep>>, answers: Arc<Queue<LogInput>>) {
+async fn run_upkeep(upkeep: Arc<Queue<PendingUpkeep>>, log_queue: Arc<Queue<LogInput>>) {
     while let Some(upkeep) = upkeep.wait(None).await {
-        upkeep.into_iter().for_each(|pending| answers.push(LogInput::Upkept(pending.run())));
+        upkeep.into_iter().for_each(|pending| log_queue.push(LogInput::UpkeepDone(pending.run())));
     }
 }
 
 async fn run_maintenance(
     mut maintenance: Maintenance,
     checkpoints: Arc<Queue<Option<Installation>>>,
-    answers: Arc<Queue<LogInput>>,
+    log_queue: Arc<Queue<LogInput>>,
     io: IoMode,
 ) {
-    while let Some(asked) = checkpoints.wait(Some(CHECKPOINT_PAUSE)).await {
+    while let Some(requests) = checkpoints.wait(Some(CHECKPOINT_PAUSE)).await {
         io.pass_syncs(1).await;
-        let installations = asked.into_iter().flatten().collect();
-        maintenance.step(installations).into_iter().for_each(|input| answers.push(input));
+        let installations = requests.into_iter().flatten().collect();
+        maintenance.step(installations).into_iter().for_each(|input| log_queue.push(input));
     }
 }

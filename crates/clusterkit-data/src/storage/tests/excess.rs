@@ -29,8 +29,8 @@ impl StateMachine for Swells {
         Ok(vec![b'a'; answer_bytes].into())
     }
 
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        let value = state.get(question.payload)?;
+    fn query(&self, query: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        let value = state.get(query.payload)?;
         Ok(value.map_or_else(|| "none".to_owned(), |value| value.len().to_string()).into())
     }
 }
@@ -61,20 +61,20 @@ fn story() -> Vec<(Operation, ApplyResult)> {
         (command(8, 6, eighth - 7, 0), applied(0)),
         (request(0, 1, "3 6 16777217 0"), refused(LimitExceeded::Value, VALUE_BYTES_MAX + 1)),
         (request(0, 1, "3 6 16777217 0"), refused(LimitExceeded::Value, VALUE_BYTES_MAX + 1)),
-        (command(1, 6, 2, RESPONSE_BYTES_MAX + 1), refused(LimitExceeded::Answer, RESPONSE_BYTES_MAX + 1)),
+        (command(1, 6, 2, RESPONSE_BYTES_MAX + 1), refused(LimitExceeded::Response, RESPONSE_BYTES_MAX + 1)),
         (request(0, 2, "1 6 3 16777215"), applied(RESPONSE_BYTES_MAX)),
     ]
 }
 
 /// Returns the results of the commands, and the offsets of those that emitted an event.
 fn heard(node: &Node) -> (Vec<ApplyResult>, Vec<u64>) {
-    let (mut answers, mut told) = (Vec::new(), Vec::new());
+    let (mut results, mut told) = (Vec::new(), Vec::new());
     for event in node.events() {
-        let StorageEvent::Applied { answers: given, events, .. } = event else { panic!("{event:?}") };
-        answers.extend(given.into_iter().map(|(_, answer)| answer));
+        let StorageEvent::Applied { results: given, events, .. } = event else { panic!("{event:?}") };
+        results.extend(given.into_iter().map(|(_, answer)| answer));
         told.extend(events.into_iter().map(|(offset, _)| offset));
     }
-    (answers, told)
+    (results, told)
 }
 
 #[test]
@@ -94,8 +94,8 @@ fn replicas_refuse_the_same_commands_however_they_are_batched() {
         for (first, batch) in (0..).step_by(size).zip(records.chunks(size)) {
             node.apply(replica, first, batch);
         }
-        let (answers, told) = heard(&node);
-        assert!(answers == expect, "batches of {size}");
+        let (results, told) = heard(&node);
+        assert!(results == expect, "batches of {size}");
         assert_eq!(told, tellers, "batches of {size}");
         digests.push(node.digest(replica));
     }

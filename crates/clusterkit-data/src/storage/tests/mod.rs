@@ -47,10 +47,10 @@ impl StateMachine for Registers {
         Ok(before)
     }
 
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        let value = state.get(question.payload)?.unwrap_or_default();
+    fn query(&self, query: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        let value = state.get(query.payload)?.unwrap_or_default();
         let value = String::from_utf8_lossy(&value);
-        Ok(format!("{value} at {} by {}", question.now.0, question.applied).into())
+        Ok(format!("{value} at {} by {}", query.now.0, query.applied).into())
     }
 }
 
@@ -139,8 +139,8 @@ impl Node {
     pub(super) fn log(&mut self, inputs: Vec<LogInput>) {
         let mut inputs = Some(inputs);
         while let Some(taken) = inputs.take() {
-            for errand in self.workers.log.step(taken) {
-                match errand {
+            for task in self.workers.log.step(taken) {
+                match task {
                     BackgroundTask::Checkpoint => {}
                     BackgroundTask::Install(installation) => {
                         let installed = self.workers.maintenance.step(vec![installation]);
@@ -148,7 +148,7 @@ impl Node {
                     }
                     BackgroundTask::Read(read) => read.run(self.shared()),
                     BackgroundTask::Upkeep(pending) => {
-                        inputs.get_or_insert_default().push(LogInput::Upkept(pending.run()));
+                        inputs.get_or_insert_default().push(LogInput::UpkeepDone(pending.run()));
                     }
                 }
             }
@@ -181,13 +181,13 @@ impl Node {
         self.state(StateInput::Apply { key, first, records: records.to_vec() });
     }
 
-    pub(super) fn evaluate(&mut self, key: ReplicaKey, question: &'static str, now_ms: u64) -> Option<Bytes> {
+    pub(super) fn evaluate(&mut self, key: ReplicaKey, query: &'static str, now_ms: u64) -> Option<Bytes> {
         let (awaited, time) = (Arc::default(), LogTime(now_ms));
         let is_awaited = Arc::downgrade(&awaited);
-        let asked = QueuedQuery { key, read: ReadId(1), question: question.into(), time, is_awaited };
+        let asked = QueuedQuery { key, read: ReadId(1), query: query.into(), time, is_awaited };
         self.workers.query_worker.step(&asked);
         match self.events().pop() {
-            Some(StorageEvent::Evaluated { answer, .. }) => answer.ok().map(|evaluated| evaluated.response),
+            Some(StorageEvent::QueryDone { result, .. }) => result.ok().map(|result| result.response),
             other => panic!("expected the response to a query, got {other:?}"),
         }
     }
@@ -266,13 +266,13 @@ fn a_record_is_applied_once_and_queries_see_it() {
         "{durable:?}"
     );
     node.apply(key(1), 0, &records);
-    let answers: [(u64, ApplyResult); 3] =
+    let results: [(u64, ApplyResult); 3] =
         [(0, Ok((Bytes::new(), false))), (1, Ok((Bytes::new(), false))), (2, Ok((Bytes::from("1"), false)))];
     let told = [(1, Bytes::from("a=1")), (2, Bytes::from("a=2"))];
     let applied = node.events();
     assert!(
-        matches!(&applied[..], [StorageEvent::Applied { end: 3, answers: given, events, .. }]
-        if given[..] == answers && events[..] == told),
+        matches!(&applied[..], [StorageEvent::Applied { end: 3, results: given, events, .. }]
+        if given[..] == results && events[..] == told),
         "{applied:?}"
     );
     node.apply(key(1), 0, &records);
@@ -518,17 +518,15 @@ fn only_changes_of_the_same_replica_wait_for_an_installation() {
     let changes =
         [(key(1), LogChange::Install(header(key(1), &history))), (key(1), append(end)), (key(2), append(0))];
     let inputs = changes.map(|(key, change)| node.change(key, change));
-    let mut errands = node.workers.log.step(inputs.into());
+    let mut tasks = node.workers.log.step(inputs.into());
     let durable = |node: &Node| match &node.events()[..] {
         [StorageEvent::Durable(changes)] => changes.iter().map(|(key, _)| *key).collect(),
         other => panic!("expected durable changes, got {other:?}"),
     };
     let ops: Vec<_> = durable(&node);
     assert_eq!(ops, [key(2)]);
-    errands.retain(|errand| matches!(errand, BackgroundTask::Install(_)));
-    let Some(BackgroundTask::Install(installation)) = errands.pop() else {
-        panic!("expected an installation")
-    };
+    tasks.retain(|task| matches!(task, BackgroundTask::Install(_)));
+    let Some(BackgroundTask::Install(installation)) = tasks.pop() else { panic!("expected an installation") };
     let told = node.workers.maintenance.step(vec![installation]);
     node.log(told);
     assert_eq!(durable(&node), [key(1), key(1)]);
@@ -544,8 +542,8 @@ fn a_replica_that_is_removed_during_an_installation_stays_removed() {
     node.create(key(1));
     node.receive(key(1), (&twin, key(9)));
     let install = node.change(key(1), LogChange::Install(header(key(1), &history)));
-    let errands = node.workers.log.step(vec![install]);
-    let install = errands.into_iter().find_map(|errand| match errand {
+    let tasks = node.workers.log.step(vec![install]);
+    let install = tasks.into_iter().find_map(|task| match task {
         BackgroundTask::Install(installation) => Some(installation),
         _ => None,
     });

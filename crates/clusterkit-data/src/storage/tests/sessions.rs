@@ -27,19 +27,19 @@ fn with_epoch_one(record: Record) -> Record {
     Record { epoch: Epoch(1), ..record }
 }
 
-fn answers(node: &Node) -> Vec<ApplyResult> {
-    let answers = node.events().into_iter().filter_map(|event| match event {
-        StorageEvent::Applied { answers, .. } => Some(answers),
+fn results(node: &Node) -> Vec<ApplyResult> {
+    let results = node.events().into_iter().filter_map(|event| match event {
+        StorageEvent::Applied { results, .. } => Some(results),
         _ => None,
     });
-    answers.flatten().map(|(_, answer)| answer).collect()
+    results.flatten().map(|(_, answer)| answer).collect()
 }
 
 #[test]
 fn states_do_not_depend_on_how_records_are_batched() {
     let history = history();
     let all = twin_of(key(1), &history);
-    let expect = answers(&all);
+    let expect = results(&all);
     let mut node = Node::new();
     node.create(key(1));
     for size in 1..5 {
@@ -48,7 +48,7 @@ fn states_do_not_depend_on_how_records_are_batched() {
             node.apply(of, first, records);
         }
         assert_eq!(node.digest(of), all.digest(key(1)), "batches of {size}");
-        assert_eq!(answers(&node), expect, "batches of {size}");
+        assert_eq!(results(&node), expect, "batches of {size}");
     }
     assert!(expect.contains(&Ok((Bytes::new(), true))) && expect.contains(&Err(WriteError::SessionExpired)));
 }
@@ -56,14 +56,14 @@ fn states_do_not_depend_on_how_records_are_batched() {
 #[test]
 fn sessions_survive_a_restart() {
     let history = history();
-    let (disk, expect) = (SimDisk::new(), answers(&twin_of(key(1), &history)));
+    let (disk, expect) = (SimDisk::new(), results(&twin_of(key(1), &history)));
     let (mut node, _) = Node::open(&disk);
     node.create(key(1));
     node.append(key(1), 0, &history);
     let mut found = Vec::new();
     for (first, one) in (0..).zip(&history) {
         node.apply(key(1), first, std::slice::from_ref(one));
-        found.extend(answers(&node));
+        found.extend(results(&node));
         node.maintain();
         drop(node);
         disk.crash_clean();
@@ -77,7 +77,7 @@ fn sessions_survive_a_restart() {
 #[test]
 fn snapshots_contain_the_sessions() {
     let history = history();
-    let expect = answers(&twin_of(key(1), &history));
+    let expect = results(&twin_of(key(1), &history));
     for end in 2..history.len() {
         let mut node = Node::new();
         node.create(key(2));
@@ -87,7 +87,7 @@ fn snapshots_contain_the_sessions() {
         node.change_now(key(2), LogChange::Install(header(key(2), &history[..end])));
         node.events();
         node.apply(key(2), end as u64, &history[end..]);
-        assert_eq!(answers(&node), expect[end..], "a snapshot of {end} records");
+        assert_eq!(results(&node), expect[end..], "a snapshot of {end} records");
         assert_eq!(node.digest(key(2)), twin_of(key(1), &history).digest(key(1)));
     }
 }

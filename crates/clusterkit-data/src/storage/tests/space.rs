@@ -107,9 +107,9 @@ fn a_batch_without_room_waits_and_is_reported_once_it_is_complete() {
     node.workers.states[worker_of(key(1))].step(Vec::new());
     let told = node.events();
     assert!(
-        matches!(&told[..], [StorageEvent::SpaceChanged, StorageEvent::Applied { first: 0, end: 4, answers, events, .. }]
-            | [StorageEvent::Applied { first: 0, end: 4, answers, events, .. }, StorageEvent::SpaceChanged]
-            if answers.len() == 4 && events.len() == 4),
+        matches!(&told[..], [StorageEvent::SpaceChanged, StorageEvent::Applied { first: 0, end: 4, results, events, .. }]
+            | [StorageEvent::Applied { first: 0, end: 4, results, events, .. }, StorageEvent::SpaceChanged]
+            if results.len() == 4 && events.len() == 4),
         "{told:?}"
     );
 }
@@ -174,6 +174,6 @@ fn deleted_data_frees_disk_space() {
     // Data that one step releases is freed by the next steps.
     (0..12).for_each(|_| node.maintain());
     let left = used_bytes(&disk) - empty;
-    let (states, log) = (node.shared().store.disk_use(), node.shared().log_counts.size());
+    let (states, log) = (node.shared().store.disk_use(), node.shared().log_metrics.size());
     assert!(left < 2 << 20, "400 empty values take up {left} bytes: {states:?}, {log:?}");
 }

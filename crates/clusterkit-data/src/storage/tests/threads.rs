@@ -39,8 +39,8 @@ impl StateMachine for Slow {
         Registers.apply(entry, state)
     }
 
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        if question.payload == "wait" {
+    fn query(&self, query: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        if query.payload == "wait" {
             self.0.lock().unwrap().recv().unwrap();
         }
         Ok(state.get(b"a")?.unwrap_or_default())
@@ -151,27 +151,27 @@ fn a_slow_query_delays_no_commands_and_no_other_queries() {
     let (machine, go_on) = Slow::new();
     let (running, events) = start(&SimDisk::new(), machine);
     let awaited = Arc::new(());
-    let ask_for = |number, question: &'static str, is_awaited| {
-        let question = Bytes::from(question);
+    let ask_for = |number, query: &'static str, is_awaited| {
+        let query = Bytes::from(query);
         running.handles.query_queue.push(QueuedQuery {
             key: key(1),
             read: ReadId(number),
-            question,
+            query,
             time: LogTime(0),
             is_awaited,
         });
     };
-    let ask = |number, question| ask_for(number, question, Arc::downgrade(&awaited));
+    let ask = |number, query| ask_for(number, query, Arc::downgrade(&awaited));
     let apply = |first, command: &'static str| {
         let records = vec![record(1, 1, set(command))];
         running.handles.states.push(StateInput::Apply { key: key(1), first, records });
     };
     let evaluated = |expected: u64, value: &str| {
         let event = next(&events);
-        let StorageEvent::Evaluated { read, answer } = event else {
+        let StorageEvent::QueryDone { read, result } = event else {
             panic!("expected a response, got {event:?}")
         };
-        assert_eq!((read, &answer.unwrap().response[..]), (ReadId(expected), value.as_bytes()));
+        assert_eq!((read, &result.unwrap().response[..]), (ReadId(expected), value.as_bytes()));
     };
     apply(0, "a=1");
     assert!(matches!(next(&events), StorageEvent::Applied { end: 1, .. }));
@@ -182,8 +182,8 @@ fn a_slow_query_delays_no_commands_and_no_other_queries() {
     evaluated(2, "2");
     go_on.send(()).unwrap();
     let event = next(&events);
-    let StorageEvent::Evaluated { read: ReadId(1), answer } = event else { panic!("{event:?}") };
-    assert!(["1", "2"].iter().any(|value| *value == answer.as_ref().unwrap().response), "{answer:?}");
+    let StorageEvent::QueryDone { read: ReadId(1), result } = event else { panic!("{event:?}") };
+    assert!(["1", "2"].iter().any(|value| *value == result.as_ref().unwrap().response), "{result:?}");
     ask_for(3, "now", Weak::new());
     ask(4, "now");
     // No client waits for the third query.

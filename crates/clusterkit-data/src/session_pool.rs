@@ -13,7 +13,7 @@ use clusterkit_core::replica::{SessionId, SessionRequest};
 use clusterkit_core::time::Instant;
 use tokio::sync::Mutex as AsyncMutex;
 
-use crate::limits::{GATEWAY_IDLE_MAX, GATEWAY_SESSIONS_MAX, GATEWAY_WINDOW};
+use crate::limits::{POOL_SESSIONS_MAX, SESSION_IDLE_MAX, SESSION_WINDOW};
 
 /// The sessions that this node has open, by partition.
 ///
@@ -31,16 +31,16 @@ pub(crate) struct SessionPool {
 struct Session {
     id: SessionId,
     last: u64,
-    lent: BTreeSet<u64>,
+    in_use: BTreeSet<u64>,
     used_at: Instant,
 }
 
-/// Result of [`SessionPool::lend`].
+/// Result of [`SessionPool::acquire`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AcquireResult {
     /// The session request for the write. Return it with [`SessionPool::release`] once the result of the write
     /// is final.
-    Lent(SessionRequest),
+    Acquired(SessionRequest),
     /// No open session has a free sequence number. Open another session first.
     OpenAnother,
     /// Too many writes are in progress.
@@ -57,21 +57,18 @@ impl SessionPool {
     pub(crate) fn acquire(&self, now: Instant, partition: PartitionId) -> AcquireResult {
         let mut partitions = self.partitions();
         let sessions = partitions.entry(partition).or_default();
-        sessions.retain(|session| !session.lent.is_empty() || now.since(session.used_at) < GATEWAY_IDLE_MAX);
+        sessions
+            .retain(|session| !session.in_use.is_empty() || now.since(session.used_at) < SESSION_IDLE_MAX);
         let has_room = |session: &&mut Session| {
-            session.lent.first().is_none_or(|first| session.last + 1 - first < GATEWAY_WINDOW)
+            session.in_use.first().is_none_or(|first| session.last + 1 - first < SESSION_WINDOW)
         };
         if let Some(session) = sessions.iter_mut().find(has_room) {
             session.used_at = now;
             session.last += 1;
-            session.lent.insert(session.last);
-            return AcquireResult::Lent(SessionRequest { session: session.id, sequence: session.last });
+            session.in_use.insert(session.last);
+            return AcquireResult::Acquired(SessionRequest { session: session.id, sequence: session.last });
         }
-        if sessions.len() < GATEWAY_SESSIONS_MAX {
-            AcquireResult::OpenAnother
-        } else {
-            AcquireResult::Exhausted
-        }
+        if sessions.len() < POOL_SESSIONS_MAX { AcquireResult::OpenAnother } else { AcquireResult::Exhausted }
     }
 
     /// Returns the lock for opening a session with a partition: one task opens it, and the others wait.
@@ -85,7 +82,7 @@ impl SessionPool {
         partitions.entry(partition).or_default().push(Session {
             id,
             last: 0,
-            lent: BTreeSet::new(),
+            in_use: BTreeSet::new(),
             used_at: now,
         });
     }
@@ -95,7 +92,7 @@ impl SessionPool {
         let mut partitions = self.partitions();
         let sessions = partitions.get_mut(&partition).into_iter().flatten();
         if let Some(session) = sessions.into_iter().find(|session| session.id == request.session) {
-            session.lent.remove(&request.sequence);
+            session.in_use.remove(&request.sequence);
         }
     }
 
@@ -119,57 +116,57 @@ mod tests {
         SessionId { epoch: Epoch(1), offset }
     }
 
-    fn lend(gateway: &SessionPool) -> SessionRequest {
-        match gateway.acquire(Instant::ORIGIN, P) {
-            AcquireResult::Lent(request) => request,
+    fn lend(pool: &SessionPool) -> SessionRequest {
+        match pool.acquire(Instant::ORIGIN, P) {
+            AcquireResult::Acquired(request) => request,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn sequence_numbers_in_use_stay_within_the_window() {
-        let gateway = SessionPool::default();
-        assert_eq!(gateway.acquire(Instant::ORIGIN, P), AcquireResult::OpenAnother);
-        gateway.opened(Instant::ORIGIN, P, id(5));
-        let first = lend(&gateway);
-        for _ in 1..GATEWAY_WINDOW {
-            gateway.release(P, lend(&gateway));
+        let pool = SessionPool::default();
+        assert_eq!(pool.acquire(Instant::ORIGIN, P), AcquireResult::OpenAnother);
+        pool.opened(Instant::ORIGIN, P, id(5));
+        let first = lend(&pool);
+        for _ in 1..SESSION_WINDOW {
+            pool.release(P, lend(&pool));
         }
         assert_eq!(
-            gateway.acquire(Instant::ORIGIN, P),
+            pool.acquire(Instant::ORIGIN, P),
             AcquireResult::OpenAnother,
             "the first sequence number is still in use"
         );
-        gateway.release(P, first);
-        assert_eq!(lend(&gateway).sequence, GATEWAY_WINDOW + 1);
+        pool.release(P, first);
+        assert_eq!(lend(&pool).sequence, SESSION_WINDOW + 1);
     }
 
     #[test]
     fn the_number_of_sessions_is_limited() {
-        let gateway = SessionPool::default();
-        for offset in 0..GATEWAY_SESSIONS_MAX as u64 {
-            gateway.opened(Instant::ORIGIN, P, id(offset));
+        let pool = SessionPool::default();
+        for offset in 0..POOL_SESSIONS_MAX as u64 {
+            pool.opened(Instant::ORIGIN, P, id(offset));
         }
-        let window = GATEWAY_WINDOW as usize * GATEWAY_SESSIONS_MAX;
-        let lent: BTreeSet<_> = (0..window).map(|_| lend(&gateway)).collect();
-        assert_eq!((lent.len(), gateway.acquire(Instant::ORIGIN, P)), (window, AcquireResult::Exhausted));
-        gateway.ended(P, id(0));
-        assert_eq!(gateway.acquire(Instant::ORIGIN, P), AcquireResult::OpenAnother);
+        let window = SESSION_WINDOW as usize * POOL_SESSIONS_MAX;
+        let in_use: BTreeSet<_> = (0..window).map(|_| lend(&pool)).collect();
+        assert_eq!((in_use.len(), pool.acquire(Instant::ORIGIN, P)), (window, AcquireResult::Exhausted));
+        pool.ended(P, id(0));
+        assert_eq!(pool.acquire(Instant::ORIGIN, P), AcquireResult::OpenAnother);
     }
 
     #[test]
     fn an_idle_session_is_no_longer_used() {
-        let gateway = SessionPool::default();
-        gateway.opened(Instant::ORIGIN, P, id(1));
-        let request = lend(&gateway);
-        let later = Instant::ORIGIN + GATEWAY_IDLE_MAX;
+        let pool = SessionPool::default();
+        pool.opened(Instant::ORIGIN, P, id(1));
+        let request = lend(&pool);
+        let later = Instant::ORIGIN + SESSION_IDLE_MAX;
         assert!(
-            matches!(gateway.acquire(later, P), AcquireResult::Lent(_)),
+            matches!(pool.acquire(later, P), AcquireResult::Acquired(_)),
             "the session has a write in progress"
         );
-        gateway.release(P, request);
+        pool.release(P, request);
         let second = SessionRequest { sequence: 2, ..request };
-        gateway.release(P, second);
-        assert_eq!(gateway.acquire(later + GATEWAY_IDLE_MAX, P), AcquireResult::OpenAnother);
+        pool.release(P, second);
+        assert_eq!(pool.acquire(later + SESSION_IDLE_MAX, P), AcquireResult::OpenAnother);
     }
 }

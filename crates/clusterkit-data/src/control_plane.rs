@@ -5,24 +5,24 @@ use clusterkit::net::Clock;
 use clusterkit_core::control::InSyncProposal;
 use clusterkit_core::replica::ControlPlaneRequest;
 
-use crate::limits::WISH_TIMEOUT;
+use crate::limits::CONTROL_TIMEOUT;
 
 /// Sends a request to the control plane, and waits until it is carried out or refused, or for
-/// [`WISH_TIMEOUT`]. The controller may hang, and may already have been replaced. Each request is a
+/// [`CONTROL_TIMEOUT`]. The controller may hang, and may already have been replaced. Each request is a
 /// compare-and-set, so a late one does no harm.
-pub(crate) async fn send(clock: &dyn Clock, node: &ClusterKit, wish: ControlPlaneRequest) {
-    for_a_while(clock, ask(node, wish)).await;
+pub(crate) async fn send(clock: &dyn Clock, node: &ClusterKit, request: ControlPlaneRequest) {
+    with_timeout(clock, execute(node, request)).await;
 }
 
-async fn for_a_while(clock: &dyn Clock, asked: impl Future<Output = ()>) {
+async fn with_timeout(clock: &dyn Clock, future: impl Future<Output = ()>) {
     tokio::select! {
-        () = asked => {}
-        () = clock.sleep_until(clock.now() + WISH_TIMEOUT) => {}
+        () = future => {}
+        () = clock.sleep_until(clock.now() + CONTROL_TIMEOUT) => {}
     }
 }
 
-async fn ask(node: &ClusterKit, wish: ControlPlaneRequest) {
-    let (partition, outcome) = match wish {
+async fn execute(node: &ClusterKit, request: ControlPlaneRequest) {
+    let (partition, outcome) = match request {
         ControlPlaneRequest::Handoff { partition, version, epoch, log_end } => {
             (partition, node.protocol().handoff(partition, epoch, version, log_end).await)
         }
@@ -48,7 +48,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_unanswered_request_to_the_control_plane_times_out() {
         let clock = TokioClock::new(WallTime(0));
-        let made = for_a_while(&clock, std::future::pending());
-        tokio::time::timeout(2 * WISH_TIMEOUT, made).await.expect("the request times out");
+        let made = with_timeout(&clock, std::future::pending());
+        tokio::time::timeout(2 * CONTROL_TIMEOUT, made).await.expect("the request times out");
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct QueuedQuery {
     /// Id of the query.
     pub(crate) read: ReadId,
     /// Content of the query.
-    pub(crate) question: Bytes,
+    pub(crate) query: Bytes,
     /// Current time of the partition's log.
     pub(crate) time: LogTime,
     /// Shows whether the client still waits for the response.
@@ -59,36 +59,36 @@ impl QueryWorker {
 
     /// Answers a query, if the client still waits for the response. Refuses it after a failure. A slow query of a
     /// state on a disk doesn't delay commands, and delays other queries only while all threads are busy.
-    pub(crate) fn step(&self, asked: &QueuedQuery) {
-        if asked.is_awaited.strong_count() == 0 {
+    pub(crate) fn step(&self, queued: &QueuedQuery) {
+        if queued.is_awaited.strong_count() == 0 {
             return;
         }
-        let answer = self.evaluate(asked.key, &asked.question, asked.time);
-        self.shared.tell(StorageEvent::Evaluated { read: asked.read, answer });
+        let result = self.evaluate(queued.key, &queued.query, queued.time);
+        self.shared.emit(StorageEvent::QueryDone { read: queued.read, result });
     }
 
     /// Answers a query at once, if it reads only a few entries, if they are in memory, and if all records below
     /// `applied_min` are applied. Otherwise returns `None`.
-    pub(crate) fn answer_from_memory(
+    pub(crate) fn query_in_memory(
         &self,
         key: ReplicaKey,
-        question: &Bytes,
+        query: &Bytes,
         (time, applied_min): (LogTime, u64),
     ) -> Option<QueryResult> {
         if self.shared.has_failed() || self.shared.is_damaged(key) {
             return None;
         }
-        let mut answer = None;
+        let mut result = None;
         self.shared.store.read_in_memory(state_of(key), &mut |state| {
             if state.applied_index() >= applied_min {
-                let state = ShortView { state, reads: AtomicUsize::new(0) };
-                answer = self.ask(key, Some(&state), question, time).ok();
+                let state = LimitedView { state, reads: AtomicUsize::new(0) };
+                result = self.run(key, Some(&state), query, time).ok();
             }
         });
-        answer
+        result
     }
 
-    fn evaluate(&self, key: ReplicaKey, question: &Bytes, time: LogTime) -> Result<QueryResult, QueryError> {
+    fn evaluate(&self, key: ReplicaKey, query: &Bytes, time: LogTime) -> Result<QueryResult, QueryError> {
         if self.shared.has_failed() || self.shared.is_damaged(key) {
             return Err(QueryError::Damaged);
         }
@@ -96,39 +96,39 @@ impl QueryWorker {
         // are applied to it meanwhile.
         let slot = (!self.shared.store.is_durable()).then(|| self.shared.slot(key));
         let _commands_wait = slot.as_deref().map(lock);
-        let answer = self.shared.store.view(state_of(key)).map_err(RowError::from);
-        answer.and_then(|state| self.ask(key, state.as_deref(), question, time)).map_err(|error| {
+        let result = self.shared.store.view(state_of(key)).map_err(RowError::from);
+        result.and_then(|state| self.run(key, state.as_deref(), query, time)).map_err(|error| {
             self.shared.note_row_error(key, error);
             // Another replica can answer.
             QueryError::Damaged
         })
     }
 
-    fn ask(
+    fn run(
         &self,
         key: ReplicaKey,
         state: Option<&dyn StateView>,
-        question: &Bytes,
+        query: &Bytes,
         time: LogTime,
     ) -> Result<QueryResult, RowError> {
         let logged = state.map(read_time).transpose()?.unwrap_or_default();
         let applied = state.map_or(0, StateView::applied_index);
         let now = time.max(logged);
-        let question = QueryRequest::new(key.partition, applied, now, question).logged(logged);
-        let response = self.machine.query(&question, &View::of(state))?;
-        Ok(QueryResult { response, applied, time: now, passed: question.passed() })
+        let query = QueryRequest::new(key.partition, applied, now, query).logged(logged);
+        let response = self.machine.query(&query, &View::of(state))?;
+        Ok(QueryResult { response, applied, time: now, passed: query.passed() })
     }
 }
 
-/// View for queries in the task that asks. Fails if a query reads too much.
+/// View for queries in the caller's task. Fails if a query reads too much.
 #[derive(Debug)]
-struct ShortView<'a> {
+struct LimitedView<'a> {
     state: &'a dyn StateView,
     /// Number of entries that were read.
     reads: AtomicUsize,
 }
 
-impl StateView for ShortView<'_> {
+impl StateView for LimitedView<'_> {
     fn applied_index(&self) -> u64 {
         self.state.applied_index()
     }

@@ -1,5 +1,5 @@
-//! Answers queries with [`Read::Any`] on a node that was restarted and can't find a majority of its cluster.
-//! The responses come from the replicas that the previous run left on the disk.
+//! Answers queries with [`ReadConsistency::Any`] on a restarted node that can't find a majority of its
+//! cluster. The responses come from the replicas that the previous run left on the disk.
 //!
 //! The node can't know whether these replicas are current, so the responses are marked as stale. Nothing is
 //! written, and no messages from other nodes are handled, until the node is a member of its cluster and the
@@ -25,7 +25,7 @@ use crate::storage::{
 };
 
 /// How often a starting node checks whether it has to answer queries alone.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Size of the records that are applied in one step, in bytes.
 const STEP_BYTES: usize = 1 << 20;
 
@@ -40,7 +40,7 @@ pub(crate) struct OfflineReader {
     /// Replicas whose committed records can't be read. They answer from the state that they have.
     unreadable: BTreeSet<ReplicaKey>,
     damaged: BTreeSet<ReplicaKey>,
-    questions: BTreeMap<ReadId, PendingQuery>,
+    queries: BTreeMap<ReadId, PendingQuery>,
     /// Counts down, so that the engine never takes a late response for one of its own.
     read_next: ReadId,
 }
@@ -67,7 +67,7 @@ impl OfflineReader {
             applying: None,
             unreadable: BTreeSet::new(),
             damaged: BTreeSet::new(),
-            questions: BTreeMap::new(),
+            queries: BTreeMap::new(),
             read_next: ReadId(u64::MAX),
         }
     }
@@ -81,7 +81,7 @@ impl OfflineReader {
         while self.node.protocol().last_known_topology().is_none() {
             tokio::select! {
                 ready = self.node.ready() => return ready.is_ok().then_some(self.recovered),
-                () = self.shared.clock.sleep_until(self.shared.clock.now() + LOOK_EVERY) => {}
+                () = self.shared.clock.sleep_until(self.shared.clock.now() + CHECK_EVERY) => {}
             }
         }
         tracing::warn!(
@@ -100,11 +100,11 @@ impl OfflineReader {
                 ready = self.node.ready(), if is_idle => return ready.is_ok().then(|| self.hand_over()),
                 () = self.shared.storage_events.ready() => {
                     for event in self.shared.storage_events.take(TURN_MAX) {
-                        self.take_event(event);
+                        self.handle_event(event);
                     }
                 }
                 // Queries wait until all committed records are applied.
-                Some(input) = inbox.recv(), if is_idle => self.take(input),
+                Some(input) = inbox.recv(), if is_idle => self.handle_input(input),
             }
         }
     }
@@ -122,30 +122,30 @@ impl OfflineReader {
         if self.applying.is_some() || self.storage.disk.space().level >= SpaceLevel::Low {
             return;
         }
-        let is_behind = |(key, left): &(&ReplicaKey, &RecoveredReplica)| {
-            left.applied < left.commit && self.is_usable(**key) && !self.unreadable.contains(*key)
+        let is_behind = |(key, replica): &(&ReplicaKey, &RecoveredReplica)| {
+            replica.applied < replica.commit && self.is_usable(**key) && !self.unreadable.contains(*key)
         };
-        let Some((&key, left)) = self.recovered.iter().find(is_behind) else { return };
+        let Some((&key, replica)) = self.recovered.iter().find(is_behind) else { return };
         self.applying = Some(key);
-        let (token, range) = (FetchToken::Apply, left.applied..left.commit);
+        let (token, range) = (FetchToken::Apply, replica.applied..replica.commit);
         self.storage.log.push(LogInput::Fetch { key, token, range, bytes_max: STEP_BYTES });
     }
 
-    fn take_event(&mut self, event: StorageEvent) {
+    fn handle_event(&mut self, event: StorageEvent) {
         match event {
             StorageEvent::Applied { key, end, .. } => {
-                self.change(key, |left| left.applied = end);
+                self.change(key, |replica| replica.applied = end);
                 self.applying.take_if(|applying| *applying == key);
             }
             StorageEvent::Damaged { key } => {
                 self.damaged.insert(key);
                 self.applying.take_if(|applying| *applying == key);
             }
-            StorageEvent::Evaluated { read, answer } => {
-                if let Some(PendingQuery { partition, reply, .. }) = self.questions.remove(&read) {
-                    let answer = answer.map(|evaluated| self.answered(partition, evaluated));
+            StorageEvent::QueryDone { read, result } => {
+                if let Some(PendingQuery { partition, reply, .. }) = self.queries.remove(&read) {
+                    let result = result.map(|result| self.to_response(partition, result));
                     // The client may be gone.
-                    drop(reply.send(answer));
+                    drop(reply.send(result));
                 }
             }
             StorageEvent::Failed(error) => self.shared.fail(error),
@@ -156,7 +156,7 @@ impl OfflineReader {
             StorageEvent::Fetched { key, first, records, .. } => {
                 self.storage.states.push(StateInput::Apply { key, first, records });
             }
-            StorageEvent::Released { key, start } => self.change(key, |left| left.log_start = start),
+            StorageEvent::Released { key, start } => self.change(key, |replica| replica.log_start = start),
             StorageEvent::Durable(_) | StorageEvent::SpaceChanged => {}
         }
     }
@@ -165,17 +165,17 @@ impl OfflineReader {
         self.recovered.get_mut(&key).map(change);
     }
 
-    fn answered(&self, partition: PartitionId, evaluated: QueryResult) -> QueryResponse {
-        let QueryResult { response, applied, time, .. } = evaluated;
+    fn to_response(&self, partition: PartitionId, result: QueryResult) -> QueryResponse {
+        let QueryResult { response, applied, time, .. } = result;
         let topology = self.node.protocol().last_known_topology();
         let epoch =
             topology.and_then(|topology| Some(topology.partition(partition)?.epoch)).unwrap_or_default();
         QueryResponse { epoch, applied, time, response }
     }
 
-    /// Handles a query with [`Read::Any`]. All other inputs are dropped.
-    fn take(&mut self, input: Input) {
-        let Input::Read { partition, read: ReadRequest { read: ReadConsistency::Any, question, .. }, reply } =
+    /// Handles a query with [`ReadConsistency::Any`]. All other inputs are dropped.
+    fn handle_input(&mut self, input: Input) {
+        let Input::Read { partition, read: ReadRequest { read: ReadConsistency::Any, query, .. }, reply } =
             input
         else {
             return;
@@ -183,16 +183,16 @@ impl OfflineReader {
         let Some(key) = self.key_of(partition) else {
             return drop(reply.send(Err(QueryError::Unavailable)));
         };
-        self.questions.retain(|_, question| !question.reply.is_closed());
+        self.queries.retain(|_, query| !query.reply.is_closed());
         if self.storage.query_queue.bytes() > QUEUED_BYTES_MAX {
             return drop(reply.send(Err(QueryError::Overloaded)));
         }
         let read = self.read_next;
         self.read_next.0 -= 1;
-        let asked = PendingQuery { partition, reply, awaited: Arc::default() };
-        let is_awaited = Arc::downgrade(&asked.awaited);
-        self.questions.insert(read, asked);
-        self.storage.query_queue.push(QueuedQuery { key, read, question, time: LogTime(0), is_awaited });
+        let pending = PendingQuery { partition, reply, awaited: Arc::default() };
+        let is_awaited = Arc::downgrade(&pending.awaited);
+        self.queries.insert(read, pending);
+        self.storage.query_queue.push(QueuedQuery { key, read, query, time: LogTime(0), is_awaited });
     }
 
     /// Returns this node's replica of a partition.
@@ -205,7 +205,7 @@ impl OfflineReader {
     /// Returns true if a replica is undamaged and has data. A replica that was still being created would
     /// answer that nothing exists.
     fn is_usable(&self, key: ReplicaKey) -> bool {
-        let has_data = |left: &RecoveredReplica| !left.is_damaged() && left.applied.max(left.commit) > 0;
+        let has_data = |found: &RecoveredReplica| !found.is_damaged() && found.applied.max(found.commit) > 0;
         !self.damaged.contains(&key) && self.recovered.get(&key).is_some_and(has_data)
     }
 }

@@ -7,15 +7,15 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 
-use crate::limits::{PACKED_BYTES_MIN, SAMPLE_BYTES, UNPACKED_BYTES_MAX};
+use crate::limits::{BODY_BYTES_MAX, LZ4_BYTES_MIN, SAMPLE_BYTES};
 
 const PLAIN: u8 = 0;
-const PACKED: u8 = 1;
-const PACKED_HEAD_BYTES: usize = 5;
+const LZ4: u8 = 1;
+const LZ4_HEAD_BYTES: usize = 5;
 /// Maximum compression ratio of LZ4.
 const RATIO_MAX: usize = 255;
 
-/// Creates a buffer for a body that is to be [`pack`]ed.
+/// Creates a buffer for a body that is to be passed to [`compress`].
 pub(crate) fn begin(capacity: usize) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(1 + capacity);
     bytes.put_u8(PLAIN);
@@ -23,19 +23,19 @@ pub(crate) fn begin(capacity: usize) -> BytesMut {
 }
 
 /// Compresses the body that was written after [`begin`], if that saves enough.
-pub(crate) fn pack(plain: BytesMut) -> Bytes {
-    let packed = plain.get(1..).filter(|body| is_worth_it(body)).and_then(try_pack);
-    packed.unwrap_or_else(|| plain.freeze())
+pub(crate) fn compress(plain: BytesMut) -> Bytes {
+    let compressed = plain.get(1..).filter(|body| is_compressible(body)).and_then(try_compress);
+    compressed.unwrap_or_else(|| plain.freeze())
 }
 
-fn is_worth_it(body: &[u8]) -> bool {
-    if body.len() < PACKED_BYTES_MIN {
+fn is_compressible(body: &[u8]) -> bool {
+    if body.len() < LZ4_BYTES_MIN {
         return false;
     }
     let middle = (body.len() - SAMPLE_BYTES) / 2;
-    let mut packed = [0; get_maximum_output_size(SAMPLE_BYTES)];
-    let packed_bytes = compress_into(&body[middle..middle + SAMPLE_BYTES], &mut packed);
-    packed_bytes.is_ok_and(|bytes| shrinks(SAMPLE_BYTES, bytes))
+    let mut compressed = [0; get_maximum_output_size(SAMPLE_BYTES)];
+    let size = compress_into(&body[middle..middle + SAMPLE_BYTES], &mut compressed);
+    size.is_ok_and(|bytes| shrinks(SAMPLE_BYTES, bytes))
 }
 
 /// Returns true if a quarter or more is saved. Less isn't worth the work of the receiver.
@@ -44,30 +44,30 @@ fn shrinks(from: usize, to: usize) -> bool {
 }
 
 /// Returns `None` if the body doesn't shrink enough after all.
-fn try_pack(body: &[u8]) -> Option<Bytes> {
+fn try_compress(body: &[u8]) -> Option<Bytes> {
     let length = u32::try_from(body.len()).ok()?;
-    let mut packed = vec![0; PACKED_HEAD_BYTES + get_maximum_output_size(body.len())];
-    packed[0] = PACKED;
-    packed[1..PACKED_HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
-    let bytes = compress_into(body, &mut packed[PACKED_HEAD_BYTES..]).ok()?;
-    packed.truncate(PACKED_HEAD_BYTES + bytes);
-    shrinks(body.len(), bytes).then(|| packed.into())
+    let mut compressed = vec![0; LZ4_HEAD_BYTES + get_maximum_output_size(body.len())];
+    compressed[0] = LZ4;
+    compressed[1..LZ4_HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
+    let bytes = compress_into(body, &mut compressed[LZ4_HEAD_BYTES..]).ok()?;
+    compressed.truncate(LZ4_HEAD_BYTES + bytes);
+    shrinks(body.len(), bytes).then(|| compressed.into())
 }
 
-/// Returns the body that was [`pack`]ed. Returns `None` if the bytes are malformed, or the body would be
-/// larger than any message.
-pub(crate) fn unpack(body: &Bytes) -> Option<Bytes> {
+/// Reverses [`compress`]. Returns `None` if the bytes are malformed, or the body would be larger
+/// than any message.
+pub(crate) fn decompress(body: &Bytes) -> Option<Bytes> {
     match *body.first()? {
         PLAIN => Some(body.slice(1..)),
-        PACKED => {
+        LZ4 => {
             let length = u32::from_le_bytes(*body.get(1..)?.first_chunk()?) as usize;
-            let packed = &body[PACKED_HEAD_BYTES..];
-            if length > UNPACKED_BYTES_MAX.min(packed.len().saturating_mul(RATIO_MAX)) {
+            let compressed = &body[LZ4_HEAD_BYTES..];
+            if length > BODY_BYTES_MAX.min(compressed.len().saturating_mul(RATIO_MAX)) {
                 return None;
             }
-            let mut unpacked = vec![0; length];
-            let bytes = decompress_into(packed, &mut unpacked).ok()?;
-            (bytes == length).then(|| unpacked.into())
+            let mut plain = vec![0; length];
+            let bytes = decompress_into(compressed, &mut plain).ok()?;
+            (bytes == length).then(|| plain.into())
         }
         _ => None,
     }
@@ -79,7 +79,7 @@ pub(crate) mod entries {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::{begin, pack, unpack};
+    use super::{begin, compress, decompress};
 
     type Entry = (Bytes, Bytes);
 
@@ -90,12 +90,12 @@ pub(crate) mod entries {
             bytes.put_u32_le(u32::try_from(part.len()).expect("an entry is far smaller than 4 GiB"));
             bytes.put_slice(part);
         }
-        serializer.serialize_bytes(&pack(bytes))
+        serializer.serialize_bytes(&compress(bytes))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
-        let packed = Bytes::deserialize(deserializer)?;
-        unpack(&packed).and_then(read).ok_or_else(|| D::Error::custom("malformed entries"))
+        let compressed = Bytes::deserialize(deserializer)?;
+        decompress(&compressed).and_then(read).ok_or_else(|| D::Error::custom("malformed entries"))
     }
 
     fn read(mut bytes: Bytes) -> Option<Vec<Entry>> {
@@ -118,10 +118,10 @@ mod tests {
 
     use super::*;
 
-    fn packed(body: &[u8]) -> Bytes {
+    fn compressed(body: &[u8]) -> Bytes {
         let mut bytes = begin(body.len());
         bytes.put_slice(body);
-        pack(bytes)
+        compress(bytes)
     }
 
     /// Returns bytes that can't be compressed.
@@ -137,26 +137,25 @@ mod tests {
     #[test]
     fn large_compressible_bodies_are_compressed() {
         let check = |body: &[u8], form| {
-            let bytes = packed(body);
+            let bytes = compressed(body);
             assert_eq!(bytes[0], form, "{} bytes", body.len());
-            assert_eq!(unpack(&bytes).as_deref(), Some(body));
+            assert_eq!(decompress(&bytes).as_deref(), Some(body));
         };
-        let text = b"{\"name\": \"value\", \"count\": 7}".repeat(PACKED_BYTES_MIN);
-        check(&text, PACKED);
-        check(&text[..PACKED_BYTES_MIN], PACKED);
-        check(&text[..PACKED_BYTES_MIN - 1], PLAIN);
-        check(&noise(4 * PACKED_BYTES_MIN), PLAIN);
+        let text = b"{\"name\": \"value\", \"count\": 7}".repeat(LZ4_BYTES_MIN);
+        check(&text, LZ4);
+        check(&text[..LZ4_BYTES_MIN], LZ4);
+        check(&text[..LZ4_BYTES_MIN - 1], PLAIN);
+        check(&noise(4 * LZ4_BYTES_MIN), PLAIN);
         check(b"", PLAIN);
-        let half =
-            [noise(8 * PACKED_BYTES_MIN), text[..PACKED_BYTES_MIN].to_vec(), noise(8 * PACKED_BYTES_MIN)];
+        let half = [noise(8 * LZ4_BYTES_MIN), text[..LZ4_BYTES_MIN].to_vec(), noise(8 * LZ4_BYTES_MIN)];
         check(&half.concat(), PLAIN);
     }
 
     #[test]
     fn an_excessive_length_is_refused_before_memory_is_allocated() {
-        let claim = |length: u32, packed: usize| {
-            let head = [&[PACKED][..], &length.to_le_bytes()].concat();
-            unpack(&[head, vec![0; packed]].concat().into())
+        let claim = |length: u32, compressed: usize| {
+            let head = [&[LZ4][..], &length.to_le_bytes()].concat();
+            decompress(&[head, vec![0; compressed]].concat().into())
         };
         assert_eq!(claim(u32::MAX, 32 << 20), None);
         assert_eq!(claim(1 << 20, 16), None, "so few bytes cannot expand that much");
@@ -165,20 +164,20 @@ mod tests {
     proptest! {
         #[test]
         fn random_bytes_are_refused_or_decoded_without_harm(rubbish in proptest::collection::vec(any::<u8>(), 0..200)) {
-            for form in [PLAIN, PACKED] {
+            for form in [PLAIN, LZ4] {
                 let body = [&[form][..], &rubbish].concat();
-                let unpacked = unpack(&body.into());
-                prop_assert!(unpacked.is_none_or(|unpacked| unpacked.len() <= RATIO_MAX * rubbish.len()));
+                let plain = decompress(&body.into());
+                prop_assert!(plain.is_none_or(|plain| plain.len() <= RATIO_MAX * rubbish.len()));
             }
         }
 
         #[test]
-        fn a_corrupted_or_truncated_body_does_no_harm(at in 0..PACKED_BYTES_MIN, bit in 0..8) {
-            let mut bytes = packed(&b"0123456789abcdef".repeat(PACKED_BYTES_MIN / 8)).to_vec();
+        fn a_corrupted_or_truncated_body_does_no_harm(at in 0..LZ4_BYTES_MIN, bit in 0..8) {
+            let mut bytes = compressed(&b"0123456789abcdef".repeat(LZ4_BYTES_MIN / 8)).to_vec();
             let at = at % bytes.len();
-            prop_assert!(unpack(&Bytes::copy_from_slice(&bytes[..at])).is_none());
+            prop_assert!(decompress(&Bytes::copy_from_slice(&bytes[..at])).is_none());
             bytes[at] ^= 1_u8 << bit;
-            prop_assert!(unpack(&bytes.into()).is_none_or(|unpacked| unpacked.len() <= 2 * PACKED_BYTES_MIN + 1));
+            prop_assert!(decompress(&bytes.into()).is_none_or(|plain| plain.len() <= 2 * LZ4_BYTES_MIN + 1));
         }
     }
 }

@@ -29,35 +29,35 @@ struct Tail {
 
 impl LaggingFollowers {
     /// Keeps the log from `end` on, because a snapshot that ends at `end` is being sent.
-    pub(crate) fn insert(&mut self, now: Instant, place: FollowerKey, end: u64, kept: KeptTail) {
+    pub(crate) fn insert(&mut self, now: Instant, follower: FollowerKey, end: u64, kept: KeptTail) {
         kept.begin_at(end);
-        let tails = self.0.entry(place).or_default();
+        let tails = self.0.entry(follower).or_default();
         tails.truncate(1);
         tails.push(Tail { kept, start: end, until: now + TAIL_KEPT_MAX });
     }
 
     /// Releases the records that followers have. Releases everything for a follower that makes no progress,
-    /// unless a snapshot is being sent to it. `lacking` returns the first offset that a follower lacks, or
+    /// unless a snapshot is being sent to it. `first_missing` returns the first offset that a follower lacks, or
     /// `None` if it lacks nothing.
-    pub(crate) fn look(
+    pub(crate) fn release(
         &mut self,
         now: Instant,
         is_sending: impl Fn(&FollowerKey) -> bool,
-        lacking: impl Fn(&FollowerKey) -> Option<u64>,
+        first_missing: impl Fn(&FollowerKey) -> Option<u64>,
     ) {
-        self.0.retain(|place, tails| {
-            let Some(next) = lacking(place) else { return false };
-            if let Some(newest) = tails.last_mut().filter(|_| is_sending(place)) {
+        self.0.retain(|follower, tails| {
+            let Some(next) = first_missing(follower) else { return false };
+            if let Some(newest) = tails.last_mut().filter(|_| is_sending(follower)) {
                 newest.until = now + TAIL_KEPT_MAX;
             }
-            tails.retain_mut(|tail| tail.is_of_use(now, next));
+            tails.retain_mut(|tail| tail.is_needed(now, next));
             !tails.is_empty()
         });
     }
 }
 
 impl Tail {
-    fn is_of_use(&mut self, now: Instant, next: u64) -> bool {
+    fn is_needed(&mut self, now: Instant, next: u64) -> bool {
         if next > self.start {
             self.start = next;
             self.until = now + TAIL_KEPT_MAX;
@@ -91,14 +91,14 @@ mod tests {
         }
 
         fn send(&mut self, end: u64) {
-            let place = (KEY, NodeId::new("b").unwrap());
-            self.behind.insert(self.now, place, end, self.tails.keep(KEY));
+            let follower = (KEY, NodeId::new("b").unwrap());
+            self.behind.insert(self.now, follower, end, self.tails.keep(KEY));
         }
 
         /// Returns the offset from which on the log is kept after a pause.
-        fn after(&mut self, pause: Duration, is_sending: bool, lacking: Option<u64>) -> Option<u64> {
+        fn after(&mut self, pause: Duration, is_sending: bool, first_missing: Option<u64>) -> Option<u64> {
             self.now = self.now + pause;
-            self.behind.look(self.now, |_| is_sending, |_| lacking);
+            self.behind.release(self.now, |_| is_sending, |_| first_missing);
             self.tails.starts().get(&KEY).copied()
         }
     }

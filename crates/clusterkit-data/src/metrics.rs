@@ -13,23 +13,23 @@ use crate::storage::StorageHandles;
 
 /// Counters of a node's partitions.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) applied: Count,
-    pub(crate) copied_from_others: Count,
-    pub(crate) copied_to_others: Count,
-    pub(crate) reads_by_barrier: Count,
-    pub(crate) reads_by_lease: Count,
-    pub(crate) reads_by_replica: Count,
-    pub(crate) writes_done: Count,
-    pub(crate) writes_unknown: Count,
-    pub(crate) writes_without_space: Count,
+pub(crate) struct Counters {
+    pub(crate) applied: Counter,
+    pub(crate) copied_in: Counter,
+    pub(crate) copied_out: Counter,
+    pub(crate) reads_by_barrier: Counter,
+    pub(crate) reads_by_lease: Counter,
+    pub(crate) reads_by_replica: Counter,
+    pub(crate) writes_done: Counter,
+    pub(crate) writes_unknown: Counter,
+    pub(crate) writes_without_space: Counter,
 }
 
 /// A counter that only grows.
 #[derive(Debug, Default)]
-pub(crate) struct Count(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
-impl Count {
+impl Counter {
     pub(crate) fn add(&self, more: u64) {
         self.0.fetch_add(more, Ordering::Relaxed);
     }
@@ -41,14 +41,14 @@ impl Count {
 
 /// Measurements of a node's log.
 #[derive(Debug, Default)]
-pub(crate) struct LogCounts {
+pub(crate) struct LogMetrics {
     /// Durations of the syncs.
-    pub(crate) syncs: Durations,
+    pub(crate) syncs: Histogram,
     segments: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl LogCounts {
+impl LogMetrics {
     pub(crate) fn note_size(&self, LogSize { segments, bytes }: LogSize) {
         self.segments.store(segments, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
@@ -74,52 +74,52 @@ const BOUNDS_MICROS: [u64; 12] =
 
 /// A histogram of durations.
 #[derive(Debug, Default)]
-pub(crate) struct Durations {
-    within: [Count; BOUNDS_MICROS.len()],
-    longer: Count,
-    sum_micros: Count,
+pub(crate) struct Histogram {
+    buckets: [Counter; BOUNDS_MICROS.len()],
+    overflow: Counter,
+    sum_micros: Counter,
 }
 
-impl Durations {
+impl Histogram {
     pub(crate) fn note(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
-        self.within.get(bucket).unwrap_or(&self.longer).add(1);
+        self.buckets.get(bucket).unwrap_or(&self.overflow).add(1);
         self.sum_micros.add(micros);
     }
 
     fn value(&self) -> MetricValue {
-        let within = BOUNDS_MICROS.iter().zip(&self.within);
-        let within = within.map(|(bound, count)| (Duration::from_micros(*bound), count.get()));
+        let buckets = BOUNDS_MICROS.iter().zip(&self.buckets);
+        let buckets = buckets.map(|(bound, count)| (Duration::from_micros(*bound), count.get()));
         MetricValue::Durations {
             sum: Duration::from_micros(self.sum_micros.get()),
-            buckets: within.chain([(Duration::MAX, self.longer.get())]).collect(),
+            buckets: buckets.chain([(Duration::MAX, self.overflow.get())]).collect(),
         }
     }
 }
 
 /// Returns the metrics of this node's partitions.
-pub(crate) fn measures(shared: &Shared) -> Vec<Metric> {
-    let mut measures = shared.counts.measures();
-    measures.push(Metric {
+pub(crate) fn collect(shared: &Shared) -> Vec<Metric> {
+    let mut metrics = shared.counters.metrics();
+    metrics.push(Metric {
         name: "clusterkit_data_inbox_messages",
         help: "Messages and requests that wait for the task that owns the replicas.",
         value: MetricValue::Gauge(INBOX_MAX.saturating_sub(shared.inbox.capacity()) as u64),
     });
     if let Some(node) = shared.node.get() {
-        measures.push(Metric {
+        metrics.push(Metric {
             name: "clusterkit_data_replicas_behind",
             help: "Replicas that are not in sync, of partitions that this node leads.",
-            value: MetricValue::Gauge(behind(node.node_id(), &node.topology())),
+            value: MetricValue::Gauge(lagging_count(node.node_id(), &node.topology())),
         });
     }
     let queues = shared.storage.get().and_then(Storage::handles);
-    measures.extend(queues.iter().flat_map(of_storage));
-    measures
+    metrics.extend(queues.iter().flat_map(storage_metrics));
+    metrics
 }
 
-fn of_storage(queues: &StorageHandles) -> [Metric; 6] {
-    let (size, space) = (queues.log_counts.size(), queues.disk.space());
+fn storage_metrics(queues: &StorageHandles) -> [Metric; 6] {
+    let (size, space) = (queues.log_metrics.size(), queues.disk.space());
     let rows = vec![
         ("log".into(), queues.log.bytes() as u64),
         ("questions".into(), queues.query_queue.bytes() as u64),
@@ -144,7 +144,7 @@ fn of_storage(queues: &StorageHandles) -> [Metric; 6] {
         Metric {
             name: "clusterkit_data_sync_duration_seconds",
             help: "Time to sync the log of the partitions to the disk.",
-            value: queues.log_counts.syncs.value(),
+            value: queues.log_metrics.syncs.value(),
         },
         Metric {
             name: "clusterkit_data_log_segments",
@@ -160,21 +160,21 @@ fn of_storage(queues: &StorageHandles) -> [Metric; 6] {
 }
 
 /// Returns the number of replicas that aren't in sync, in partitions that `me` leads.
-fn behind(me: &NodeId, topology: &Topology) -> u64 {
+fn lagging_count(me: &NodeId, topology: &Topology) -> u64 {
     let led = topology.partitions.iter().filter(|record| record.leader.as_ref() == Some(me));
     led.map(|record| record.replicas.len().saturating_sub(record.in_sync.len()) as u64).sum()
 }
 
-fn counters(label: &'static str, counts: &[(&'static str, &Count)]) -> MetricValue {
+fn counters(label: &'static str, counts: &[(&'static str, &Counter)]) -> MetricValue {
     MetricValue::Counters {
         label,
         rows: counts.iter().map(|(name, count)| ((*name).into(), count.get())).collect(),
     }
 }
 
-impl Counts {
-    fn measures(&self) -> Vec<Metric> {
-        let copied = [("received", &self.copied_from_others), ("sent", &self.copied_to_others)];
+impl Counters {
+    fn metrics(&self) -> Vec<Metric> {
+        let copied = [("received", &self.copied_in), ("sent", &self.copied_out)];
         let reads = [
             ("barrier", &self.reads_by_barrier),
             ("lease", &self.reads_by_lease),
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_duration_counts_in_the_first_bucket_that_contains_it() {
-        let durations = Durations::default();
+        let durations = Histogram::default();
         for micros in [0, 100, 101, 1_000_000, 1_000_001] {
             durations.note(Duration::from_micros(micros));
         }
