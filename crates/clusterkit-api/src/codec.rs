@@ -41,7 +41,7 @@ pub mod millis {
     ///
     /// # Errors
     ///
-    /// Those of the serializer.
+    /// Returns the error of the serializer.
     pub fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u64(of(*duration))
     }
@@ -50,7 +50,7 @@ pub mod millis {
     ///
     /// # Errors
     ///
-    /// Those of the deserializer.
+    /// Returns the error of the deserializer.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
         u64::deserialize(deserializer).map(Duration::from_millis)
     }

@@ -116,13 +116,13 @@ pub fn encode_error(error: RequestError) -> Bytes {
 #[non_exhaustive]
 pub enum RequestError {
     /// The request ends early, or this version doesn't know its variant or fields.
-    #[error("the request is malformed")]
+    #[error("the request is malformed; check that all nodes run compatible versions")]
     Malformed,
     /// The name of the namespace is invalid.
     #[error("the name of the namespace is invalid")]
     NamespaceInvalid,
     /// No service has this number.
-    #[error("there is no service {0}")]
+    #[error("there is no service {0}; check that all nodes run compatible versions")]
     ServiceUnknown(u8),
     /// A newer version of the program wrote the request. Has the version of the request.
     #[error("the request has version {0}; this node reads version {VERSION}")]
@@ -134,7 +134,7 @@ pub enum RequestError {
 #[non_exhaustive]
 pub enum ResponseError {
     /// This version doesn't know the response. The request may have taken effect.
-    #[error("the response is malformed")]
+    #[error("the response is malformed; check that all nodes run compatible versions")]
     Malformed,
     /// No service could read the request. Nothing changed.
     #[error(transparent)]

@@ -44,10 +44,10 @@ pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(2_500);
 pub(crate) const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Time without a response after which the client refreshes the topology, to check that the node is still the
 /// leader.
-pub(crate) const DOUBT_AFTER: Duration = Duration::from_millis(500);
+pub(crate) const SLOW_AFTER: Duration = Duration::from_millis(500);
 /// Interval of further refreshes while the response is missing. Short, because it adds to the duration of a
 /// failover.
-pub(crate) const DOUBT_AGAIN: Duration = Duration::from_millis(150);
+pub(crate) const SLOW_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// Maximum delay before the first retry. The maximum doubles with each further retry.
 pub(crate) const BACKOFF_FIRST: Duration = Duration::from_millis(25);
 /// Maximum delay before a retry, unless a node asks for a longer one.
@@ -91,9 +91,9 @@ pub(crate) const TOPOLOGY_GRACE: Duration = Duration::from_secs(5);
 /// Timeout for a request for the current topology, which nodes answer at once.
 pub(crate) const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for which two nodes hold a request for a newer topology, when a call needs one.
-pub(crate) const NEWS_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const REFRESH_WAIT: Duration = Duration::from_secs(1);
 /// Time that the second node has to return a newer topology after the first one had none.
-pub(crate) const NEWS_PATIENCE: Duration = Duration::from_millis(200);
+pub(crate) const REFRESH_GRACE: Duration = Duration::from_millis(200);
 /// Timeout for opening an event stream. The node may have to wait until each partition has a leader.
 pub(crate) const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time without data after which an event stream is reopened. Nodes send something every 15 s.
@@ -104,13 +104,13 @@ pub(crate) const EVENT_BYTES_MAX: usize = 1 << 20;
 pub(crate) const TOPOLOGY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Time after which the client switches to another cluster that responds at the same addresses, while no node
 /// of its own cluster responds. A cluster that was recovered from a surviving node has a new id.
-pub(crate) const CLUSTER_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const CLUSTER_SWITCH_DELAY: Duration = Duration::from_secs(5);
 /// Maximum number of partitions for which the client remembers a leader that is newer than the topology.
 pub(crate) const LEARNED_MAX: usize = 16_384;
 
 const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < DEADLINE_DEFAULT.as_millis());
-const _: () = assert!(DOUBT_AFTER.as_millis() < ATTEMPT_TIMEOUT.as_millis());
-const _: () = assert!(NEWS_WAIT.as_millis() < TOPOLOGY_TIMEOUT.as_millis());
+const _: () = assert!(SLOW_AFTER.as_millis() < ATTEMPT_TIMEOUT.as_millis());
+const _: () = assert!(REFRESH_WAIT.as_millis() < TOPOLOGY_TIMEOUT.as_millis());
 const _: () = assert!(BACKOFF_FIRST.as_millis() < BACKOFF_MAX.as_millis());
 const _: () = assert!(BREAKER_OPEN_FIRST.as_millis() < BREAKER_OPEN_MAX.as_millis());
 const _: () = assert!(SESSION_WINDOW < 64);

@@ -138,7 +138,7 @@ fn of_topics() -> Vec<Endpoint<Server>> {
             .run(Box::new(|request| Box::pin(consume(request)))),
         get("/topics")
             .summary("Lists the names of all queues.")
-            .json::<CompatTopics>("The names.")
+            .json::<CompatTopics>("The names of all topics.")
             .fails(READ_CODES)
             .call(
                 |_| Ok(ListQueues),

@@ -31,7 +31,7 @@ pub(crate) enum Failure {
     /// An export or import was interrupted. Its results so far are kept, and the command `resume` continues
     /// it.
     #[error("{source}; continue with {resume}")]
-    BrokenOff { resume: String, source: Box<Failure> },
+    Resumable { resume: String, source: Box<Failure> },
     /// A request to a node failed or was refused.
     #[error("{}", describe(.0))]
     Client(#[from] Error),
@@ -55,14 +55,14 @@ pub(crate) enum Failure {
     )]
     OtherCount { path: PathBuf, present: u32, wanted: u32 },
     /// There is no free port for a test cluster.
-    #[error("no free port on 127.0.0.1: {0}")]
+    #[error("no free port on 127.0.0.1: {0}; close unused connections and retry")]
     NoPort(io::Error),
     /// A node of a test cluster cannot be started.
-    #[error("cannot start a node: {0}")]
+    #[error("cannot start a node: {0}; check the executable and the limit of processes")]
     Spawn(io::Error),
     /// A node of a test cluster ended too early.
-    #[error("{obituary}")]
-    NodeEnded { obituary: String },
+    #[error("{exit_report}")]
+    NodeEnded { exit_report: String },
     /// The nodes did not form a cluster in time.
     #[error("the nodes did not form a cluster within {seconds} s: {last}")]
     NotFormed { seconds: u64, last: String },
@@ -70,8 +70,8 @@ pub(crate) enum Failure {
     #[error("cannot listen for clients on {addr}: {source}; choose another {option}")]
     Listen { option: &'static str, addr: String, source: io::Error },
     /// Another process is writing an export to the same file.
-    #[error("another export to {} is in progress", file.display())]
-    ExportUnderWay { file: PathBuf },
+    #[error("another export to {} is in progress; wait until it ends", file.display())]
+    ExportInProgress { file: PathBuf },
     /// A new cluster cannot be made from the data directory.
     #[error(transparent)]
     Recovery(#[from] clusterkit::recovery::RecoveryError),
@@ -91,7 +91,7 @@ pub(crate) enum Failure {
     #[error("")]
     Negative(u8),
     /// A query is not JSON. No request was sent.
-    #[error("the query is not JSON: {0}")]
+    #[error("the query is not JSON: {0}; see --help for its format")]
     NoJson(serde_json::Error),
     /// The offset at which an import should continue is not the start of a line.
     #[error(
@@ -102,7 +102,7 @@ pub(crate) enum Failure {
     #[error("{count} of the keys up to line {line} were not set; the first is {key:?}: {detail}")]
     ImportRefused { line: u64, count: usize, key: String, detail: String },
     /// Clients saw errors although there was no fault.
-    #[error("clients saw errors during a planned change")]
+    #[error("clients saw errors during a planned change; see the logs of the nodes")]
     ErrorsSeen,
     /// Ctrl-C was pressed.
     #[error("interrupted")]
@@ -122,7 +122,7 @@ pub(crate) enum Failure {
     #[error("the node has failed: {0}")]
     NodeFailed(StartError),
     /// No request of a benchmark succeeded.
-    #[error("no request succeeded")]
+    #[error("no request succeeded; check the cluster with clusterkit status")]
     NothingMeasured,
     /// The interrupted export in the file has another prefix or namespace. The file is unchanged.
     #[error("the interrupted export to {} has another prefix or namespace; omit --resume to start again", file.display())]
@@ -156,17 +156,17 @@ pub(crate) enum Failure {
     #[error("--raw-clients supports only keys; omit it, or use --service kv")]
     RawClientsOfKeys,
     /// A benchmark combines batches with `--ack leader`, which the client does not support.
-    #[error("--batch cannot be used with --ack leader")]
+    #[error("--batch cannot be used with --ack leader; omit one of them")]
     UnconfirmedBatch,
     /// A value is too large. No request was sent.
     #[error("value too large; the maximum is {VALUE_BYTES_MAX} bytes ({} MiB)", VALUE_BYTES_MAX >> 20)]
     ValueTooLarge,
     /// A demo found acknowledged writes that are missing or were applied twice.
-    #[error("acknowledged writes were lost or applied twice")]
+    #[error("acknowledged writes were lost or applied twice; report this as a bug")]
     WritesLost,
     /// The cluster did not reach the awaited state in time.
     #[error("not {wanted} after {waited}: {last}")]
-    WaitedInVain { wanted: &'static str, waited: String, last: String, exit: u8 },
+    WaitTimedOut { wanted: &'static str, waited: String, last: String, exit: u8 },
 }
 
 impl Failure {
@@ -180,7 +180,7 @@ impl Failure {
             | Self::TooFewNodes { .. }
             | Self::UnconfirmedBatch
             | Self::Start(StartError::Settings(_)) => EXIT_USAGE,
-            Self::BrokenOff { source, .. } => source.exit_code(),
+            Self::Resumable { source, .. } => source.exit_code(),
             // The argument was refused before a request was sent.
             Self::Client(Error::InvalidArgument { problem }) if problem.request_id().is_none() => EXIT_USAGE,
             Self::Client(error) if is_unreachable(error) => EXIT_UNREACHABLE,
@@ -188,7 +188,7 @@ impl Failure {
                 EXIT_UNREACHABLE
             }
             Self::Interrupted => EXIT_INTERRUPTED,
-            Self::Negative(exit) | Self::WaitedInVain { exit, .. } => *exit,
+            Self::Negative(exit) | Self::WaitTimedOut { exit, .. } => *exit,
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => 0,
             _ => EXIT_FAILED,
         }
@@ -197,7 +197,7 @@ impl Failure {
     /// Returns whether another process took a port before a node of a test cluster could bind it. The next attempt uses
     /// other ports.
     pub(crate) fn is_port_conflict(&self) -> bool {
-        matches!(self, Self::NodeEnded { obituary } if obituary.contains("cannot listen"))
+        matches!(self, Self::NodeEnded { exit_report } if exit_report.contains("cannot listen"))
     }
 
     /// Returns whether the node could not start or continue because its disk is full.

@@ -23,7 +23,7 @@ pub(crate) const STARTS_MAX: u32 = 3;
 /// Maximum time to wait for a state of the cluster.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Time between two requests for the topology.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum duration of an orderly stop. After that, the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -144,16 +144,16 @@ impl LocalCluster {
 
     /// Disconnects a node from all other nodes. Clients can still reach the node.
     pub(crate) async fn cut_off(&mut self, victim: usize, cut: Cut) -> Result {
-        self.tell_faults(|node, other| cut.between(victim, node, other)).await
+        self.send_faults(|node, other| cut.between(victim, node, other)).await
     }
 
     /// Removes all network faults.
     pub(crate) async fn heal(&mut self) -> Result {
-        self.tell_faults(|_, _| LinkFaults::default()).await
+        self.send_faults(|_, _| LinkFaults::default()).await
     }
 
     /// Sends each node the faults of its links to the other nodes.
-    async fn tell_faults(&mut self, between: impl Fn(usize, usize) -> LinkFaults) -> Result {
+    async fn send_faults(&mut self, between: impl Fn(usize, usize) -> LinkFaults) -> Result {
         for (node, process) in self.nodes.iter_mut().enumerate() {
             let others = self.plans.iter().enumerate().filter(|(other, _)| *other != node);
             let links = others.map(|(other, plan)| (plan.node_addr.clone(), between(node, other))).collect();
@@ -267,8 +267,8 @@ impl LocalCluster {
             if begun.elapsed() > PATIENCE {
                 return Err(waited(wanted));
             }
-            if let Ok((node, status)) = tokio::time::timeout(LOOK_PAUSE, self.next_end()).await {
-                return Err(Failure::NodeEnded { obituary: node.obituary(&status) });
+            if let Ok((node, status)) = tokio::time::timeout(POLL_INTERVAL, self.next_end()).await {
+                return Err(Failure::NodeEnded { exit_report: node.exit_report(&status) });
             }
         }
     }
@@ -291,7 +291,7 @@ pub(crate) fn count_led(topology: &Topology, node: &str) -> usize {
 fn waited(wanted: &'static str) -> Failure {
     let waited = format!("{} s", PATIENCE.as_secs());
     let last = "the cluster has not reached this state".to_owned();
-    Failure::WaitedInVain { wanted, waited, last, exit: EXIT_FAILED }
+    Failure::WaitTimedOut { wanted, waited, last, exit: EXIT_FAILED }
 }
 
 /// Returns the resident memory of a process, in bytes. `proc(5)` has it in KiB.

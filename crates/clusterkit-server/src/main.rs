@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     let exit_code = failure.exit_code();
     // A closed pipe is not an error, since its reader has ended.
     if exit_code != 0 && !matches!(failure, Failure::Negative(_)) {
-        complain(&failure.to_string());
+        print_error(&failure.to_string());
     }
     ExitCode::from(exit_code)
 }
@@ -85,13 +85,13 @@ fn not_a_command(error: &clap::Error) -> ExitCode {
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayVersion
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => drop(error.print()),
-        _ => complain(&format!("{}; see --help", cli::usage_line(error))),
+        _ => print_error(&format!("{}; see --help", cli::usage_line(error))),
     }
     if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS }
 }
 
 /// Prints an error as one line, even if its text has line breaks.
-fn complain(text: &str) {
+fn print_error(text: &str) {
     let lines: Vec<_> = text.lines().map(str::trim).collect();
     eprintln!("error: {}", lines.join(" "));
 }

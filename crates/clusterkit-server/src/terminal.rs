@@ -36,7 +36,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// Writes `text` and a line break to standard output, and flushes it.
-pub(crate) fn say(text: &str) -> io::Result<()> {
+pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{}", text.trim_end_matches('\n'))?;
     out.flush()
@@ -76,14 +76,14 @@ impl Progress {
             write!(out, "\r\x1b[2K{line}")?;
             return out.flush();
         }
-        say(line)
+        print(line)
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
         if is_terminal() && !self.shown.is_empty() {
-            drop(say(""));
+            drop(print(""));
         }
     }
 }

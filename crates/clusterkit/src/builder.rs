@@ -20,7 +20,7 @@ use clusterkit_storage::worker::IoMode;
 #[cfg(any(test, feature = "testing"))]
 use tokio::sync::watch;
 
-use crate::error::{InvalidSettings, OpeningError, StartError};
+use crate::error::{BoxError, InvalidSettings, StartError};
 use crate::handle::ClusterKit;
 use crate::hooks::{AnyHandler, HookConfig, HookResult, NoData, PartitionHandler, PartitionHooks};
 use crate::messages::{self, MessageHandler};
@@ -56,7 +56,7 @@ pub struct Builder {
 
 /// Opens the program's own storage, and returns the damaged replicas.
 pub(crate) type OpenStorage =
-    Box<dyn FnOnce(&Path, &EarlierRun) -> Result<BTreeMap<PartitionId, ReplicaUid>, OpeningError> + Send>;
+    Box<dyn FnOnce(&Path, &EarlierRun) -> Result<BTreeMap<PartitionId, ReplicaUid>, BoxError> + Send>;
 
 /// Information about earlier runs of a node, passed to the function of [`Builder::open_storage`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -407,9 +407,7 @@ impl Builder {
     /// ```
     pub fn open_storage<F>(mut self, step: F) -> Self
     where
-        F: FnOnce(&Path, &EarlierRun) -> Result<BTreeMap<PartitionId, ReplicaUid>, OpeningError>
-            + Send
-            + 'static,
+        F: FnOnce(&Path, &EarlierRun) -> Result<BTreeMap<PartitionId, ReplicaUid>, BoxError> + Send + 'static,
     {
         self.open_storage = Some(Box::new(step));
         self

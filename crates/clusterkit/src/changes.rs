@@ -1,6 +1,6 @@
 //! Administrative changes of the cluster: nodes, number of copies, and lost data.
 
-use clusterkit_core::control::{Applied, Command, relocate};
+use clusterkit_core::control::{Applied, Command, manual_move};
 use clusterkit_core::id::{NodeId, PartitionId};
 
 use crate::error::ChangeError;
@@ -59,14 +59,14 @@ impl<'a> Admin<'a> {
     /// # Errors
     ///
     /// See [`ChangeError`].
-    pub async fn relocate(
+    pub async fn move_partition(
         self,
         partition: PartitionId,
         node: &NodeId,
         kept: &[PartitionId],
     ) -> Result<Applied, ChangeError> {
         let mut outcome = Applied::Unchanged;
-        let commands = relocate(&self.ck.topology(), partition, node, kept)?;
+        let commands = manual_move(&self.ck.topology(), partition, node, kept)?;
         for (index, command) in commands.into_iter().enumerate() {
             match self.ck.shared().change(command).await {
                 // The partition that moves in the other direction may have changed since. The controller

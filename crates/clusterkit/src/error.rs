@@ -147,10 +147,6 @@ impl From<ControlPlaneError> for StartError {
     }
 }
 
-/// Error of the function passed to [`Builder::open_storage`](crate::Builder::open_storage). Its message and
-/// the messages of its sources are shown.
-pub type OpeningError = Box<dyn Error + Send + Sync>;
-
 /// An obstacle to finding or forming the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -171,6 +167,7 @@ pub enum FormingProblem {
 fn unreachable_text(reason: &Unreachable) -> Cow<'static, str> {
     match reason {
         Unreachable::Refused => "nothing listens there".into(),
+        Unreachable::Declined { reason } => format!("the node declined the connection: {reason}").into(),
         Unreachable::TimedOut => "no response".into(),
         Unreachable::NotClusterKit => {
             "not a ClusterKit node; a seed must be the address of a node, such as 10.0.0.1:7000".into()
@@ -192,7 +189,7 @@ fn in_one_line(problems: &[FormingProblem]) -> String {
 #[non_exhaustive]
 pub enum ControlPlaneError {
     /// The control plane ended unexpectedly.
-    #[error("the Raft group ended unexpectedly")]
+    #[error("the Raft group ended unexpectedly; see the log and restart the node")]
     Ended,
     /// The Raft group failed or panicked.
     #[error("{source}")]
@@ -257,7 +254,7 @@ pub enum InvalidSettings {
         max: u32,
     },
     /// A text is longer than 256 bytes or contains control characters.
-    #[error("{text:?} is longer than 256 bytes or contains control characters")]
+    #[error("{text:?} is longer than 256 bytes or contains control characters; use short, printable text")]
     Text {
         /// The first characters of the text.
         text: String,
@@ -325,7 +322,7 @@ pub enum DataDirError {
     },
     /// The node of this data directory never was a member of a cluster. Pass the data directory of a former
     /// member.
-    #[error("{} is not the data directory of a member of a cluster", dir.display())]
+    #[error("{} is not the data directory of a member of a cluster; check the path", dir.display())]
     NoMember {
         /// The data directory.
         dir: PathBuf,
@@ -495,7 +492,7 @@ pub enum ChangeError {
         seconds: u64,
     },
     /// This node has stopped.
-    #[error("this node has stopped")]
+    #[error("this node has stopped; retry on another node")]
     Stopped,
 }
 

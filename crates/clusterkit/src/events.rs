@@ -85,7 +85,7 @@ impl Events {
 
 /// Events were dropped because the subscriber was too slow. Read the topology to get the current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{count} events were lost: this watcher was too slow")]
+#[error("{count} events were lost: this watcher was too slow; read the topology again")]
 pub struct EventsLost {
     /// Number of dropped events.
     pub count: u64,

@@ -422,7 +422,7 @@ pub enum Route {
 
 /// This node did not adopt a version of a partition's record in time. Nothing changed; try again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this node has not adopted version {version} of {partition} yet")]
+#[error("this node has not adopted version {version} of {partition} yet; retry shortly")]
 pub struct NotAdopted {
     /// The partition.
     pub partition: PartitionId,

@@ -65,7 +65,7 @@ pub use self::builder::{
 pub use self::changes::Admin;
 pub use self::error::{
     BoxError, ChangeError, ControlPlaneError, DataDirError, FormingProblem, InvalidSettings, JoinRefusal,
-    OpeningError, StartError,
+    StartError,
 };
 pub use self::events::{ClusterEvent, EVENTS_KEPT, EventId, Events, EventsLost, InvalidEventId};
 pub use self::handle::{ClusterKit, LEAVE_TIMEOUT, NotAdopted, Protocol, Route, TopologyWatch};

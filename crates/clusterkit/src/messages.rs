@@ -110,19 +110,19 @@ pub struct Message {
 pub enum MessageError {
     /// The request was executed, but its response exceeds the size limit of the lane. A retry has the same
     /// result: request less data, or use another lane.
-    #[error("the request was executed, but its response is too large to send")]
+    #[error("the request was executed, but its response is too large to send; request less data")]
     ResponseTooLarge,
     /// The handler on the other node panicked. The request may have been partly executed. Retry only if it
     /// may be executed twice.
-    #[error("the other node failed while executing the request")]
+    #[error("the other node failed while executing the request; see its log")]
     Failed,
     /// The connection broke before the response arrived. The request may or may not have been executed, or
     /// may still be executed. Retry only if it may be executed twice.
-    #[error("the connection broke before the response arrived")]
+    #[error("the connection broke before the response arrived; retry if the request is idempotent")]
     Lost,
     /// The request arrived, but was not executed: the other node is not a member of its cluster yet, or
     /// doesn't know this node yet. Retry after a moment.
-    #[error("the other node is not ready for messages from this node")]
+    #[error("the other node is not ready for messages from this node; retry shortly")]
     NotReady,
     /// Nothing was sent. The reason says whether to retry.
     #[error("the message was not sent")]
@@ -133,7 +133,7 @@ pub enum MessageError {
     },
     /// The request arrived, but was not executed: the program on the other node has no message handler. Do
     /// not retry.
-    #[error("the program on the other node has no message handler")]
+    #[error("the program on the other node has no message handler; set one with `Builder::messages`")]
     NoHandler,
     /// The program on the other node refused the request: its handler returned an error. The program defines
     /// whether anything changed.
@@ -144,7 +144,7 @@ pub enum MessageError {
     },
     /// No response arrived in time. The request may or may not have been executed, or may still be executed.
     /// Retry only if it may be executed twice.
-    #[error("no response arrived in time")]
+    #[error("no response arrived in time; retry if the request is idempotent")]
     TimedOut,
     /// Nothing was sent: the body exceeds the size limit of the lane. Send less data per message.
     #[error("the body has {bytes} bytes; at most {bytes_max} are allowed")]
@@ -155,7 +155,7 @@ pub enum MessageError {
         bytes_max: usize,
     },
     /// Nothing was sent: the node is not in this node's topology. Check the topology again.
-    #[error("the cluster has no node {node}")]
+    #[error("the cluster has no node {node}; use a node of the current topology")]
     UnknownNode {
         /// The unknown node.
         node: NodeId,
@@ -179,7 +179,7 @@ impl MessageError {
             CallError::Remote { code: code::REFUSED, body } => {
                 Self::Refused { reason: String::from_utf8_lossy(&body).into_owned() }
             }
-            CallError::Remote { code: ServiceError::ANSWER_TOO_LARGE, .. } => Self::ResponseTooLarge,
+            CallError::Remote { code: ServiceError::RESPONSE_TOO_LARGE, .. } => Self::ResponseTooLarge,
             CallError::Remote { .. } => Self::Failed,
             CallError::TimedOut => Self::TimedOut,
             CallError::TooLarge { bytes, bytes_max } => Self::TooLarge {

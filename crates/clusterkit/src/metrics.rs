@@ -61,6 +61,13 @@ pub struct DurationHistogram {
     buckets: Vec<(Duration, AtomicU64)>,
 }
 
+impl Default for DurationHistogram {
+    /// Creates a histogram with one bucket, which only counts and sums the durations.
+    fn default() -> Self {
+        Self::new([])
+    }
+}
+
 impl DurationHistogram {
     /// Creates a histogram with a bucket for each of these upper bounds, which must ascend, and one for
     /// longer durations.

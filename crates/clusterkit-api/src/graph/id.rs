@@ -40,7 +40,7 @@ impl ElementId {
     /// Panics if the system has no source of randomness.
     #[must_use]
     pub fn random() -> Self {
-        Self(chance())
+        Self(random_name())
     }
 
     /// Returns a random id in the partition of this id.
@@ -51,13 +51,13 @@ impl ElementId {
     #[must_use]
     pub fn random_beside(&self) -> Self {
         let tag = std::str::from_utf8(tag(self.0.as_bytes())).expect("the tag ends at ASCII braces");
-        Self(format!("{{{tag}}}{}", chance()))
+        Self(format!("{{{tag}}}{}", random_name()))
     }
 }
 
 /// Returns 80 random bits as text. Among a billion ids, the probability of a collision is about one in two
 /// million.
-fn chance() -> String {
+fn random_name() -> String {
     let mut bytes = [0; 10];
     getrandom::fill(&mut bytes).expect("the system has a source of randomness");
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

@@ -111,7 +111,7 @@ pub struct GraphGroup {
     /// The value; null if the query doesn't group by a property.
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub value: PropertyValue,
-    /// The number.
+    /// The number of elements in the group.
     pub count: u64,
 }
 

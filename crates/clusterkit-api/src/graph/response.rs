@@ -55,7 +55,7 @@ pub enum GraphRefusal {
     Exists {
         /// Id of the node or edge.
         id: ElementId,
-        /// Its current CID.
+        /// Current CID of the node or edge.
         cid: Cid,
     },
     /// The node or edge doesn't have the expected CID. Read it and decide again.
@@ -63,11 +63,11 @@ pub enum GraphRefusal {
     Changed {
         /// Id of the node or edge.
         id: ElementId,
-        /// Its current CID.
+        /// Current CID of the node or edge.
         current: Cid,
     },
     /// The namespace has the maximum number of indexes. Delete an index that isn't needed.
-    #[error("a namespace has at most {INDEXES_MAX} indexes")]
+    #[error("a namespace has at most {INDEXES_MAX} indexes; drop one first")]
     IndexesFull,
     /// A label is empty, too long, or has control characters. A retry doesn't help.
     #[error("a label has 1 to {LABEL_BYTES_MAX} bytes without control characters")]
@@ -84,7 +84,7 @@ pub enum GraphRefusal {
     /// A limit is exceeded. A retry doesn't help.
     #[error("{}, not {size}", what.sentence(*limit))]
     TooLarge {
-        /// The limit.
+        /// The limit that is exceeded.
         what: GraphLimit,
         /// The actual size.
         size: u64,

@@ -147,12 +147,12 @@ pub enum KvRefusal {
     #[error("there is no such key")]
     NotFound,
     /// The result is out of the range of an `i64`.
-    #[error("the result doesn't fit into a signed 64-bit number")]
+    #[error("the result doesn't fit into a signed 64-bit number; use a smaller amount")]
     NumberOverflow,
     /// A limit is exceeded. A retry doesn't help, except for an append after the value became smaller.
     #[error("{}, not {size}", what.sentence(*limit))]
     TooLarge {
-        /// The limit.
+        /// The limit that is exceeded.
         what: KvLimit,
         /// The actual size.
         size: u64,

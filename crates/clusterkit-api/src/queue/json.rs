@@ -259,7 +259,7 @@ pub struct QueueReplayed {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct Queues {
-    /// The names.
+    /// The names of the queues.
     pub queues: Vec<String>,
     /// The settings and counts of each queue.
     pub items: Vec<Queue>,
@@ -269,7 +269,7 @@ pub struct Queues {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct Queue {
-    /// The name.
+    /// The name of the queue.
     pub name: String,
     /// The number of jobs in each state.
     #[serde(flatten)]
@@ -284,7 +284,7 @@ pub struct Queue {
     pub rate_limit: Option<QueueRate>,
     /// Number of partitions that share the jobs.
     pub lanes: u32,
-    /// Those partitions.
+    /// The partitions that share the jobs.
     pub partitions: Vec<u32>,
     /// Counts since the queue was created.
     pub totals: JobTotals,
@@ -509,7 +509,7 @@ pub struct QueueSettled {
 pub struct QueueSettledJob {
     /// True unless there is an error.
     pub success: bool,
-    /// The error.
+    /// The reason why the job was not updated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<OperationError>,
 }

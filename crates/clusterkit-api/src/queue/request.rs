@@ -55,7 +55,7 @@ pub struct Settle {
     pub action: SettleAction,
 }
 
-/// What [`Settle`] does.
+/// The action of a [`Settle`] request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SettleAction {
     /// The jobs are done and never come back.
@@ -93,7 +93,7 @@ pub struct ChangeQueue {
     pub action: QueueAction,
 }
 
-/// What [`ChangeQueue`] does.
+/// The action of a [`ChangeQueue`] request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueueAction {
     /// Deletes the queue with all its jobs.
@@ -125,7 +125,7 @@ pub struct ListQueues;
 pub struct ListJobs {
     /// The queue.
     pub queue: QueueName,
-    /// Which jobs.
+    /// The selection of jobs, and the page to return.
     pub page: PeekRequest,
 }
 

@@ -76,7 +76,7 @@ pub enum QueueRefusal {
     LanesInvalid,
     /// The queue has this number of lanes, and not the one that the sender assumed. Choose the lane again and
     /// repeat the command.
-    #[error("the queue has {0} lane(s), not the expected number")]
+    #[error("the queue has {0} lane(s), not the expected number; read its settings and retry")]
     LanesOther(u32),
     /// The queue doesn't exist. A retry helps after a job was added to it.
     #[error("there is no such queue")]
@@ -96,7 +96,7 @@ pub enum QueueRefusal {
     /// A limit is exceeded.
     #[error("{}, not {size}", what.sentence(*limit))]
     TooLarge {
-        /// The limit.
+        /// The limit that is exceeded.
         what: QueueLimit,
         /// The actual size.
         size: u64,

@@ -41,7 +41,7 @@ impl Kv {
             Ok(Part { key, value: Bytes::new() })
         };
         let parts = keys.into_iter().map(part).collect();
-        self.each(parts, |kv, part| kv.read_place(&part.key), Self::get_group).await
+        self.each(parts, |kv, part| kv.read_group_key(&part.key), Self::get_group).await
     }
 
     /// Sets the values of many keys, and returns the new versions in the order of `pairs`. The client writes
@@ -61,15 +61,15 @@ impl Kv {
             Ok(Part { key, value: checked_value(value.into())? })
         };
         let parts = pairs.into_iter().map(part).collect();
-        self.each(parts, |kv, part| kv.write_place(&part.key), Self::put_group).await
+        self.each(parts, |kv, part| kv.write_group_key(&part.key), Self::put_group).await
     }
 
-    /// Groups the parts by `place`, executes `act` for each group concurrently, and returns the results in
+    /// Groups the parts by `group_key`, executes `act` for each group concurrently, and returns the results in
     /// the order of `parts`.
     async fn each<T, F>(
         &self,
         parts: Vec<Result<Part, Error>>,
-        place: impl Fn(&Self, &Part) -> Place,
+        group_key: impl Fn(&Self, &Part) -> GroupKey,
         act: impl Fn(Self, Vec<Part>) -> F,
     ) -> Vec<Result<T, Error>>
     where
@@ -77,15 +77,15 @@ impl Kv {
         F: Future<Output = Vec<Result<T, Error>>> + Send + 'static,
     {
         let mut results: BTreeMap<usize, Result<T, Error>> = BTreeMap::new();
-        let mut places: BTreeMap<Place, Vec<(usize, Part)>> = BTreeMap::new();
+        let mut grouped: BTreeMap<GroupKey, Vec<(usize, Part)>> = BTreeMap::new();
         for (at, part) in parts.into_iter().enumerate() {
             match part {
-                Ok(part) => places.entry(place(self, &part)).or_default().push((at, part)),
+                Ok(part) => grouped.entry(group_key(self, &part)).or_default().push((at, part)),
                 Err(error) => results.extend([(at, Err(error))]),
             }
         }
         let mut running = JoinSet::new();
-        for group in places.into_values().flat_map(groups) {
+        for group in grouped.into_values().flat_map(groups) {
             if running.len() >= BATCH_REQUESTS_MAX
                 && let Some(done) = running.join_next().await
             {
@@ -105,8 +105,8 @@ impl Kv {
         if let [part] = parts.as_slice() {
             return vec![self.get(&part.key).await];
         }
-        let target = match self.read_place(&parts[0].key) {
-            Place::Node(addr) => Target::Node(addr),
+        let target = match self.read_group_key(&parts[0].key) {
+            GroupKey::Node(addr) => Target::Node(addr),
             _ => Target::Any,
         };
         let operations = parts.iter().map(|part| KvOperation::new(KvOperationKind::Get, &part.key)).collect();
@@ -162,26 +162,26 @@ impl Kv {
 
     /// Returns the group of a read. Keys with the same leader are read together, linearizably. With
     /// [`Read::Any`], each key is read separately, so that any replica can respond.
-    fn read_place(&self, key: &Bytes) -> Place {
+    fn read_group_key(&self, key: &Bytes) -> GroupKey {
         let client = &self.scope.client;
-        let Some(partition) = client.partition_of(key) else { return Place::Any };
+        let Some(partition) = client.partition_of(key) else { return GroupKey::Any };
         match self.read {
-            Read::Any => Place::Key(key.clone()),
-            _ => client.shared.cache.leader(partition).map_or(Place::Any, Place::Node),
+            Read::Any => GroupKey::Key(key.clone()),
+            _ => client.shared.cache.leader(partition).map_or(GroupKey::Any, GroupKey::Node),
         }
     }
 
     /// Returns the group of a write: its partition. While the partitions are unknown, each key is written
     /// separately.
-    fn write_place(&self, key: &Bytes) -> Place {
+    fn write_group_key(&self, key: &Bytes) -> GroupKey {
         let partition = self.scope.client.partition_of(key);
-        partition.map_or_else(|| Place::Key(key.clone()), |partition| Place::Partition(partition.0))
+        partition.map_or_else(|| GroupKey::Key(key.clone()), |partition| GroupKey::Partition(partition.0))
     }
 }
 
 /// The common destination of a group of keys.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum GroupKey {
     Any,
     Key(Bytes),
     Node(String),

@@ -39,8 +39,8 @@ impl Cache {
     /// Replaces the topology if `routes` is newer. Returns true if so. Only the follower calls this, so the
     /// topology doesn't change in between.
     pub(super) fn adopt(&self, routes: Routes) -> bool {
-        let is_news = routes.supersedes(&self.routes());
-        if is_news {
+        let is_newer = routes.supersedes(&self.routes());
+        if is_newer {
             let routes = Arc::new(routes);
             self.routes.send_replace(routes.clone());
             let is_ahead = |partition: &PartitionId, learned: &mut Learned| {
@@ -48,7 +48,7 @@ impl Cache {
             };
             lock(&self.learned).retain(is_ahead);
         }
-        is_news
+        is_newer
     }
 
     /// Compares the epoch and the route version in a response with the topology, and requests a newer one if
@@ -65,11 +65,11 @@ impl Cache {
 
     /// Remembers the leader of a partition, unless the topology or an earlier response is at least as new.
     pub(super) fn learn(&self, partition: PartitionId, epoch: u64, leader: &str) {
-        let is_news = self.routes().route(partition).is_some_and(|route| route.epoch < epoch);
+        let is_newer = self.routes().route(partition).is_some_and(|route| route.epoch < epoch);
         let mut learned = lock(&self.learned);
         let is_newest = learned.get(&partition).is_none_or(|known| known.epoch < epoch);
         let has_room = learned.len() < LEARNED_MAX || learned.contains_key(&partition);
-        if is_news && is_newest && has_room {
+        if is_newer && is_newest && has_room {
             learned.insert(partition, Learned { epoch, leader: leader.to_owned() });
         }
     }

@@ -8,7 +8,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::limits::{ATTEMPT_TIMEOUT, DOUBT_AFTER};
+use crate::limits::{ATTEMPT_TIMEOUT, SLOW_AFTER};
 use crate::options::Read;
 
 /// A request, independent of the node that it is sent to.
@@ -89,7 +89,7 @@ impl Call {
             return rest;
         }
         let longest = match &self.kind {
-            CallKind::Read(_) if !self.needs_leader() => DOUBT_AFTER.saturating_mul(1 << failed_nodes.min(8)),
+            CallKind::Read(_) if !self.needs_leader() => SLOW_AFTER.saturating_mul(1 << failed_nodes.min(8)),
             _ => ATTEMPT_TIMEOUT,
         };
         rest.min(longest.min(ATTEMPT_TIMEOUT) + self.wait)

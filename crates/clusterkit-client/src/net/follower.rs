@@ -17,7 +17,7 @@ use super::reply::problem;
 use super::{lock, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
 use crate::limits::{
-    BACKOFF_FIRST, BACKOFF_MAX, CLUSTER_PATIENCE, NEWS_PATIENCE, NEWS_WAIT, TOPOLOGY_GRACE,
+    BACKOFF_FIRST, BACKOFF_MAX, CLUSTER_SWITCH_DELAY, REFRESH_GRACE, REFRESH_WAIT, TOPOLOGY_GRACE,
     TOPOLOGY_INTERVAL_MIN, TOPOLOGY_TIMEOUT, TOPOLOGY_WAIT,
 };
 use crate::plan::{InvalidTopology, Routes, share};
@@ -84,7 +84,7 @@ impl Follower {
             let cache = self.cache.clone();
             tokio::select! {
                 () = self.follow() => {}
-                () = cache.wanted.notified() => self.hasten().await,
+                () = cache.wanted.notified() => self.refresh_now().await,
             }
             self.switch_cluster().await;
             sleep(self.pause()).await;
@@ -94,20 +94,20 @@ impl Follower {
     /// Requests a newer topology from two nodes at once, because one of them may be cut off from the cluster.
     /// The first newer topology counts. Both nodes may hold the request for a while, because a newer topology
     /// is often needed during an election.
-    async fn hasten(&mut self) {
+    async fn refresh_now(&mut self) {
         let addrs = self.cache.addrs();
         let one = self.nodes.any(&addrs);
         let others: Vec<_> = addrs.into_iter().filter(|addr| *addr != one).collect();
         let at = random() % (others.len() as u64).max(1);
         let other = others.get(at as usize).cloned().unwrap_or_else(|| one.clone());
-        let ask = async |addr: String| (self.poll(&addr, Some(NEWS_WAIT)).await, addr);
+        let ask = async |addr: String| (self.poll(&addr, Some(REFRESH_WAIT)).await, addr);
         let mut asked: FuturesUnordered<_> = [one, other].map(ask).into_iter().collect();
         let (mut found, mut patience, mut failures) = (None, TOPOLOGY_TIMEOUT, self.failures + 1);
         while found.is_none()
             && let Ok(Some((polled, addr))) = timeout(patience, asked.next()).await
         {
-            if let Ok(is_news) = polled {
-                (found, patience, failures) = (is_news.then_some(addr), NEWS_PATIENCE, 0);
+            if let Ok(is_newer) = polled {
+                (found, patience, failures) = (is_newer.then_some(addr), REFRESH_GRACE, 0);
             }
         }
         drop(asked);
@@ -160,7 +160,7 @@ impl Follower {
     /// Switches to another cluster that responds at the known addresses, if no node of this cluster has
     /// responded for a while.
     async fn switch_cluster(&self) {
-        if lock(&self.foreign).as_ref().is_none_or(|(since, _)| since.elapsed() < CLUSTER_PATIENCE) {
+        if lock(&self.foreign).as_ref().is_none_or(|(since, _)| since.elapsed() < CLUSTER_SWITCH_DELAY) {
             return;
         }
         for addr in self.cache.addrs() {
@@ -185,9 +185,9 @@ impl Follower {
                     return Err(PollError::Foreign("the node belongs to another cluster".into()));
                 }
                 lock(&self.foreign).take();
-                let is_news = self.cache.adopt(routes);
+                let is_newer = self.cache.adopt(routes);
                 self.nodes.keep(&self.cache.addrs());
-                Ok(is_news)
+                Ok(is_newer)
             }
             Err(InvalidTopology::NotFormed) => Err(PollError::Failed(AttemptError::NotFormed)),
             Err(error) => Err(PollError::Foreign(error.into())),

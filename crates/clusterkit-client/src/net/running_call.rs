@@ -16,7 +16,7 @@ use super::reply::{AttemptOutcome, Reply, classify};
 use super::session_pool::RequestNumber;
 use super::{Shared, lock, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, Problem};
-use crate::limits::{DOUBT_AFTER, DOUBT_AGAIN, NODE_TIMEOUT_MAX};
+use crate::limits::{NODE_TIMEOUT_MAX, SLOW_AFTER, SLOW_CHECK_INTERVAL};
 use crate::options::Read;
 use crate::plan::{AttemptResult, Choice, NextStep, RetryPolicy, choose, parse_session, request_text};
 
@@ -98,7 +98,7 @@ impl Shared {
     async fn superseded(&self, addr: &str, led: Option<PartitionId>, wait: Duration) {
         let leads_no_more = |partition| self.cache.leader(partition).is_some_and(|leader| leader != addr);
         let mut routes = self.cache.routes.subscribe();
-        let mut patience = DOUBT_AFTER + wait;
+        let mut patience = SLOW_AFTER + wait;
         loop {
             if self.cache.routes().dead.contains(addr) || led.is_some_and(leads_no_more) {
                 return;
@@ -108,7 +108,7 @@ impl Shared {
                 Ok(Err(_)) => return std::future::pending().await,
                 Err(_) => {
                     self.cache.wanted.notify_one();
-                    patience = DOUBT_AGAIN;
+                    patience = SLOW_CHECK_INTERVAL;
                 }
             }
         }

@@ -440,7 +440,7 @@ pub enum Rejected {
         node: NodeId,
     },
     /// The cluster has not formed yet. Retry later.
-    #[error("the cluster has not formed yet")]
+    #[error("the cluster has not formed yet; retry when enough nodes have started")]
     NotFormed,
     /// No replica except the leader can lead. The record gets a new version, so that the stopped leader
     /// resumes.
@@ -558,7 +558,7 @@ pub enum InvalidReason {
     #[error("a registration lists at most {DAMAGED_REPLICAS_MAX} damaged replicas")]
     TooManyDamaged,
     /// The cluster already has the maximum number of nodes.
-    #[error("the cluster already has the maximum of 1024 nodes")]
+    #[error("the cluster already has the maximum of 1024 nodes; remove one first")]
     TooManyNodes,
     /// The weight is out of range.
     #[error("a weight must be between 1 and 1000")]

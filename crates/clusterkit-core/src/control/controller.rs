@@ -244,7 +244,7 @@ impl Controller {
     /// the node repeats it until the partition's record shows the change.
     pub fn handle_reports(&mut self, now: Instant, reports: impl IntoIterator<Item = Report>) {
         for report in reports {
-            self.dirty |= self.reports.hear(now, &self.state.topology, report);
+            self.dirty |= self.reports.handle_report(now, &self.state.topology, report);
         }
         self.step(now);
     }
@@ -256,7 +256,7 @@ impl Controller {
     pub fn handle_resigned(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, leader: &NodeId) {
         let leads = |record: &Partition| record.epoch == epoch && record.is_led_by(leader);
         if self.state.topology.partition(partition).is_some_and(leads) {
-            self.reports.relieve(now, partition, leader.clone());
+            self.reports.pause_relief(now, partition, leader.clone());
         }
     }
 
@@ -305,7 +305,7 @@ impl Controller {
         let passed = (self.detector.gone(now), self.is_settled(now), given_up);
         self.dirty |= self.reports.handle_timeout(self.looked_at, now);
         self.dirty |= self.elections.handle_timeout(self.looked_at, now);
-        if self.elections.has_old_answers(now) {
+        if self.elections.has_stale_positions(now) {
             self.ask_positions(now);
         }
         self.dirty |= passed != self.passed;
@@ -356,7 +356,7 @@ impl Controller {
 
     fn ask_positions(&mut self, now: Instant) {
         let patience = self.config.position_timeout;
-        for (node, partitions) in self.elections.questions(now, &self.state.topology, patience) {
+        for (node, partitions) in self.elections.position_requests(now, &self.state.topology, patience) {
             self.actions.push_back(Action::AskPositions { node, partitions });
         }
     }
@@ -420,7 +420,7 @@ impl Controller {
                 Command::Revoke { partition, .. } if facts.stalled.contains_key(partition) => {
                     let record = self.state.topology.partition(*partition);
                     if let Some(leader) = record.and_then(|record| record.leader.clone()) {
-                        self.reports.relieve(now, *partition, leader);
+                        self.reports.pause_relief(now, *partition, leader);
                     }
                 }
                 Command::SetLiveness { changes } => {

@@ -100,13 +100,13 @@ pub(super) type Asked = BTreeMap<PartitionId, PartitionVersion>;
 
 impl Elections {
     /// Returns the requests to send now, for each node.
-    pub(super) fn questions(
+    pub(super) fn position_requests(
         &mut self,
         now: Instant,
         topology: &Topology,
         patience: Duration,
     ) -> BTreeMap<NodeId, Asked> {
-        let mut questions: BTreeMap<_, Asked> = BTreeMap::new();
+        let mut position_requests: BTreeMap<_, Asked> = BTreeMap::new();
         let mut earlier = core::mem::take(&mut self.asked);
         for record in &topology.partitions {
             let electors = replicas_to_ask(topology, record);
@@ -121,13 +121,13 @@ impl Elections {
                 continue;
             }
             for node in electors.keys() {
-                questions.entry(node.clone()).or_default().insert(record.id, record.version);
+                position_requests.entry(node.clone()).or_default().insert(record.id, record.version);
             }
             let (epoch, version, statuses) = (record.epoch, record.version, BTreeMap::new());
             let request = PositionRequest { epoch, version, electors, statuses, deadline: now + patience };
             self.asked.insert(record.id, request);
         }
-        questions
+        position_requests
     }
 
     /// Handles a response of `node`. Returns true if it completes the request for a partition.
@@ -140,12 +140,12 @@ impl Elections {
     ) -> bool {
         let mut decided = false;
         for (partition, version) in asked {
-            let Some(question) = self.asked.get_mut(partition) else { continue };
-            let is_of_run = question.electors.get(node).is_some_and(|asked| asked.incarnation == incarnation);
+            let Some(request) = self.asked.get_mut(partition) else { continue };
+            let is_of_run = request.electors.get(node).is_some_and(|asked| asked.incarnation == incarnation);
             let Some(position) = positions.get(partition).copied() else { continue };
-            if question.version == *version && is_of_run && !question.statuses.contains_key(node) {
-                question.statuses.insert(node.clone(), MemberStatus { incarnation, position });
-                decided |= question.is_complete();
+            if request.version == *version && is_of_run && !request.statuses.contains_key(node) {
+                request.statuses.insert(node.clone(), MemberStatus { incarnation, position });
+                decided |= request.is_complete();
             }
         }
         decided
@@ -162,17 +162,17 @@ impl Elections {
     }
 
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
-        let times = self.asked.values().flat_map(|question| [question.deadline, question.again_at()]);
+        let times = self.asked.values().flat_map(|request| [request.deadline, request.again_at()]);
         times.filter(|time| *time > now).min()
     }
 
     /// Returns true if some nodes must be asked again.
-    pub(super) fn has_old_answers(&self, now: Instant) -> bool {
-        self.asked.values().any(|question| question.again_at() <= now)
+    pub(super) fn has_stale_positions(&self, now: Instant) -> bool {
+        self.asked.values().any(|request| request.again_at() <= now)
     }
 
     /// Returns true if the deadline of a request has passed since `earlier`.
     pub(super) fn handle_timeout(&self, earlier: Instant, now: Instant) -> bool {
-        self.asked.values().any(|question| question.deadline > earlier && question.deadline <= now)
+        self.asked.values().any(|request| request.deadline > earlier && request.deadline <= now)
     }
 }

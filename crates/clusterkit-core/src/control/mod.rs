@@ -9,16 +9,16 @@ mod check;
 mod command;
 mod controller;
 mod departure;
-mod doubt;
 mod election;
 mod form;
 mod loss;
+mod manual_move;
 mod pauses;
 mod reconcile;
 mod recover;
-mod relocate;
 mod reports;
 mod state;
+mod taint;
 mod voters;
 
 pub use self::check::InvalidState;
@@ -28,9 +28,9 @@ pub use self::command::{
 pub use self::controller::{Action, Controller, ControllerConfig};
 pub use self::departure::{DrainBlocker, drain_blocker};
 pub use self::form::{FirstTable, MemberIndex};
+pub use self::manual_move::manual_move;
 pub use self::reconcile::{Declined, ElectionStatuses, Limits, ReconcileInput, reconcile};
 pub use self::recover::RecoveredData;
-pub use self::relocate::relocate;
 pub use self::state::ControlState;
 pub use self::voters::{VoterSet, VoterStep, next_voter_step, voters_wanted};
 

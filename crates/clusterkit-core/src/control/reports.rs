@@ -42,7 +42,7 @@ pub(super) struct Reports {
 
 impl Reports {
     /// Handles a report. Returns true if it contains new information.
-    pub(super) fn hear(&mut self, now: Instant, topology: &Topology, report: Report) -> bool {
+    pub(super) fn handle_report(&mut self, now: Instant, topology: &Topology, report: Report) -> bool {
         if !topology.awaits(&report, topology.replication_factor_effective()) {
             return false;
         }
@@ -64,7 +64,7 @@ impl Reports {
 
     /// Notes that `leader` has lost, or is about to lose, the leadership because it made no progress or
     /// resigned, and starts a pause.
-    pub(super) fn relieve(&mut self, now: Instant, partition: PartitionId, leader: NodeId) {
+    pub(super) fn pause_relief(&mut self, now: Instant, partition: PartitionId, leader: NodeId) {
         self.stalled.remove(&partition);
         self.relief_pauses.begin(now, partition);
         self.relieved.insert(partition, leader);

@@ -21,7 +21,7 @@ mod entry;
 mod form;
 mod hooks;
 mod losses;
-mod relocate;
+mod manual_move;
 mod rules;
 mod stopping;
 

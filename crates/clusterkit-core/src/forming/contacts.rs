@@ -5,13 +5,13 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{BACKOFF_MAX, BEAT, CANDIDATES_MAX, SEEDS_MAX};
+use super::{BACKOFF_MAX, CANDIDATES_MAX, SEEDS_MAX, TICK};
 use crate::time::Instant;
 
 /// Maximum number of addresses that are not seeds. Further ones are ignored until others are forgotten.
 const HINTS_MAX: usize = CANDIDATES_MAX * 2;
 /// Number of intervals after which a greeting without an outcome counts as lost.
-const LOST_AFTER_BEATS: u32 = 5;
+const LOST_AFTER_TICKS: u32 = 5;
 
 /// Addresses to greet. Seeds are kept; other addresses are forgotten when no node mentions them any more.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl GreetingSchedule {
     /// Handles a response from `addr` of the node whose own address is `node_addr`. If the two differ, `addr`
     /// is an alias and is greeted only occasionally.
     pub(super) fn answered(&mut self, now: Instant, addr: &str, node_addr: &str) {
-        let pause = if addr == node_addr { BEAT / 2 } else { BACKOFF_MAX };
+        let pause = if addr == node_addr { TICK / 2 } else { BACKOFF_MAX };
         if let Some(contact) = self.by_addr.get_mut(addr) {
             contact.next_at = now + pause;
             contact.failures = 0;
@@ -109,7 +109,7 @@ impl GreetingSchedule {
         let mut due: Vec<_> = due.map(|(addr, contact)| (contact.next_at, addr.clone())).collect();
         due.sort();
         due.truncate(count);
-        let lost_at = now + BEAT * LOST_AFTER_BEATS;
+        let lost_at = now + TICK * LOST_AFTER_TICKS;
         for (_, addr) in &due {
             self.greet_at(lost_at, addr);
         }

@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+use crate::hash::{MIX_INCREMENT, mix};
+
 /// Seeded random number generator splitmix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number
 /// generators", 2014). Good enough for timers; never used for keys or ids.
 #[derive(Debug)]
@@ -29,10 +31,9 @@ impl Jitter {
     }
 
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        let drawn = mix(self.0);
+        self.0 = self.0.wrapping_add(MIX_INCREMENT);
+        drawn
     }
 }
 

@@ -79,7 +79,7 @@ pub const SEEDS_MAX: usize = 128;
 /// that a node casts.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Interval between greetings.
-const BEAT: Duration = SEARCH_INTERVAL;
+const TICK: Duration = SEARCH_INTERVAL;
 /// Silence after which a candidate is ignored. If it were much longer, nodes might vote for a node that has
 /// stopped.
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -88,7 +88,7 @@ const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const GREETS_PER_BEAT_MAX: usize = 16;
 
 const _: () = assert!(
-    (CANDIDATES_MAX / GREETS_PER_BEAT_MAX) as u128 * BEAT.as_millis() * 3 / 2
+    (CANDIDATES_MAX / GREETS_PER_BEAT_MAX) as u128 * TICK.as_millis() * 3 / 2
         <= CANDIDATE_TIMEOUT.as_millis()
 );
 
@@ -124,7 +124,7 @@ pub struct ClusterFormation {
     /// own.
     vote_count: u32,
     vote_again_at: Instant,
-    beat_at: Instant,
+    tick_at: Instant,
     greets_left: usize,
     /// Start of the current wait for candidates, or for the votes of the other members.
     waiting_since: Instant,
@@ -172,13 +172,13 @@ impl ClusterFormation {
             started_at: now,
             vote_count: 0,
             vote_again_at: now,
-            beat_at: now,
+            tick_at: now,
             greets_left: GREETS_PER_BEAT_MAX,
             waiting_since: now,
             config,
         };
         forming.peers.pin(forming.vote.as_ref());
-        forming.beat(now);
+        forming.tick(now);
         forming
     }
 
@@ -200,11 +200,11 @@ impl ClusterFormation {
             return;
         }
         if let Some(problem) = self.foreign(&greeting) {
-            self.put_off(now, from_addr);
+            self.postpone(now, from_addr);
             return self.report(now, problem);
         }
         self.contacts.answered(now, from_addr, &greeting.candidate.node_addr);
-        self.hear(now, greeting);
+        self.record_greeting(now, greeting);
         self.decide(now);
         self.greet(now);
     }
@@ -216,13 +216,14 @@ impl ClusterFormation {
         if self.formed.is_some() {
             return;
         }
-        let failing_since = self.put_off(now, addr);
+        let failing_since = self.postpone(now, addr);
         let addr = addr.to_string();
         match why {
             Unreachable::NotClusterKit => self.report(now, SearchProblem::NotClusterKit { addr }),
             Unreachable::OtherCluster { name } => {
                 self.report(now, SearchProblem::ClusterNameDiffers { addr, theirs: name });
             }
+            Unreachable::Declined { reason } => self.report(now, SearchProblem::Declined { addr, reason }),
             Unreachable::Refused | Unreachable::TimedOut => {
                 if failing_since.is_some_and(|since| self.is_overdue(now, since)) {
                     self.report(now, SearchProblem::NoAnswer { addr });
@@ -249,8 +250,8 @@ impl ClusterFormation {
     /// Handles the passage of time. May be called early or late.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.now = self.now.max(now);
-        if self.formed.is_none() && now >= self.beat_at {
-            self.beat(now);
+        if self.formed.is_none() && now >= self.tick_at {
+            self.tick(now);
         }
     }
 
@@ -262,7 +263,7 @@ impl ClusterFormation {
     /// Returns when [`Self::handle_timeout`] should be called, or `None` once the cluster has formed.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.formed.is_none().then_some(self.beat_at)
+        self.formed.is_none().then_some(self.tick_at)
     }
 
     /// Returns the greeting to send for [`Action::Greet`] and in response to every greeting.
@@ -281,8 +282,8 @@ impl ClusterFormation {
 
     /// Schedules the next greeting to `addr` after a pause, which grows with each failure.
     /// Returns since when the address has not responded.
-    fn put_off(&mut self, now: Instant, addr: &str) -> Option<Instant> {
-        let pause = backoff(BEAT, self.contacts.failures(addr), BACKOFF_MAX);
+    fn postpone(&mut self, now: Instant, addr: &str) -> Option<Instant> {
+        let pause = backoff(TICK, self.contacts.failures(addr), BACKOFF_MAX);
         self.contacts.failed(now, addr, self.jitter.upper_half(pause))
     }
 
@@ -299,7 +300,7 @@ impl ClusterFormation {
     }
 
     /// Handles a greeting from another node with the same cluster name.
-    fn hear(&mut self, now: Instant, greeting: Greeting) {
+    fn record_greeting(&mut self, now: Instant, greeting: Greeting) {
         let until = now + CANDIDATE_TIMEOUT;
         // A node that only joins has nothing to report that it doesn't send by itself, and there may be many such
         // nodes.
@@ -310,14 +311,14 @@ impl ClusterFormation {
             self.contacts.mention(now, &candidate.node_addr, until);
         }
         if let Some(cluster) = greeting.formed {
-            self.hear_cluster(now, cluster, &greeting.candidate);
+            self.record_cluster(now, cluster, &greeting.candidate);
         } else if let Some(theirs) = greeting.expect
             && self.config.expect.is_some_and(|ours| ours != theirs)
         {
             let Candidate { node, node_addr: addr, .. } = greeting.candidate.clone();
             self.report(now, SearchProblem::ExpectDiffers { node, addr, theirs });
         }
-        self.peers.hear(now, greeting);
+        self.peers.record_greeting(now, greeting);
         if let Some((node, addrs)) = self.peers.clash(now) {
             self.report(now, SearchProblem::NodeIdClash { node, addrs });
         }
@@ -325,10 +326,10 @@ impl ClusterFormation {
 
     /// Handles the report of an existing cluster with the same name. It is either the cluster that this node
     /// voted for, or one to join.
-    fn hear_cluster(&mut self, now: Instant, cluster: ClusterId, teller: &Candidate) {
+    fn record_cluster(&mut self, now: Instant, cluster: ClusterId, sender: &Candidate) {
         let voted = self.vote.as_ref().map(|vote| vote.cluster_id(&self.config.cluster_name));
         if let Some(ours) = self.config.cluster.filter(|ours| *ours != cluster) {
-            let addr = teller.node_addr.clone();
+            let addr = sender.node_addr.clone();
             return self.report(now, SearchProblem::ClusterIdDiffers { addr, ours, theirs: cluster });
         }
         if voted == Some(cluster) {
@@ -336,10 +337,10 @@ impl ClusterFormation {
         }
         let known = self.existing(now).filter(|existing| existing.cluster == cluster);
         let heard_since = known.map_or(now, |existing| existing.heard_since);
-        self.existing = Some(Existing { cluster, member: teller.clone(), heard_since, heard_at: now });
-        if self.joined_at.is_none_or(|at| now.since(at) >= BEAT) {
+        self.existing = Some(Existing { cluster, member: sender.clone(), heard_since, heard_at: now });
+        if self.joined_at.is_none_or(|at| now.since(at) >= TICK) {
             self.joined_at = Some(now);
-            self.outbox.join = Some((teller.node_addr.clone(), cluster));
+            self.outbox.join = Some((sender.node_addr.clone(), cluster));
         }
     }
 
@@ -363,7 +364,7 @@ impl ClusterFormation {
         let Some(vote) = self.next_vote(now) else { return };
         // If nodes hear each other only at times, every vote of one node can be a reason for another node to cast
         // its own. So pauses between own votes grow and contain random jitter.
-        let pause = backoff(BEAT, self.vote_count, BACKOFF_MAX);
+        let pause = backoff(TICK, self.vote_count, BACKOFF_MAX);
         self.vote_count = self.vote_count.saturating_add(1);
         self.vote_again_at = now + self.jitter.upper_half(pause);
         assert!(self.casting.is_none(), "one vote at a time");
@@ -416,8 +417,8 @@ impl ClusterFormation {
         self.outbox.form(cluster, vote.members.clone());
     }
 
-    fn beat(&mut self, now: Instant) {
-        self.beat_at = now + self.jitter.around(BEAT);
+    fn tick(&mut self, now: Instant) {
+        self.tick_at = now + self.jitter.around(TICK);
         self.greets_left = GREETS_PER_BEAT_MAX;
         self.peers.expire(now);
         for addr in self.peers.pinned_addrs() {
@@ -535,6 +536,11 @@ pub enum Action {
 /// Why a greeting got no valid response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unreachable {
+    /// The node at the address declined the connection, for example because its version is too different.
+    Declined {
+        /// Reason that the node gave.
+        reason: String,
+    },
     /// The service at the address is not ClusterKit.
     NotClusterKit,
     /// The node at the address belongs to a cluster with another name.

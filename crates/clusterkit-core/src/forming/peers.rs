@@ -30,7 +30,7 @@ struct Peer {
     candidate: Candidate,
     expect: Option<u32>,
     heard_at: Instant,
-    hears_me: bool,
+    knows_me: bool,
     /// Vote with the highest round that the node has ever shown.
     vote: Option<Vote>,
 }
@@ -41,7 +41,7 @@ impl Peers {
     }
 
     /// Handles a greeting. A node that only joins and has never voted is not a candidate.
-    pub(super) fn hear(&mut self, now: Instant, greeting: Greeting) {
+    pub(super) fn record_greeting(&mut self, now: Instant, greeting: Greeting) {
         let key = key(&greeting.candidate);
         let shown = greeting.vote.filter(|vote| vote.is_cast_by(&greeting.candidate));
         let counts = greeting.expect.is_some() || shown.is_some();
@@ -52,7 +52,7 @@ impl Peers {
         let peer = Peer {
             expect: greeting.expect,
             heard_at: now,
-            hears_me: greeting.known.contains(&self.me),
+            knows_me: greeting.known.contains(&self.me),
             // A late greeting can't replace a newer vote. Of two votes in one round, the first one counts.
             vote: shown.into_iter().chain(before).max_by_key(|vote| vote.round),
             candidate: greeting.candidate,
@@ -194,7 +194,7 @@ impl Peer {
 
     /// Returns true if both nodes hear each other and expect the same number of nodes.
     fn is_mutual(&self, now: Instant, expect: u32) -> bool {
-        self.hears_me && self.expect == Some(expect) && self.is_fresh(now)
+        self.knows_me && self.expect == Some(expect) && self.is_fresh(now)
     }
 }
 

@@ -40,6 +40,14 @@ pub enum SearchProblem {
         /// Name of the other node's cluster.
         theirs: String,
     },
+    /// The node at this address declines connections, for example because its version is too different.
+    #[error("the node at {addr} declined the connection: {reason}; check its version and its log")]
+    Declined {
+        /// Address of the node.
+        addr: String,
+        /// Reason that the node gave.
+        reason: String,
+    },
     /// A node expects a different number of nodes and is ignored. Set the same number on all nodes.
     #[error(
         "node {node} at {addr} expects {theirs} nodes to form the cluster, but this node expects another number; use the same number on all nodes"

@@ -322,10 +322,10 @@ mod tests {
     #[test]
     fn a_missing_member_is_greeted_in_every_interval() {
         let mut search = search(None);
-        for beat in 0..50 {
-            let now = at(200 * beat);
+        for tick in 0..50 {
+            let now = at(200 * tick);
             search.handle_members(now, ControllerContact::IsController, &missing(&["b"]));
-            assert!(search.poll_greets(now).contains(&"b:1".to_string()), "beat {beat}");
+            assert!(search.poll_greets(now).contains(&"b:1".to_string()), "beat {tick}");
             search.handle_unreachable(now, "b:1");
         }
     }

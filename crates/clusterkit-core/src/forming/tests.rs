@@ -67,7 +67,7 @@ fn hello_of_cluster(name: char, cluster: ClusterId) -> Greeting {
     Greeting { formed: Some(cluster), ..hello(name, "") }
 }
 
-fn hear(node: &mut ClusterFormation, millis: u64, greeting: Greeting) {
+fn record_greeting(node: &mut ClusterFormation, millis: u64, greeting: Greeting) {
     node.handle_greeting(at(millis), "client:5", greeting);
 }
 
@@ -111,8 +111,8 @@ fn join(name: char, cluster: ClusterId) -> Action {
 /// actions.
 fn voter(round: u64) -> ClusterFormation {
     let mut node = node_with(config('a', Some(3)), Some(vote(round, "abc")));
-    hear(&mut node, 0, hello('b', "ac"));
-    hear(&mut node, 0, hello('c', "ab"));
+    record_greeting(&mut node, 0, hello('b', "ac"));
+    record_greeting(&mut node, 0, hello('c', "ab"));
     assert_eq!(decisions(&mut node), []);
     node
 }
@@ -136,7 +136,7 @@ fn first_vote_waits_for_objections() {
     pass_until(&mut node, 1_225);
     assert_eq!(actions(&mut node), [persist(1, "a")]);
     let mut node = node_with(config, None);
-    hear(&mut node, 900, recall("a", "blue"));
+    record_greeting(&mut node, 900, recall("a", "blue"));
     pass_until(&mut node, 3_899);
     assert_eq!(decisions(&mut node), [join('x', ClusterId(7))]);
 }
@@ -144,8 +144,8 @@ fn first_vote_waits_for_objections() {
 #[test]
 fn recall_for_another_node_or_cluster_name_is_ignored() {
     let mut node = node_with(config('a', Some(3)), None);
-    hear(&mut node, 10, recall("b", "blue"));
-    hear(&mut node, 10, recall("a", "green"));
+    record_greeting(&mut node, 10, recall("b", "blue"));
+    record_greeting(&mut node, 10, recall("a", "green"));
     assert_eq!(actions(&mut node), []);
 }
 
@@ -163,7 +163,7 @@ fn first_vote_waits_until_every_seed_was_asked_but_not_for_ever() {
     let mut node = start();
     node.handle_unreachable(at(5), "b:1", Unreachable::Refused);
     assert_eq!(decisions(&mut node), []);
-    hear(&mut node, 6, hello_of_cluster('c', ClusterId(7)));
+    record_greeting(&mut node, 6, hello_of_cluster('c', ClusterId(7)));
     assert_eq!(decisions(&mut node), [join('c', ClusterId(7))]);
     let mut node = start();
     pass_until(&mut node, 2_999);
@@ -177,7 +177,7 @@ fn cluster_that_admits_no_nodes_is_reported() {
     let mut node = node_with(config('a', Some(1)), Some(vote(1, "ab")));
     for millis in (0..4_000).step_by(100) {
         pass_until(&mut node, millis);
-        hear(&mut node, millis, hello_of_cluster('x', ClusterId(7)));
+        record_greeting(&mut node, millis, hello_of_cluster('x', ClusterId(7)));
     }
     let Candidate { node: member, node_addr: addr, .. } = candidate('x');
     let problem = SearchProblem::ClusterUnavailable { cluster: ClusterId(7), node: member, addr };
@@ -189,16 +189,16 @@ fn cluster_that_admits_no_nodes_is_reported() {
 fn node_that_may_belong_to_one_cluster_forms_none_and_joins_no_other() {
     let ours = ClusterId(7);
     let mut node = node_with(Config { cluster: Some(ours), ..config('a', Some(3)) }, None);
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(1, "abc")));
-    hear(&mut node, 10, hello_with_vote('c', "ab", vote(1, "abc")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(1, "abc")));
+    record_greeting(&mut node, 10, hello_with_vote('c', "ab", vote(1, "abc")));
     assert_eq!(decisions(&mut node), []);
     let theirs = ClusterId(8);
-    hear(&mut node, 20, hello_of_cluster('x', theirs));
+    record_greeting(&mut node, 20, hello_of_cluster('x', theirs));
     let differs = SearchProblem::ClusterIdDiffers { addr: addr('x'), ours, theirs };
     assert_eq!(decisions(&mut node), [Action::Report(differs)]);
     pass_until(&mut node, 4_000);
     assert_eq!(decisions(&mut node), []);
-    hear(&mut node, 4_000, hello_of_cluster('x', ours));
+    record_greeting(&mut node, 4_000, hello_of_cluster('x', ours));
     assert_eq!(decisions(&mut node), [join('x', ours)]);
     let mut lonely = node_with(Config { cluster: Some(ours), ..config('a', Some(1)) }, None);
     pass_until(&mut lonely, 4_000);
@@ -214,9 +214,9 @@ fn restarted_single_node_forms_the_same_cluster_at_once() {
 #[test]
 fn vote_names_exactly_the_expected_number_of_nodes() {
     let mut node = node();
-    hear(&mut node, 10, hello('c', "ab"));
+    record_greeting(&mut node, 10, hello('c', "ab"));
     assert_eq!(decisions(&mut node), []);
-    hear(&mut node, 20, hello('b', "ac"));
+    record_greeting(&mut node, 20, hello('b', "ac"));
     assert_eq!(decisions(&mut node), [persist(1, "abc")]);
 }
 
@@ -224,15 +224,15 @@ fn vote_names_exactly_the_expected_number_of_nodes() {
 fn vote_names_the_lowest_ids_if_there_are_more_candidates() {
     let mut node = node_with(config('b', Some(3)), None);
     for (name, known) in [('d', "bc"), ('a', "c")] {
-        hear(&mut node, 10, hello(name, known));
+        record_greeting(&mut node, 10, hello(name, known));
     }
     assert_eq!(decisions(&mut node), []);
     // Now a hears from b too. Node c has sent no greeting, so it doesn't count.
-    hear(&mut node, 20, hello('a', "bcd"));
+    record_greeting(&mut node, 20, hello('a', "bcd"));
     assert_eq!(decisions(&mut node), [persist(1, "abd")]);
     let mut late = node_with(config('d', Some(3)), None);
     for (name, known) in [('a', "bcd"), ('c', "abd"), ('b', "acd")] {
-        hear(&mut late, 10, hello(name, known));
+        record_greeting(&mut late, 10, hello(name, known));
     }
     pass_until(&mut late, 2_000);
     assert_eq!(decisions(&mut late), [persist(1, "acd")], "the node voted before it heard from b");
@@ -242,36 +242,36 @@ fn vote_names_the_lowest_ids_if_there_are_more_candidates() {
 fn node_outside_the_voted_set_waits_and_joins() {
     let mut node = node_with(config('d', Some(2)), None);
     for (name, known) in [('a', "bd"), ('b', "ad")] {
-        hear(&mut node, 10, Greeting { expect: Some(2), ..hello(name, "") });
-        hear(&mut node, 11, Greeting { expect: Some(2), ..hello(name, known) });
+        record_greeting(&mut node, 10, Greeting { expect: Some(2), ..hello(name, "") });
+        record_greeting(&mut node, 11, Greeting { expect: Some(2), ..hello(name, known) });
     }
     // The node heard only from a at first, and voted for both of them. The set of a and b replaces that vote.
     assert_eq!(decisions(&mut node), [persist(1, "ad")]);
     node.handle_vote_durable(at(20), 1);
-    hear(&mut node, 30, Greeting { expect: Some(2), ..hello_with_vote('a', "bd", vote(2, "ab")) });
+    record_greeting(&mut node, 30, Greeting { expect: Some(2), ..hello_with_vote('a', "bd", vote(2, "ab")) });
     assert_eq!(decisions(&mut node), []);
     let cluster = vote(2, "ab").cluster_id("blue");
-    hear(&mut node, 40, hello_of_cluster('b', cluster));
+    record_greeting(&mut node, 40, hello_of_cluster('b', cluster));
     assert_eq!(decisions(&mut node), [join('b', cluster)]);
 }
 
 #[test]
 fn candidate_that_does_not_hear_this_node_does_not_count() {
     let mut node = node();
-    hear(&mut node, 10, hello('b', "ac"));
-    hear(&mut node, 20, hello('c', "b"));
+    record_greeting(&mut node, 10, hello('b', "ac"));
+    record_greeting(&mut node, 20, hello('c', "b"));
     assert_eq!(decisions(&mut node), []);
-    hear(&mut node, 30, hello('c', "ab"));
+    record_greeting(&mut node, 30, hello('c', "ab"));
     assert_eq!(decisions(&mut node), [persist(1, "abc")]);
 }
 
 #[test]
 fn candidate_that_fell_silent_does_not_count() {
     let mut node = node();
-    hear(&mut node, 10, hello('b', "ac"));
+    record_greeting(&mut node, 10, hello('b', "ac"));
     pass_until(&mut node, 3_011);
     decisions(&mut node);
-    hear(&mut node, 3_011, hello('c', "ab"));
+    record_greeting(&mut node, 3_011, hello('c', "ab"));
     assert_eq!(decisions(&mut node), []);
     assert_eq!(node.greeting().known, candidates("c"));
 }
@@ -279,8 +279,8 @@ fn candidate_that_fell_silent_does_not_count() {
 #[test]
 fn vote_is_shown_only_when_it_is_durable() {
     let mut node = node();
-    hear(&mut node, 10, hello('b', "ac"));
-    hear(&mut node, 10, hello('c', "ab"));
+    record_greeting(&mut node, 10, hello('b', "ac"));
+    record_greeting(&mut node, 10, hello('c', "ab"));
     assert_eq!(decisions(&mut node), [persist(1, "abc")]);
     assert_eq!(node.greeting().vote, None);
     node.handle_vote_durable(at(20), 7);
@@ -296,8 +296,8 @@ fn vote_is_shown_only_when_it_is_durable() {
 #[test]
 fn vote_of_another_node_is_adopted_before_casting_an_own_one() {
     let mut node = node();
-    hear(&mut node, 10, hello('c', "abd"));
-    hear(&mut node, 20, hello_with_vote('d', "abc", vote(4, "acd")));
+    record_greeting(&mut node, 10, hello('c', "abd"));
+    record_greeting(&mut node, 20, hello_with_vote('d', "abc", vote(4, "acd")));
     assert_eq!(decisions(&mut node), [persist(4, "acd")]);
 }
 
@@ -306,11 +306,11 @@ fn of_many_shown_votes_the_highest_round_is_adopted() {
     let mut node = node_with(config('a', Some(2)), None);
     let greeting = |name, vote| Greeting { expect: Some(2), ..hello_with_vote(name, "", vote) };
     for (name, vote) in [('b', vote(3, "ab")), ('d', vote(5, "ad")), ('c', vote(5, "ac"))] {
-        hear(&mut node, 10, greeting(name, vote));
+        record_greeting(&mut node, 10, greeting(name, vote));
     }
     // A vote can be adopted as soon as all its members hear from this node. Node c is the first one.
     for (name, shown) in [('c', vote(5, "ac")), ('d', vote(5, "ad")), ('b', vote(3, "ab"))] {
-        hear(&mut node, 20, Greeting { known: candidates("a"), ..greeting(name, shown) });
+        record_greeting(&mut node, 20, Greeting { known: candidates("a"), ..greeting(name, shown) });
     }
     assert_eq!(decisions(&mut node), [persist(5, "ac")]);
 }
@@ -318,20 +318,20 @@ fn of_many_shown_votes_the_highest_round_is_adopted() {
 #[test]
 fn vote_for_a_node_that_is_not_heard_is_not_adopted() {
     let mut node = node();
-    hear(&mut node, 10, hello_with_vote('b', "acx", vote(1, "abx")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "acx", vote(1, "abx")));
     assert_eq!(decisions(&mut node), []);
     // The new vote is in a higher round, so that b has evidence and can adopt it.
-    hear(&mut node, 20, hello('c', "ab"));
+    record_greeting(&mut node, 20, hello('c', "ab"));
     assert_eq!(decisions(&mut node), [persist(2, "abc")]);
 }
 
 #[test]
 fn vote_with_an_outdated_address_is_not_adopted() {
     let mut node = node();
-    hear(&mut node, 10, hello('c', "ab"));
+    record_greeting(&mut node, 10, hello('c', "ab"));
     let moved = Candidate { node_addr: "elsewhere:1".to_string(), ..candidate('b') };
     let greeting = hello_with_vote('b', "ac", vote(1, "abc"));
-    hear(&mut node, 20, Greeting { candidate: moved.clone(), ..greeting });
+    record_greeting(&mut node, 20, Greeting { candidate: moved.clone(), ..greeting });
     let members = vec![candidate('a'), moved, candidate('c')];
     assert_eq!(decisions(&mut node), [Action::PersistVote(Vote { round: 2, members })]);
 }
@@ -342,8 +342,8 @@ fn invalid_vote_is_ignored() {
     let twice = Vote { round: 1, members: candidates("abb") };
     for invalid in [vote(0, "abc"), vote(1, "acd"), unsorted, twice] {
         let mut node = node();
-        hear(&mut node, 10, hello('c', "ab"));
-        hear(&mut node, 20, hello_with_vote('b', "ac", invalid));
+        record_greeting(&mut node, 10, hello('c', "ab"));
+        record_greeting(&mut node, 20, hello_with_vote('b', "ac", invalid));
         assert_eq!(decisions(&mut node), [persist(1, "abc")]);
     }
 }
@@ -351,37 +351,37 @@ fn invalid_vote_is_ignored() {
 #[test]
 fn unanimous_vote_forms_the_cluster() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(2, "abc")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(2, "abc")));
     assert_eq!(decisions(&mut node), []);
-    hear(&mut node, 20, hello_with_vote('c', "ab", vote(2, "abc")));
+    record_greeting(&mut node, 20, hello_with_vote('c', "ab", vote(2, "abc")));
     assert_eq!(actions(&mut node), [formed(2, "abc")]);
 }
 
 #[test]
 fn durable_vote_counts_regardless_of_its_age() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(2, "abc")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(2, "abc")));
     pass_until(&mut node, 60_000);
     let waiting = SearchProblem::VotesMissing { round: 2, nodes: vec![candidate('c').node] };
     assert_eq!(decisions(&mut node), [Action::Report(waiting)]);
-    hear(&mut node, 60_001, hello_with_vote('c', "ab", vote(2, "abc")));
+    record_greeting(&mut node, 60_001, hello_with_vote('c', "ab", vote(2, "abc")));
     assert_eq!(actions(&mut node), [formed(2, "abc")]);
 }
 
 #[test]
 fn late_greeting_does_not_replace_a_newer_vote() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(2, "abc")));
-    hear(&mut node, 20, hello_with_vote('b', "ac", vote(1, "bcd")));
-    hear(&mut node, 30, hello('b', "ac"));
-    hear(&mut node, 40, hello_with_vote('c', "ab", vote(2, "abc")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(2, "abc")));
+    record_greeting(&mut node, 20, hello_with_vote('b', "ac", vote(1, "bcd")));
+    record_greeting(&mut node, 30, hello('b', "ac"));
+    record_greeting(&mut node, 40, hello_with_vote('c', "ab", vote(2, "abc")));
     assert_eq!(decisions(&mut node), [formed(2, "abc")]);
 }
 
 #[test]
 fn vote_is_replaced_if_a_member_has_another_one_in_the_same_round() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(2, "bcd")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(2, "bcd")));
     assert_eq!(decisions(&mut node), [persist(3, "abc")]);
     assert_eq!(
         node.greeting().vote,
@@ -395,14 +395,14 @@ fn vote_is_replaced_if_a_member_has_another_one_in_the_same_round() {
 #[test]
 fn vote_is_replaced_by_a_members_vote_in_a_higher_round() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(9, "abc")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(9, "abc")));
     assert_eq!(decisions(&mut node), [persist(9, "abc")]);
 }
 
 #[test]
 fn vote_is_kept_if_a_member_has_one_in_a_lower_round() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(1, "bcd")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(1, "bcd")));
     pass_until(&mut node, 2_000);
     assert_eq!(decisions(&mut node), []);
 }
@@ -410,15 +410,15 @@ fn vote_is_kept_if_a_member_has_one_in_a_lower_round() {
 #[test]
 fn vote_is_kept_if_a_node_outside_the_set_votes_differently() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_with_vote('0', "abc", vote(5, "0ab")));
+    record_greeting(&mut node, 10, hello_with_vote('0', "abc", vote(5, "0ab")));
     assert_eq!(decisions(&mut node), []);
     // A node with the same name and another disk is not a member: the old b may have formed the cluster.
     let replaced = Candidate { store: StoreId(1), ..candidate('b') };
     let members = vec![candidate('a'), replaced.clone(), candidate('c')];
     let greeting = hello_with_vote('b', "ac", Vote { round: 5, members });
     pass_until(&mut node, 4_000);
-    hear(&mut node, 4_000, Greeting { candidate: replaced, ..greeting });
-    hear(&mut node, 4_000, hello('c', "ab"));
+    record_greeting(&mut node, 4_000, Greeting { candidate: replaced, ..greeting });
+    record_greeting(&mut node, 4_000, hello('c', "ab"));
     let waiting =
         SearchProblem::VotesMissing { round: 2, nodes: vec![candidate('b').node, candidate('c').node] };
     assert_eq!(decisions(&mut node), [Action::Report(waiting)]);
@@ -428,7 +428,7 @@ fn vote_is_kept_if_a_node_outside_the_set_votes_differently() {
 fn own_votes_after_the_first_are_delayed() {
     let mut node = voter(2);
     for round in 2..4 {
-        hear(&mut node, 10, hello_with_vote('b', "ac", vote(round * 10, "bcd")));
+        record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(round * 10, "bcd")));
         let casts = decisions(&mut node);
         if round == 2 {
             assert_eq!(casts, [persist(21, "abc")]);
@@ -446,8 +446,8 @@ fn recovered_vote_counts_after_a_restart() {
     let mut node = node_with(config('a', Some(3)), Some(vote(4, "abc")));
     assert_eq!(greets(&mut node), ["b:1", "c:1"], "members are greeted even without seeds");
     assert_eq!(node.greeting().vote, Some(vote(4, "abc")));
-    hear(&mut node, 10, hello_with_vote('b', "ac", vote(4, "abc")));
-    hear(&mut node, 20, hello_with_vote('c', "ab", vote(4, "abc")));
+    record_greeting(&mut node, 10, hello_with_vote('b', "ac", vote(4, "abc")));
+    record_greeting(&mut node, 20, hello_with_vote('c', "ab", vote(4, "abc")));
     assert_eq!(decisions(&mut node), [formed(4, "abc")]);
 }
 
@@ -462,11 +462,11 @@ fn recovered_vote_of_another_disk_is_ignored() {
 #[test]
 fn cluster_of_the_own_vote_is_formed_and_another_one_is_joined() {
     let mut node = voter(2);
-    hear(&mut node, 10, hello_of_cluster('c', vote(2, "abc").cluster_id("blue")));
+    record_greeting(&mut node, 10, hello_of_cluster('c', vote(2, "abc").cluster_id("blue")));
     assert_eq!(actions(&mut node), [formed(2, "abc")]);
     let mut node = voter(2);
     let other = vote(3, "abc").cluster_id("blue");
-    hear(&mut node, 10, hello_of_cluster('c', other));
+    record_greeting(&mut node, 10, hello_of_cluster('c', other));
     assert_eq!(decisions(&mut node), [join('c', other)]);
 }
 
@@ -474,7 +474,7 @@ fn cluster_of_the_own_vote_is_formed_and_another_one_is_joined() {
 fn join_is_repeated_at_most_once_in_each_interval() {
     let mut node = node();
     for (millis, expect) in [(10, 1), (11, 0), (209, 0), (210, 1), (500, 1)] {
-        hear(&mut node, millis, hello_of_cluster('x', ClusterId(7)));
+        record_greeting(&mut node, millis, hello_of_cluster('x', ClusterId(7)));
         assert_eq!(decisions(&mut node), vec![join('x', ClusterId(7)); expect], "at {millis}");
     }
 }
@@ -482,11 +482,11 @@ fn join_is_repeated_at_most_once_in_each_interval() {
 #[test]
 fn node_that_can_join_a_cluster_does_not_vote() {
     let mut node = node();
-    hear(&mut node, 10, hello_of_cluster('x', ClusterId(7)));
+    record_greeting(&mut node, 10, hello_of_cluster('x', ClusterId(7)));
     assert_eq!(decisions(&mut node), [join('x', ClusterId(7))]);
     for millis in (100..=3_100).step_by(200) {
-        hear(&mut node, millis, hello('b', "ac"));
-        hear(&mut node, millis, hello('c', "ab"));
+        record_greeting(&mut node, millis, hello('b', "ac"));
+        record_greeting(&mut node, millis, hello('c', "ab"));
         assert_eq!(decisions(&mut node), if millis > 3_010 { vec![persist(1, "abc")] } else { vec![] });
     }
 }
@@ -494,19 +494,19 @@ fn node_that_can_join_a_cluster_does_not_vote() {
 #[test]
 fn node_without_expect_only_joins() {
     let mut node = node_with(config('a', None), None);
-    hear(&mut node, 10, hello('b', "ac"));
-    hear(&mut node, 20, hello_with_vote('c', "ab", vote(1, "abc")));
+    record_greeting(&mut node, 10, hello('b', "ac"));
+    record_greeting(&mut node, 20, hello_with_vote('c', "ab", vote(1, "abc")));
     pass_until(&mut node, 10_000);
     assert_eq!(decisions(&mut node), []);
-    hear(&mut node, 10_001, hello_of_cluster('b', ClusterId(7)));
+    record_greeting(&mut node, 10_001, hello_of_cluster('b', ClusterId(7)));
     assert_eq!(decisions(&mut node), [join('b', ClusterId(7))]);
 }
 
 #[test]
 fn node_that_only_joins_is_not_a_candidate() {
     let mut node = node();
-    hear(&mut node, 10, hello('b', "ac"));
-    hear(&mut node, 20, Greeting { expect: None, ..hello('c', "ab") });
+    record_greeting(&mut node, 10, hello('b', "ac"));
+    record_greeting(&mut node, 20, Greeting { expect: None, ..hello('c', "ab") });
     assert_eq!(decisions(&mut node), []);
     assert_eq!(node.greeting().known, candidates("b"));
 }
@@ -519,7 +519,7 @@ fn state_machine_only_responds_after_the_cluster_has_formed() {
     assert_eq!(greeting.formed, Some(vote(1, "a").cluster_id("blue")));
     assert_eq!(node.poll_timeout(), None);
     node.handle_timeout(at(500));
-    hear(&mut node, 500, hello_of_cluster('b', ClusterId(7)));
+    record_greeting(&mut node, 500, hello_of_cluster('b', ClusterId(7)));
     node.handle_unreachable(at(500), "b:1", Unreachable::NotClusterKit);
     assert_eq!(actions(&mut node), []);
     assert_eq!(node.greeting(), greeting);
@@ -528,12 +528,12 @@ fn state_machine_only_responds_after_the_cluster_has_formed() {
 #[test]
 fn greeting_with_another_cluster_name_or_expect_is_reported_once_and_ignored() {
     let mut node = node();
-    hear(&mut node, 10, hello('b', "ac"));
+    record_greeting(&mut node, 10, hello('b', "ac"));
     let four = Greeting { expect: Some(4), ..hello('c', "ab") };
     let green = Greeting { cluster_name: "green".to_string(), ..hello('d', "ab") };
     for millis in [20, 30] {
-        hear(&mut node, millis, four.clone());
-        hear(&mut node, millis, green.clone());
+        record_greeting(&mut node, millis, four.clone());
+        record_greeting(&mut node, millis, green.clone());
     }
     node.handle_unreachable(at(40), "e:1", Unreachable::OtherCluster { name: "red".to_string() });
     let differs = |name, theirs: &str| {
@@ -560,10 +560,10 @@ fn problem_that_lasts_is_reported_once_a_minute() {
 fn node_does_not_vote_while_two_nodes_have_the_same_name() {
     let mut node = node();
     let twin = Candidate { store: StoreId(1), node_addr: "twin:1".to_string(), ..candidate('c') };
-    hear(&mut node, 10, hello('c', "ab"));
-    hear(&mut node, 20, Greeting { candidate: twin, ..hello('c', "ab") });
-    hear(&mut node, 2_000, hello('c', "ab"));
-    hear(&mut node, 2_000, hello('b', "ac"));
+    record_greeting(&mut node, 10, hello('c', "ab"));
+    record_greeting(&mut node, 20, Greeting { candidate: twin, ..hello('c', "ab") });
+    record_greeting(&mut node, 2_000, hello('c', "ab"));
+    record_greeting(&mut node, 2_000, hello('b', "ac"));
     let addrs = vec!["twin:1".to_string(), addr('c')];
     let clash = SearchProblem::NodeIdClash { node: candidate('c').node, addrs };
     assert_eq!(decisions(&mut node), [Action::Report(clash)]);
@@ -576,7 +576,7 @@ fn node_does_not_vote_while_two_nodes_have_the_same_name() {
 fn another_node_with_the_own_name_is_reported() {
     let mut node = node();
     let twin = Candidate { store: StoreId(1), node_addr: "twin:1".to_string(), ..candidate('a') };
-    hear(&mut node, 10, Greeting { candidate: twin, ..hello('a', "bc") });
+    record_greeting(&mut node, 10, Greeting { candidate: twin, ..hello('a', "bc") });
     let addrs = vec!["twin:1".to_string(), addr('a')];
     let clash = SearchProblem::NodeIdClash { node: candidate('a').node, addrs };
     assert_eq!(decisions(&mut node), [Action::Report(clash)]);
@@ -585,9 +585,9 @@ fn another_node_with_the_own_name_is_reported() {
 #[test]
 fn copied_data_directory_is_reported_and_ignored() {
     let mut node = node();
-    hear(&mut node, 10, hello('b', "ac"));
+    record_greeting(&mut node, 10, hello('b', "ac"));
     let copy = Candidate { store: candidate('a').store, ..candidate('c') };
-    hear(&mut node, 20, Greeting { candidate: copy, ..hello('c', "ab") });
+    record_greeting(&mut node, 20, Greeting { candidate: copy, ..hello('c', "ab") });
     let (store, node_id) = (candidate('a').store, candidate('c').node);
     let clash = SearchProblem::StoreClash { store, node: node_id, addr: addr('c') };
     assert_eq!(decisions(&mut node), [Action::Report(clash)]);
@@ -608,7 +608,7 @@ fn own_address_among_the_seeds_is_harmless() {
 #[test]
 fn candidates_known_to_other_nodes_are_greeted() {
     let mut node = node();
-    hear(&mut node, 10, hello('b', "acd"));
+    record_greeting(&mut node, 10, hello('b', "acd"));
     assert_eq!(greets(&mut node), ["b:1", "c:1", "d:1"]);
     assert_eq!(node.greeting().known, candidates("b"), "only b has sent a greeting");
     // No node mentions these addresses any more.
@@ -680,7 +680,7 @@ fn of_too_many_candidates_the_lowest_ids_are_remembered() {
         node_addr: alloc::format!("n{i}:1"),
     };
     for i in (0..CANDIDATES_MAX + 50).rev() {
-        hear(&mut node, 10, Greeting { candidate: named(i), ..hello('x', "") });
+        record_greeting(&mut node, 10, Greeting { candidate: named(i), ..hello('x', "") });
     }
     let known = node.greeting().known;
     assert_eq!(known, (0..CANDIDATES_MAX).map(named).collect::<Vec<_>>());
@@ -691,7 +691,7 @@ fn waiting_for_candidates_is_reported() {
     let mut node = node();
     for millis in (100..4_000).step_by(500) {
         pass_until(&mut node, millis);
-        hear(&mut node, millis, hello('b', "a"));
+        record_greeting(&mut node, millis, hello('b', "a"));
     }
     let heard = vec![candidate('a').node, candidate('b').node];
     let waiting = SearchProblem::CandidatesMissing { expect: 3, heard };

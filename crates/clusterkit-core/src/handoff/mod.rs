@@ -21,7 +21,7 @@
 mod call;
 mod config;
 mod notes;
-mod places;
+mod slots;
 mod stages;
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,7 @@ pub use self::call::{
 };
 pub use self::config::{HookConfig, InvalidConfig};
 use self::notes::DurableReplicaList;
-use self::places::{HookSlots, SlotPriority};
+use self::slots::{HookSlots, SlotPriority};
 use self::stages::{LeasePhase, LedEpoch, PendingStage, ReplicaStages, ReplicaStep, RequiredRole};
 use crate::id::{Epoch, Incarnation, NodeId, PartitionId, ReplicaUid};
 use crate::time::Instant;
@@ -61,11 +61,11 @@ pub struct HookScheduler {
     /// Partitions whose hook is running, by token.
     running: BTreeMap<Token, PartitionId>,
     /// Slots of the running hooks whose number is limited, and the partitions that wait for a slot.
-    places: HookSlots,
+    slots: HookSlots,
     /// Partitions with a stage in progress. Only these have timers.
     attempting: BTreeSet<PartitionId>,
     /// Partitions that this node should lead and doesn't serve yet.
-    opening: BTreeSet<PartitionId>,
+    pending_leases: BTreeSet<PartitionId>,
     stopping: bool,
     /// See [`leading_at_once`](Self::leading_at_once).
     leads_at_once: bool,
@@ -90,7 +90,7 @@ impl HookScheduler {
         assert_eq!(config.check(), Ok(()), "the configuration must be valid");
         let replicas = recovered.iter().map(|(partition, uid)| (*partition, ReplicaStages::new(*uid, false)));
         Self {
-            places: HookSlots::new(config.copies_max),
+            slots: HookSlots::new(config.copies_max),
             config,
             me,
             incarnation,
@@ -99,7 +99,7 @@ impl HookScheduler {
             notes: DurableReplicaList::new(recovered),
             running: BTreeMap::new(),
             attempting: BTreeSet::new(),
-            opening: BTreeSet::new(),
+            pending_leases: BTreeSet::new(),
             stopping: false,
             leads_at_once: false,
             token_last: Token(0),
@@ -145,7 +145,7 @@ impl HookScheduler {
     /// Handles the outcome of the hook call with `token`.
     pub fn handle_outcome(&mut self, now: Instant, token: Token, outcome: Outcome) {
         let Some(partition) = self.running.remove(&token) else { return };
-        self.places.leave(partition);
+        self.slots.leave(partition);
         let role = self.role_of(partition);
         let stages = self.replicas.get_mut(&partition).expect("a running hook has a replica");
         let attempt = stages.attempt.as_mut().expect("a running hook has a stage in progress");
@@ -215,12 +215,12 @@ impl HookScheduler {
 
     /// Handles the time returned by [`poll_timeout`](Self::poll_timeout).
     pub fn handle_timeout(&mut self, now: Instant) {
-        let timed: BTreeSet<_> = self.attempting.union(&self.opening).copied().collect();
+        let timed: BTreeSet<_> = self.attempting.union(&self.pending_leases).copied().collect();
         for partition in timed {
-            self.judge(now, partition);
+            self.check_overrun(now, partition);
             self.advance(now, partition);
         }
-        self.places.handle_timeout(now);
+        self.slots.handle_timeout(now);
         self.start_waiting(now);
         self.save();
     }
@@ -235,9 +235,10 @@ impl HookScheduler {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let attempts = self.attempts().filter_map(|attempt| self.wake_at(attempt));
-        let opening = self.opening.iter().filter_map(|partition| self.replicas[partition].opening);
-        let late = opening.map(|opening| opening.late_at);
-        attempts.chain(late).chain(self.places.poll_timeout()).min()
+        let pending_lease =
+            self.pending_leases.iter().filter_map(|partition| self.replicas[partition].pending_lease);
+        let late = pending_lease.map(|pending_lease| pending_lease.late_at);
+        attempts.chain(late).chain(self.slots.poll_timeout()).min()
     }
 
     fn attempts(&self) -> impl Iterator<Item = &PendingStage> {
@@ -259,7 +260,7 @@ impl HookScheduler {
     /// stage needs no timer and is not late.
     fn is_held_back(&self, attempt: &PendingStage) -> bool {
         let stopped = self.stopping && !attempt.call.stage().is_urgent() && attempt.run.is_none();
-        stopped || self.places.waits(attempt.call.partition())
+        stopped || self.slots.waits(attempt.call.partition())
     }
 
     /// Returns the reports that are true now and that the partition records wait for, in the order of the
@@ -336,11 +337,11 @@ impl HookScheduler {
         // Progress is valid only until the replica joins the in-sync set or the partition loses its leader.
         // Afterwards the replica has to catch up again.
         stages.caught_up = stages.caught_up.filter(|_| matches!(role, RequiredRole::Learn { .. }));
-        stages.watch_opening(now, &role, &self.config);
-        if stages.opening.is_some() {
-            self.opening.insert(partition)
+        stages.track_pending_lease(now, &role, &self.config);
+        if stages.pending_lease.is_some() {
+            self.pending_leases.insert(partition)
         } else {
-            self.opening.remove(&partition)
+            self.pending_leases.remove(&partition)
         };
         let step = stages.next(partition, &role);
         if self.keeps_running(now, partition, &step) {
@@ -377,7 +378,7 @@ impl HookScheduler {
 
     fn forget_attempt(&mut self, partition: PartitionId) {
         self.attempting.remove(&partition);
-        self.places.wait_no_more(partition);
+        self.slots.cancel_wait(partition);
         if let Some(stages) = self.replicas.get_mut(&partition) {
             stages.attempt = None;
         }
@@ -408,7 +409,7 @@ impl HookScheduler {
         if stages.attempt.as_ref().is_none_or(|attempt| !attempt.call.is_like(&call)) {
             stages.attempt = Some(PendingStage::new(now, call, &self.config));
             self.attempting.insert(partition);
-            self.places.wait_no_more(partition);
+            self.slots.cancel_wait(partition);
         }
     }
 
@@ -426,12 +427,12 @@ impl HookScheduler {
             return;
         }
         if let Some(need) = self.need(partition, stage) {
-            if !self.places.has_room(need) {
-                return self.places.wait(partition, need);
+            if !self.slots.has_room(need) {
+                return self.slots.wait(partition, need);
             }
-            self.places.take(partition, need, now + self.config.deadline_of(stage));
+            self.slots.take(partition, need, now + self.config.deadline_of(stage));
         }
-        self.places.wait_no_more(partition);
+        self.slots.cancel_wait(partition);
         let token = self.next_token();
         let stages = self.replicas.get_mut(&partition).expect("a stage belongs to a replica");
         let attempt = stages.attempt.as_mut().expect("the caller has begun the stage");
@@ -457,7 +458,7 @@ impl HookScheduler {
     }
 
     fn start_waiting(&mut self, now: Instant) {
-        while let Some(partition) = self.places.next() {
+        while let Some(partition) = self.slots.next() {
             self.advance(now, partition);
         }
     }
@@ -483,7 +484,7 @@ impl HookScheduler {
             HookCall::Release { uid, .. } => {
                 self.notes.wanted.remove(&(partition, *uid));
                 self.replicas.remove(&partition);
-                self.opening.remove(&partition);
+                self.pending_leases.remove(&partition);
             }
             call => {
                 stages.complete(call);
@@ -492,14 +493,14 @@ impl HookScheduler {
         }
     }
 
-    fn judge(&mut self, now: Instant, partition: PartitionId) {
+    fn check_overrun(&mut self, now: Instant, partition: PartitionId) {
         let attempt = self.replicas.get(&partition).and_then(|stages| stages.attempt.as_ref());
         if attempt.is_none_or(|attempt| self.is_held_back(attempt)) {
             return;
         }
         let stages = self.replicas.get_mut(&partition);
         let Some(attempt) = stages.and_then(|stages| stages.attempt.as_mut()) else { return };
-        let late = attempt.judge(now);
+        let late = attempt.check_overrun(now);
         let stage = attempt.call.stage();
         if let Some(run) = &mut attempt.run
             && run.abort_at.take_if(|at| *at <= now).is_some()

@@ -97,7 +97,7 @@ pub(super) struct ReplicaStages {
     /// Epoch of the leader from which the replica caught up, and the number of lapses at that time.
     pub(super) caught_up: Option<(Epoch, u64)>,
     pub(super) led: Option<LedEpoch>,
-    pub(super) opening: Option<PendingLease>,
+    pub(super) pending_lease: Option<PendingLease>,
     given_up: Option<AbandonedEpoch>,
     pub(super) attempt: Option<PendingStage>,
 }
@@ -155,14 +155,14 @@ impl ReplicaStages {
     }
 
     /// Measures the time until a lease is opened, and gives up the leadership if it takes too long.
-    pub(super) fn watch_opening(&mut self, now: Instant, role: &RequiredRole, config: &HookConfig) {
+    pub(super) fn track_pending_lease(&mut self, now: Instant, role: &RequiredRole, config: &HookConfig) {
         self.given_up = self.given_up.take().filter(|given_up| role.leads(given_up.epoch));
         let Some(epoch) = self.unopened(role) else {
-            self.opening = None;
+            self.pending_lease = None;
             return;
         };
-        if self.opening.is_none_or(|opening| opening.epoch != epoch) {
-            self.opening = Some(PendingLease { epoch, late_at: now + self.time_to_open(config) });
+        if self.pending_lease.is_none_or(|pending_lease| pending_lease.epoch != epoch) {
+            self.pending_lease = Some(PendingLease { epoch, late_at: now + self.time_to_open(config) });
         }
         if let Some(reason) = self.reason_to_give_up(now, epoch) {
             self.give_up(epoch, reason);
@@ -185,8 +185,8 @@ impl ReplicaStages {
     /// Returns true if `epoch` was already waiting for its lease, if the replica is not prepared, or if an
     /// earlier epoch is not sealed.
     fn is_held_up(&self, epoch: Epoch) -> bool {
-        let opening = self.opening.is_some_and(|opening| opening.epoch == epoch);
-        opening || !self.prepared || self.led.as_ref().is_some_and(|led| led.epoch != epoch)
+        let pending_lease = self.pending_lease.is_some_and(|pending_lease| pending_lease.epoch == epoch);
+        pending_lease || !self.prepared || self.led.as_ref().is_some_and(|led| led.epoch != epoch)
     }
 
     /// Returns the sum of the deadlines of all stages that remain until the lease opens.
@@ -203,7 +203,7 @@ impl ReplicaStages {
                 && attempt.is_of(epoch)
                 && matches!(attempt.call.stage(), Stage::Prepare | Stage::Activate)
         });
-        let late = self.opening.is_some_and(|opening| opening.late_at <= now);
+        let late = self.pending_lease.is_some_and(|pending_lease| pending_lease.late_at <= now);
         let in_time = || String::from("it was not called in time, or took too long");
         attempt.map(PendingStage::reason).or_else(|| late.then(in_time))
     }
@@ -216,7 +216,7 @@ impl ReplicaStages {
         if let Some(attempt) = activation {
             attempt.decline(&reason);
         }
-        self.opening = None;
+        self.pending_lease = None;
         self.given_up = Some(AbandonedEpoch { epoch, reason });
     }
 
@@ -454,7 +454,7 @@ impl PendingStage {
     }
 
     /// Checks the deadline. Returns true if the stage has just become late.
-    pub(super) fn judge(&mut self, now: Instant) -> bool {
+    pub(super) fn check_overrun(&mut self, now: Instant) -> bool {
         if self.overdue_since.is_some() || now < self.deadline {
             return false;
         }

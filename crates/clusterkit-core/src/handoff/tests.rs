@@ -15,8 +15,8 @@ use crate::topology::{
 };
 
 mod giving_up;
-mod places;
 mod sealing;
+mod slots;
 
 const P: PartitionId = PartitionId(0);
 

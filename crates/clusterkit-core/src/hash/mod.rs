@@ -128,5 +128,16 @@ pub(crate) fn big_endian(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |value, &byte| (value << 8) | u64::from(byte))
 }
 
+/// Increment of the SplitMix64 state for each number.
+pub(crate) const MIX_INCREMENT: u64 = 0x9E37_79B9_7F4A_7C15;
+
+/// Finaliser of SplitMix64: every bit of the input affects every bit of the output.
+pub(crate) fn mix(value: u64) -> u64 {
+    let value = value.wrapping_add(MIX_INCREMENT);
+    let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    value ^ (value >> 31)
+}
+
 #[cfg(test)]
 mod tests;

@@ -117,7 +117,7 @@ impl Detector {
         incarnation: Incarnation,
         unanswered: Duration,
     ) {
-        self.update(now, node, |watch| watch.hear(now, incarnation, unanswered));
+        self.update(now, node, |watch| watch.record_heartbeat(now, incarnation, unanswered));
     }
 
     /// Handles a connection to `node` that was reset or refused, here or on another node. This is a hint,
@@ -154,7 +154,7 @@ impl Detector {
         self.advance(now);
         self.wake_at = now + self.config.tick();
         for (node, watch) in &mut self.watched {
-            watch.judge(now, &self.config);
+            watch.update_liveness(now, &self.config);
             if watch.wants_report(now, &self.config) {
                 self.unreported.insert(node.clone());
             }

@@ -69,7 +69,7 @@ impl Watch {
 
     /// Handles a heartbeat. The silence of the node ends at the time of the last response that the node
     /// received.
-    pub(super) fn hear(&mut self, now: Instant, incarnation: Incarnation, unanswered: Duration) {
+    pub(super) fn record_heartbeat(&mut self, now: Instant, incarnation: Incarnation, unanswered: Duration) {
         let has_stopped = self.verdict == Liveness::Stopped && incarnation == self.member.incarnation;
         if incarnation < self.member.incarnation || has_stopped {
             return;
@@ -139,7 +139,7 @@ impl Watch {
     }
 
     /// Marks the node as suspect or dead if it has been silent for too long.
-    pub(super) fn judge(&mut self, now: Instant, config: &Config) {
+    pub(super) fn update_liveness(&mut self, now: Instant, config: &Config) {
         let silence = now.since(self.heard_at);
         if silence >= self.silence_max(config) {
             self.die(now);

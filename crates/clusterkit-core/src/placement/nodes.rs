@@ -9,6 +9,7 @@ use core::ops::{Index, IndexMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{PartitionPlacement, PlacementNode, PlacementState};
+use crate::hash::mix;
 use crate::id::NodeId;
 use crate::limits::WEIGHT_MAX;
 
@@ -177,12 +178,4 @@ impl Counted {
 fn named(row: &PartitionPlacement) -> impl Iterator<Item = &NodeId> {
     let target = row.busy.iter().map(|(_, target)| target);
     row.replicas.iter().chain(target)
-}
-
-/// Finaliser of SplitMix64: every bit of the input affects every bit of the output.
-pub(super) fn mix(value: u64) -> u64 {
-    let value = value.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    value ^ (value >> 31)
 }

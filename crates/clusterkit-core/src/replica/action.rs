@@ -253,7 +253,7 @@ pub enum ProposeError {
     #[error("the partition is being handed over to another leader; retry shortly")]
     HandingOver,
     /// Another replica leads the partition, or there is no leader. Retry at the leader.
-    #[error("this node does not lead the partition in epoch {epoch}")]
+    #[error("this node does not lead the partition in epoch {epoch}; retry on the leader")]
     NotLeader {
         /// Leader, if known.
         leader: Option<NodeId>,
@@ -274,7 +274,7 @@ pub enum ProposeError {
     #[error("a session can't be opened with ack leader; use ack quorum or all")]
     SessionNeedsQuorum,
     /// The payload exceeds the size limit. Split it.
-    #[error("the payload has {bytes} bytes, but the limit is {limit}")]
+    #[error("the payload has {bytes} bytes, but the limit is {limit}; send less data")]
     TooLarge {
         /// Size of the payload, in bytes.
         bytes: usize,
@@ -288,11 +288,11 @@ pub enum ProposeError {
 #[non_exhaustive]
 pub enum ReadError {
     /// The read could not be served before its deadline. Retry.
-    #[error("the read could not be served before its deadline")]
+    #[error("the read could not be served before its deadline; retry with a longer timeout")]
     Late,
     /// The read needs the leader, and another replica leads or there is no leader. Also returned for
     /// [`ReadConsistency::Any`] if this replica may be behind the state that it showed before. Retry at the leader.
-    #[error("this node does not lead the partition in epoch {epoch}")]
+    #[error("this node does not lead the partition in epoch {epoch}; retry on the leader")]
     NotLeader {
         /// Leader, if known.
         leader: Option<NodeId>,
@@ -303,7 +303,7 @@ pub enum ReadError {
     #[error("too many reads are pending; retry later")]
     Overloaded,
     /// This node has no replica of the partition, or a damaged one. Retry at another node.
-    #[error("this node has no usable replica of the partition")]
+    #[error("this node has no usable replica of the partition; retry on another node")]
     NoReplica,
 }
 

@@ -194,7 +194,7 @@ impl Replica {
     /// Marks the replica as damaged, because required data is missing or wrong (rule D2).
     pub(super) fn become_damaged(&mut self) {
         self.depose();
-        self.give_up_owed();
+        self.fail_unanswered();
         self.damaged = true;
         self.fail_all_reads();
         self.raise_alarm(Alarm::Damaged);

@@ -552,7 +552,7 @@ impl Replicas {
     #[must_use]
     pub fn unavailable_followers(&self, now: Instant, partition: PartitionId) -> Vec<NodeId> {
         let replica = self.replicas.get(&partition);
-        replica.map_or_else(Vec::new, |replica| replica.away(&self.context(now, 0)))
+        replica.map_or_else(Vec::new, |replica| replica.unavailable_followers(&self.context(now, 0)))
     }
 }
 
@@ -582,8 +582,8 @@ impl Replicas {
     fn retire(&mut self, now: Instant, wall_ms: u64, key: ReplicaKey, at_once: bool) {
         self.with_key(now, wall_ms, key, |replica, _| {
             replica.depose();
-            replica.answer_owed();
-            replica.give_up_owed();
+            replica.respond_to_committed();
+            replica.fail_unanswered();
             replica.fail_all_reads();
         });
         let removed = self.replicas.remove(&key.partition);
@@ -648,7 +648,7 @@ impl Replicas {
         let mut replicas = core::mem::take(&mut self.replicas);
         let timeout = replicas.get_mut(&partition).and_then(|replica| {
             let tail_bytes = replica.log.tail_bytes;
-            replica.under_way(&self.config).for_each(|(node, bytes)| self.windows.take_out(node, bytes));
+            replica.window_usage(&self.config).for_each(|(node, bytes)| self.windows.take_out(node, bytes));
             let cx = self.context(now, wall_ms);
             act(replica, &cx);
             // The timer may be late: handle an expired timeout before the replica returns a new one, or the
@@ -659,7 +659,7 @@ impl Replicas {
             let timeout = replica.poll_timeout(&cx);
             self.actions.extend(replica.update_read_lease(&cx));
             self.actions.append(&mut replica.actions);
-            replica.under_way(&self.config).for_each(|(node, bytes)| self.windows.put_back(node, bytes));
+            replica.window_usage(&self.config).for_each(|(node, bytes)| self.windows.put_back(node, bytes));
             replica.held_up(&self.config).for_each(|node| self.windows.wait(node, partition));
             self.tails_bytes = self.tails_bytes + replica.log.tail_bytes - tail_bytes;
             timeout

@@ -134,7 +134,7 @@ impl Replica {
 
     /// Answers the remaining committed writes with an unknown outcome, because nothing is applied here any
     /// more.
-    pub(super) fn give_up_owed(&mut self) {
+    pub(super) fn fail_unanswered(&mut self) {
         let owed = core::mem::take(&mut self.committed_unanswered);
         self.respond_outcome_unknown(owed.into_iter());
     }
@@ -145,7 +145,7 @@ impl Replica {
     }
 
     /// Answers applied writes that were committed under earlier leaderships of this node.
-    pub(super) fn answer_owed(&mut self) {
+    pub(super) fn respond_to_committed(&mut self) {
         while let Some(write) = self.committed_unanswered.pop_front_if(|write| write.offset < self.applied) {
             let epoch = self.log.epochs.before(write.offset + 1);
             let outcome = WriteOutcome::Done { epoch, offset: write.offset };
@@ -195,7 +195,7 @@ impl Replica {
         }
         match write.ack {
             Ack::Leader => Ok(()),
-            Ack::All if leader.followers.iter().any(|follower| is_away(cx, follower)) => {
+            Ack::All if leader.followers.iter().any(|follower| is_unavailable(cx, follower)) => {
                 Err(ProposeError::NotAllReplicas)
             }
             Ack::All | Ack::InSync if self.is_stuck(cx, leader) => Err(ProposeError::NotEnoughReplicas),
@@ -287,7 +287,7 @@ impl Replica {
         let lacks = |(node, progress): (&NodeId, &mut Progress)| {
             progress.resend_if_due(cx);
             progress.next_start(cx, self.log.end, self.commit, true)?;
-            Some((node.clone(), cx.windows.room(cx.config, node, progress.bytes_under_way(cx.config))))
+            Some((node.clone(), cx.windows.room(cx.config, node, progress.window_used(cx.config))))
         };
         // Usually no follower lacks anything, and the vector stays empty.
         let followers: Vec<(NodeId, usize)> = leader.followers.iter_mut().filter_map(lacks).collect();
@@ -329,8 +329,8 @@ impl Replica {
     }
 
     /// Returns the size of the records in flight to each follower, in bytes.
-    pub(super) fn under_way(&self, config: &Config) -> impl Iterator<Item = (&NodeId, usize)> {
-        self.followers().map(|(node, progress)| (node, progress.bytes_under_way(config)))
+    pub(super) fn window_usage(&self, config: &Config) -> impl Iterator<Item = (&NodeId, usize)> {
+        self.followers().map(|(node, progress)| (node, progress.window_used(config)))
     }
 
     /// Returns the followers for which there are records that wait for room in the window.
@@ -478,9 +478,9 @@ impl Replica {
     }
 
     /// Returns the followers that are currently unavailable.
-    pub(super) fn away(&self, cx: &Context<'_>) -> Vec<NodeId> {
-        let away = self.followers().filter(|follower| is_away(cx, *follower));
-        away.map(|(node, _)| node.clone()).collect()
+    pub(super) fn unavailable_followers(&self, cx: &Context<'_>) -> Vec<NodeId> {
+        let unavailable = self.followers().filter(|follower| is_unavailable(cx, *follower));
+        unavailable.map(|(node, _)| node.clone()).collect()
     }
 
     /// Returns the leader, if known and if it isn't this node.
@@ -490,7 +490,7 @@ impl Replica {
 }
 
 /// Returns true if a follower is unavailable: it has not attached, makes no progress, or is declared dead.
-fn is_away(cx: &Context<'_>, (node, progress): (&NodeId, &Progress)) -> bool {
+fn is_unavailable(cx: &Context<'_>, (node, progress): (&NodeId, &Progress)) -> bool {
     !progress.is_attached || progress.lags(cx) || !cx.topology.is_live(node)
 }
 

@@ -207,7 +207,7 @@ impl Replica {
             Role::Idle => self.decline_to_lead(cx),
             Role::Leader(_) => self.advance_leader(cx),
         }
-        self.answer_owed();
+        self.respond_to_committed();
         self.advance_apply(cx);
         self.advance_reads(cx);
         self.flush_log();

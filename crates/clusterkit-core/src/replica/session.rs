@@ -185,7 +185,7 @@ impl Sessions {
             }
             Operation::Write { request: None, .. } => SessionDecision::Apply,
             Operation::Write { request: Some(request), .. } => {
-                match self.judge_request(*request, record.time) {
+                match self.decide_request(*request, record.time) {
                     SessionDecision::Repeated(_) if config.mistakes.has(Mistake::SessionsIgnored) => {
                         SessionDecision::Apply
                     }
@@ -208,7 +208,7 @@ impl Sessions {
         SessionDecision::SessionOpened(id)
     }
 
-    fn judge_request(&mut self, request: SessionRequest, time: LogTime) -> SessionDecision {
+    fn decide_request(&mut self, request: SessionRequest, time: LogTime) -> SessionDecision {
         let Some(session) = self.sessions.get_mut(&request.session) else {
             return SessionDecision::SessionExpired;
         };

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clusterkit_client::Error;
 use tokio::task::JoinSet;
 
-use super::pace::{Bounds, Pace, Turn};
+use super::pace::{Bounds, Pace, ScheduledRequest};
 use super::report::Report;
 use crate::lock::lock;
 use crate::terminal::Meter;
@@ -41,7 +41,7 @@ where
         let (pace, reports) = (Arc::clone(&pace), Arc::clone(&reports));
         let (load, kind, request) = (Arc::clone(load), kind.clone(), request.clone());
         running.spawn(async move {
-            while let Some(Turn { number, due, is_missed }) = pace.next(Instant::now()) {
+            while let Some(ScheduledRequest { number, due, is_missed }) = pace.next(Instant::now()) {
                 if is_missed {
                     lock(&reports)[kind(number)].note_missed(due.elapsed());
                     continue;

@@ -28,7 +28,7 @@ pub(super) struct Pace {
 
 /// A scheduled request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Turn {
+pub(super) struct ScheduledRequest {
     pub(super) number: u64,
     /// Scheduled time, from which the latency is measured.
     pub(super) due: Instant,
@@ -42,12 +42,12 @@ impl Pace {
     }
 
     /// Returns the next request, which must not be sent before it is due. Returns `None` after the last one.
-    pub(super) fn next(&self, now: Instant) -> Option<Turn> {
+    pub(super) fn next(&self, now: Instant) -> Option<ScheduledRequest> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let end = self.begun + self.bounds.time;
         let due = self.bounds.rate.map_or(now, |rate| self.begun + due_after(number, rate));
         let is_over = number >= self.bounds.requests || due >= end;
-        (!is_over).then_some(Turn { number, due, is_missed: now >= end })
+        (!is_over).then_some(ScheduledRequest { number, due, is_missed: now >= end })
     }
 
     /// Returns the progress, from 0 to 1.

@@ -145,7 +145,7 @@ const HEAD_OF_JOBS: [&str; 9] =
 ///
 /// Fails if no request succeeded.
 pub(super) fn print(reports: &[Report], output: Output) -> Result {
-    terminal::say(&match output {
+    terminal::print(&match output {
         Output::Json => reports.iter().map(Report::json).collect::<Vec<_>>().join("\n"),
         Output::Table => {
             let has_jobs = reports.iter().any(|report| report.jobs.is_some());

@@ -105,10 +105,10 @@ Example:
     Dlq(Dlq),
     /// Remove all jobs of a queue, even leased ones
     #[command(after_help = "Example:\n  clusterkit queue purge emails --yes")]
-    Purge(Sure),
+    Purge(ConfirmedQueue),
     /// Delete a queue and all its jobs
     #[command(after_help = "Example:\n  clusterkit queue delete emails --yes")]
-    Delete(Sure),
+    Delete(ConfirmedQueue),
     /// Move the leadership of the partitions of a queue to a node
     #[command(after_help = "\
 For each partition, the node hands another one over in exchange, so that the number of partitions per leader stays balanced. Clients are not interrupted.
@@ -282,7 +282,7 @@ pub(crate) struct Dead {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Sure {
+pub(crate) struct ConfirmedQueue {
     /// Name of the queue
     pub(crate) queue: QueueName,
     /// Confirm that jobs are removed

@@ -14,7 +14,7 @@ use crate::failure::{EXIT_FAILED, EXIT_INTERRUPTED, Failure, Result, is_unreacha
 use crate::terminal::{self, Progress, counted};
 
 /// Time between two status requests.
-const LOOK_PAUSE: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Maximum time without any response before the command gives up.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Maximum time that the same reason may prevent the node from leaving before the command stops waiting.
@@ -38,7 +38,7 @@ pub(super) async fn run(Drain { node, no_wait, dry_run }: &Drain, admin: Admin, 
         _ = tokio::signal::ctrl_c() => None,
     };
     let Some(ended) = ended else {
-        terminal::say(&format!(
+        terminal::print(&format!(
             "{node} continues to drain; `clusterkit node list` shows its progress, `clusterkit node cancel-drain {node}` cancels the drain"
         ))?;
         return Err(Failure::Negative(EXIT_INTERRUPTED));
@@ -122,7 +122,7 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
             Err(error) if is_unreachable(&error) && heard.elapsed() < SILENCE_MAX => witnesses.rotate_left(1),
             Err(error) => return Err(error.into()),
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

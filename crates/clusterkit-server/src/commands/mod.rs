@@ -34,7 +34,7 @@ pub(crate) fn version(format: Format) -> Result {
 
 /// Prints a response as JSON, or formatted by `text`.
 fn print<T: Serialize>(output: Output, response: &T, text: impl FnOnce(&T) -> String) -> Result {
-    Ok(terminal::say(&match output {
+    Ok(terminal::print(&match output {
         Output::Json => format!("{:#}", json!(response)),
         Output::Table => text(response),
     })?)
@@ -42,7 +42,7 @@ fn print<T: Serialize>(output: Output, response: &T, text: impl FnOnce(&T) -> St
 
 /// Prints an event as JSON in one line, or formatted by `text`.
 fn print_event<T: Serialize>(output: Output, event: &T, text: impl FnOnce(&T) -> String) -> Result {
-    Ok(terminal::say(&match output {
+    Ok(terminal::print(&match output {
         Output::Json => json!(event).to_string(),
         Output::Table => text(event),
     })?)

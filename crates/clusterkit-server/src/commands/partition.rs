@@ -20,10 +20,10 @@ pub(crate) async fn run(Sent { command, to }: &Sent<cli::Partition, Remote>) -> 
         cli::Partition::Move { partition, to } => {
             let target = PartitionMove { to: to.clone(), keep: Vec::new() };
             let changed = admin.move_partition(partition, &target).await?;
-            print(output, &changed, |changed| on_its_way(changed, partition, to))
+            print(output, &changed, |changed| move_text(changed, partition, to))
         }
         cli::Partition::Who { key } => {
-            print(output, &admin.route(key.as_bytes()).await?, |route| belongs(key, route))
+            print(output, &admin.route(key.as_bytes()).await?, |route| route_text(key, route))
         }
     }
 }
@@ -61,7 +61,7 @@ fn explanation(detail: &PartitionDetail) -> String {
     let mut text = format!("{}\n{reasons}\n", table::properties(rows));
     if !stages.is_empty() {
         text += &format!("\n{}", hooks(stages));
-        text.extend(stages.iter().filter_map(|stage| who_knows(partition, stage)));
+        text.extend(stages.iter().filter_map(|stage| details_hint(partition, stage)));
     }
     if !history.is_empty() {
         text += &format!("\n{}", epochs(history));
@@ -84,12 +84,12 @@ fn hooks(stages: &[Stage]) -> String {
             return row([stage, node, &deadline, &"-", &"-", &"-", &"-", &"-"]);
         };
         let (copied, reason) = (or_dash(copied(attempt)), or_dash(attempt.reason.as_ref()));
-        row([stage, node, &deadline, &doing(attempt), &attempt.since, &attempt.calls, &copied, &reason])
+        row([stage, node, &deadline, &state_of(attempt), &attempt.since, &attempt.calls, &copied, &reason])
     });
     table::columns(["HOOK", "NODE", "DEADLINE", "STATE", "SINCE", "CALLS", "COPIED", "LAST REASON"], rows)
 }
 
-fn doing(attempt: &Attempt) -> String {
+fn state_of(attempt: &Attempt) -> String {
     match (attempt.running, attempt.permits) {
         (true, _) => "running".to_owned(),
         (false, 0) => "waiting".to_owned(),
@@ -107,7 +107,7 @@ fn copied(attempt: &Attempt) -> Option<String> {
 }
 
 /// Returns the command that shows details of a hook, if another node than the one that responded runs it.
-fn who_knows(partition: &Partition, stage: &Stage) -> Option<String> {
+fn details_hint(partition: &Partition, stage: &Stage) -> Option<String> {
     let addr = stage.public_addr.as_ref().filter(|_| stage.attempt.is_none())?;
     let (Stage { node, stage, .. }, id) = (stage, partition.id);
     Some(format!("details of {stage} on {node}: clusterkit partition explain {id} --url http://{addr}\n"))
@@ -121,7 +121,7 @@ fn epochs(history: &[Epoch]) -> String {
     table::columns(["EPOCH", "LEADER", "ORIGIN", "LEARNED"], rows)
 }
 
-pub(super) fn on_its_way(Changed { changed }: &Changed, partition: &str, to: &str) -> String {
+pub(super) fn move_text(Changed { changed }: &Changed, partition: &str, to: &str) -> String {
     if *changed {
         format!(
             "partition {partition} is moving to {to}; show the progress with: clusterkit partition explain {partition}"
@@ -131,7 +131,7 @@ pub(super) fn on_its_way(Changed { changed }: &Changed, partition: &str, to: &st
     }
 }
 
-fn belongs(key: &KeyText, route: &Route) -> String {
+fn route_text(key: &KeyText, route: &Route) -> String {
     let Route { name, epoch, leader, replicas, .. } = route;
     let slot = route.slot.map(|slot| format!(", slot {slot}")).unwrap_or_default();
     let sentence = match leader {
@@ -252,7 +252,7 @@ EPOCH  LEADER  ORIGIN    LEARNED
 
     #[test]
     fn a_seal_shows_the_number_of_writes_it_waits_for() {
-        let state = |running, permits| doing(&Attempt { running, permits, ..Attempt::default() });
+        let state = |running, permits| state_of(&Attempt { running, permits, ..Attempt::default() });
         assert_eq!(state(true, 0), "running");
         assert_eq!(state(false, 0), "waiting");
         assert_eq!(state(false, 1), "waiting for 1 write");
@@ -280,9 +280,9 @@ user:1 is in partition-5, slot 77, led by node-1 at 127.0.0.1:1 under epoch 3
 REPLICA  STATUS  CLIENTS
 node-1   alive   127.0.0.1:1
 ";
-        assert_eq!(belongs(&KeyText::new("user:1"), &route(Some(node.clone()))), expect);
+        assert_eq!(route_text(&KeyText::new("user:1"), &route(Some(node.clone()))), expect);
         assert!(
-            belongs(&KeyText::new("k"), &route(None))
+            route_text(&KeyText::new("k"), &route(None))
                 .starts_with("k is in partition-5, slot 77, which has no leader at the moment\n")
         );
     }

@@ -22,7 +22,7 @@ pub(crate) fn run(options: &Recover) -> Result {
     let others: Vec<_> = others.map(ToString::to_string).collect();
     let output = options.format.output();
     if output == Output::Table {
-        terminal::say(&table::properties([
+        terminal::print(&table::properties([
             ("node", node.clone()),
             ("store", recovery.store().to_string()),
             ("other members", table::or_dash(Some(others.join(" ")))),
@@ -30,7 +30,7 @@ pub(crate) fn run(options: &Recover) -> Result {
             ("lack writes", listed(&incomplete)),
             ("not here", listed(&missing)),
         ]))?;
-        terminal::say(
+        terminal::print(
             "This node does not know about writes that the others made while it was disconnected from them.",
         )?;
     }

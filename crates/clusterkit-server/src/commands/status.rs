@@ -66,7 +66,7 @@ async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<S
         };
         if Instant::now() >= deadline {
             let waited = options.timeout.to_string();
-            return Err(Failure::WaitedInVain { wanted, waited, last, exit });
+            return Err(Failure::WaitTimedOut { wanted, waited, last, exit });
         }
         sleep(WAIT_PAUSE).await;
     }
@@ -77,11 +77,11 @@ async fn watch(options: &cli::Status, admin: &Admin) -> Result {
     loop {
         let status = admin.status().await;
         if terminal::is_terminal() {
-            terminal::say(CLEAR)?;
+            terminal::print(CLEAR)?;
         }
         match status {
             Ok(status) => show(options, &status)?,
-            Err(error) if is_unreachable(&error) => terminal::say(&Failure::from(error).to_string())?,
+            Err(error) if is_unreachable(&error) => terminal::print(&Failure::from(error).to_string())?,
             Err(error) => return Err(error.into()),
         }
         sleep(WATCH_PAUSE).await;

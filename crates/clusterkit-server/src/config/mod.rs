@@ -106,9 +106,9 @@ impl Config {
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
         let Layer { advertise, advertise_http, grpc_addr, seeds, insecure, .. } = &self.settings;
-        let told = [("--advertise", advertise), ("--advertise-http", advertise_http)];
-        let told = told.into_iter().filter_map(|(option, addr)| Some((option, addr.as_ref()?)));
-        for (option, addr) in told.chain(seeds.iter().map(|seed| ("--seeds", seed))) {
+        let advertised = [("--advertise", advertise), ("--advertise-http", advertise_http)];
+        let advertised = advertised.into_iter().filter_map(|(option, addr)| Some((option, addr.as_ref()?)));
+        for (option, addr) in advertised.chain(seeds.iter().map(|seed| ("--seeds", seed))) {
             check_address(option, addr)?;
         }
         let grpc = grpc_addr.iter().map(|addr| ("--grpc-addr", addr));

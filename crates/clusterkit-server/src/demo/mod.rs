@@ -45,14 +45,14 @@ async fn trials(options: &cli::Demo, nodes: u32) -> Result {
     for number in 1..=options.trials {
         let trial = trial(options, nodes, number).await?;
         if output == Output::Table {
-            terminal::say(&format!("trial {number} of {}: {trial}", options.trials))?;
+            terminal::print(&format!("trial {number} of {}: {trial}", options.trials))?;
         }
         trials.push(trial);
     }
     let total = trials.into_iter().reduce(Trial::with).expect("there is at least one trial");
     let (scenario, trials, duration) = (options.scenario, options.trials, begun.elapsed());
     let report = Report { scenario, nodes, trials, total, duration };
-    terminal::say(&match output {
+    terminal::print(&match output {
         Output::Json => report.json(),
         Output::Table => report.to_string(),
     })?;

@@ -15,7 +15,7 @@ use crate::terminal::typed;
 /// Number of replicas of each partition, if there are enough nodes.
 const REPLICATION_FACTOR_MAX: u32 = 3;
 /// Size of the end of a log that is searched for an error, in bytes.
-const LAST_WORDS_BYTES_MAX: usize = 4 * 1024;
+const LOG_TAIL_BYTES_MAX: usize = 4 * 1024;
 
 /// The options that all nodes of a cluster have in common.
 #[derive(Debug, Clone, Default)]
@@ -64,9 +64,9 @@ impl NodeProcess {
     }
 
     /// Describes why the child has ended, in one line.
-    pub(crate) fn obituary(&self, status: &io::Result<ExitStatus>) -> String {
+    pub(crate) fn exit_report(&self, status: &io::Result<ExitStatus>) -> String {
         let status = || status.as_ref().map_or_else(ToString::to_string, ToString::to_string);
-        let reason = last_words(&self.plan.log).unwrap_or_else(status);
+        let reason = last_error(&self.plan.log).unwrap_or_else(status);
         format!("{} has ended: {reason}", self.plan.id)
     }
 }
@@ -112,9 +112,9 @@ fn by_hand(program: &Path, arguments: &[String]) -> String {
 }
 
 /// Returns the last error message in the log of a child.
-fn last_words(log: &Path) -> Option<String> {
+fn last_error(log: &Path) -> Option<String> {
     let bytes = fs::read(log).ok()?;
-    let tail = &bytes[bytes.len().saturating_sub(LAST_WORDS_BYTES_MAX)..];
+    let tail = &bytes[bytes.len().saturating_sub(LOG_TAIL_BYTES_MAX)..];
     let text = String::from_utf8_lossy(tail);
     let error = text.lines().rev().find_map(|line| line.strip_prefix("error: "))?;
     Some(error.to_owned())

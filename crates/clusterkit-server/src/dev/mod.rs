@@ -27,7 +27,7 @@ const NODES_DEFAULT: u32 = 3;
 /// Maximum time to form the cluster.
 const FORM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two requests for the topology while the cluster forms.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum duration of an orderly stop. After that, the processes are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -55,12 +55,12 @@ async fn start(options: &Dev, signals: &mut Signals) -> Result<Option<LocalClust
         let urls = cluster.urls();
         let formed = tokio::select! {
             formed = wait_until_formed(&urls, begun) => formed.map(Some),
-            (node, status) = cluster.next_end() => Err(Failure::NodeEnded { obituary: node.obituary(&status) }),
+            (node, status) = cluster.next_end() => Err(Failure::NodeEnded { exit_report: node.exit_report(&status) }),
             _ = signals.next() => Ok(None),
         };
         if let Ok(Some(formed)) = &formed {
             let nodes = cluster.plans.iter().zip(cluster.pids()).collect();
-            terminal::say(&Banner { home: &cluster.home, nodes, formed }.to_string())?;
+            terminal::print(&Banner { home: &cluster.home, nodes, formed }.to_string())?;
             return Ok(Some(cluster));
         }
         // After this, no process writes to the directories.
@@ -80,17 +80,17 @@ async fn supervise(mut cluster: LocalCluster, signals: &mut Signals) -> Result {
     loop {
         tokio::select! {
             (node, status) = cluster.next_end() => {
-                terminal::say(&format!("   {}", node.obituary(&status)))?;
+                terminal::print(&format!("   {}", node.exit_report(&status)))?;
                 if cluster.running().is_empty() {
-                    return Ok(terminal::say("   no node is running anymore")?);
+                    return Ok(terminal::print("   no node is running anymore")?);
                 }
                 let again = &node.again;
-                terminal::say(&format!("   to start it again, in another terminal:\n   {again}"))?;
+                terminal::print(&format!("   to start it again, in another terminal:\n   {again}"))?;
             }
             _ = signals.next() => break,
         }
     }
-    terminal::say(&format!("\n   stopping {}", counted(cluster.running().len(), "node")))?;
+    terminal::print(&format!("\n   stopping {}", counted(cluster.running().len(), "node")))?;
     tokio::select! {
         () = cluster.stop_all() => {}
         _ = signals.next() => {}
@@ -114,7 +114,7 @@ async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<Formed> {
                 return Ok(Formed { topology, joined, led: begun.elapsed().saturating_sub(joined) });
             }
             (answer, _) if begun.elapsed() > FORM_TIMEOUT => return Err(not_formed(answer)),
-            _ => tokio::time::sleep(LOOK_PAUSE).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

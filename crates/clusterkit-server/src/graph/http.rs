@@ -131,7 +131,7 @@ fn reads() -> Vec<Endpoint<Server>> {
             .accepts(&["near", "seen"])
             .body::<QueryBody>()
             .body_bytes_max(QUERY_BYTES_MAX)
-            .json::<GraphResults>("The results.")
+            .json::<GraphResults>("The results of the query.")
             .fails(&[code::CROSS_SITE, code::TOO_LARGE])
             .call(query, |results, _| Json(results)),
         many(post("/v1/graph/explain"))
@@ -167,7 +167,7 @@ fn indexes() -> Vec<Endpoint<Server>> {
             .call(|request| Ok(SetIndex { index: request.json()?, exists: false }), index),
         read(get("/v1/graph/stats"))
             .summary("Counts the nodes and edges of a namespace.")
-            .json::<GraphCounts>("The counts.")
+            .json::<GraphCounts>("The number of nodes and edges.")
             .call(|_| Ok(CountElements), |counts, _| Json(counts)),
         read(get("/v1/graph/check"))
             .summary("Compares the outgoing with the incoming edges of all namespaces. Examines every edge.")
@@ -181,7 +181,7 @@ fn indexes() -> Vec<Endpoint<Server>> {
 #[derive(Debug, ToSchema)]
 #[schema(as = GraphQuery)]
 struct QueryBody {
-    /// What to find.
+    /// The kind of search, with its arguments.
     #[schema(value_type = Object)]
     #[expect(dead_code, reason = "this type only describes the body")]
     find: (),

@@ -33,12 +33,12 @@ fn parse_one(mut operation: KvOperation) -> Result<BatchOperation> {
     let key = key.ok_or_else(|| missing("`key` is missing"))?;
     let condition = condition(&mut operation)?;
     let parsed = match change(&mut operation)? {
-        None if condition != Condition::Any => return Err(invalid("`get` has no condition")),
+        None if condition != Condition::Any => return Err(invalid("`get` takes no condition; omit it")),
         None => BatchOperation::Get(key),
         Some(change) => BatchOperation::Write(Write::new(key, change).only_if(condition)),
     };
     match unused_field(&operation) {
-        Some(field) => Err(invalid(format!("`{field}` doesn't apply to this kind of operation"))),
+        Some(field) => Err(invalid(format!("`{field}` doesn't apply to this kind of operation; omit it"))),
         None => Ok(parsed),
     }
 }
@@ -155,9 +155,15 @@ mod tests {
         };
         check(r#"{"op":"get"}"#, "`key` is missing");
         check(r#"{"op":"put","key":"k"}"#, "`value` is missing");
-        check(r#"{"op":"get","key":"k","value":"v"}"#, "`value` doesn't apply to this kind of operation");
-        check(r#"{"op":"get","key":"k","if_version":1}"#, "`get` has no condition");
-        check(r#"{"op":"put","key":"k","value":"v","by":2}"#, "`by` doesn't apply to this kind of operation");
+        check(
+            r#"{"op":"get","key":"k","value":"v"}"#,
+            "`value` doesn't apply to this kind of operation; omit it",
+        );
+        check(r#"{"op":"get","key":"k","if_version":1}"#, "`get` takes no condition; omit it");
+        check(
+            r#"{"op":"put","key":"k","value":"v","by":2}"#,
+            "`by` doesn't apply to this kind of operation; omit it",
+        );
         check(r#"{"op":"get","key":"k","key_base64":"aw=="}"#, "give `key` or `key_base64`, not both");
         check(r#"{"op":"get","key_base64":"?"}"#, "`key_base64` is not base64");
         let both = "give one of `if_version`, `if_absent` and `if_exists`";

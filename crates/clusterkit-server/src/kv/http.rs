@@ -153,7 +153,7 @@ fn of_many_keys() -> Vec<Endpoint<Server>> {
             .fails(&[code::MISSING_PARAMETER, code::NOT_A_NUMBER, code::NOT_ALL_REPLICAS, code::NUMBER_OVERFLOW])
             .fails(&[code::VERSION_MISMATCH])
             .body_bytes_max(BATCH_BODY_BYTES_MAX)
-            .run(Box::new(|request| Box::pin(carry_out_batch(request)))),
+            .run(Box::new(|request| Box::pin(run_batch(request)))),
     ]
 }
 
@@ -209,7 +209,7 @@ fn list(request: &mut HttpRequest) -> Result<ListKeys> {
     })
 }
 
-async fn carry_out_batch(request: HttpRequest) -> Result<Response> {
+async fn run_batch(request: HttpRequest) -> Result<Response> {
     let KvBatch { atomic, operations } = request.json()?;
     let options = request.options()?;
     let (operations, mut headers) = (batch::parse(operations)?, HeaderMap::new());

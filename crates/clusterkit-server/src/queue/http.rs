@@ -65,7 +65,7 @@ fn reads() -> Vec<Endpoint<Server>> {
             }),
         of_queue(get("/v1/queues/{queue}/stats"))
             .summary("Returns the number of jobs in each state.")
-            .json::<QueueStats>("The counts.")
+            .json::<QueueStats>("The number of jobs in each state.")
             .call(get_queue, |status, _| Json(QueueStats::from(&status))),
         of_queue(get("/v1/queues/{queue}/rate_limit"))
             .summary("Returns the rate limit of a queue.")
@@ -216,7 +216,7 @@ fn jobs() -> Vec<Endpoint<Server>> {
 fn leases() -> Vec<Endpoint<Server>> {
     let write = |endpoint: Endpoint<Server>| endpoint.writes().in_session();
     let one = |endpoint| {
-        write(endpoint).json::<QueueSuccess>("Done.").fails(&[code::JOB_NOT_FOUND, code::STALE_LEASE])
+        write(endpoint).json::<QueueSuccess>("Job updated.").fails(&[code::JOB_NOT_FOUND, code::STALE_LEASE])
     };
     let many = |endpoint| write(endpoint).json::<QueueSettled>("The result for each job.");
     vec![

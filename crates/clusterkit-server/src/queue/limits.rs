@@ -24,7 +24,7 @@ pub(super) const WATCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of requests that wait for jobs at this node.
 pub(crate) const WAITS_MAX: usize = 16_384;
 /// Maximum number of waiting requests that look for a job of the same queue at a time.
-pub(super) const TURNS_MAX: usize = 4;
+pub(super) const LEASE_PERMITS_MAX: usize = 4;
 /// Interval at which a node reads the counts of its queues for metrics.
 pub(super) const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of queues in the metrics of a node.

@@ -16,7 +16,7 @@ pub(crate) use self::grpc::service;
 pub(crate) use self::http::endpoints;
 pub(crate) use self::limits::WAITS_MAX;
 pub(crate) use self::measure::QueueMeasures;
-pub(crate) use self::wait::Turns;
+pub(crate) use self::wait::LeasePermits;
 
 use crate::service::{Result, invalid};
 

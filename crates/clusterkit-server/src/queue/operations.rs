@@ -84,10 +84,10 @@ async fn lease(
     request: LeaseRequest,
     until: Instant,
 ) -> Result<Vec<(JobHandle, LeasedJob)>> {
-    let mut turn = None;
+    let mut permit = None;
     loop {
         let leased = call.server.queue.lease(queue, &request, call.options).await;
-        drop(turn);
+        drop(permit);
         let is_empty = match &leased {
             Ok(jobs) => jobs.is_empty(),
             Err(error) => matches!(error, ServiceError::Queue(QueueRefusal::QueueUnknown)),
@@ -97,8 +97,8 @@ async fn lease(
         }
         // A job that the leader alone knows is soon leased, or found to be gone.
         let reads = RequestOptions { read: ReadConsistency::Leader, ..call.options.clone() };
-        turn = wait_for_job(call, queue, &reads, until).await?;
-        if turn.is_none() {
+        permit = wait_for_job(call, queue, &reads, until).await?;
+        if permit.is_none() {
             return Ok(Vec::new());
         }
     }

@@ -12,29 +12,29 @@ use clusterkit_services::{RequestOptions, ServiceError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::limits::{TURNS_MAX, WATCH_TIMEOUT};
+use super::limits::{LEASE_PERMITS_MAX, WATCH_TIMEOUT};
 use crate::code;
 use crate::lock::lock;
 use crate::service::{Call, CallError, Result, Server};
 
 /// Permit to look for a job and lease it.
-pub(super) type Turn = OwnedSemaphorePermit;
+pub(super) type LeasePermit = OwnedSemaphorePermit;
 
 /// The permits of each queue that clients wait for.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<HashMap<(Namespace, QueueName), Weak<Semaphore>>>);
+pub(crate) struct LeasePermits(Mutex<HashMap<(Namespace, QueueName), Weak<Semaphore>>>);
 
-impl Turns {
+impl LeasePermits {
     fn of(&self, namespace: &Namespace, queue: &QueueName) -> Arc<Semaphore> {
         let mut known = lock(&self.0);
         let name = (namespace.clone(), queue.clone());
-        if let Some(turns) = known.get(&name).and_then(Weak::upgrade) {
-            return turns;
+        if let Some(permits) = known.get(&name).and_then(Weak::upgrade) {
+            return permits;
         }
-        known.retain(|_, turns| turns.strong_count() > 0);
-        let turns = Arc::new(Semaphore::new(TURNS_MAX));
-        known.insert(name, Arc::downgrade(&turns));
-        turns
+        known.retain(|_, permits| permits.strong_count() > 0);
+        let permits = Arc::new(Semaphore::new(LEASE_PERMITS_MAX));
+        known.insert(name, Arc::downgrade(&permits));
+        permits
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn wait_for_job(
     queue: &QueueName,
     reads: &RequestOptions,
     until: Instant,
-) -> Result<Option<Turn>> {
+) -> Result<Option<LeasePermit>> {
     let busy =
         |_| CallError::new(code::TOO_BUSY, "too many requests wait for jobs at this node; use another node");
     let _permit = call.server.waits.try_acquire().map_err(busy)?;
@@ -58,19 +58,19 @@ async fn until_ready(
     queue: &QueueName,
     reads: &RequestOptions,
     until: Instant,
-) -> Result<Option<Turn>, ServiceError> {
-    let turns = server.turns.of(&reads.namespace, queue);
+) -> Result<Option<LeasePermit>, ServiceError> {
+    let permits = server.lease_permits.of(&reads.namespace, queue);
     // Returns whether a job is ready (none if the queue doesn't exist) and a permit; none if the time is up.
-    let look = || async {
-        let Ok(turn) = timeout_at(until, turns.clone().acquire_owned()).await else { return Ok(None) };
+    let check_ready = || async {
+        let Ok(permit) = timeout_at(until, permits.clone().acquire_owned()).await else { return Ok(None) };
         let found = match server.queue.is_ready(queue, reads).await {
             Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => None,
             found => Some(found?),
         };
-        Ok::<_, ServiceError>(Some((found, turn.expect("the semaphore is never closed"))))
+        Ok::<_, ServiceError>(Some((found, permit.expect("the semaphore is never closed"))))
     };
-    if let Some((Some(true), turn)) = look().await? {
-        return Ok(Some(turn));
+    if let Some((Some(true), permit)) = check_ready().await? {
+        return Ok(Some(permit));
     }
     // Watch first, then look again: a job that becomes ready in between is not missed.
     let watch = async || {
@@ -84,11 +84,11 @@ async fn until_ready(
         if events.is_outdated() {
             events = watch().await?;
         }
-        let Some((found, turn)) = look().await? else { return Ok(None) };
+        let Some((found, permit)) = check_ready().await? else { return Ok(None) };
         if found == Some(true) {
-            return Ok(Some(turn));
+            return Ok(Some(permit));
         }
-        drop(turn);
+        drop(permit);
         if events.is_outdated() {
             continue;
         }
@@ -104,15 +104,15 @@ mod tests {
 
     #[test]
     fn a_queue_has_permits_while_clients_wait_for_it() {
-        let (turns, namespace) = (Turns::default(), Namespace::default());
-        let of = |queue: &str| turns.of(&namespace, &QueueName::new(queue).expect("a name"));
+        let (permits, namespace) = (LeasePermits::default(), Namespace::default());
+        let of = |queue: &str| permits.of(&namespace, &QueueName::new(queue).expect("a name"));
         let first = of("a");
-        let held: Vec<Turn> =
-            (0..TURNS_MAX).map(|_| of("a").try_acquire_owned().expect("a permit")).collect();
+        let held: Vec<LeasePermit> =
+            (0..LEASE_PERMITS_MAX).map(|_| of("a").try_acquire_owned().expect("a permit")).collect();
         assert!(of("a").try_acquire_owned().is_err());
         assert!(of("b").try_acquire_owned().is_ok());
         drop((held, first));
         drop(of("c"));
-        assert_eq!(turns.0.lock().expect("nobody panicked").len(), 1, "unused permits are dropped");
+        assert_eq!(permits.0.lock().expect("nobody panicked").len(), 1, "unused permits are dropped");
     }
 }

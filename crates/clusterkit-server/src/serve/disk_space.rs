@@ -23,7 +23,7 @@ const ROOM_BYTES_MAX: u64 = 256 << 20;
 /// Time between two checks of the free space, which is also the minimum time between two restarts.
 const PAUSE: Duration = Duration::from_secs(10);
 /// Number of checks between two log lines.
-const LOOKS_PER_WORD: u32 = 6;
+const CHECKS_PER_LOG_LINE: u32 = 6;
 
 /// Returns `outcome`, unless the node has stopped because its disk was full. In that case, waits for free
 /// space, and executes the program again in the same process with the same arguments. A stop request ends the
@@ -34,9 +34,9 @@ pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &P
         outcome => return outcome,
     };
     tracing::error!(error = %failure, "the node has stopped because its disk is full");
-    let mut wishes = StopRequests::listen(parent).map_err(Failure::Runtime)?;
+    let mut stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
     tokio::select! {
-        _ = wishes.first() => return Err(failure),
+        _ = stop_requests.first() => return Err(failure),
         () = wait_for_room(&config.data_dir) => {}
     }
     tracing::info!("the disk has free space again; restarting the node");
@@ -49,8 +49,8 @@ async fn wait_for_room(data_dir: &Path) {
     // If the free space is unknown, the disk counts as full.
     let free_bytes = || statvfs(data_dir).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
     let needed_bytes = free_bytes().saturating_add(ROOM_BYTES).min(ROOM_BYTES_MAX);
-    for look in 0_u32.. {
-        if look.is_multiple_of(LOOKS_PER_WORD) {
+    for check in 0_u32.. {
+        if check.is_multiple_of(CHECKS_PER_LOG_LINE) {
             let data_dir = data_dir.display();
             tracing::warn!(%data_dir, needed_bytes, "waiting for free disk space; delete other files from the disk");
         }

@@ -53,7 +53,7 @@ async fn serve(config: &Config, parent: &Parent) -> Result {
     let format = logging::format(settings.log_format);
     logging::start(settings.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT), format)?;
     descriptors::raise()?;
-    let mut wishes = StopRequests::listen(parent).map_err(Failure::Runtime)?;
+    let mut stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
     let hangups = signal(SignalKind::hangup()).map_err(Failure::Runtime)?;
     let (listener, http_local) = listen("--http-addr", &config.http_addr).await?;
     let mut listeners = vec![listener];
@@ -84,12 +84,12 @@ async fn serve(config: &Config, parent: &Parent) -> Result {
     tokio::select! {
         outcome = async {
             let clients = serve_clients(&server, listeners, node.register_server(), delay);
-            tokio::try_join!(clients, take_part(&started, &data, begun))
+            tokio::try_join!(clients, join_cluster(&started, &data, begun))
         } => {
             outcome?;
             Ok(started.ended().await?)
         }
-        failure = obey(&mut wishes, &node, config, &hurry) => Err(failure),
+        failure = handle_stop_requests(&mut stop_requests, &node, config, &hurry) => Err(failure),
         () = stop::ignore(hangups) => unreachable!("the future never completes"),
         () = server.kv.expire() => unreachable!("the future never completes"),
         () = server.queue.tick() => unreachable!("the future never completes"),
@@ -99,7 +99,7 @@ async fn serve(config: &Config, parent: &Parent) -> Result {
 }
 
 /// Joins the cluster, and waits until the node has stopped, failed, or left the cluster.
-async fn take_part(started: &Started<'_>, data: &Data, begun: Instant) -> Result {
+async fn join_cluster(started: &Started<'_>, data: &Data, begun: Instant) -> Result {
     match started.node.ready().await {
         // The node was stopped before it was ready, or it had already left the cluster.
         Err(StartError::Left | StartError::Stopped) => {}
@@ -125,13 +125,13 @@ async fn shutdown_delay(delay: Duration, hurry: &CancellationToken, data: &Data)
 
 /// Waits for a stop request, and then stops the node in order. Returns only if the stop is aborted, by a
 /// second signal or by the time limit `grace`.
-async fn obey(
-    wishes: &mut StopRequests,
+async fn handle_stop_requests(
+    stop_requests: &mut StopRequests,
     node: &ClusterKit,
     config: &Config,
     hurry: &CancellationToken,
 ) -> Failure {
-    let signal = wishes.first().await;
+    let signal = stop_requests.first().await;
     let is_terminate = signal == Some(SignalKind::terminate());
     let reason = match signal {
         None => "parent process ended",
@@ -148,9 +148,9 @@ async fn obey(
     }
     tokio::select! {
         // The end of the parent is ignored here, so that it cannot abort the stop that it has started.
-        _ = wishes.signals.next() => Failure::StoppedAtOnce { reason: "by a second signal" },
+        _ = stop_requests.signals.next() => Failure::StoppedAtOnce { reason: "by a second signal" },
         () = tokio::time::sleep(patience) => Failure::StoppedAtOnce { reason: "because --grace has elapsed" },
-        // `take_part` notices the end of the node.
+        // `join_cluster` notices the end of the node.
         () = async { node.stop().await; std::future::pending().await } => unreachable!("the future never completes"),
     }
 }
@@ -167,10 +167,10 @@ async fn listen(option: &'static str, addr: &str) -> Result<(TcpListener, String
 
 /// Returns the address that is advertised to clients. Port 0 is replaced by the port that was assigned.
 fn public_addr(config: &Config, http_local: &str) -> String {
-    let told = config.settings.advertise_http.as_deref().unwrap_or(&config.http_addr);
-    match (told.rsplit_once(':'), http_local.rsplit_once(':')) {
+    let advertised = config.settings.advertise_http.as_deref().unwrap_or(&config.http_addr);
+    match (advertised.rsplit_once(':'), http_local.rsplit_once(':')) {
         (Some((host, "0")), Some((_, port))) => format!("{host}:{port}"),
-        _ => told.to_owned(),
+        _ => advertised.to_owned(),
     }
 }
 

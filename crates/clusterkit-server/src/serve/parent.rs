@@ -31,7 +31,7 @@ impl Parent {
         if self.is_there {
             let faults = self.faults.clone();
             thread::Builder::new().name("parent-pipe".to_owned()).spawn(move || {
-                obey(io::stdin().lock(), faults.as_ref());
+                read_commands(io::stdin().lock(), faults.as_ref());
                 gone.cancel();
             })?;
         }
@@ -40,7 +40,7 @@ impl Parent {
 }
 
 /// Reads faults until the parent has closed the pipe. A read error counts as the end, too.
-fn obey(mut input: impl BufRead, switch: Option<&FaultSwitch>) {
+fn read_commands(mut input: impl BufRead, switch: Option<&FaultSwitch>) {
     let mut line = Vec::new();
     while matches!(input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line), Ok(count) if count > 0) {
         if let (Some(switch), Some(links)) = (switch, faults::read(&line)) {

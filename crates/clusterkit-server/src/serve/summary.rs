@@ -21,7 +21,7 @@ impl Started<'_> {
     /// Prints the settings of the node, before it joins its cluster.
     pub(super) fn announce(&self) -> io::Result<()> {
         match self.format {
-            LogFormat::Text => terminal::say(&self.block()),
+            LogFormat::Text => terminal::print(&self.block()),
             LogFormat::Json => {
                 tracing::info!(
                     version = env!("CARGO_PKG_VERSION"),
@@ -53,14 +53,14 @@ impl Started<'_> {
             return Ok(());
         }
         let alive = counted(nodes, "node");
-        terminal::say(&format!("ready in {milliseconds} ms: cluster {cluster} ({name:?}), {alive} alive"))
+        terminal::print(&format!("ready in {milliseconds} ms: cluster {cluster} ({name:?}), {alive} alive"))
     }
 
     /// Reports why the node has ended: it was stopped, or it was drained and has left the cluster. In the
     /// second case, the JSON log already has a message.
     pub(super) async fn ended(&self) -> io::Result<()> {
         match (self.node.ready().await, self.format) {
-            (Err(StartError::Left), LogFormat::Text) => terminal::say("this node has left the cluster")?,
+            (Err(StartError::Left), LogFormat::Text) => terminal::print("this node has left the cluster")?,
             (Err(StartError::Left), LogFormat::Json) => {}
             _ => tracing::info!("stopped"),
         }
@@ -73,14 +73,14 @@ impl Started<'_> {
         let mut row = |name: &str, text: &str| block.push_str(&format!("  {name:<9} {text}\n"));
         row("settings", &config.sources.to_string());
         row("data", &format!("{}, store {}", config.data_dir.display(), node.protocol().store_id()));
-        row("clients", &told(self.http_local, &node.protocol().public_addr()));
-        row("nodes", &told(&config.listen, &node.protocol().node_addr()));
+        row("clients", &address_text(self.http_local, &node.protocol().public_addr()));
+        row("nodes", &address_text(&config.listen, &node.protocol().node_addr()));
         row("cluster", &format!("{:?}, {}", config.cluster_name, intent(config)));
         block
     }
 }
 
-fn told(local: &str, advertised: &str) -> String {
+fn address_text(local: &str, advertised: &str) -> String {
     if local == advertised { local.to_owned() } else { format!("{local}, advertised as {advertised}") }
 }
 

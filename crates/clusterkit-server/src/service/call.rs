@@ -132,7 +132,7 @@ fn check_session<O: Operation>(session: PartitionId, partition: Option<Partition
             Err(invalid("this request can't be one of a session; send it without a session"))
         }
         (OperationKind::SessionWrite, Some(other)) => {
-            Err(invalid(format!("the session is one with {session}, and the request is for {other}")))
+            Err(invalid(format!("the session is for {session}, not {other}; open a session for {other}")))
         }
         (OperationKind::Read | OperationKind::SessionWrite, _) => Ok(()),
     }

@@ -24,7 +24,7 @@ pub(crate) use self::options::{
 };
 pub(crate) use self::position::{grpc_position, position_headers};
 use crate::kv::WATCHES_MAX;
-use crate::queue::{QueueMeasures, Turns, WAITS_MAX};
+use crate::queue::{LeasePermits, QueueMeasures, WAITS_MAX};
 
 /// The services of this node, which HTTP and gRPC handlers share.
 pub(crate) type Server = Arc<Services>;
@@ -44,7 +44,7 @@ pub(crate) struct Services {
     /// Permits for requests that wait for jobs.
     pub(crate) waits: Semaphore,
     /// Permits for those of them that look for a job at the same time.
-    pub(crate) turns: Turns,
+    pub(crate) lease_permits: LeasePermits,
 }
 
 impl Services {
@@ -58,7 +58,7 @@ impl Services {
             calls: calls.clone(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             waits: Semaphore::new(WAITS_MAX),
-            turns: Turns::default(),
+            lease_permits: LeasePermits::default(),
         })
     }
 }

@@ -101,7 +101,7 @@ pub(crate) fn grpc_read(namespace: &str, options: Option<v1::ReadOptions>) -> Re
         Ok(v1::Read::Leader) => Some(ReadParam::Leader),
         Ok(v1::Read::Session) => Some(ReadParam::Session),
         Ok(v1::Read::Any) => Some(ReadParam::Any),
-        Err(_) => return Err(invalid(format!("unknown `read` value {read}"))),
+        Err(_) => return Err(invalid(format!("unknown `read` value {read}; omit it for the default"))),
     };
     let mut options = grpc_options(namespace, timeout_ms, route)?;
     options.request.read = consistency(read, min_index)?;
@@ -113,7 +113,7 @@ pub(crate) fn grpc_read_many(namespace: &str, options: Option<v1::ReadOptions>) 
     let options = grpc_read(namespace, options)?;
     match options.request.read {
         ReadConsistency::Session { .. } => {
-            Err(invalid("`min_index` is of one partition, and this request may read several"))
+            Err(invalid("`min_index` is of one partition, and this request may read several; omit it"))
         }
         _ => Ok(options),
     }

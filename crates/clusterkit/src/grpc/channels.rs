@@ -22,7 +22,7 @@ pub enum ChannelError {
         node: NodeId,
     },
     /// The public address of the node is invalid. Configure a valid public address for the node.
-    #[error("node {node} has the invalid public address {addr:?}")]
+    #[error("node {node} has the invalid public address {addr:?}; restart it with a host:port")]
     Address {
         /// Requested node.
         node: NodeId,

@@ -31,7 +31,7 @@ impl Health for HealthApi {
     async fn check(&self, request: Request<HealthCheckRequest>) -> RpcResult<HealthCheckResponse> {
         match status(self.node.shared(), self.is_known(&request)) {
             // The protocol requires an error here, but a status in `watch`.
-            ServingStatus::ServiceUnknown => Err(Status::not_found("there is no service of this name")),
+            ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service; use an empty name")),
             status => Ok(Response::new(HealthCheckResponse { status: status.into() })),
         }
     }
@@ -39,8 +39,8 @@ impl Health for HealthApi {
     async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
         let open = open_stream(&self.streams)?;
         let (shared, is_known) = (Arc::clone(self.node.shared()), self.is_known(&request));
-        let changes = stream::unfold((shared, None, open), move |(shared, told, open)| async move {
-            let status = other_status(&shared, is_known, told).await?;
+        let changes = stream::unfold((shared, None, open), move |(shared, sent, open)| async move {
+            let status = other_status(&shared, is_known, sent).await?;
             Some((Ok(HealthCheckResponse { status: status.into() }), (shared, Some(status), open)))
         });
         Ok(Response::new(changes.boxed()))
@@ -64,14 +64,14 @@ fn status(shared: &Shared, is_known: bool) -> ServingStatus {
     }
 }
 
-/// Waits until the status differs from `told`. Returns `None` if the node has stopped and `told` already says
+/// Waits until the status differs from `sent`. Returns `None` if the node has stopped and `sent` already says
 /// so.
-async fn other_status(shared: &Shared, is_known: bool, told: Option<ServingStatus>) -> Option<ServingStatus> {
+async fn other_status(shared: &Shared, is_known: bool, sent: Option<ServingStatus>) -> Option<ServingStatus> {
     let (mut phase, mut topology) = (shared.phase.subscribe(), shared.topology.subscribe());
     let mut leases = shared.leases_changed.subscribe();
     loop {
         let status = status(shared, is_known);
-        if told != Some(status) {
+        if sent != Some(status) {
             return Some(status);
         }
         if shared.stop.is_cancelled() {
@@ -79,13 +79,13 @@ async fn other_status(shared: &Shared, is_known: bool, told: Option<ServingStatu
         }
         // Losing contact to the controller is not an event, so the status is also checked at a regular
         // interval.
-        let look = shared.now() + HEALTH_INTERVAL;
+        let check_at = shared.now() + HEALTH_INTERVAL;
         // The senders exist until the node has stopped.
         tokio::select! {
             _ = phase.changed() => {}
             _ = topology.changed() => {}
             _ = leases.changed() => {}
-            () = shared.settings.clock.sleep_until(look) => {}
+            () = shared.settings.clock.sleep_until(check_at) => {}
             () = shared.closing.cancelled(), if !shared.closing.is_cancelled() => {}
             () = shared.stop.cancelled() => {}
         }

@@ -345,13 +345,13 @@ impl Protocol<'_> {
     /// heartbeat until the partition has another epoch or leader. Does nothing if this node does not lead the
     /// partition in `epoch`.
     pub fn report_no_progress(self, partition: PartitionId, epoch: Epoch) {
-        self.ck.shared.claims.say_stalled(partition, epoch);
+        self.ck.shared.claims.report_stalled(partition, epoch);
     }
 
     /// Withdraws [`report_no_progress`](Self::report_no_progress). A report that the controller has already
     /// received remains in effect for another second.
     pub fn report_progress(self, partition: PartitionId) {
-        self.ck.shared.claims.take_back_stalled(partition);
+        self.ck.shared.claims.withdraw_stalled(partition);
     }
 
     /// Counts a client request that the program forwarded to node `to`, in the metric
@@ -369,6 +369,6 @@ impl Protocol<'_> {
     /// [`Builder::open_storage`](crate::Builder::open_storage). The lease does not end immediately, but like
     /// that of any replaced leader. So a leader that must not acknowledge further writes has to stop by itself.
     pub fn report_damaged(self, partition: PartitionId, uid: ReplicaUid) {
-        self.ck.shared.claims.say_damaged(partition, uid);
+        self.ck.shared.claims.report_damaged(partition, uid);
     }
 }

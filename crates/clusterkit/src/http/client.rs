@@ -31,7 +31,7 @@ use crate::error::{BoxError, reason_of};
 pub struct HttpClient {
     connections: Client<Connector, Full<Bytes>>,
     topology: watch::Receiver<Arc<Topology>>,
-    places: Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>,
+    permits: Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>,
     timeout: Duration,
 }
 
@@ -74,7 +74,7 @@ impl HttpClient {
             .pool_idle_timeout(CLIENT_IDLE_TIMEOUT)
             .pool_max_idle_per_host(CLIENT_REQUESTS_PER_NODE_MAX)
             .build(connector);
-        Self { connections, topology, places: Arc::default(), timeout: CLIENT_REQUEST_TIMEOUT }
+        Self { connections, topology, permits: Arc::default(), timeout: CLIENT_REQUEST_TIMEOUT }
     }
 
     /// Sets the timeout of each request, including the time that it waits for other requests to the same
@@ -124,9 +124,9 @@ impl HttpClient {
         let no_response = |source| RequestError::NoResponse { node: node.clone(), source };
         let request = self.address(node, request).map_err(|error| not_sent(node, error))?;
         let addr = request.uri().authority().expect("`address` sets the authority").clone();
-        let places = self.places(node);
+        let permits = self.permits(node);
         let exchange = async {
-            let _place = places.acquire().await.expect("the semaphore is never closed");
+            let _permit = permits.acquire().await.expect("the semaphore is never closed");
             let response =
                 self.connections.request(request).await.map_err(|error| match error.is_connect() {
                     true => not_sent(node, format!("cannot connect to {addr}: {}", reason_of(&error))),
@@ -158,10 +158,10 @@ impl HttpClient {
 
     /// Returns the semaphore that limits requests to `node`. When a node is added, semaphores of nodes that
     /// have left the topology are removed.
-    fn places(&self, node: &NodeId) -> Arc<Semaphore> {
-        let mut all = self.places.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(places) = all.get(node) {
-            return places.clone();
+    fn permits(&self, node: &NodeId) -> Arc<Semaphore> {
+        let mut all = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(permits) = all.get(node) {
+            return permits.clone();
         }
         let topology = self.topology.borrow().clone();
         all.retain(|known, _| topology.node(known).is_some());

@@ -34,13 +34,13 @@ pub(super) fn explain(subject: &Subject<'_>) -> Vec<String> {
     let behind = record.replicas.iter().filter(|replica| !record.in_sync.contains(&replica.node));
     sentences.extend(behind.map(|ReplicaPlacement { node, .. }| match topology.is_live(node) {
         true => format!("{node} is catching up"),
-        false => format!("{node} is not in sync and is {}", standing(topology, node)),
+        false => format!("{node} is not in sync and is {}", node_state(topology, node)),
     }));
     if let Some(ReplicaMove { source, target }) = &record.replica_move {
         let waits = match record.in_sync.contains(target) {
             true => "which is in sync".to_owned(),
             false if topology.is_live(target) => "which is catching up".to_owned(),
-            false => format!("which is {}", standing(topology, target)),
+            false => format!("which is {}", node_state(topology, target)),
         };
         sentences.push(match source {
             Some(source) => format!("a copy is moving from {source} to {target}, {waits}"),
@@ -72,13 +72,13 @@ fn why_leaderless(topology: &Topology, record: &Partition) -> Vec<String> {
         return why_incomplete(topology, record);
     }
     let reason = |node: &NodeId| {
-        let standing = standing(topology, node);
+        let node_state = node_state(topology, node);
         match record.tainted.contains(node) {
-            true => format!("{node} cannot lead because it may have lost acknowledged writes ({standing})"),
+            true => format!("{node} cannot lead because it may have lost acknowledged writes ({node_state})"),
             false if topology.is_live(node) => {
                 format!("{node} is in sync and alive, and is about to be elected")
             }
-            false => format!("{node} is in sync but cannot lead while it is {standing}"),
+            false => format!("{node} is in sync but cannot lead while it is {node_state}"),
         }
     };
     record.in_sync.iter().map(reason).collect()
@@ -88,21 +88,21 @@ fn why_leaderless(topology: &Topology, record: &Partition) -> Vec<String> {
 fn why_incomplete(topology: &Topology, record: &Partition) -> Vec<String> {
     let copies = record.unavailable_complete_replicas(topology).map(|copy| match copy.is_exchanged {
         true => format!("{} has a complete copy on its previous disk (store {})", copy.node, copy.store),
-        false => format!("{} has a complete copy but is {}", copy.node, standing(topology, &copy.node)),
+        false => format!("{} has a complete copy but is {}", copy.node, node_state(topology, &copy.node)),
     });
     let mut sentences: Vec<_> = copies.collect();
     let advice = match sentences.is_empty() {
         true => "no complete copy is left; to use the best one, run `clusterkit data-loss accept`",
         false => "waiting for a complete copy; to do without, run `clusterkit data-loss accept`",
     };
-    let tainted = |node| format!("{node} lacks acknowledged writes ({})", standing(topology, node));
+    let tainted = |node| format!("{node} lacks acknowledged writes ({})", node_state(topology, node));
     sentences.extend(record.tainted.iter().map(tainted).chain([advice.to_owned()]));
     sentences
 }
 
 fn why_unwritable(topology: &Topology, record: &Partition) -> String {
     let missing = record.in_sync.iter().filter(|node| !topology.is_live(node));
-    let missing: Vec<_> = missing.map(|node| format!("{node} ({})", standing(topology, node))).collect();
+    let missing: Vec<_> = missing.map(|node| format!("{node} ({})", node_state(topology, node))).collect();
     let live = record.in_sync.len() - missing.len();
     let (needed, missing) = (record.min_in_sync, missing.join(", "));
     format!("writes need {needed} live in-sync replicas, but there are {live}; waiting for {missing}")
@@ -127,7 +127,7 @@ pub(super) fn what_blocks(subject: &Subject<'_>) -> Option<String> {
     };
     let node = &awaited.node;
     if !subject.topology.is_live(node) {
-        return Some(format!("the move waits for {node}, which is {}", standing(subject.topology, node)));
+        return Some(format!("the move waits for {node}, which is {}", node_state(subject.topology, node)));
     }
     let epoch = record.epoch;
     let what = match awaited.stage {
@@ -162,7 +162,7 @@ fn details(subject: &Subject<'_>, awaited: &AwaitedHook) -> String {
     details
 }
 
-fn standing(topology: &Topology, node: &NodeId) -> &'static str {
+fn node_state(topology: &Topology, node: &NodeId) -> &'static str {
     topology.node(node).map_or("unknown", |node| node.status().as_str())
 }
 

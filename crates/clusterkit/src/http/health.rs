@@ -17,7 +17,7 @@ use crate::node::{Phase, Shared};
 
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     let live = |endpoint: Endpoint<Api>| {
-        endpoint.query::<ProbeQuery>().text(TEXT, "Running.").json::<Live>("Running.").probe()
+        endpoint.query::<ProbeQuery>().text(TEXT, "Node is alive.").json::<Live>("Node is alive.").probe()
     };
     vec![
         live(Endpoint::get("/livez", livez)).summary("Liveness probe: checks only that this node runs."),
@@ -35,7 +35,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .probe(),
         Endpoint::get("/health", health)
             .summary("Returns the health of the cluster. The status is always 200.")
-            .json::<HealthAnswer>("Health of the cluster, with reasons."),
+            .json::<HealthResponse>("Health of the cluster, with reasons."),
         Endpoint::get("/health/detailed", detailed)
             .summary("Returns the health of the cluster and the state of this node.")
             .json::<HealthDetailed>("Health of the cluster, with reasons."),
@@ -225,7 +225,7 @@ fn readiness(ck: &ClusterKit, checks: Vec<Check>) -> Response {
 
 /// Health of the cluster in a short format.
 #[derive(Debug, Serialize, ToSchema)]
-struct HealthAnswer {
+struct HealthResponse {
     /// Always `true`: the node could answer.
     success: bool,
     /// Health of the cluster: `healthy`, `degraded` or `unavailable`.
@@ -239,9 +239,9 @@ struct HealthAnswer {
     health: Health,
 }
 
-async fn health(State(api): State<Api>) -> Json<HealthAnswer> {
+async fn health(State(api): State<Api>) -> Json<HealthResponse> {
     let health = Health::from(&api.ck.health());
-    Json(HealthAnswer {
+    Json(HealthResponse {
         success: true,
         message: health.state.clone(),
         status: health.state.clone(),

@@ -64,7 +64,7 @@ pub const REQUEST_ID_BYTES_MAX: usize = 128;
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 /// Longest pause between two checks whether a connection has been silent for too long. At most the shortest
 /// of the timeouts that the checks enforce.
-pub(crate) const SILENCE_LOOK_PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of replica moves, and of overdue hooks, in the status response.
 pub const STATUS_ROWS_MAX: usize = 100;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
@@ -81,7 +81,7 @@ const _: () = assert!(CLIENT_REQUESTS_PER_NODE_MAX < CONNECTIONS_PER_ADDRESS_MAX
 const _: () = assert!(HEADER_BYTES_MAX >= 8 * 1024, "hyper needs a read buffer of at least 8 KiB");
 const _: () = assert!(KEY_BYTES_MAX * 3 < HEADER_BYTES_MAX, "a percent-encoded key fits into the headers");
 const _: () = assert!(HEADER_TIMEOUT.as_millis() < IDLE_TIMEOUT.as_millis());
-const _: () = assert!(SILENCE_LOOK_PAUSE.as_millis() <= HEADER_TIMEOUT.as_millis());
-const _: () = assert!(SILENCE_LOOK_PAUSE.as_millis() <= FIRST_REQUEST_TIMEOUT.as_millis());
+const _: () = assert!(SILENCE_CHECK_INTERVAL.as_millis() <= HEADER_TIMEOUT.as_millis());
+const _: () = assert!(SILENCE_CHECK_INTERVAL.as_millis() <= FIRST_REQUEST_TIMEOUT.as_millis());
 const _: () = assert!(PAGE_LIMIT_DEFAULT <= PAGE_LIMIT_MAX && NODES_PAGE_LIMIT_DEFAULT <= PAGE_LIMIT_MAX);
 const _: () = assert!(EVENT_STREAMS_MAX < CONNECTIONS_MAX);

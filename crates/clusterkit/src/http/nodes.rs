@@ -27,7 +27,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .fails(&[code::INVALID_VALUE, code::UNKNOWN_FIELD]),
         Endpoint::get("/v1/nodes/{node}", show)
             .summary("Returns a node.")
-            .json::<Node>("Node.")
+            .json::<Node>("The requested node.")
             .fails(&[code::UNKNOWN_NODE]),
         Endpoint::get("/v1/nodes/{node}/stop-check", stop_check)
             .summary("Checks whether the node can be stopped safely now.")

@@ -24,7 +24,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .summary("Returns a partition with its epochs, awaited hooks, and reasons for its state.")
             .json::<PartitionDetail>("Partition with details.")
             .fails(&[code::INVALID_VALUE, code::NOT_FORMED, code::UNKNOWN_PARTITION]),
-        Endpoint::post("/v1/partitions/{partition}/move", relocate)
+        Endpoint::post("/v1/partitions/{partition}/move", move_partition)
             .summary("Moves a partition to a node, which becomes its leader.")
             .body::<PartitionMove>()
             .json::<Changed>("The move has started. The partition's details show the progress.")
@@ -32,7 +32,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     ]
 }
 
-async fn relocate(
+async fn move_partition(
     State(api): State<Api>,
     PartitionInPath(partition): PartitionInPath,
     Body(PartitionMove { to, keep }): Body<PartitionMove>,
@@ -42,7 +42,7 @@ async fn relocate(
     let node = NodeId::new(&to).map_err(|error| Problem::new(code::INVALID_VALUE, error.to_string()))?;
     find_node(&topology, &node)?;
     let kept: Vec<_> = keep.into_iter().map(PartitionId).collect();
-    changed(&api, api.ck.admin().relocate(partition, &node, &kept).await)
+    changed(&api, api.ck.admin().move_partition(partition, &node, &kept).await)
 }
 
 async fn list(State(api): State<Api>, Query(page): Query<PageQuery>) -> JsonResult<PartitionPage> {

@@ -77,7 +77,7 @@ pub async fn read_body(
     bytes_max: usize,
 ) -> Result<Bytes, Problem> {
     let too_large =
-        || Problem::new(code::BODY_TOO_LARGE, format!("the body has more than {bytes_max} bytes"));
+        || Problem::new(code::BODY_TOO_LARGE, format!("the body has more than {bytes_max} bytes; send less"));
     let declared = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     if headers.contains_key(header::EXPECT) && declared.is_some_and(|bytes: usize| bytes > bytes_max) {
         // The client waits for `100 Continue` and hasn't sent any of the body.

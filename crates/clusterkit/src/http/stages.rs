@@ -10,7 +10,7 @@ use super::explain::Subject;
 use super::text::rfc3339;
 use crate::events::ClusterEvent;
 use crate::handle::ClusterKit;
-use crate::net::WallTime;
+use crate::net::{WallTime, millis};
 
 /// Hook that the answering node is running or about to run.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ impl OwnStage {
         let clock = &ck.shared().settings.clock;
         // Converts a monotonic time to wall-clock time, based on the current time of both clocks.
         let text = |at: Instant| {
-            let ago = u64::try_from(clock.now().since(at).as_millis()).unwrap_or(u64::MAX);
+            let ago = millis(clock.now().since(at));
             rfc3339(WallTime(clock.wall().0.saturating_sub(ago)))
         };
         let attempt = Attempt {

@@ -17,12 +17,12 @@ use crate::error::BoxError;
 /// Timeout of the first attempt to send a write to a node. After each timeout, the next attempt gets twice as long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that a write may take in total.
-const PATIENCE_MAX: Duration = Duration::from_hours(24);
+const TIMEOUT_MAX: Duration = Duration::from_hours(24);
 /// Pause before a failed attempt is repeated.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum time that a write waits for replicas that are still being copied. If it takes longer, those
 /// replicas are copied again.
-const COPY_PATIENCE: Duration = Duration::from_secs(1);
+const COPY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Permit {
     /// Sends a write to the other replicas, and returns `Ok` when the client may be told that the write has
@@ -70,7 +70,7 @@ impl Permit {
         R: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let (patience, mut topology) = (patience.min(PATIENCE_MAX), self.gate.replicas.topology.clone());
+        let (patience, mut topology) = (patience.min(TIMEOUT_MAX), self.gate.replicas.topology.clone());
         let mut write =
             WriteProgress { begun: Instant::now(), accepted: BTreeSet::new(), skip_copies: false };
         let lease = Lease { gate: Arc::clone(&self.gate), epoch: self.epoch };
@@ -95,7 +95,7 @@ impl Permit {
         loop {
             self.check()?;
             let nodes = Arc::clone(&topology.borrow_and_update());
-            write.skip_copies = write.begun.elapsed() >= COPY_PATIENCE;
+            write.skip_copies = write.begun.elapsed() >= COPY_TIMEOUT;
             let missing = self.gate.replicas.missing(self.epoch, &write);
             if missing.as_ref().is_some_and(BTreeSet::is_empty) {
                 return Ok(self.confirm()?);
@@ -112,7 +112,7 @@ impl Permit {
                     attempts.push(attempt(Arc::clone(node), failure.map(|_| ATTEMPT_PAUSE), limit));
                 }
             }
-            let limit = if write.skip_copies { patience } else { patience.min(COPY_PATIENCE) };
+            let limit = if write.skip_copies { patience } else { patience.min(COPY_TIMEOUT) };
             tokio::select! {
                 Some((node, limit, sent)) = attempts.next() => match sent {
                     Ok(_) => drop(write.accepted.insert(node)),
@@ -136,10 +136,10 @@ impl Permit {
 #[non_exhaustive]
 pub enum NotReplicated {
     /// The lease ended before the write was complete. Repeat the write at the leader that the route names.
-    #[error("the lease ended before all replicas had the write")]
+    #[error("the lease ended before all replicas had the write; repeat the write at the leader")]
     LeaseLost(#[from] LeaseLost),
     /// A replica did not accept the write in time. Repeat the write.
-    #[error("not all replicas accepted the write in time")]
+    #[error("not all replicas accepted the write in time; repeat the write")]
     TimedOut {
         /// A node that did not accept the write, if one is known.
         node: Option<NodeId>,

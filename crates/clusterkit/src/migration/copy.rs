@@ -14,11 +14,11 @@ use tonic::transport::Channel;
 
 use super::error::CopyError;
 use super::fence::Fence;
-use super::intake::{StreamError, StreamVerifier};
 use super::journal::IncomingCopy;
 use super::limits::{ATTEMPT_PAUSE, ATTEMPTS_MAX, MESSAGE_BYTES_MAX};
 use super::source::Source;
 use super::store::{Entry, Size};
+use super::verifier::{StreamError, StreamVerifier};
 use super::{Inner, Migration};
 use crate::handle::ClusterKit;
 use crate::hooks::{CatchUp, HookError, HookResult};
@@ -81,7 +81,7 @@ impl Migration {
             };
             let attempt = async {
                 let messages = client.stream_partition(request).await?.into_inner();
-                self.0.take_in(messages.map_err(CopyError::from).inspect_ok(heard), &mut copying).await
+                self.0.receive(messages.map_err(CopyError::from).inspect_ok(heard), &mut copying).await
             };
             let Err(error) = attempt.await else { break };
             attempts.again(error, copying.progress.keys_received).await?;
@@ -157,7 +157,7 @@ impl Migration {
 
 impl Inner {
     /// Stores all entries of a stream up to its final message.
-    pub(super) async fn take_in(
+    pub(super) async fn receive(
         &self,
         messages: impl Stream<Item = Result<v1::KeyValue, CopyError>>,
         copying: &mut IncomingCopy,

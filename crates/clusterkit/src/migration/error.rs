@@ -4,7 +4,7 @@ use std::error::Error;
 
 use tonic::{Code, Status};
 
-use super::intake::StreamError;
+use super::verifier::StreamError;
 use crate::grpc::ChannelError;
 
 /// A copy is incomplete. The target keeps the entries that it has already stored, which does no harm: another
@@ -17,7 +17,7 @@ pub enum CopyError {
     Channel(#[from] ChannelError),
     /// The received entries differed from the sent ones in every attempt. Retry. If it happens again, check
     /// the network.
-    #[error("entries were damaged in transit")]
+    #[error("entries were damaged in transit; repeat the copy")]
     Damaged(#[from] StreamError),
     /// The other node did not respond, or refused the copy. The status says why, and whether to retry.
     #[error("the copy was refused or interrupted ({:?}): {}", .0.code(), .0.message())]

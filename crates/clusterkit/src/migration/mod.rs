@@ -44,7 +44,6 @@
 mod copy;
 mod error;
 mod fence;
-mod intake;
 mod journal;
 pub mod limits;
 mod pace;
@@ -52,6 +51,7 @@ mod refusal;
 mod service;
 mod source;
 mod store;
+mod verifier;
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -63,9 +63,9 @@ use tonic::service::Routes;
 
 pub use self::error::CopyError;
 pub use self::fence::CopyTarget;
-pub use self::intake::StreamError;
 pub use self::pace::Rate;
 pub use self::store::{Entry, Page, PartitionStore, Size};
+pub use self::verifier::StreamError;
 
 use self::journal::CopyProgress;
 use self::limits::{MESSAGE_BYTES_MAX, STREAMS_MAX};
@@ -125,6 +125,6 @@ impl Migration {
     }
 }
 
-async fn place(of: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+async fn acquire_permit(of: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     Arc::clone(of).acquire_owned().await.expect("the semaphore is never closed")
 }

@@ -22,7 +22,7 @@ pub(super) fn not_formed() -> Status {
 }
 
 pub(super) fn not_held(partition: PartitionId, node: &NodeId) -> Status {
-    Status::not_found(format!("{node} holds no copy of {partition}"))
+    Status::not_found(format!("{node} holds no copy of {partition}; ask the leader"))
 }
 
 /// The target is no longer to hold a copy, is to hold another replica, or has restarted since.
@@ -36,5 +36,5 @@ pub(super) fn stopping() -> Status {
 
 /// The program's store failed. The message has its error with all causes.
 pub(super) fn store_failed(node: &NodeId, error: &dyn Error) -> Status {
-    Status::internal(format!("the store of {node} failed: {}", Chain(error)))
+    Status::internal(format!("the store of {node} failed: {}; repair it and repeat the copy", Chain(error)))
 }

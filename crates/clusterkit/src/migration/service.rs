@@ -14,7 +14,7 @@ use super::journal::IncomingCopy;
 use super::limits::ADOPTION_PATIENCE;
 use super::refusal;
 use super::source::Source;
-use super::{Inner, place};
+use super::{Inner, acquire_permit};
 use crate::error::Chain;
 use crate::handle::ClusterKit;
 
@@ -71,13 +71,13 @@ impl MigrationService for MigrationApi {
         let first = messages.message().await?.unwrap_or_default();
         let fence = Fence::from_message(first.partition, first.fence)?;
         self.admit(&fence, &fence.target).await?;
-        let _place = place(&self.migration.intakes).await;
+        let _permit = acquire_permit(&self.migration.intakes).await;
         let mut copying = IncomingCopy::begin(&self.migration.journal, &fence);
         let still_wanted = messages.map(|message| -> Result<v1::KeyValue, CopyError> {
             fence.check(&self.node.topology())?;
             Ok(message?)
         });
-        let taken = self.migration.take_in(still_wanted, &mut copying).await;
+        let taken = self.migration.receive(still_wanted, &mut copying).await;
         Ok(Response::new(v1::MigrationResponse {
             success: taken.is_ok(),
             error: taken.err().map(|error| Chain(&error).to_string()).unwrap_or_default(),

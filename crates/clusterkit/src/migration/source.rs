@@ -12,7 +12,7 @@ use super::fence::Fence;
 use super::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
 use super::refusal;
 use super::store::{Entry, Page};
-use super::{Inner, place};
+use super::{Inner, acquire_permit};
 use crate::handle::ClusterKit;
 
 /// Reads a partition in batches. The next batch is read after the previous one was sent and when the rate
@@ -32,7 +32,7 @@ pub(super) struct Source {
     /// True after the final message.
     is_over: bool,
     /// Permit that limits the number of concurrent copies.
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Source {
@@ -49,10 +49,10 @@ impl Source {
             (0, most) => most,
             (wanted, most) => wanted.min(most),
         };
-        let (migration, node, _place) =
-            (Arc::clone(migration), node.clone(), place(&migration.sources).await);
+        let (migration, node, _permit) =
+            (Arc::clone(migration), node.clone(), acquire_permit(&migration.sources).await);
         let (checksum, keys_sent, is_over) = (0, 0, false);
-        Self { migration, node, fence, after, keys_max, checksum, keys_sent, is_over, _place }
+        Self { migration, node, fence, after, keys_max, checksum, keys_sent, is_over, _permit }
     }
 
     /// Returns all entries as messages, followed by the final message that confirms completeness.

@@ -37,7 +37,8 @@ impl WallTime {
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+/// Returns the whole milliseconds of `duration`, or `u64::MAX` if they don't fit.
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -103,12 +103,12 @@ fn with_faults(connection: Connection, sending: FaultyDirection, receiving: Faul
     let (near_writer, far_reader) = tokio::io::duplex(HELD_BYTES_MAX);
     let (near_reader, far_writer) = tokio::io::duplex(HELD_BYTES_MAX);
     tokio::spawn(relay(far_reader, writer, sending));
-    tokio::spawn(bring(reader, far_writer, receiving));
+    tokio::spawn(relay_inbound(reader, far_writer, receiving));
     Connection::new(Box::new(near_reader), Box::new(near_writer), local, peer)
 }
 
 /// Relays received data until the local reader is dropped.
-async fn bring(from: ReadHalf, to: DuplexStream, way: FaultyDirection) {
+async fn relay_inbound(from: ReadHalf, to: DuplexStream, way: FaultyDirection) {
     let (mut unread, to) = tokio::io::split(to);
     // Never receives anything: completes when the reader is dropped.
     let reader_gone = unread.read_u8();

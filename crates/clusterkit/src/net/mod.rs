@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(crate) use self::clock::SuspendClock;
 #[cfg(any(test, feature = "testing"))]
 pub use self::clock::TokioClock;
+pub(crate) use self::clock::millis;
 pub use self::clock::{Clock, SystemClock, WallTime};
 pub(crate) use self::counts::{ConnectionCounts, CountedConnection};
 #[cfg(any(test, feature = "faults"))]

@@ -7,21 +7,21 @@ use clusterkit_core::topology::{Cluster, MembershipStage, Node, Topology};
 use clusterkit_wire::hello::Identity;
 
 use super::controller::timed_propose;
-use super::message::{Join, JoinAnswer, JoinRefusal};
+use super::message::{Join, JoinRefusal, JoinResponse};
 use super::shared::Shared;
 use crate::coordinator::raft::RaftGroup;
 use crate::transport::ProbeOutcome;
 
 /// Registers a node, or returns why it was refused.
-pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> JoinAnswer {
+pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> JoinResponse {
     let topology = Arc::new(raft.view().state.topology.clone());
-    let Some(cluster) = topology.cluster.clone() else { return JoinAnswer::TryAgain };
+    let Some(cluster) = topology.cluster.clone() else { return JoinResponse::TryAgain };
     if let Some(refusal) = refusal(&cluster, &join) {
-        return JoinAnswer::Refused(refusal);
+        return JoinResponse::Refused(refusal);
     }
     if join.is_rejoin && topology.node(&join.registration.node).is_none() {
         let node = join.registration.node;
-        return JoinAnswer::Refused(JoinRefusal::Rejected(Rejected::UnknownNode { node }));
+        return JoinResponse::Refused(JoinRefusal::Rejected(Rejected::UnknownNode { node }));
     }
     let replace = match earlier_run(shared, &topology, &join.registration).await {
         Ok(replace) => replace,
@@ -30,11 +30,11 @@ pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> Join
     let command = Command::RegisterNode { registration: join.registration, replace };
     match timed_propose(shared, raft, &[command]).await.map(|mut outcomes| outcomes.pop()) {
         Ok(Some(Ok(Applied::Registered { incarnation }))) => {
-            JoinAnswer::Joined { cluster: cluster.as_ref().clone(), incarnation }
+            JoinResponse::Joined { cluster: cluster.as_ref().clone(), incarnation }
         }
-        Ok(Some(Err(Rejected::NotFormed))) => JoinAnswer::TryAgain,
-        Ok(Some(Err(rejected))) => JoinAnswer::Refused(JoinRefusal::Rejected(rejected)),
-        Ok(_) | Err(_) => JoinAnswer::TryAgain,
+        Ok(Some(Err(Rejected::NotFormed))) => JoinResponse::TryAgain,
+        Ok(Some(Err(rejected))) => JoinResponse::Refused(JoinRefusal::Rejected(rejected)),
+        Ok(_) | Err(_) => JoinResponse::TryAgain,
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn refusal(cluster: &Cluster, join: &Join) -> Option<JoinRefusal> {
 /// If the record isn't dead, its process may still be running. The registration can then come from the same
 /// machine with a new disk, a restart at another address, a second machine with the same node id, or a copy
 /// of the data directory. The process that answers at the recorded address decides which.
-async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -> Result<bool, JoinAnswer> {
+async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -> Result<bool, JoinResponse> {
     let Some(known) = topology.node(&new.node) else { return Ok(false) };
     let gone = known.liveness.is_down() || known.stage == MembershipStage::Left;
     let same_store = known.store == new.store;
@@ -88,7 +88,7 @@ async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -
                 "a node registers from a new address while its old address does not answer; it can register \
                  once the old process is considered dead"
             );
-            Err(JoinAnswer::TryAgain)
+            Err(JoinResponse::TryAgain)
         }
         ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) => Err(in_use(known)),
         ProbeOutcome::Refused | ProbeOutcome::NotClusterKit | ProbeOutcome::OtherCluster(_) => Ok(true),
@@ -101,9 +101,9 @@ fn is_itself(answered: &Identity, known: &Node, registration: &Registration) -> 
     answered.node_addr == registration.node_addr && answered.incarnation != known.incarnation
 }
 
-fn in_use(known: &Node) -> JoinAnswer {
+fn in_use(known: &Node) -> JoinResponse {
     let (node, node_addr) = (known.id.clone(), known.node_addr.clone());
-    JoinAnswer::Refused(JoinRefusal::Rejected(Rejected::NodeIdInUse { node, node_addr }))
+    JoinResponse::Refused(JoinRefusal::Rejected(Rejected::NodeIdInUse { node, node_addr }))
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
         ] {
             let registration = Registration { metadata, weight, ..small.clone() };
             let join = Join { registration, ..own.clone() };
-            let expect = JoinAnswer::Refused(JoinRefusal::Rejected(Rejected::Invalid { reason }));
+            let expect = JoinResponse::Refused(JoinRefusal::Rejected(Rejected::Invalid { reason }));
             for number in 1..=3 {
                 let node = cluster.node(number);
                 let before = node.protocol().control_plane().log_index_last;

@@ -14,9 +14,9 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, warn};
 
-use super::beat::HeartbeatSchedule;
 use super::controller::ControllerInput;
-use super::message::{self, Heartbeat, HeartbeatAnswer, RunStatus, kind};
+use super::heartbeat_schedule::HeartbeatSchedule;
+use super::message::{self, Heartbeat, HeartbeatResponse, RunStatus, kind};
 use super::register;
 use super::service;
 use super::shared::{Shared, StopReason};
@@ -36,7 +36,7 @@ pub(super) const SUPPORT_INBOX_MAX: usize = 16;
 const SUPPORT_PENDING_MAX: usize = 16;
 /// Number of heartbeats after which a reason that prevents this node from leaving is logged. Shorter
 /// problems aren't worth a log line.
-const OBSTACLE_BEATS: usize = 10;
+const OBSTACLE_TICKS: usize = 10;
 /// Maximum number of inputs that are processed before reports are sent.
 const INPUTS_PER_STEP: usize = 128;
 
@@ -59,7 +59,7 @@ pub(super) struct Inboxes {
 pub(super) async fn run(shared: Arc<Shared>, runner: StageRunner, inboxes: Inboxes) {
     let (reports, claims, pending) = (Reporter::new(), Reporter::new(), BTreeMap::new());
     let obstacle = (None, 0);
-    let mut agent = Agent { shared: shared.clone(), runner, reports, claims, pending, beats: 0, obstacle };
+    let mut agent = Agent { shared: shared.clone(), runner, reports, claims, pending, ticks: 0, obstacle };
     if let Some(Err(error)) = shared.stop.run_until_cancelled(agent.run(inboxes)).await {
         shared.stop_reason.send_replace(Some(StopReason::Failed(error.into())));
     }
@@ -75,7 +75,7 @@ struct Agent {
     claims: Reporter,
     /// Support that becomes valid once this node has adopted the topology version that it was given under.
     pending: BTreeMap<TopologyVersion, Instant>,
-    beats: usize,
+    ticks: usize,
     /// Reason that currently prevents this node from leaving, and the heartbeat at which it first appeared.
     obstacle: (Option<DrainBlocker>, usize),
 }
@@ -89,8 +89,9 @@ impl Agent {
         let clock = Arc::clone(&shared.settings.clock);
         let mut topology = self.shared.topology.subscribe();
         topology.mark_changed();
-        let pulse = self.shared.raft.get().expect("the Raft group starts before the agent").pulse();
-        let mut beats = HeartbeatSchedule::new(self.shared.settings.controller.detector.heartbeat, pulse);
+        let raft = self.shared.raft.get().expect("the Raft group starts before the agent");
+        let interval = self.shared.settings.controller.detector.heartbeat;
+        let mut schedule = HeartbeatSchedule::new(interval, raft.heartbeat_times());
         let mut inputs = Vec::with_capacity(INPUTS_PER_STEP);
         loop {
             let due = self.runner.stages.poll_timeout();
@@ -102,7 +103,7 @@ impl Agent {
                     self.adopt(newer);
                 }
                 Some(support) = inboxes.support.recv() => self.note_support(support),
-                () = beats.next() => self.beat(),
+                () = schedule.next() => self.handle_tick(),
                 () = clock.sleep_until(due.unwrap_or_default()), if due.is_some() => self.runner.handle_timeout(),
                 () = shared.claims.changed() => {}
                 _ = inboxes.stages.recv_many(&mut inputs, INPUTS_PER_STEP) => {
@@ -113,7 +114,7 @@ impl Agent {
             }
             self.runner.publish();
             self.report();
-            look_at_myself(&self.shared);
+            check_own_run_status(&self.shared);
         }
     }
 
@@ -152,10 +153,10 @@ impl Agent {
     }
 
     /// Sends a heartbeat, and schedules again everything that the controller hasn't confirmed yet.
-    fn beat(&mut self) {
-        self.reports.say_again();
-        self.claims.say_again();
-        self.runner.handle_beat();
+    fn handle_tick(&mut self) {
+        self.reports.schedule_resend();
+        self.claims.schedule_resend();
+        self.runner.handle_heartbeat_tick();
         if self.runner.is_sealed_for_good() {
             return;
         }
@@ -167,8 +168,8 @@ impl Agent {
             let version = raft.view().state.topology.version;
             self.note_support(SupportHeard { until: now + support, version });
         }
-        send_heartbeat(&self.shared, self.beats);
-        self.beats = self.beats.wrapping_add(1);
+        send_heartbeat(&self.shared, self.ticks);
+        self.ticks = self.ticks.wrapping_add(1);
         self.log_obstacle();
     }
 
@@ -177,9 +178,9 @@ impl Agent {
         let obstacle = self.shared.obstacle(&self.shared.node);
         let (known, since) = &mut self.obstacle;
         if *known != obstacle {
-            (*known, *since) = (obstacle, self.beats);
+            (*known, *since) = (obstacle, self.ticks);
         } else if let Some(obstacle) = obstacle
-            && self.beats.wrapping_sub(*since) == OBSTACLE_BEATS
+            && self.ticks.wrapping_sub(*since) == OBSTACLE_TICKS
         {
             warn!(target: "clusterkit::node", "this node is drained but cannot leave: {obstacle}");
         }
@@ -188,9 +189,9 @@ impl Agent {
     fn report(&mut self) {
         let (node, incarnation) = (self.shared.node.clone(), self.shared.incarnation());
         let claim = |(partition, fact)| Report { node: node.clone(), incarnation, partition, fact };
-        let mut news = self.claims.news(self.shared.claims.facts().into_iter().map(claim));
-        news.extend(self.reports.news(self.runner.reports().iter().cloned()));
-        for reports in news.chunks(REPORTS_MAX) {
+        let mut unsent = self.claims.unsent(self.shared.claims.facts().into_iter().map(claim));
+        unsent.extend(self.reports.unsent(self.runner.reports().iter().cloned()));
+        for reports in unsent.chunks(REPORTS_MAX) {
             let input = ControllerInput::Reports(reports.to_vec());
             send_to_controller(&self.shared, kind::REPORTS, &reports, input);
         }
@@ -201,42 +202,42 @@ impl Agent {
 /// resent in turn, so that all of them get sent even if the controller never confirms some of them.
 #[derive(Debug)]
 struct Reporter {
-    said: BTreeMap<PartitionId, Vec<ReportKind>>,
+    sent: BTreeMap<PartitionId, Vec<ReportKind>>,
     /// Partition at which the next round of resending starts.
     next: PartitionId,
 }
 
 impl Reporter {
     fn new() -> Self {
-        Self { said: BTreeMap::new(), next: PartitionId(0) }
+        Self { sent: BTreeMap::new(), next: PartitionId(0) }
     }
 
     /// Returns the reports that have to be sent now, up to the limit per round.
-    fn news(&mut self, reports: impl Iterator<Item = Report>) -> Vec<Report> {
-        let is_said = |report: &Report| {
-            self.said.get(&report.partition).is_some_and(|facts| facts.contains(&report.fact))
+    fn unsent(&mut self, reports: impl Iterator<Item = Report>) -> Vec<Report> {
+        let is_sent = |report: &Report| {
+            self.sent.get(&report.partition).is_some_and(|facts| facts.contains(&report.fact))
         };
-        let news: Vec<_> =
-            reports.filter(|report| !is_said(report)).take(REPORTS_MAX * REPORT_MESSAGES_MAX).collect();
-        for report in &news {
-            self.said.entry(report.partition).or_default().push(report.fact.clone());
+        let unsent: Vec<_> =
+            reports.filter(|report| !is_sent(report)).take(REPORTS_MAX * REPORT_MESSAGES_MAX).collect();
+        for report in &unsent {
+            self.sent.entry(report.partition).or_default().push(report.fact.clone());
         }
-        news
+        unsent
     }
 
     /// Forgets facts that were sent, so that they are sent again. Up to the limit per round, starting where
     /// the last round ended.
-    fn say_again(&mut self) {
+    fn schedule_resend(&mut self) {
         let mut forgotten = 0;
         for _ in 0..2 {
-            while let Some((partition, facts)) = self.said.range(self.next..).next() {
+            while let Some((partition, facts)) = self.sent.range(self.next..).next() {
                 if forgotten >= REPORTS_MAX * REPORT_MESSAGES_MAX {
                     return;
                 }
                 forgotten += facts.len();
                 let partition = *partition;
                 self.next = partition;
-                self.said.remove(&partition);
+                self.sent.remove(&partition);
             }
             self.next = PartitionId(0);
         }
@@ -250,8 +251,8 @@ pub(super) fn heartbeat(shared: &Shared) -> Heartbeat {
 
 /// Sends a heartbeat. The controller itself doesn't send any: its followers elect another one if it fails.
 /// It only records when a majority last answered it.
-fn send_heartbeat(shared: &Arc<Shared>, beats: usize) {
-    let Some(target) = heartbeat_target(shared, beats) else { return shared.note_majority() };
+fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
+    let Some(target) = heartbeat_target(shared, ticks) else { return shared.note_majority() };
     let body = message::encode(&heartbeat(shared));
     let timeout = shared.patience();
     let shared = Arc::clone(shared);
@@ -262,15 +263,15 @@ fn send_heartbeat(shared: &Arc<Shared>, beats: usize) {
         contacts.answered_at.get_or_insert(sent);
     }
     shared.clone().tracker.spawn(async move {
-        let answer = shared.ask::<HeartbeatAnswer>(&target, kind::HEARTBEAT, body, timeout).await.ok();
+        let answer = shared.ask::<HeartbeatResponse>(&target, kind::HEARTBEAT, body, timeout).await.ok();
         if answer.is_some() {
             let mut contacts = shared.contacts();
             (contacts.answered_at, contacts.is_waiting) = (Some(shared.now()), false);
         }
         if let Some(answer) = answer.filter(|answer| answer.in_charge) {
             shared.contacts().backed_at = Some(shared.now());
-            shared.note_standing(answer.standing);
-            if let Some(support) = answer.support.filter(|_| answer.standing == RunStatus::Known) {
+            shared.note_run_status(answer.run_status);
+            if let Some(support) = answer.support.filter(|_| answer.run_status == RunStatus::Known) {
                 let heard = SupportHeard { until: sent + support, version: answer.version };
                 // If the inbox is full, the grant is dropped; the next heartbeat brings another one.
                 shared.support_inbox.try_send(heard).ok();
@@ -285,16 +286,16 @@ pub(super) async fn dismissed(shared: &Arc<Shared>) -> StopReason {
     let mut unwanted = shared.stop_reason.subscribe();
     let pause = shared.patience();
     loop {
-        let told = unwanted.wait_for(Option::is_some);
-        if let Ok(Ok(reason)) = tokio::time::timeout(pause, told).await {
+        let dismissal = unwanted.wait_for(Option::is_some);
+        if let Ok(Ok(reason)) = tokio::time::timeout(pause, dismissal).await {
             return reason.clone().unwrap_or(StopReason::Asked);
         }
         // Asks all known members in turn, because a starting node may not know the controller yet.
         let body = message::encode(&heartbeat(shared));
         for addr in register::known_addrs(shared) {
             let target = Target { addr, node: None };
-            if let Ok(Some(standing)) = shared.ask(&target, kind::STANDING, body.clone(), pause).await {
-                shared.note_standing(standing);
+            if let Ok(Some(run_status)) = shared.ask(&target, kind::RUN_STATUS, body.clone(), pause).await {
+                shared.note_run_status(run_status);
                 break;
             }
         }
@@ -304,7 +305,7 @@ pub(super) async fn dismissed(shared: &Arc<Shared>) -> StopReason {
 /// Removes this node from all partitions in its own topology. A node that has left holds no replicas, but
 /// the last topology that it received may be older, and it no longer gets updates once it is out of the
 /// Raft group.
-fn take_leave(shared: &Shared) {
+fn announce_departure(shared: &Shared) {
     shared.topology.send_if_modified(|topology| {
         let mut left = Topology::clone(topology);
         for record in left.partitions.iter_mut().filter(|record| record.holds(&shared.node)) {
@@ -329,7 +330,7 @@ pub(super) async fn release(shared: &Shared) {
     if shared.stage_inbox.is_closed() {
         return;
     }
-    take_leave(shared);
+    announce_departure(shared);
     let (mut adopted, mut stages) = (shared.adopted.subscribe(), shared.stages.subscribe());
     let holds_nothing =
         |topology: &Arc<Topology>| !topology.partitions.iter().any(|record| record.holds(&shared.node));
@@ -362,24 +363,24 @@ pub(super) async fn seal(shared: &Shared) {
 /// Returns the target of the next heartbeat: the controller, or `None` if this node is the controller. If
 /// there is no response, every second heartbeat goes to another member in turn, because a node that was
 /// removed from the Raft group isn't told who leads it.
-fn heartbeat_target(shared: &Shared, beats: usize) -> Option<Target> {
+fn heartbeat_target(shared: &Shared, ticks: usize) -> Option<Target> {
     let known = shared.controller();
     // A node that still leads the Raft group without a majority can only ask the other members.
-    let is_turn_of_known = beats.is_multiple_of(2) && known != Some(None);
+    let is_turn_of_known = ticks.is_multiple_of(2) && known != Some(None);
     if let Some(target) = known.clone().filter(|_| is_turn_of_known || shared.has_controller()) {
         return target;
     }
     let topology = shared.topology();
     let others: Vec<_> = topology.nodes.values().filter(|node| node.id != shared.node).collect();
-    let other = others.get(beats / 2 % others.len().max(1));
+    let other = others.get(ticks / 2 % others.len().max(1));
     other.map(|node| node.as_ref().into()).or(known.flatten())
 }
 
 /// Stops this node if its own topology already says that it has left.
-fn look_at_myself(shared: &Shared) {
-    let standing = shared.raft.get().map(|raft| service::standing(&raft.view(), &heartbeat(shared)));
-    if standing == Some(RunStatus::Left) {
-        shared.note_standing(RunStatus::Left);
+fn check_own_run_status(shared: &Shared) {
+    let run_status = shared.raft.get().map(|raft| service::run_status(&raft.view(), &heartbeat(shared)));
+    if run_status == Some(RunStatus::Left) {
+        shared.note_run_status(RunStatus::Left);
     }
 }
 
@@ -412,19 +413,19 @@ mod tests {
         Report { node, incarnation: Incarnation(1), partition: PartitionId(partition), fact }
     }
 
-    fn said(reporter: &mut Reporter, reports: impl Iterator<Item = Report>) -> Vec<u32> {
-        reporter.news(reports).iter().map(|report| report.partition.0).collect()
+    fn sent(reporter: &mut Reporter, reports: impl Iterator<Item = Report>) -> Vec<u32> {
+        reporter.unsent(reports).iter().map(|report| report.partition.0).collect()
     }
 
     #[test]
     fn each_fact_is_sent_once_per_heartbeat() {
         let mut reporter = Reporter::new();
         let facts = || (0..3).map(|partition| report(partition, 1));
-        assert_eq!(said(&mut reporter, facts()), [0, 1, 2]);
-        assert!(said(&mut reporter, facts()).is_empty());
-        assert_eq!(said(&mut reporter, facts().chain([report(1, 2)])), [1]);
-        reporter.say_again();
-        assert_eq!(said(&mut reporter, facts()), [0, 1, 2]);
+        assert_eq!(sent(&mut reporter, facts()), [0, 1, 2]);
+        assert!(sent(&mut reporter, facts()).is_empty());
+        assert_eq!(sent(&mut reporter, facts().chain([report(1, 2)])), [1]);
+        reporter.schedule_resend();
+        assert_eq!(sent(&mut reporter, facts()), [0, 1, 2]);
     }
 
     /// If the controller ignores some facts, the others must still be sent.
@@ -432,15 +433,15 @@ mod tests {
     fn ignored_facts_do_not_block_the_others() {
         let mut reporter = Reporter::new();
         let facts = || (0..MANY).map(|partition| report(partition, 1));
-        let first = said(&mut reporter, facts());
-        let rest = said(&mut reporter, facts());
+        let first = sent(&mut reporter, facts());
+        let rest = sent(&mut reporter, facts());
         assert_eq!(first.into_iter().chain(rest).collect::<Vec<_>>(), (0..MANY).collect::<Vec<_>>());
         let newcomer = || facts().chain([report(MANY, 1)]);
-        assert_eq!(said(&mut reporter, newcomer()), [MANY]);
+        assert_eq!(sent(&mut reporter, newcomer()), [MANY]);
         let mut again = std::collections::BTreeSet::new();
         for _ in 0..2 {
-            reporter.say_again();
-            again.extend(said(&mut reporter, newcomer()));
+            reporter.schedule_resend();
+            again.extend(sent(&mut reporter, newcomer()));
         }
         assert_eq!(again.len(), MANY as usize + 1, "all facts are resent within two heartbeats");
     }

@@ -56,8 +56,8 @@ async fn start_election_if_dead(shared: &Shared, raft: &RaftGroup, lost: &NodeId
     if !is_dead() {
         return;
     }
-    let Some(place) = place_in_line(shared.store, before.leader, &shared.topology(), raft) else { return };
-    tokio::time::sleep(STAGGER * place).await;
+    let Some(rank) = candidate_rank(shared.store, before.leader, &shared.topology(), raft) else { return };
+    tokio::time::sleep(STAGGER * rank).await;
     if raft.leadership() == before && is_dead() {
         tracing::info!(
             target: "clusterkit::raft", dead = %lost,
@@ -75,12 +75,12 @@ fn may_be_heard(shared: &Shared, leader: Option<StoreId>, lost_at: Instant) -> b
 }
 
 /// Returns the number of live voters that stand for election before this one.
-fn place_in_line(me: StoreId, dead: Option<StoreId>, topology: &Topology, raft: &RaftGroup) -> Option<u32> {
+fn candidate_rank(me: StoreId, dead: Option<StoreId>, topology: &Topology, raft: &RaftGroup) -> Option<u32> {
     let live = |store: &StoreId| topology.nodes.values().any(|node| node.store == *store && node.is_live());
     let view = raft.view();
-    let line = view.voters.iter().filter(|store| Some(**store) != dead && live(store));
-    let place = line.into_iter().position(|store| *store == me)?;
-    u32::try_from(place).ok()
+    let candidates = view.voters.iter().filter(|store| Some(**store) != dead && live(store));
+    let rank = candidates.into_iter().position(|store| *store == me)?;
+    u32::try_from(rank).ok()
 }
 
 #[cfg(test)]

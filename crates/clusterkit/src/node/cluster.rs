@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::identity::{DataDir, Membership};
-use super::message::{self, Join, JoinAnswer, JoinRefusal, kind};
+use super::message::{self, Join, JoinRefusal, JoinResponse, kind};
 use super::shared::Shared;
 use crate::error::{FormingProblem, StartError};
 use crate::transport::{self, CallError, NotSent, Target};
@@ -25,19 +25,19 @@ use crate::transport::{self, CallError, NotSent, Target};
 /// Timeout of a greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining node waits for a response.
-const JOIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of pending greetings, in either direction.
 const GREETINGS_MAX: usize = EXPECT_MAX as usize * 4;
 /// How long a node id conflict is tolerated. The conflict can be with an earlier run of this node whose
 /// death isn't known yet; if it lasts longer, another node has the same id.
-const CLASH_PATIENCE: Duration = Duration::from_secs(3);
+const ID_CONFLICT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two attempts to join.
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// Result of a request that the search has sent.
-enum Answer {
+enum PeerResponse {
     Greeting { addr: String, outcome: Result<Greeting, CallError> },
-    Join(JoinAnswer),
+    Join(JoinResponse),
 }
 
 /// Looks for the cluster until this node is a member, and stores the membership in the data directory.
@@ -78,9 +78,9 @@ pub(crate) async fn find(
         let due = search.forming.poll_timeout().unwrap_or_else(|| clock.now() + GREETING_TIMEOUT);
         tokio::select! {
             Some(greeting) = inbox.recv() => {
-                search.take_greeting(&greeting.candidate.node_addr.clone(), greeting);
+                search.handle_greeting(&greeting.candidate.node_addr.clone(), greeting);
             }
-            Some(answer) = outcomes.recv() => search.take_answer(answer)?,
+            Some(answer) = outcomes.recv() => search.handle_response(answer)?,
             () = clock.sleep_until(due) => search.forming.handle_timeout(clock.now()),
             () = tokio::time::sleep_until(deadline) => return Err(search.no_cluster()),
         }
@@ -91,7 +91,7 @@ struct Search<'a> {
     shared: &'a Arc<Shared>,
     data_dir: &'a mut DataDir,
     forming: ClusterFormation,
-    answers: mpsc::Sender<Answer>,
+    answers: mpsc::Sender<PeerResponse>,
     /// Last problem with each address. The empty address stands for problems of the search as a whole.
     problems: BTreeMap<String, FormingProblem>,
     joining: bool,
@@ -128,7 +128,7 @@ impl Search<'_> {
         self.shared.tracker.spawn(async move {
             let outcome = greet(&shared, &addr, &greeting).await;
             // An error means that the search is over.
-            drop(answers.send(Answer::Greeting { addr, outcome }).await);
+            drop(answers.send(PeerResponse::Greeting { addr, outcome }).await);
         });
     }
 
@@ -151,53 +151,53 @@ impl Search<'_> {
         let join = join_request(&shared);
         self.shared.tracker.spawn(async move {
             let answer = ask_to_join(&shared, &addr, &join).await;
-            drop(answers.send(Answer::Join(answer)).await);
+            drop(answers.send(PeerResponse::Join(answer)).await);
         });
     }
 
-    fn take_greeting(&mut self, addr: &str, greeting: Greeting) {
+    fn handle_greeting(&mut self, addr: &str, greeting: Greeting) {
         self.shared.book.note(greeting.candidate.store, &greeting.candidate.node_addr);
         self.forming.handle_greeting(self.shared.now(), addr, greeting);
     }
 
-    fn take_answer(&mut self, answer: Answer) -> Result<(), StartError> {
+    fn handle_response(&mut self, answer: PeerResponse) -> Result<(), StartError> {
         match answer {
-            Answer::Greeting { addr, outcome: Ok(greeting) } => {
+            PeerResponse::Greeting { addr, outcome: Ok(greeting) } => {
                 self.problems.remove(&addr);
-                self.take_greeting(&addr, greeting);
+                self.handle_greeting(&addr, greeting);
             }
-            Answer::Greeting { addr, outcome: Err(error) } => match unreachable(error) {
+            PeerResponse::Greeting { addr, outcome: Err(error) } => match unreachable(error) {
                 Ok(reason) => {
                     let problem = FormingProblem::Unreachable { addr: addr.clone(), reason: reason.clone() };
                     self.problems.insert(addr.clone(), problem);
                     self.forming.handle_unreachable(self.shared.now(), &addr, reason);
                 }
-                Err(refusal) => self.take_join(JoinAnswer::Refused(refusal))?,
+                Err(refusal) => self.handle_join_response(JoinResponse::Refused(refusal))?,
             },
-            Answer::Join(answer) => {
+            PeerResponse::Join(answer) => {
                 self.joining = false;
-                self.take_join(answer)?;
+                self.handle_join_response(answer)?;
             }
         }
         Ok(())
     }
 
-    fn take_join(&mut self, answer: JoinAnswer) -> Result<(), StartError> {
+    fn handle_join_response(&mut self, answer: JoinResponse) -> Result<(), StartError> {
         match answer {
-            JoinAnswer::Joined { cluster, .. } => {
+            JoinResponse::Joined { cluster, .. } => {
                 let (cluster, cluster_name) = (cluster.id, cluster.name);
                 let founders = Vec::new();
                 self.found = Some(Membership { cluster, cluster_name, log_written: false, founders });
                 Ok(())
             }
-            JoinAnswer::Refused(refusal @ JoinRefusal::Rejected(Rejected::NodeIdInUse { .. })) => {
+            JoinResponse::Refused(refusal @ JoinRefusal::Rejected(Rejected::NodeIdInUse { .. })) => {
                 let now = self.shared.now();
                 let since = *self.clash_since.get_or_insert(now);
-                let patient = now.since(since) < CLASH_PATIENCE;
+                let patient = now.since(since) < ID_CONFLICT_TIMEOUT;
                 if patient { Ok(()) } else { Err(StartError::Refused(refusal)) }
             }
-            JoinAnswer::Refused(refusal) => Err(StartError::Refused(refusal)),
-            JoinAnswer::TryAgain => Ok(()),
+            JoinResponse::Refused(refusal) => Err(StartError::Refused(refusal)),
+            JoinResponse::TryAgain => Ok(()),
         }
     }
 
@@ -221,14 +221,14 @@ pub(super) fn join_request(shared: &Shared) -> Join {
     }
 }
 
-/// Asks a member to register this node. Returns [`JoinAnswer::TryAgain`] if there is no response.
-pub(super) async fn ask_to_join(shared: &Shared, addr: &str, join: &Join) -> JoinAnswer {
+/// Asks a member to register this node. Returns [`JoinResponse::TryAgain`] if there is no response.
+pub(super) async fn ask_to_join(shared: &Shared, addr: &str, join: &Join) -> JoinResponse {
     let target = Target { addr: addr.to_owned(), node: None };
-    let answer = shared.ask(&target, kind::JOIN, message::encode(join), JOIN_ANSWER_TIMEOUT).await;
-    if matches!(answer, Ok(JoinAnswer::TryAgain)) {
+    let answer = shared.ask(&target, kind::JOIN, message::encode(join), JOIN_RESPONSE_TIMEOUT).await;
+    if matches!(answer, Ok(JoinResponse::TryAgain)) {
         tokio::time::sleep(JOIN_PAUSE).await;
     }
-    answer.unwrap_or(JoinAnswer::TryAgain)
+    answer.unwrap_or(JoinResponse::TryAgain)
 }
 
 /// Sends a greeting to the node at `addr`, whatever cluster it belongs to. If `addr` is a public address,
@@ -267,6 +267,9 @@ fn unreachable(error: CallError) -> Result<Unreachable, JoinRefusal> {
         CallError::NotSent { reason: NotSent::Refused { reason: Refusal::OtherCluster { name, .. } } } => {
             Unreachable::OtherCluster { name }
         }
+        CallError::NotSent { reason: NotSent::Refused { reason } } => {
+            Unreachable::Declined { reason: reason.to_string() }
+        }
         CallError::NotSent { reason: NotSent::Unreachable(_) } => Unreachable::Refused,
         _ => Unreachable::TimedOut,
     })
@@ -285,5 +288,12 @@ mod tests {
         check(NotSent::TimedOut, Unreachable::TimedOut);
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         check(NotSent::Unreachable(Arc::new(refused)), Unreachable::Refused);
+    }
+
+    #[test]
+    fn a_seed_with_another_protocol_version_is_not_reported_as_silent() {
+        let refusal = NotSent::Refused { reason: Refusal::ProtocolUnknown { min: 7, max: 9 } };
+        let reason = "no common protocol version: the node supports 7 to 9".to_owned();
+        assert_eq!(unreachable(refusal.into()), Ok(Unreachable::Declined { reason }));
     }
 }

@@ -18,7 +18,7 @@ use tracing::{debug, error, info, warn};
 use super::admission;
 use super::agent::REPORTS_MAX;
 use super::identity::Membership;
-use super::message::{self, Heartbeat, Join, JoinAnswer, Positions, ProposeAnswer, kind};
+use super::message::{self, Heartbeat, Join, JoinResponse, Positions, ProposeResponse, kind};
 use super::shared::{CONTROLLER_TIMEOUT, Shared, node_of_store};
 use crate::coordinator::raft::{ELECTION_TIMEOUT_MAX, Leadership, ProposeError, ProposeResult, RaftGroup};
 use crate::transport::{self, Target};
@@ -33,7 +33,7 @@ const INPUTS_PER_STEP: usize = 256;
 /// Interval at which the set of voters is checked.
 const VOTER_CHECK: Duration = Duration::from_millis(500);
 /// How long the controller waits for missing founders before it forms the cluster without them.
-const FOUNDERS_PATIENCE: Duration = Duration::from_secs(5);
+const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of results that wait for the controller: of probes, proposals and voter changes.
 const RESULTS_MAX: usize = 1_024;
 
@@ -44,8 +44,8 @@ pub(crate) enum ControllerInput {
     Stopping(Heartbeat),
     Stopped(Heartbeat),
     Reports(Vec<Report>),
-    Join { join: Box<Join>, reply: oneshot::Sender<JoinAnswer> },
-    Propose { request: Box<Command>, reply: oneshot::Sender<ProposeAnswer> },
+    Join { join: Box<Join>, reply: oneshot::Sender<JoinResponse> },
+    Propose { request: Box<Command>, reply: oneshot::Sender<ProposeResponse> },
 }
 
 /// Support that the controller grants in response to a heartbeat.
@@ -63,7 +63,7 @@ type Asked = BTreeMap<PartitionId, PartitionVersion>;
 
 /// Result of work that the controller started.
 enum ControllerTaskResult {
-    Positions { node: NodeId, asked: Asked, said: Positions },
+    Positions { node: NodeId, asked: Asked, reported: Positions },
     Probe { node: NodeId, token: ProbeToken, outcome: ProbeOutcome },
     Proposal { token: u64, written: bool },
     VoterStep,
@@ -107,8 +107,8 @@ pub(super) async fn run(
 /// answer, because they are repeated anyway.
 fn refuse(input: ControllerInput) {
     match input {
-        ControllerInput::Join { reply, .. } => drop(reply.send(JoinAnswer::TryAgain)),
-        ControllerInput::Propose { reply, .. } => drop(reply.send(ProposeAnswer::NoController)),
+        ControllerInput::Join { reply, .. } => drop(reply.send(JoinResponse::TryAgain)),
+        ControllerInput::Propose { reply, .. } => drop(reply.send(ProposeResponse::NoController)),
         _ => {}
     }
 }
@@ -138,7 +138,7 @@ impl ControllerTerm<'_> {
         let mut controller = Controller::new(config, me, self.raft.view().state.clone(), self.shared.now());
         self.take_over_silence(&mut controller);
         self.shared.controller_term.store(self.leadership.term, Ordering::Relaxed);
-        self.govern(controller, inbox).await;
+        self.run_term(controller, inbox).await;
         self.shared.controller_term.store(0, Ordering::Relaxed);
     }
 
@@ -156,7 +156,7 @@ impl ControllerTerm<'_> {
 
     /// Writes the cluster's first log entry if there is none, once the founders have registered.
     async fn form(&mut self, inbox: &mut mpsc::Receiver<ControllerInput>) -> bool {
-        let deadline = self.founders_since + FOUNDERS_PATIENCE;
+        let deadline = self.founders_since + FOUNDERS_TIMEOUT;
         while self.raft.view().state.topology.cluster.is_none() {
             let complete = self.founders.len() >= self.membership.founders.len().max(1);
             if complete || (tokio::time::Instant::now() >= deadline && !self.founders.is_empty()) {
@@ -184,7 +184,7 @@ impl ControllerTerm<'_> {
         if is_founder && refusal.is_none() {
             self.founders.insert(join.registration.store, join.registration);
         }
-        drop(reply.send(refusal.map_or(JoinAnswer::TryAgain, JoinAnswer::Refused)));
+        drop(reply.send(refusal.map_or(JoinResponse::TryAgain, JoinResponse::Refused)));
     }
 
     fn cluster_to_be(&self) -> Cluster {
@@ -236,7 +236,7 @@ impl ControllerTerm<'_> {
         controller.handle_connection_lost(now, &node.id);
     }
 
-    async fn govern(&mut self, mut controller: Controller, inbox: &mut mpsc::Receiver<ControllerInput>) {
+    async fn run_term(&mut self, mut controller: Controller, inbox: &mut mpsc::Receiver<ControllerInput>) {
         let mut views = self.raft.views.clone();
         let mut losses = self.shared.transport().connection_losses();
         let mut voter_check = tokio::time::interval(VOTER_CHECK);
@@ -312,8 +312,8 @@ impl ControllerTerm<'_> {
     fn take_done(&mut self, controller: &mut Controller, done: ControllerTaskResult) {
         let now = self.shared.now();
         match done {
-            ControllerTaskResult::Positions { node, asked, said } => {
-                controller.handle_positions(now, (&node, said.incarnation), &asked, &said.positions);
+            ControllerTaskResult::Positions { node, asked, reported } => {
+                controller.handle_positions(now, (&node, reported.incarnation), &asked, &reported.positions);
             }
             ControllerTaskResult::Probe { node, token, outcome } => {
                 controller.handle_probe(now, &node, token, outcome);
@@ -350,14 +350,14 @@ impl ControllerTerm<'_> {
         self.shared.tracker.spawn(async move {
             let partitions: Vec<_> = partitions.into_iter().collect();
             for asked in partitions.chunks(REPORTS_MAX) {
-                let said = match &target {
+                let reported = match &target {
                     _ if node == shared.node => Ok(shared.positions(asked.to_vec()).await),
                     Some(peer) => shared.ask(peer, kind::POSITIONS, message::encode(&asked), timeout).await,
                     None => return,
                 };
-                let Ok(said) = said else { return };
+                let Ok(reported) = reported else { return };
                 let asked = asked.iter().copied().collect();
-                let done = ControllerTaskResult::Positions { node: node.clone(), asked, said };
+                let done = ControllerTaskResult::Positions { node: node.clone(), asked, reported };
                 drop(results.send(done).await);
             }
         });
@@ -372,20 +372,20 @@ impl ControllerTerm<'_> {
         });
     }
 
-    fn write_request(&self, request: Command, reply: oneshot::Sender<ProposeAnswer>) {
+    fn write_request(&self, request: Command, reply: oneshot::Sender<ProposeResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
         self.shared.tracker.spawn(async move {
             let outcome = timed_propose(&shared, &raft, &[request]).await;
             let answer = match outcome.map(|mut outcomes| outcomes.pop()) {
-                Ok(Some(outcome)) => ProposeAnswer::Done(outcome),
-                Err(ProposeError::NotController) => ProposeAnswer::NoController,
-                Ok(None) | Err(_) => ProposeAnswer::Unknown,
+                Ok(Some(outcome)) => ProposeResponse::Done(outcome),
+                Err(ProposeError::NotController) => ProposeResponse::NoController,
+                Ok(None) | Err(_) => ProposeResponse::Unknown,
             };
             drop(reply.send(answer));
         });
     }
 
-    fn admit(&self, join: Join, reply: oneshot::Sender<JoinAnswer>) {
+    fn admit(&self, join: Join, reply: oneshot::Sender<JoinResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
         self.shared.tracker.spawn(async move {
             let answer = admission::admit(&shared, &raft, join).await;
@@ -500,7 +500,7 @@ mod tests {
     use crate::testing::{Cluster, PATIENCE};
 
     /// Sends a join request to the controller, as another node would.
-    async fn ask(controller: &ClusterKit, join: Join) -> JoinAnswer {
+    async fn ask(controller: &ClusterKit, join: Join) -> JoinResponse {
         let (reply, answer) = oneshot::channel();
         let input = ControllerInput::Join { join: Box::new(join), reply };
         controller.shared().controller_inbox.try_send(input).unwrap();
@@ -554,18 +554,18 @@ mod tests {
         let metadata = (0..65).map(|number| (number.to_string(), String::new())).collect();
         let invalid = Registration { metadata, ..third.registration.clone() };
         let reason = clusterkit_core::control::InvalidReason::Metadata;
-        let refused = JoinAnswer::Refused(JoinRefusal::Rejected(Rejected::Invalid { reason }));
+        let refused = JoinResponse::Refused(JoinRefusal::Rejected(Rejected::Invalid { reason }));
         assert_eq!(ask(&controller, Join { registration: invalid, ..third.clone() }).await, refused);
         let (found, wanted) = (third.cluster_name.clone(), "other".to_owned());
-        let refused = JoinAnswer::Refused(JoinRefusal::OtherName { found, wanted: wanted.clone() });
+        let refused = JoinResponse::Refused(JoinRefusal::OtherName { found, wanted: wanted.clone() });
         assert_eq!(ask(&controller, Join { cluster_name: wanted, ..third.clone() }).await, refused);
-        let refused = JoinAnswer::Refused(JoinRefusal::OtherPartitionCount { found: 64, wanted: 32 });
+        let refused = JoinResponse::Refused(JoinRefusal::OtherPartitionCount { found: 64, wanted: 32 });
         assert_eq!(ask(&controller, Join { partition_count: Some(32), ..third.clone() }).await, refused);
         let stranger = Registration { store: StoreId(7), ..third.registration.clone() };
         let answer = ask(&controller, Join { registration: stranger, ..third.clone() }).await;
-        assert_eq!(answer, JoinAnswer::TryAgain);
+        assert_eq!(answer, JoinResponse::TryAgain);
         assert!(!is_formed(&controller));
-        assert_eq!(ask(&controller, third).await, JoinAnswer::TryAgain);
+        assert_eq!(ask(&controller, third).await, JoinResponse::TryAgain);
         cluster.until(1, "formed of three", |topology| topology.nodes.len() == 3).await;
     }
 
@@ -590,7 +590,7 @@ mod tests {
         let forged = Join { registration: Registration { node, ..forged.registration }, ..forged };
         let log_index_last = || controller.protocol().control_plane().log_index_last;
         let before = log_index_last();
-        assert_eq!(ask(&controller, forged).await, JoinAnswer::TryAgain);
+        assert_eq!(ask(&controller, forged).await, JoinResponse::TryAgain);
         tokio::time::sleep(Duration::from_millis(100)).await; // tidy: the clock is paused
         assert_eq!(log_index_last(), before);
         assert!(!is_formed(&controller));
@@ -603,7 +603,7 @@ mod tests {
         let third = join_request(cluster.node(3).shared());
         // The first entry is written on the controller, but replicated to no other node.
         cluster.net().partition(&[&["node-1"], &["node-2"]]);
-        assert_eq!(ask(&controller, third).await, JoinAnswer::TryAgain);
+        assert_eq!(ask(&controller, third).await, JoinResponse::TryAgain);
         tokio::time::sleep(Duration::from_secs(2)).await; // tidy: the clock is paused
         assert!(!is_formed(&controller));
         cluster.net().heal();

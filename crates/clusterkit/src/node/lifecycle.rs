@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
-use super::claims::ReplicaReports;
 use super::cluster;
 use super::controller::{self, ControllerInput, INBOX_MAX};
 use super::identity::{DataDir, Membership};
 use super::notes::{KnownMembers, ReplicaNotes, StoredRecord};
+use super::replica_reports::ReplicaReports;
 use super::search;
 use super::shared::{Counters, Phase, Shared, StageView, StopReason};
 use super::stages::{self, StageRunner};
@@ -36,12 +36,12 @@ const LOG: &str = "clusterkit::node";
 /// Maximum number of greetings that are queued while this node looks for its cluster.
 const CLUSTER_INBOX_MAX: usize = 256;
 /// How long a founder waits for the first founder to initialize the Raft group before it does so itself.
-const INITIALIZE_PATIENCE: Duration = Duration::from_millis(2 * ELECTION_TIMEOUT_MAX.as_millis() as u64);
+const INITIALIZE_DELAY: Duration = Duration::from_millis(2 * ELECTION_TIMEOUT_MAX.as_millis() as u64);
 /// How long a seed may take to show which local address can reach it.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that was claimed by an older cluster waits after a restart before it serves its own
 /// cluster. In this time the members of the older cluster greet it several times and can claim it again.
-const SUPERSEDED_PATIENCE: Duration = Duration::from_secs(2);
+const SUPERSEDED_DELAY: Duration = Duration::from_secs(2);
 
 /// File that lists the replicas for which the program's hooks may hold resources.
 const REPLICAS_FILE: &str = "replicas";
@@ -190,7 +190,7 @@ async fn run(shared: Arc<Shared>, mut data_dir: DataDir, inboxes: Inboxes) {
         () = shared.asked_to_stop.cancelled() => StopReason::Asked,
         () = shared.stop.cancelled() => StopReason::Asked,
     };
-    stop::wind_down(&shared, &reason).await;
+    stop::shut_down(&shared, &reason).await;
     free(&shared, data_dir);
     match &reason {
         StopReason::Failed(error) if matches!(*shared.phase.borrow(), Phase::Ready) => {
@@ -243,12 +243,12 @@ async fn become_member(
         // The node has just formed the cluster, or crashed before it stored the time.
         known.formed_at = Some(shared.settings.clock.wall().0);
     }
-    belong(shared, &membership, &known.members);
+    adopt_membership(shared, &membership, &known.members);
     shared.phase.send_replace(Phase::Registering);
     let is_superseded = known.is_superseded;
     spawn_vital(shared, search::run(Arc::clone(shared), membership.clone(), notes, known, inboxes.cluster));
     if is_superseded {
-        tokio::time::sleep(SUPERSEDED_PATIENCE).await;
+        tokio::time::sleep(SUPERSEDED_DELAY).await;
     }
     let raft = start_raft(shared, data_dir, &membership).await?;
     let control = controller::run(Arc::clone(shared), raft.clone(), membership.clone(), inboxes.controller);
@@ -276,7 +276,7 @@ fn start_agent(shared: &Arc<Shared>, data_dir: &DataDir, inboxes: agent::Inboxes
     // Reports damaged replicas that didn't fit into the registration. Replicas that were reported there
     // have new uids by now.
     for (partition, uid) in &settings.replicas_damaged {
-        shared.claims.say_damaged(*partition, *uid);
+        shared.claims.report_damaged(*partition, *uid);
     }
     Ok(())
 }
@@ -313,7 +313,7 @@ async fn enter(shared: &Arc<Shared>) -> Result<Incarnation, StartError> {
 
 /// Makes the node a member of its cluster: all hellos and greetings name the cluster from now on. `known`
 /// are the last known other members.
-fn belong(shared: &Shared, membership: &Membership, known: &[Candidate]) {
+fn adopt_membership(shared: &Shared, membership: &Membership, known: &[Candidate]) {
     // Addresses that were heard during the search are the most recent, then the stored ones, then those of
     // the founders.
     let members = || known.iter().chain(&membership.founders);
@@ -363,7 +363,7 @@ fn initialize(shared: &Arc<Shared>, raft: &RaftGroup, membership: &Membership) {
     let Some(place) = founders.iter().position(|founder| founder.store == shared.store) else { return };
     let (raft, stop) = (raft.clone(), shared.stop.clone());
     shared.tracker.spawn(async move {
-        let patience = if place == 0 { Duration::ZERO } else { INITIALIZE_PATIENCE };
+        let patience = if place == 0 { Duration::ZERO } else { INITIALIZE_DELAY };
         let initialized = async {
             tokio::time::sleep(patience).await;
             raft.initialize(&founders).await

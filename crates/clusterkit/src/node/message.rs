@@ -52,7 +52,7 @@ pub(crate) mod kind {
     pub(crate) const REQUEST: u8 = 10;
     /// Asks any member whether the sender's run is still part of the cluster. The body is a heartbeat, but
     /// doesn't count as one. Only the controller answers, unless the run has left.
-    pub(crate) const STANDING: u8 = 11;
+    pub(crate) const RUN_STATUS: u8 = 11;
     /// Announces to the controller that the sender is about to stop, so that other nodes take over its
     /// partitions.
     pub(crate) const STOPPING: u8 = 12;
@@ -106,7 +106,7 @@ pub(crate) struct Join {
 
 /// Response to [`Join`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum JoinAnswer {
+pub(crate) enum JoinResponse {
     /// The node is registered. The controller adds it to the control plane as a learner.
     Joined {
         /// Cluster that the node has joined.
@@ -157,11 +157,11 @@ pub enum JoinRefusal {
 
 /// Response to [`Heartbeat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HeartbeatAnswer {
+pub(crate) struct HeartbeatResponse {
     /// True if the receiver leads the control plane and a majority has answered it recently.
     pub(crate) in_charge: bool,
     /// Standing of the sender, according to the receiver's topology.
-    pub(crate) standing: RunStatus,
+    pub(crate) run_status: RunStatus,
     /// How long no other node is made leader of the partitions that the sender leads, counted from when the
     /// heartbeat was sent. `None` if nothing is promised. Valid only once the sender has adopted `version`.
     pub(crate) support: Option<Duration>,
@@ -233,7 +233,7 @@ pub(crate) struct Positions {
 
 /// Response to [`Propose`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ProposeAnswer {
+pub(crate) enum ProposeResponse {
     /// The change was written and applied, with this result.
     Done(Result<Applied, Rejected>),
     /// The controller isn't known. Nothing was written; try again.
@@ -318,18 +318,18 @@ mod tests {
         }
     }
 
-    fn join_answers() -> [JoinAnswer; 5] {
+    fn join_answers() -> [JoinResponse; 5] {
         let config = ClusterConfig::default();
         let cluster = Cluster { id: ClusterId(0xabcd), name: "prod".to_owned(), config };
         let (found, wanted) = ("prod".to_owned(), "test".to_owned());
-        let refused = JoinAnswer::Refused;
+        let refused = JoinResponse::Refused;
         let node_addr = "10.0.0.1:7000".to_owned();
         [
-            JoinAnswer::Joined { cluster, incarnation: Incarnation(3) },
+            JoinResponse::Joined { cluster, incarnation: Incarnation(3) },
             refused(JoinRefusal::Rejected(Rejected::NodeIdInUse { node: node("node-1"), node_addr })),
             refused(JoinRefusal::OtherName { found, wanted }),
             refused(JoinRefusal::OtherPartitionCount { found: 64, wanted: 32 }),
-            JoinAnswer::TryAgain,
+            JoinResponse::TryAgain,
         ]
     }
 
@@ -386,20 +386,20 @@ mod tests {
         requests.map(|request| Propose { request, forwarded: true })
     }
 
-    fn propose_answers() -> [ProposeAnswer; 4] {
+    fn propose_answers() -> [ProposeResponse; 4] {
         let reason = InvalidReason::ReplicationFactor;
         [
-            ProposeAnswer::Done(Ok(Applied::Changed)),
-            ProposeAnswer::Done(Err(Rejected::Invalid { reason })),
-            ProposeAnswer::NoController,
-            ProposeAnswer::Unknown,
+            ProposeResponse::Done(Ok(Applied::Changed)),
+            ProposeResponse::Done(Err(Rejected::Invalid { reason })),
+            ProposeResponse::NoController,
+            ProposeResponse::Unknown,
         ]
     }
 
-    fn standings() -> [HeartbeatAnswer; 4] {
-        let standings = [RunStatus::Known, RunStatus::Left, RunStatus::Removed, RunStatus::Replaced];
+    fn run_statuses() -> [HeartbeatResponse; 4] {
+        let run_statuses = [RunStatus::Known, RunStatus::Left, RunStatus::Removed, RunStatus::Replaced];
         let (support, version) = (Some(Duration::from_millis(1_350)), TopologyVersion(12));
-        standings.map(|standing| HeartbeatAnswer { in_charge: true, standing, support, version })
+        run_statuses.map(|run_status| HeartbeatResponse { in_charge: true, run_status, support, version })
     }
 
     fn reports() -> Vec<Report> {
@@ -445,7 +445,7 @@ mod tests {
             named("join", &[join()]),
             named("join-answer", &join_answers()),
             named("heartbeat", std::slice::from_ref(&beat)),
-            named("heartbeat-answer", &standings()),
+            named("heartbeat-answer", &run_statuses()),
             named("stopping", &[beat]),
             named("reports", &[reports()]),
             named("adopted", &[AdoptionRequest { partition, version }]),

@@ -2,16 +2,16 @@
 
 mod admission;
 mod agent;
-mod beat;
 mod campaign;
-mod claims;
 mod cluster;
 mod controller;
+mod heartbeat_schedule;
 mod identity;
 mod lifecycle;
 pub(crate) mod message;
 pub(crate) mod notes;
 mod register;
+mod replica_reports;
 mod search;
 mod service;
 mod shared;

@@ -11,7 +11,7 @@ use clusterkit_core::topology::ClusterConfig;
 use tokio::time::timeout;
 
 use super::cluster::{ask_to_join, join_request};
-use super::message::{Join, JoinAnswer, JoinRefusal};
+use super::message::{Join, JoinRefusal, JoinResponse};
 use super::shared::Shared;
 use crate::coordinator::raft::{Leadership, RaftGroup};
 use crate::error::StartError;
@@ -35,14 +35,14 @@ pub(super) async fn register(shared: &Arc<Shared>) -> Result<Incarnation, StartE
         // Stops waiting for a silent machine when there is a new controller.
         let answer = tokio::select! {
             answer = ask(shared, &join) => answer,
-            () = other_controller(shared, before) => JoinAnswer::TryAgain,
+            () = other_controller(shared, before) => JoinResponse::TryAgain,
         };
         match answer {
-            JoinAnswer::Joined { cluster, incarnation } => {
+            JoinResponse::Joined { cluster, incarnation } => {
                 warn_of_ignored(shared, &cluster.config);
                 return Ok(incarnation);
             }
-            JoinAnswer::Refused(JoinRefusal::Rejected(refusal @ Rejected::HasLeft { .. })) => {
+            JoinResponse::Refused(JoinRefusal::Rejected(refusal @ Rejected::HasLeft { .. })) => {
                 if !shared.awaits_rejoin.swap(true, Ordering::Relaxed) {
                     tracing::warn!(target: "clusterkit::node", "{refusal}; the process is idle until then");
                 }
@@ -51,11 +51,11 @@ pub(super) async fn register(shared: &Arc<Shared>) -> Result<Incarnation, StartE
                 join.is_rejoin = true;
             }
             // The node was drained, waited for permission to rejoin, and has been removed.
-            JoinAnswer::Refused(JoinRefusal::Rejected(Rejected::UnknownNode { .. })) if join.is_rejoin => {
+            JoinResponse::Refused(JoinRefusal::Rejected(Rejected::UnknownNode { .. })) if join.is_rejoin => {
                 return Err(StartError::Removed);
             }
-            JoinAnswer::Refused(refusal) => return Err(StartError::Refused(refusal)),
-            JoinAnswer::TryAgain => {}
+            JoinResponse::Refused(refusal) => return Err(StartError::Refused(refusal)),
+            JoinResponse::TryAgain => {}
         }
     }
 }
@@ -74,9 +74,9 @@ fn warn_of_ignored(shared: &Shared, config: &ClusterConfig) {
 }
 
 /// Asks the controller if it is known, otherwise the other members.
-async fn ask(shared: &Arc<Shared>, join: &Join) -> JoinAnswer {
+async fn ask(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
     match shared.join(join.clone()).await {
-        JoinAnswer::TryAgain => {}
+        JoinResponse::TryAgain => {}
         answer => return answer,
     }
     // The controller may have a new address or have been replaced, which other members know. Or it may have
@@ -86,30 +86,30 @@ async fn ask(shared: &Arc<Shared>, join: &Join) -> JoinAnswer {
         answer = ask_others(shared, join) => answer,
         answer = ask_controller(shared, join) => answer,
     };
-    if answer != JoinAnswer::TryAgain {
+    if answer != JoinResponse::TryAgain {
         return answer;
     }
     tokio::time::sleep(PAUSE).await;
-    JoinAnswer::TryAgain
+    JoinResponse::TryAgain
 }
 
 /// Asks the known members in turn, until one has a definite answer.
-async fn ask_others(shared: &Arc<Shared>, join: &Join) -> JoinAnswer {
+async fn ask_others(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
     for addr in known_addrs(shared) {
         match timeout(OTHER_TIMEOUT, ask_to_join(shared, &addr, join)).await {
-            Ok(JoinAnswer::TryAgain) | Err(_) => {}
+            Ok(JoinResponse::TryAgain) | Err(_) => {}
             Ok(answer) => return answer,
         }
     }
-    JoinAnswer::TryAgain
+    JoinResponse::TryAgain
 }
 
 /// Asks the controller repeatedly, until it has a definite answer.
-async fn ask_controller(shared: &Arc<Shared>, join: &Join) -> JoinAnswer {
+async fn ask_controller(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
     loop {
         tokio::time::sleep(PAUSE).await;
         match shared.join(join.clone()).await {
-            JoinAnswer::TryAgain => {}
+            JoinResponse::TryAgain => {}
             answer => return answer,
         }
     }

@@ -30,7 +30,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 const GREETINGS_MAX: usize = 256;
 
 /// Address that was greeted, and the greeting in response. `None` if there was no response.
-type Answer = (String, Option<Greeting>);
+type Greeted = (String, Option<Greeting>);
 
 /// Runs until the node stops. `known` has the contents of `notes`, possibly with a new `formed_at`. `inbox`
 /// receives the greetings of other nodes.
@@ -79,27 +79,27 @@ struct Search {
     founders: Vec<Candidate>,
     /// Other members with their latest addresses.
     members: BTreeMap<StoreId, Candidate>,
-    answers: mpsc::Sender<Answer>,
+    answers: mpsc::Sender<Greeted>,
 }
 
 impl Search {
     /// Runs the search. Returns only if the node must not continue.
-    async fn run(&mut self, inbox: &mut mpsc::Receiver<Greeting>, mut outcomes: mpsc::Receiver<Answer>) {
+    async fn run(&mut self, inbox: &mut mpsc::Receiver<Greeting>, mut outcomes: mpsc::Receiver<Greeted>) {
         let clock = Arc::clone(&self.shared.settings.clock);
-        let mut beat_at = clock.now();
+        let mut tick_at = clock.now();
         let error = loop {
             let step = tokio::select! {
                 // The first beat sets the members, which are needed to judge any greeting.
                 biased;
-                () = clock.sleep_until(beat_at) => {
-                    beat_at = clock.now() + SEARCH_INTERVAL;
-                    self.beat().await
+                () = clock.sleep_until(tick_at) => {
+                    tick_at = clock.now() + SEARCH_INTERVAL;
+                    self.handle_tick().await
                 }
                 Some(greeting) = inbox.recv() => {
                     let heard = self.core.handle_greeting(clock.now(), &greeting);
                     self.take(heard, &greeting).await
                 }
-                Some((addr, answer)) = outcomes.recv() => self.take_answer(&addr, answer).await,
+                Some((addr, answer)) = outcomes.recv() => self.handle_response(&addr, answer).await,
             };
             if let Err(error) = step {
                 break error;
@@ -108,7 +108,7 @@ impl Search {
         self.shared.stop_reason.send_replace(Some(StopReason::Failed(error)));
     }
 
-    async fn beat(&mut self) -> Result<(), StartError> {
+    async fn handle_tick(&mut self) -> Result<(), StartError> {
         self.update_members();
         // The older cluster had time to claim this node again before it became ready.
         self.known.is_superseded &= !matches!(*self.shared.phase.borrow(), Phase::Ready);
@@ -182,7 +182,7 @@ impl Search {
         });
     }
 
-    async fn take_answer(&mut self, addr: &str, answer: Option<Greeting>) -> Result<(), StartError> {
+    async fn handle_response(&mut self, addr: &str, answer: Option<Greeting>) -> Result<(), StartError> {
         let now = self.shared.now();
         let Some(answer) = answer else {
             self.core.handle_unreachable(now, addr);

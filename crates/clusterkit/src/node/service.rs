@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::controller::{ControllerInput, Support};
 use super::message::code::{MALFORMED, NO_HANDLER, NOT_READY, REFUSED};
-use super::message::{self, AdoptionRequest, CopyNotice, Heartbeat, HeartbeatAnswer, RunStatus, kind};
+use super::message::{self, AdoptionRequest, CopyNotice, Heartbeat, HeartbeatResponse, RunStatus, kind};
 use super::shared::{Phase, Shared};
 use crate::coordinator::raft::View;
 use crate::error::reason_of;
@@ -21,7 +21,7 @@ use crate::net::BoxFuture;
 use crate::transport::{Peer, Service, ServiceError, ServiceResult};
 
 /// How long a node that asks whether a record is adopted has to wait at most.
-const ADOPTION_PATIENCE: Duration = Duration::from_secs(1);
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles the messages of other nodes.
 pub(super) struct NodeService {
@@ -76,7 +76,7 @@ async fn serve(shared: &Arc<Shared>, peer: &Peer, message_kind: u8, body: &[u8])
         kind::GREETING => greet(shared, decode(body)?),
         kind::JOIN => Ok(message::encode(&shared.join(decode(body)?).await)),
         kind::HEARTBEAT => heartbeat(shared, decode(body)?).await,
-        kind::STANDING => Ok(message::encode(&told_standing(shared, &decode(body)?))),
+        kind::RUN_STATUS => Ok(message::encode(&authoritative_run_status(shared, &decode(body)?))),
         kind::REPORTS => to_controller(shared, ControllerInput::Reports(decode_some(body)?)),
         kind::ADOPTED => adopted(shared, decode(body)?).await,
         kind::COPY => Ok(message::encode(&copy_counts(shared, peer, decode(body)?))),
@@ -100,28 +100,28 @@ fn greet(shared: &Shared, greeting: Greeting) -> ServiceResult {
 async fn heartbeat(shared: &Shared, beat: Heartbeat) -> ServiceResult {
     // Read before the standing: only the controller has the latest state and may tell a node to stop.
     let in_charge = shared.is_active_controller();
-    let standing = shared.raft.get().map_or(RunStatus::Known, |raft| standing(&raft.view(), &beat));
+    let run_status = shared.raft.get().map_or(RunStatus::Known, |raft| run_status(&raft.view(), &beat));
     let (reply, answer) = oneshot::channel();
     to_controller(shared, ControllerInput::Heartbeat { beat, reply })?;
     let patience = shared.patience();
     let answer = tokio::time::timeout(patience, answer).await;
     // Without a controller, or if it is too busy, nothing is promised.
     let Support { given: support, version } = answer.ok().and_then(Result::ok).unwrap_or_default();
-    Ok(message::encode(&HeartbeatAnswer { in_charge, standing, support, version }))
+    Ok(message::encode(&HeartbeatResponse { in_charge, run_status, support, version }))
 }
 
 /// Returns what the cluster knows about the run that sent `beat`. Returns `None` if this node may not have
 /// the latest state. `Left` never changes for a run, so any node may answer it: the run may not know the
 /// current controller.
-fn told_standing(shared: &Shared, beat: &Heartbeat) -> Option<RunStatus> {
-    let standing = standing(&shared.raft.get()?.view(), beat);
-    (standing == RunStatus::Left || shared.is_active_controller()).then_some(standing)
+fn authoritative_run_status(shared: &Shared, beat: &Heartbeat) -> Option<RunStatus> {
+    let run_status = run_status(&shared.raft.get()?.view(), beat);
+    (run_status == RunStatus::Left || shared.is_active_controller()).then_some(run_status)
 }
 
 /// Waits until this node has adopted the record. The sender is about to copy data, and repeats the request
 /// if there is no response in time.
 async fn adopted(shared: &Shared, asked: AdoptionRequest) -> ServiceResult {
-    let adopted = tokio::time::timeout(ADOPTION_PATIENCE, shared.adopted(asked.partition, asked.version));
+    let adopted = tokio::time::timeout(ADOPTION_TIMEOUT, shared.adopted(asked.partition, asked.version));
     adopted.await.map(|()| message::encode(&true)).map_err(|_| not_ready())
 }
 
@@ -146,7 +146,7 @@ fn copy_counts(shared: &Shared, peer: &Peer, notice: CopyNotice) -> bool {
 /// A drained node has left only when the Raft group no longer needs its vote. If it stopped earlier, the
 /// remaining voters might be without a majority in the middle of a membership change. After that, `Left` is
 /// final until the node registers again, so the node may even trust its own outdated view.
-pub(super) fn standing(view: &View, beat: &Heartbeat) -> RunStatus {
+pub(super) fn run_status(view: &View, beat: &Heartbeat) -> RunStatus {
     match view.state.topology.node(&beat.node) {
         None => RunStatus::Removed,
         Some(known) if known.incarnation > beat.incarnation => RunStatus::Replaced,
@@ -283,13 +283,13 @@ mod tests {
             unanswered: Duration::ZERO,
         };
         let cluster = shared.identity.borrow().cluster;
-        let answer = async || -> HeartbeatAnswer {
+        let answer = async || -> HeartbeatResponse {
             let body = ask(&shared, cluster, kind::HEARTBEAT, message::encode(&beat)).await.unwrap();
             message::decode(&body).unwrap()
         };
         let in_charge = |in_charge| {
-            let (standing, version) = (RunStatus::Removed, shared.topology().version);
-            HeartbeatAnswer { in_charge, standing, support: None, version }
+            let (run_status, version) = (RunStatus::Removed, shared.topology().version);
+            HeartbeatResponse { in_charge, run_status, support: None, version }
         };
         let term = shared.controller_term.swap(0, Ordering::Relaxed);
         assert_eq!(answer().await, in_charge(false));

@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::agent::SupportHeard;
-use super::claims::ReplicaReports;
 use super::controller::ControllerInput;
-use super::message::{self, Join, JoinAnswer, Positions, Propose, ProposeAnswer, RunStatus, kind};
+use super::message::{self, Join, JoinResponse, Positions, Propose, ProposeResponse, RunStatus, kind};
+use super::replica_reports::ReplicaReports;
 use super::stages::StageInput;
 use crate::builder::Settings;
 use crate::coordinator::raft::{AddressBook, Leadership, RaftGroup};
@@ -157,7 +157,7 @@ impl StopReason {
 }
 
 /// Counters for metrics.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) proposals: DurationHistogram,
     pub(crate) proposals_failed: AtomicU64,
@@ -165,18 +165,6 @@ pub(crate) struct Counters {
     pub(crate) forward_errors: AtomicU64,
     /// Hooks that have passed their deadline, by stage.
     pub(crate) overruns: Mutex<BTreeMap<handoff::Stage, u64>>,
-}
-
-impl Default for Counters {
-    fn default() -> Self {
-        Self {
-            proposals: DurationHistogram::new([]),
-            proposals_failed: AtomicU64::new(0),
-            forwarded: Mutex::default(),
-            forward_errors: AtomicU64::new(0),
-            overruns: Mutex::default(),
-        }
-    }
 }
 
 impl Counters {
@@ -285,7 +273,7 @@ impl Shared {
     }
 
     /// Handles a join request, or forwards it to the controller.
-    pub(crate) async fn join(&self, join: Join) -> JoinAnswer {
+    pub(crate) async fn join(&self, join: Join) -> JoinResponse {
         let answer = match self.controller() {
             Some(None) => self.ask_self(|reply| ControllerInput::Join { join: Box::new(join), reply }).await,
             Some(Some(target)) if !join.forwarded => {
@@ -294,11 +282,11 @@ impl Shared {
             }
             _ => None,
         };
-        answer.unwrap_or(JoinAnswer::TryAgain)
+        answer.unwrap_or(JoinResponse::TryAgain)
     }
 
     /// Requests a change from the controller, on this node or by forwarding.
-    pub(crate) async fn propose(&self, propose: Propose) -> ProposeAnswer {
+    pub(crate) async fn propose(&self, propose: Propose) -> ProposeResponse {
         let answer = match self.controller() {
             Some(None) => {
                 self.ask_self(|reply| ControllerInput::Propose { request: Box::new(propose.request), reply })
@@ -308,9 +296,9 @@ impl Shared {
                 let propose = Propose { forwarded: true, ..propose };
                 self.forward(&target, kind::PROPOSE, message::encode(&propose)).await
             }
-            _ => return ProposeAnswer::NoController,
+            _ => return ProposeResponse::NoController,
         };
-        answer.unwrap_or(ProposeAnswer::Unknown)
+        answer.unwrap_or(ProposeResponse::Unknown)
     }
 
     /// Requests a change like [`propose`](Self::propose), and converts the response to a result. Waits for
@@ -323,12 +311,12 @@ impl Shared {
                 return Err(ChangeError::Stopped);
             }
             match self.propose(Propose { request: request.clone(), forwarded: false }).await {
-                ProposeAnswer::Done(outcome) => return Ok(outcome?),
-                ProposeAnswer::Unknown => return Err(ChangeError::OutcomeUnknown),
-                ProposeAnswer::NoController if tokio::time::Instant::now() >= deadline => {
+                ProposeResponse::Done(outcome) => return Ok(outcome?),
+                ProposeResponse::Unknown => return Err(ChangeError::OutcomeUnknown),
+                ProposeResponse::NoController if tokio::time::Instant::now() >= deadline => {
                     return Err(ChangeError::NoController);
                 }
-                ProposeAnswer::NoController => tokio::time::sleep(CONTROLLER_PAUSE).await,
+                ProposeResponse::NoController => tokio::time::sleep(CONTROLLER_PAUSE).await,
             }
         }
     }
@@ -467,8 +455,8 @@ impl Shared {
 
     /// Stops this node if the cluster no longer considers its run a member. Anything that it still did
     /// would contradict the topology.
-    pub(crate) fn note_standing(&self, standing: RunStatus) {
-        let reason = match standing {
+    pub(crate) fn note_run_status(&self, run_status: RunStatus) {
+        let reason = match run_status {
             RunStatus::Known => return,
             RunStatus::Left => StopReason::Left,
             // The record may be deleted before the node learns that it has left.

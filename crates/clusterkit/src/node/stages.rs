@@ -115,18 +115,18 @@ impl StageRunner {
 
     pub(super) fn handle_timeout(&mut self) {
         // Read progress first: a hook that has made progress since the last check isn't late.
-        self.hear_progress();
+        self.collect_progress();
         self.stages.handle_timeout(self.shared.now());
         self.act();
     }
 
     /// Reads the progress that hooks have reported, and publishes the state of all hooks.
-    pub(super) fn handle_beat(&mut self) {
-        self.hear_progress();
+    pub(super) fn handle_heartbeat_tick(&mut self) {
+        self.collect_progress();
         self.publish_all();
     }
 
-    fn hear_progress(&mut self) {
+    fn collect_progress(&mut self) {
         let now = self.shared.now();
         for (token, call) in &self.calls {
             let latest = call.latest_progress.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -163,7 +163,7 @@ impl StageRunner {
     fn act(&mut self) {
         self.summary.take();
         while let Some(action) = self.stages.poll_action() {
-            self.carry_out(action);
+            self.execute(action);
         }
         if self.stages.is_sealed()
             && let Some(sealed) = self.stopping.take()
@@ -197,7 +197,7 @@ impl StageRunner {
         });
     }
 
-    fn carry_out(&mut self, action: HookAction) {
+    fn execute(&mut self, action: HookAction) {
         match action {
             HookAction::Abort { token } => {
                 if let Some(call) = self.calls.get(&token) {

@@ -70,7 +70,7 @@ const PARTITIONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a starting node looks for a majority of its cluster before it answers from its last known
 /// topology.
-const LOOK_TIME: Duration = Duration::from_secs(5);
+const LAST_KNOWN_AFTER: Duration = Duration::from_secs(5);
 /// Timeout for asking another node whether it serves its partitions.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before nodes that don't serve their partitions yet are asked again.
@@ -146,12 +146,12 @@ impl Shared {
     }
 
     /// Returns the last topology of the previous run, if this node has been looking for a majority of its
-    /// cluster for [`LOOK_TIME`] without success.
+    /// cluster for [`LAST_KNOWN_AFTER`] without success.
     pub(crate) fn last_known_topology(&self) -> Option<&Arc<Topology>> {
         let (topology, since) = self.last_known.get()?;
         let is_looking = matches!(*self.phase.borrow(), Phase::Registering);
         let is_kept_out = self.awaits_rejoin.load(Ordering::Relaxed);
-        (is_looking && !is_kept_out && self.now().since(*since) >= LOOK_TIME).then_some(topology)
+        (is_looking && !is_kept_out && self.now().since(*since) >= LAST_KNOWN_AFTER).then_some(topology)
     }
 
     fn hears_controller(&self) -> bool {

@@ -32,7 +32,7 @@ const PORTS_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the handover of the control plane may take.
 pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the control plane may take to record that this node has stopped.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+const ANNOUNCE_STOPPED_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a message to the controller is repeated. A newly elected controller may not know yet that
 /// it is one.
 const REPEAT_PAUSE: Duration = Duration::from_millis(50);
@@ -41,7 +41,7 @@ const TASKS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stops everything that this run has started, so that the next run isn't disturbed by its hooks and
 /// writes. Every wait has a time limit; tasks that exceed it continue in the background.
-pub(super) async fn wind_down(shared: &Arc<Shared>, reason: &StopReason) {
+pub(super) async fn shut_down(shared: &Arc<Shared>, reason: &StopReason) {
     if matches!(reason, StopReason::Asked | StopReason::Left) {
         shared.stop.run_until_cancelled(leave_in_order(shared, reason)).await;
     }
@@ -72,7 +72,7 @@ async fn leave_in_order(shared: &Arc<Shared>, reason: &StopReason) {
     // From now on, other nodes can take over even partitions that aren't sealed.
     shared.leases.support.end();
     if has_controller {
-        say_goodbye(shared).await;
+        announce_stopped(shared).await;
     }
 }
 
@@ -158,7 +158,7 @@ async fn hand_over_control(shared: &Shared, raft: &RaftGroup) {
 }
 
 /// Tells the controller that this node stops, and waits a short time until the topology contains it.
-async fn say_goodbye(shared: &Shared) {
+async fn announce_stopped(shared: &Shared) {
     let mut topology = shared.topology.subscribe();
     let noted = async {
         loop {
@@ -175,7 +175,7 @@ async fn say_goodbye(shared: &Shared) {
             drop(timeout(REPEAT_PAUSE, topology.changed()).await);
         }
     };
-    if timeout(GOODBYE_TIMEOUT, noted).await.is_err() {
+    if timeout(ANNOUNCE_STOPPED_TIMEOUT, noted).await.is_err() {
         warn!(
             target: LOG,
             "the control plane did not record in time that this node stops; other nodes will detect it"

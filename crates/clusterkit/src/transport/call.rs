@@ -55,12 +55,12 @@ pub(super) struct Call {
     pub(super) parcel: OutgoingMessage,
     pub(super) claim: Arc<Claim>,
     /// Receives the response. `None` for one-way messages.
-    pub(super) answer: Option<Answer>,
+    pub(super) answer: Option<ResponseSender>,
     /// Permits for its bytes in the link's queue.
     pub(super) room: OwnedSemaphorePermit,
 }
 
-pub(super) type Answer = oneshot::Sender<CallResult>;
+pub(super) type ResponseSender = oneshot::Sender<CallResult>;
 
 impl Call {
     /// Fails a call that was not sent.
@@ -90,15 +90,15 @@ impl Call {
 /// still working on the request, so it counts as in flight.
 #[derive(Default)]
 pub(super) struct PendingCalls {
-    calls: Mutex<BTreeMap<CallId, (Answer, OwnedSemaphorePermit)>>,
+    calls: Mutex<BTreeMap<CallId, (ResponseSender, OwnedSemaphorePermit)>>,
 }
 
 impl PendingCalls {
-    fn calls(&self) -> MutexGuard<'_, BTreeMap<CallId, (Answer, OwnedSemaphorePermit)>> {
+    fn calls(&self) -> MutexGuard<'_, BTreeMap<CallId, (ResponseSender, OwnedSemaphorePermit)>> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn insert(&self, id: CallId, answer: Answer, in_flight: OwnedSemaphorePermit) {
+    pub(super) fn insert(&self, id: CallId, answer: ResponseSender, in_flight: OwnedSemaphorePermit) {
         self.calls().insert(id, (answer, in_flight));
     }
 

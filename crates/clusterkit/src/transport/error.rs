@@ -99,7 +99,7 @@ pub type ServiceResult = Result<Bytes, ServiceError>;
 /// An error returned by a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceError {
-    /// The error code. Services use codes below [`ServiceError::ANSWER_TOO_LARGE`].
+    /// The error code. Services use codes below [`ServiceError::RESPONSE_TOO_LARGE`].
     pub code: u8,
     /// Details of the error, as defined by the service.
     pub body: Bytes,
@@ -107,7 +107,7 @@ pub struct ServiceError {
 
 impl ServiceError {
     /// The request was executed, but its response exceeds the frame size limit of its class.
-    pub const ANSWER_TOO_LARGE: u8 = 0xfe;
+    pub const RESPONSE_TOO_LARGE: u8 = 0xfe;
     /// The service panicked. The request may have been partly executed.
     pub const PANICKED: u8 = 0xff;
 

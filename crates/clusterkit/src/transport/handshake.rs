@@ -55,9 +55,9 @@ async fn introduce(connection: Connection, class: TrafficClass, own: Identity) -
     let cluster = own.cluster;
     // A busy node sends its refusal and closes without reading. Writing then fails, but the refusal can still
     // be read.
-    let said = say(&mut writer, own_frame(kind::HELLO, cluster, Hello::new(class, own).encode())).await;
-    let answer = hear_answer(&mut reader).await;
-    if let (Err(error), Err(DialError::Io(_))) = (said, &answer) {
+    let sent = send(&mut writer, own_frame(kind::HELLO, cluster, Hello::new(class, own).encode())).await;
+    let answer = read_welcome(&mut reader).await;
+    if let (Err(error), Err(DialError::Io(_))) = (sent, &answer) {
         return Err(error.into());
     }
     let peer = answer?;
@@ -68,12 +68,12 @@ async fn introduce(connection: Connection, class: TrafficClass, own: Identity) -
     Ok(EstablishedConnection { reader, writer, peer: Arc::new(peer), class })
 }
 
-async fn say(writer: &mut FrameWriter, frame: Frame) -> io::Result<()> {
+async fn send(writer: &mut FrameWriter, frame: Frame) -> io::Result<()> {
     writer.preface().await?;
     writer.send(&frame).await
 }
 
-async fn hear_answer(reader: &mut FrameReader) -> Result<Identity, DialError> {
+async fn read_welcome(reader: &mut FrameReader) -> Result<Identity, DialError> {
     reader.preface(HELLO_TIMEOUT).await?;
     let frame = reader.next(HELLO_TIMEOUT).await?;
     match (frame.kind, frame.exchange) {
@@ -113,13 +113,13 @@ pub(super) async fn answer(
     let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
     let mut writer = FrameWriter::new(write_half, HELLO_BYTES_MAX);
     reader.preface(HELLO_TIMEOUT).await?;
-    let heard = hear_hello(&mut reader).await?;
+    let heard = read_hello(&mut reader).await?;
     let own = shared.own();
-    let (protocol, hello, seat) = match heard.and_then(|hello| judge(shared, &own, hello)) {
+    let (protocol, hello, seat) = match heard.and_then(|hello| check_hello(shared, &own, hello)) {
         Ok(accepted) => accepted,
         Err(reason) => {
             // The refusal is best effort: the other side may have disconnected.
-            if say(&mut writer, refusal(&own, reason.clone())).await.is_ok() {
+            if send(&mut writer, refusal(&own, reason.clone())).await.is_ok() {
                 let _ = writer.shutdown().await;
             }
             return Err(ConnectionError::Refused(reason));
@@ -127,7 +127,7 @@ pub(super) async fn answer(
     };
     let cluster = own.cluster;
     let welcome = Welcome { protocol, identity: own };
-    say(&mut writer, own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
+    send(&mut writer, own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
     reader.bytes_max = hello.class.frame_bytes_max();
     writer.bytes_max = reader.bytes_max;
     Ok((EstablishedConnection { reader, writer, peer: Arc::new(hello.identity), class: hello.class }, seat))
@@ -135,7 +135,7 @@ pub(super) async fn answer(
 
 /// Reads the hello. Returns the inner error if the hello must be refused, and the outer error if the
 /// connection is unusable.
-async fn hear_hello(reader: &mut FrameReader) -> Result<Result<Hello, Refusal>, ConnectionError> {
+async fn read_hello(reader: &mut FrameReader) -> Result<Result<Hello, Refusal>, ConnectionError> {
     match reader.next(HELLO_TIMEOUT).await {
         Ok(frame) if (frame.kind, frame.exchange) == (kind::HELLO, MessageType::Request) => {
             Ok(Hello::decode(&frame.body).map_err(|error| match error {
@@ -157,7 +157,7 @@ fn protocols_known() -> Refusal {
 /// Protocol version, hello and permit of an accepted connection.
 type Accepted = (u16, Hello, OwnedSemaphorePermit);
 
-fn judge(shared: &Shared, own: &Identity, hello: Hello) -> Result<Accepted, Refusal> {
+fn check_hello(shared: &Shared, own: &Identity, hello: Hello) -> Result<Accepted, Refusal> {
     let protocol = common_protocol(&PROTOCOLS, &hello.protocols()).ok_or_else(protocols_known)?;
     let theirs = &hello.identity;
     if let Some(reason) = other_cluster(own, theirs.cluster) {

@@ -75,11 +75,11 @@ async fn run_connection(shared: Arc<Shared>, greeted: EstablishedConnection, _se
     let answers = ResponseQueue { queue, room: Arc::new(Semaphore::new(BODY_BYTES_MAX)), class };
     let in_flight = Arc::new(Semaphore::new(shared.options.limits.in_flight_max));
     let bodies = Arc::new(Semaphore::new(BODY_BYTES_MAX));
-    let mut ear =
+    let mut request_reader =
         RequestReader { shared: shared.clone(), reader, peer: peer.clone(), in_flight, bodies, answers };
     let hearing = shared.heard.begin(peer.store, |_, _| true);
     shared.links.note_heard(&peer.node_addr);
-    let heard = closed.run_until_cancelled(ear.hear()).await;
+    let heard = closed.run_until_cancelled(request_reader.read_requests()).await;
     closed.cancel();
     // Must happen first: when the loss is reported, `heard` must already ignore this connection.
     drop(hearing);
@@ -105,7 +105,7 @@ struct RequestReader {
 
 impl RequestReader {
     /// Reads requests until the other node closes the connection in an orderly way.
-    async fn hear(&mut self) -> Result<(), ConnectionError> {
+    async fn read_requests(&mut self) -> Result<(), ConnectionError> {
         loop {
             let frame = self.reader.next(SILENCE_MAX).await?;
             if differ(frame.cluster, self.shared.cluster()) {
@@ -159,12 +159,12 @@ impl RequestReader {
 }
 
 /// A response, with permits for its bytes in the queue.
-type QueuedAnswer = (Frame, OwnedSemaphorePermit);
+type QueuedResponse = (Frame, OwnedSemaphorePermit);
 
 /// Queues responses for a connection.
 #[derive(Clone)]
 struct ResponseQueue {
-    queue: mpsc::Sender<QueuedAnswer>,
+    queue: mpsc::Sender<QueuedResponse>,
     /// Permits for the bytes of queued responses.
     room: Arc<Semaphore>,
     class: TrafficClass,
@@ -177,7 +177,7 @@ impl ResponseQueue {
         if FRAME_HEADER_BYTES + body.len() <= self.class.frame_bytes_max() {
             return (exchange, body);
         }
-        encode(Err(ServiceError::of(ServiceError::ANSWER_TOO_LARGE)))
+        encode(Err(ServiceError::of(ServiceError::RESPONSE_TOO_LARGE)))
     }
 
     async fn send(&self, frame: Frame) {
@@ -204,7 +204,7 @@ fn encode(outcome: ServiceResult) -> (MessageType, Bytes) {
 async fn write_answers(
     shared: Arc<Shared>,
     writer: FrameWriter,
-    answers: mpsc::Receiver<QueuedAnswer>,
+    answers: mpsc::Receiver<QueuedResponse>,
     closed: CancellationToken,
 ) {
     if let Some(Err(error)) = closed.run_until_cancelled(write_responses(&shared, writer, answers)).await {
@@ -216,7 +216,7 @@ async fn write_answers(
 async fn write_responses(
     shared: &Shared,
     mut writer: FrameWriter,
-    mut answers: mpsc::Receiver<QueuedAnswer>,
+    mut answers: mpsc::Receiver<QueuedResponse>,
 ) -> io::Result<()> {
     loop {
         match timeout_at(writer.ping_due(), answers.recv()).await {

@@ -47,7 +47,7 @@ pub(super) const READ_ROOM_BYTES_MIN: usize = 4 * 1024;
 pub(super) const WRITE_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Maximum size of a response from the public address of a node, in bytes.
-pub(super) const PUBLIC_ANSWER_BYTES_MAX: usize = 1 << 20;
+pub(super) const PUBLIC_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the head of that response, in bytes.
 pub(super) const PUBLIC_HEAD_BYTES_MAX: usize = 16 * 1024;
 

@@ -196,9 +196,9 @@ impl Link {
         let EstablishedConnection { reader, writer, peer, .. } = greeted;
         let closed = self.shared.options.stop.child_token();
         let waiting = Arc::new(PendingCalls::default());
-        let ear = ResponseReader { shared: self.shared.clone(), reader, waiting: waiting.clone() };
-        self.shared.options.tracker.spawn(ear.run(closed.clone(), self.addr.clone()));
-        let mouth = RequestWriter {
+        let responses = ResponseReader { shared: self.shared.clone(), reader, waiting: waiting.clone() };
+        self.shared.options.tracker.spawn(responses.run(closed.clone(), self.addr.clone()));
+        let sender = RequestWriter {
             shared: self.shared.clone(),
             writer,
             waiting: waiting.clone(),
@@ -207,10 +207,10 @@ impl Link {
             call_next: CallId::default().next(),
             called_at: Instant::now(),
         };
-        let spoken = closed.run_until_cancelled(self.write_calls(mouth)).await;
+        let written = closed.run_until_cancelled(self.write_calls(sender)).await;
         closed.cancel();
         waiting.lose_all();
-        let is_idle = matches!(spoken, Some(Ok(())));
+        let is_idle = matches!(written, Some(Ok(())));
         if !is_idle {
             self.shared.report_loss(&peer.node);
         }
@@ -218,24 +218,26 @@ impl Link {
     }
 
     /// Sends calls and pings until the link is idle.
-    async fn write_calls(&mut self, mut mouth: RequestWriter) -> io::Result<()> {
+    async fn write_calls(&mut self, mut sender: RequestWriter) -> io::Result<()> {
         loop {
-            match timeout_at(mouth.writer.ping_due(), self.next_call(&mouth.in_flight)).await {
+            match timeout_at(sender.writer.ping_due(), self.next_call(&sender.in_flight)).await {
                 Ok(Some((call, in_flight))) => {
-                    mouth.say(call, in_flight).await?;
+                    sender.write_call(call, in_flight).await?;
                     // Also write the queued calls, up to a limit, before the flush.
                     for _ in 1..BATCH_MAX {
-                        let Ok(in_flight) = mouth.in_flight.clone().try_acquire_owned() else { break };
+                        let Ok(in_flight) = sender.in_flight.clone().try_acquire_owned() else {
+                            break;
+                        };
                         let Ok(call) = self.calls.try_recv() else { break };
-                        mouth.say(call, in_flight).await?;
+                        sender.write_call(call, in_flight).await?;
                     }
-                    mouth.writer.flush().await?;
-                    mouth.called_at = Instant::now();
+                    sender.writer.flush().await?;
+                    sender.called_at = Instant::now();
                 }
-                Err(_) if !mouth.is_idle() => mouth.send(kind::PING).await?,
+                Err(_) if !sender.is_idle() => sender.send(kind::PING).await?,
                 Ok(None) | Err(_) => {
-                    mouth.send(kind::BYE).await?;
-                    return mouth.writer.shutdown().await;
+                    sender.send(kind::BYE).await?;
+                    return sender.writer.shutdown().await;
                 }
             }
         }
@@ -271,7 +273,7 @@ struct RequestWriter {
 
 impl RequestWriter {
     /// Writes a call. From here on it counts as sent, even if writing fails.
-    async fn say(&mut self, call: Call, in_flight: OwnedSemaphorePermit) -> io::Result<()> {
+    async fn write_call(&mut self, call: Call, in_flight: OwnedSemaphorePermit) -> io::Result<()> {
         let Some(call) = call.take_for(&self.peer.node) else { return Ok(()) };
         let id = self.call_next;
         self.call_next = id.next();
@@ -305,13 +307,13 @@ struct ResponseReader {
 
 impl ResponseReader {
     async fn run(mut self, closed: CancellationToken, addr: String) {
-        if let Some(Err(error)) = closed.run_until_cancelled(self.hear()).await {
+        if let Some(Err(error)) = closed.run_until_cancelled(self.read_responses()).await {
             debug!(addr, %error, "outgoing connection ended");
         }
         closed.cancel();
     }
 
-    async fn hear(&mut self) -> Result<(), ConnectionError> {
+    async fn read_responses(&mut self) -> Result<(), ConnectionError> {
         loop {
             let frame = self.reader.next(SILENCE_MAX).await?;
             if differ(frame.cluster, self.shared.cluster()) {

@@ -39,14 +39,14 @@ pub enum ProbeOutcome {
 pub(super) async fn probe(shared: &Shared, addr: &str, patience: Duration) -> ProbeOutcome {
     let found = timeout(patience, async {
         let mut greeted = dial(shared, addr, TrafficClass::Control, shared.own()).await?;
-        say_bye(&mut greeted, shared.cluster()).await;
+        send_bye(&mut greeted, shared.cluster()).await;
         Ok::<_, DialError>(ProbeOutcome::Answered(Identity::clone(&greeted.peer)))
     });
     found.await.unwrap_or(Err(DialError::TimedOut)).unwrap_or_else(ProbeOutcome::from)
 }
 
 /// Best effort: the result of the probe is already known.
-async fn say_bye(greeted: &mut EstablishedConnection, cluster: Option<ClusterId>) {
+async fn send_bye(greeted: &mut EstablishedConnection, cluster: Option<ClusterId>) {
     if greeted.writer.send(&own_frame(kind::BYE, cluster, Vec::new())).await.is_ok() {
         let _ = greeted.writer.shutdown().await;
     }
@@ -70,7 +70,7 @@ pub(super) async fn call_any_cluster(shared: &Shared, addr: &str, parcel: Outgoi
             MessageType::OneWay | MessageType::Request => {}
         }
     };
-    say_bye(&mut greeted, None).await;
+    send_bye(&mut greeted, None).await;
     answer
 }
 

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::limits::{PUBLIC_ANSWER_BYTES_MAX, PUBLIC_HEAD_BYTES_MAX};
+use super::limits::{PUBLIC_HEAD_BYTES_MAX, PUBLIC_RESPONSE_BYTES_MAX};
 use crate::error::BoxError;
 use crate::net::Net;
 
@@ -41,6 +41,6 @@ async fn fetch(net: &dyn Net, addr: &str) -> Result<String, BoxError> {
     if response.status() != StatusCode::OK {
         return Err(response.status().to_string().into());
     }
-    let body = Limited::new(response.into_body(), PUBLIC_ANSWER_BYTES_MAX).collect().await?;
+    let body = Limited::new(response.into_body(), PUBLIC_RESPONSE_BYTES_MAX).collect().await?;
     Ok(serde_json::from_slice::<PublicInfo>(&body.to_bytes())?.node_addr)
 }

@@ -12,11 +12,11 @@ const P: PartitionId = PartitionId(0);
 
 /// Returns the current requests for positions, by node.
 fn asked(controller: &mut Controller) -> BTreeMap<NodeId, BTreeMap<PartitionId, PartitionVersion>> {
-    let questions = actions(controller).into_iter().filter_map(|action| match action {
+    let position_requests = actions(controller).into_iter().filter_map(|action| match action {
         Action::AskPositions { node, partitions } => Some((node, partitions)),
         _ => None,
     });
-    questions.collect()
+    position_requests.collect()
 }
 
 fn damaged(last_epoch: u64, log_end: u64) -> Position {

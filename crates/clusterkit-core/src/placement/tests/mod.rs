@@ -496,7 +496,7 @@ proptest! {
         world.lay_out(strategy);
         world.shake(seed);
         let mut shuffled = world.nodes.clone();
-        shuffled.sort_by_key(|node| super::nodes::mix(seed ^ node.id.as_str().bytes().map(u64::from).sum::<u64>()));
+        shuffled.sort_by_key(|node| crate::hash::mix(seed ^ node.id.as_str().bytes().map(u64::from).sum::<u64>()));
         let table = |nodes: &[PlacementNode]| first_table(strategy, nodes, size.1, size.2);
         prop_assert_eq!(table(&world.nodes), table(&shuffled));
         let plan = |nodes: &[PlacementNode]| repair(&world.rows, nodes, size.2, Budget::UNLIMITED);

@@ -3,9 +3,9 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::super::nodes::mix;
 use super::super::*;
 use super::spread::{ReplicaDistribution, spread};
+use crate::hash::mix;
 
 /// Maximum number of rounds for any repair of these small tables.
 const ROUNDS_MAX: u32 = 5_000;

@@ -28,7 +28,7 @@ pub(crate) struct Progress {
     in_flight: VecDeque<(u64, usize)>,
     in_flight_bytes: usize,
     /// Commit offset that was sent to the follower, and the one that the follower acknowledged.
-    commit_told: u64,
+    commit_sent: u64,
     commit_known: u64,
     /// Time since which the follower owes a response.
     waiting_since: Option<Instant>,
@@ -98,7 +98,7 @@ impl Progress {
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.is_fetching = false;
-        self.commit_told = self.commit_known;
+        self.commit_sent = self.commit_known;
     }
 
     /// Ensures that the follower gets a message, even if there is nothing new.
@@ -139,8 +139,8 @@ impl Progress {
             self.waiting_since = Some(cx.now);
         }
         // The follower can't know a commit offset beyond the end of its own log.
-        let is_told = self.commit_told.min(self.matched) <= self.commit_known;
-        if self.sent == self.matched && is_told && self.snapshot.is_none() {
+        let is_commit_known = self.commit_sent.min(self.matched) <= self.commit_known;
+        if self.sent == self.matched && is_commit_known && self.snapshot.is_none() {
             self.waiting_since = None;
         }
     }
@@ -213,7 +213,7 @@ impl Progress {
 
     /// Returns the size of the records that are in flight to the follower or are being read from the disk
     /// for it, in bytes.
-    pub(crate) fn bytes_under_way(&self, config: &Config) -> usize {
+    pub(crate) fn window_used(&self, config: &Config) -> usize {
         self.in_flight_bytes + if self.is_fetching { config.batch_bytes } else { 0 }
     }
 
@@ -233,7 +233,7 @@ impl Progress {
     /// There is something to send if there are records and `room`, or if the commit offset has advanced.
     pub(super) fn next_start(&self, cx: &Context<'_>, log_end: u64, commit: u64, room: bool) -> Option<u64> {
         let has_records = room && self.wants_records(cx.config, log_end);
-        let has_commit = self.in_flight.is_empty() && self.commit_told < commit;
+        let has_commit = self.in_flight.is_empty() && self.commit_sent < commit;
         (has_records || (has_commit || self.needs_message) && self.is_listening()).then_some(self.sent)
     }
 
@@ -244,7 +244,7 @@ impl Progress {
             self.in_flight.push_back((self.sent, bytes));
             self.in_flight_bytes += bytes;
         }
-        self.commit_told = self.commit_told.max(commit);
+        self.commit_sent = self.commit_sent.max(commit);
         self.needs_message = false;
         self.waiting_since.get_or_insert(now);
     }

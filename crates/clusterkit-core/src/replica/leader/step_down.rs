@@ -89,7 +89,7 @@ impl Replica {
             // whether their writes took effect.
             StepDown::Leaving { since }
                 if self.commit < self.log.end && cx.now.since(since) < cx.config.drain_max => {}
-            StepDown::Leaving { .. } => self.hand_in_resignation(cx),
+            StepDown::Leaving { .. } => self.send_resignation(cx),
             StepDown::LeavingLater { until } if until <= cx.now => {
                 self.set_step_down(StepDown::Leaving { since: cx.now });
                 self.advance_step_down(cx);
@@ -101,7 +101,7 @@ impl Replica {
                 self.set_step_down(StepDown::Paused { until: cx.now + cx.config.drain_pause });
             }
             StepDown::HandedOff { .. } => self.request_handoff(cx),
-            StepDown::Resigned { .. } => self.hand_in_resignation(cx),
+            StepDown::Resigned { .. } => self.send_resignation(cx),
             StepDown::None | StepDown::Draining { .. } | StepDown::Paused { .. } => self.hand_over(cx),
         }
     }
@@ -115,7 +115,7 @@ impl Replica {
         }
     }
 
-    fn hand_in_resignation(&mut self, cx: &Context<'_>) {
+    fn send_resignation(&mut self, cx: &Context<'_>) {
         self.set_step_down(StepDown::Resigned { sent_at: cx.now });
         self.request_other_leader();
     }

@@ -27,7 +27,7 @@ struct Leader {
     replicas: Replicas,
     now: Instant,
     logs: BTreeMap<PartitionId, Vec<Record>>,
-    under_way: VecDeque<Sent>,
+    window_usage: VecDeque<Sent>,
     /// End of the log of each partition on b and c.
     matched: BTreeMap<(PartitionId, NodeId), u64>,
     under_way_bytes_max: usize,
@@ -55,7 +55,7 @@ impl Leader {
             replicas,
             now,
             logs: BTreeMap::new(),
-            under_way: VecDeque::new(),
+            window_usage: VecDeque::new(),
             matched: BTreeMap::new(),
             under_way_bytes_max: 0,
         };
@@ -86,8 +86,8 @@ impl Leader {
         while let Some(action) = self.replicas.poll_action() {
             self.carry_out(action);
         }
-        let under_way: usize = self.under_way.iter().map(|sent| sent.bytes).sum();
-        self.under_way_bytes_max = self.under_way_bytes_max.max(under_way);
+        let window_usage: usize = self.window_usage.iter().map(|sent| sent.bytes).sum();
+        self.under_way_bytes_max = self.under_way_bytes_max.max(window_usage);
     }
 
     fn carry_out(&mut self, action: Action) {
@@ -116,7 +116,7 @@ impl Leader {
         let ReplicaMessageBody::Append { start, records, commit, .. } = message.body else { return };
         let (end, bytes) = (start + records.len() as u64, records.iter().map(Record::bytes).sum());
         let sent = Sent { partition: message.partition, end, commit, bytes };
-        if *to == node("b") { self.under_way.push_back(sent) } else { self.acknowledge("c", sent) }
+        if *to == node("b") { self.window_usage.push_back(sent) } else { self.acknowledge("c", sent) }
     }
 
     fn acknowledge(&mut self, name: &str, Sent { partition, end, commit, .. }: Sent) {
@@ -132,8 +132,8 @@ impl Leader {
 
     /// Delivers the first message to node b that matches `wanted`, before all others.
     fn take_next(&mut self, wanted: fn(&Sent) -> bool) -> bool {
-        let at = self.under_way.iter().position(wanted);
-        let next = at.and_then(|at| self.under_way.remove(at));
+        let at = self.window_usage.iter().position(wanted);
+        let next = at.and_then(|at| self.window_usage.remove(at));
         if let Some(sent) = next {
             self.acknowledge("b", sent);
             self.settle();
@@ -254,6 +254,6 @@ fn a_follower_that_knows_all_it_can_gets_no_repeated_messages() {
     let has = leader.matched("b")[0];
     assert!(has <= WRITES, "the other partitions use the whole window: {has}");
     leader.pass(Config::default().resend);
-    let asked = leader.under_way.iter().filter(|sent| is_of_first(sent) && sent.bytes == 0).count();
+    let asked = leader.window_usage.iter().filter(|sent| is_of_first(sent) && sent.bytes == 0).count();
     assert_eq!(asked, 0, "b knows that all its records are committed, and waits for its turn");
 }

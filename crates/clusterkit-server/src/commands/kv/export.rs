@@ -13,7 +13,7 @@ use super::super::{EMPTY, Target};
 use super::import::Line;
 use super::partial::{PartialFile, Subject};
 use super::progress::{Plan, Progress, Steps};
-use super::resume::{broken_off, command};
+use super::resume::{command, resumable};
 use crate::cli::{KvExport, KvRemote, ReadMode, value_name};
 use crate::failure::Result;
 use crate::kv::partition_of_cursor;
@@ -101,7 +101,7 @@ pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
             if options.freshness.read == ReadMode::Linearizable { vec![] } else { vec!["--read", &read] };
         let at =
             |words: &[&str]| command("export", &options.prefix.to_string(), &[words, &read].concat(), to);
-        broken_off(failure, |_| sink.resume(at))
+        resumable(failure, |_| sink.resume(at))
     })?;
     match options.file {
         Some(_) => progress.report()?,

@@ -12,7 +12,7 @@ use super::super::transfer::{InvalidLine, LineReader, unless_interrupted};
 use super::super::{Target, body};
 use super::name;
 use super::progress::{Plan, Progress, Steps};
-use super::resume::{broken_off, command};
+use super::resume::{command, resumable};
 use crate::cli::KvRemote;
 use crate::failure::{Failure, Result};
 
@@ -76,7 +76,7 @@ pub(super) async fn import(file: &Path, offset: u64, to: &KvRemote) -> Result {
         }
     };
     let outcome = unless_interrupted(importing).await;
-    outcome.map_err(|failure| broken_off(failure, |failure| resume(file, to, done, failure)))?;
+    outcome.map_err(|failure| resumable(failure, |failure| resume(file, to, done, failure)))?;
     progress.report()
 }
 

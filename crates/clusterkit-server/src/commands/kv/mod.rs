@@ -72,7 +72,7 @@ async fn get(key: &KeyText, freshness: Freshness, to: &KvRemote) -> Result {
     let request = Request::get(target.path(&path)).body(EMPTY).expect("an escaped path is valid");
     let response = target.admin.request(request).await?;
     match to.remote.output() {
-        Output::Json => terminal::say(&format!("{:#}", entry(key, response.headers(), response.body())))?,
+        Output::Json => terminal::print(&format!("{:#}", entry(key, response.headers(), response.body())))?,
         Output::Table => write_value(response.body())?,
     }
     Ok(())

@@ -46,7 +46,7 @@ impl PartialFile {
         let mut part = opened.map_err(wrong)?;
         part.try_lock().map_err(|error| match error {
             TryLockError::Error(source) => wrong(source),
-            TryLockError::WouldBlock => Failure::ExportUnderWay { file: file.to_owned() },
+            TryLockError::WouldBlock => Failure::ExportInProgress { file: file.to_owned() },
         })?;
         let left = if goes_on { left(file)? } else { None };
         if left.as_ref().is_some_and(|left| left.subject != subject) {
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(partial.cursor(), None);
         partial.add(b"a\n", "1").expect("written");
         partial.write(b"b\nc").expect("written");
-        assert!(matches!(open("u", true), Err(Failure::ExportUnderWay { .. })));
+        assert!(matches!(open("u", true), Err(Failure::ExportInProgress { .. })));
         drop(partial);
         assert!(matches!(open("v", true), Err(Failure::OtherExport { .. })));
         let mut partial = open("u", true).expect("opened");

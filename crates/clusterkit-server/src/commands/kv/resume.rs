@@ -5,9 +5,9 @@ use crate::failure::Failure;
 use crate::terminal::typed;
 
 /// Adds the command that continues the work to `failure`, if `resume` returns one.
-pub(super) fn broken_off(failure: Failure, resume: impl FnOnce(&Failure) -> Option<String>) -> Failure {
+pub(super) fn resumable(failure: Failure, resume: impl FnOnce(&Failure) -> Option<String>) -> Failure {
     match resume(&failure) {
-        Some(resume) => Failure::BrokenOff { resume, source: Box::new(failure) },
+        Some(resume) => Failure::Resumable { resume, source: Box::new(failure) },
         None => failure,
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::super::transfer::unless_interrupted;
 use super::super::{Target, print_event};
-use super::resume::{broken_off, command};
+use super::resume::{command, resumable};
 use super::{name, shown};
 use crate::cli::{KvRemote, KvWatch, Output};
 use crate::failure::{Failure, Result};
@@ -39,7 +39,7 @@ struct Watch<'a> {
 pub(super) async fn watch(options: &KvWatch, to: &KvRemote) -> Result {
     let mut watch = Watch::new(options, to)?;
     let Err(failure) = unless_interrupted(watch.follow()).await;
-    Err(broken_off(failure, |_| watch.resume()))
+    Err(resumable(failure, |_| watch.resume()))
 }
 
 impl<'a> Watch<'a> {
@@ -62,7 +62,7 @@ impl<'a> Watch<'a> {
     async fn follow(&mut self) -> Result<Infallible> {
         let mut stream = self.open().await?;
         loop {
-            self.meet_others().await;
+            self.discover_nodes().await;
             while let Some(event) = stream.next().await {
                 let mut position = event.id;
                 if let Some(data) = event.data {
@@ -99,7 +99,7 @@ impl<'a> Watch<'a> {
     }
 
     /// Adds the other nodes of the cluster to the list of known nodes.
-    async fn meet_others(&mut self) {
+    async fn discover_nodes(&mut self) {
         // If the topology cannot be read, the watch can only continue at the known nodes.
         let Ok(topology) = self.nodes[0].topology().await else { return };
         for node in topology.nodes {

@@ -19,10 +19,10 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::kv::{readable, shown, write_value};
-use super::partition::on_its_way;
+use super::partition::move_text;
 use super::table::{self, or_dash, row};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
-use crate::cli::{self, Dead, Dlq, Enqueue, HeldJob, KvRemote, Lease, Peek, QueueOnly, Sent, Sure};
+use crate::cli::{self, ConfirmedQueue, Dead, Dlq, Enqueue, HeldJob, KvRemote, Lease, Peek, QueueOnly, Sent};
 use crate::config::Span;
 use crate::failure::{EXIT_FAILED, Failure, Result};
 use crate::terminal::counted;
@@ -63,15 +63,15 @@ pub(crate) async fn run(Sent { command, to }: Sent<cli::Queue>) -> Result {
         }
         cli::Queue::Peek(options) => page(options, false, to).await,
         cli::Queue::Dlq(command) => dlq(command, to).await,
-        cli::Queue::Purge(Sure { queue, yes: _ }) => {
+        cli::Queue::Purge(ConfirmedQueue { queue, yes: _ }) => {
             let text = |done: &QueueRemoved| format!("{} removed", jobs(done.removed));
             show(to, Method::POST, &path(&queue, "/purge"), EMPTY, text).await
         }
-        cli::Queue::Delete(Sure { queue, yes: _ }) => {
+        cli::Queue::Delete(ConfirmedQueue { queue, yes: _ }) => {
             let text = |done: &QueueRemoved| format!("{queue} is removed with {}", jobs(done.removed));
             show(to, Method::DELETE, &path(&queue, ""), EMPTY, text).await
         }
-        cli::Queue::Move { queue, node } => relocate(&queue, &node, to).await,
+        cli::Queue::Move { queue, node } => move_queue(&queue, &node, to).await,
         cli::Queue::Export { queue, dead, freshness } => transfer::export(&queue, dead, freshness, to).await,
         cli::Queue::Import { queue, file } => transfer::import(&queue, &file, to).await,
         cli::Queue::Pause(QueueOnly { queue }) => {
@@ -146,14 +146,14 @@ fn properties(queue: &Queue) -> String {
 
 const HEAD: [&str; 8] = ["QUEUE", "READY", "BLOCKED", "LEASED", "DELAYED", "DEAD", "OLDEST", "STATE"];
 
-async fn relocate(queue: &QueueName, node: &str, to: &KvRemote) -> Result {
+async fn move_queue(queue: &QueueName, node: &str, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
     let known: Queue = target.request(Method::GET, &path(queue, ""), EMPTY).await?;
     let place = PartitionMove { to: node.to_owned(), keep: known.partitions.clone() };
     for partition in known.partitions {
         let partition = partition.to_string();
         let changed = target.admin.move_partition(&partition, &place).await?;
-        print(to.remote.output(), &changed, |changed| on_its_way(changed, &partition, node))?;
+        print(to.remote.output(), &changed, |changed| move_text(changed, &partition, node))?;
     }
     Ok(())
 }

@@ -54,7 +54,7 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
     let ending = async {
         let (status, ()) = tokio::join!(child.wait(), feeding);
         // Background processes of the command can keep its standard error open, so there is a time limit.
-        tokio::time::sleep(LAST_WORDS).await;
+        tokio::time::sleep(STDERR_DRAIN_TIME).await;
         status
     };
     let mut tail = Vec::new();
@@ -74,7 +74,7 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
 }
 
 /// Time to read the rest of standard error after a command has ended.
-const LAST_WORDS: Duration = Duration::from_millis(20);
+const STDERR_DRAIN_TIME: Duration = Duration::from_millis(20);
 /// Size of the end of standard error that is kept for the failure reason, in bytes.
 const TAIL_BYTES: usize = 512;
 

@@ -188,5 +188,5 @@ grpc_service! {
 
 /// The error of a field that is empty, or has a value of a newer version.
 fn unknown_value(field: &str) -> CallError {
-    invalid(format!("`{field}` has no value that this version knows"))
+    invalid(format!("unknown value of `{field}`; use one from the .proto file of this version"))
 }

@@ -16,6 +16,8 @@ use clusterkit_storage::limits::RECORD_BYTES_MAX;
 use clusterkit_wire::limits::{FRAME_BYTES_MAX_CONTROL, FRAME_HEADER_BYTES};
 use openraft::{Config, SnapshotPolicy};
 
+use crate::net::millis;
+
 /// Interval of the leader's heartbeats.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 /// Shortest time without contact to the leader after which a follower starts an election.
@@ -64,10 +66,6 @@ const _: () = assert!(APPEND_OVERHEAD_BYTES + ENTRY_BYTES_MAX <= RECORD_BYTES_MA
 pub(super) fn append_timeout(ttl: Duration, bytes: usize) -> Duration {
     let millis = (bytes as u64).saturating_mul(1_000) / APPEND_BYTES_PER_SECOND;
     ttl + Duration::from_millis(millis)
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(super) fn raft_config(cluster_name: &str) -> Config {

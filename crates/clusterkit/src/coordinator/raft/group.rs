@@ -25,14 +25,14 @@ use tokio::time::{Instant, timeout};
 
 use super::config::raft_config;
 use super::files::{RaftFiles, Recovered};
+use super::heartbeat_timer::HeartbeatTimer;
 use super::log_store::LogStore;
 use super::log_worker::{LogFailure, LogWorkerHandle};
 use super::network::NetworkFactory;
-use super::pulse::HeartbeatTimer;
 use super::quorum::QuorumAge;
+use super::quorum_check::QuorumCheck;
 use super::state_machine::StateMachine;
 use super::types::{BatchTooLarge, CommandBatch, Raft, RaftNode, SnapshotMeta, TypeConfig, Vote};
-use super::voice::QuorumCheck;
 use crate::error::{ControlPlaneError, StartError};
 use crate::node::message::{self, kind};
 use crate::node::{Shared, node_of_store};
@@ -56,7 +56,7 @@ pub(crate) struct RaftGroup {
     /// The applied state. Only the latest one is kept.
     pub(crate) views: watch::Receiver<Arc<View>>,
     quorum: Arc<QuorumAge>,
-    pulse: Arc<HeartbeatTimer>,
+    heartbeat_timer: Arc<HeartbeatTimer>,
     worker: LogWorkerHandle,
 }
 
@@ -122,24 +122,24 @@ impl RaftGroup {
         let log = LogStore::new(worker.clone(), recovered);
         let config = Arc::new(raft_config(cluster_name).validate().expect("valid configuration constants"));
         let forced_term = Arc::new(AtomicU64::new(0));
-        let voice = Arc::new(QuorumCheck::default());
+        let quorum_check = Arc::new(QuorumCheck::default());
         let network = NetworkFactory {
             transport: shared.transport().clone(),
             book: shared.book.clone(),
             forced_term: Arc::clone(&forced_term),
-            voice: Arc::clone(&voice),
+            quorum_check: Arc::clone(&quorum_check),
         };
         let quorum = Arc::new(QuorumAge::new(Arc::clone(&shared.settings.clock)));
         let raft = Raft::new(shared.store.0, config, network, log, machine)
             .await
             .map_err(|fatal| failure_of(&worker.failure, fatal))?;
-        voice.listen(raft.metrics());
-        let pulse = Arc::new(HeartbeatTimer::default());
+        quorum_check.listen(raft.metrics());
+        let heartbeat_timer = Arc::new(HeartbeatTimer::default());
         tokio::spawn({
-            let (raft, pulse) = (raft.clone(), Arc::clone(&pulse));
-            async move { pulse.keep(&raft).await }
+            let (raft, heartbeat_timer) = (raft.clone(), Arc::clone(&heartbeat_timer));
+            async move { heartbeat_timer.run(&raft).await }
         });
-        Ok(Self { raft, store: shared.store, forced_term, views, quorum, pulse, worker })
+        Ok(Self { raft, store: shared.store, forced_term, views, quorum, heartbeat_timer, worker })
     }
 
     /// Returns true if the log has never had an entry, so that all entries from now on are new events.
@@ -203,9 +203,9 @@ impl RaftGroup {
     pub(crate) async fn failed(&self) -> ControlPlaneError {
         // The metrics that contain the reason change with every heartbeat and would wake this task each
         // time. So wait for the server metrics, which change rarely and end with the group, too.
-        let (state, mut life) = (self.raft.metrics(), self.raft.server_metrics());
+        let (state, mut server_metrics) = (self.raft.metrics(), self.raft.server_metrics());
         loop {
-            let has_ended = life.changed().await.is_err();
+            let has_ended = server_metrics.changed().await.is_err();
             if let Err(fatal) = &state.borrow_watched().running_state {
                 return failure_of(&self.worker.failure, fatal.clone());
             }
@@ -222,7 +222,7 @@ impl RaftGroup {
                 let heard_at = Instant::now();
                 let answer = self.raft.append_entries(self.decode(body)?).await?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                    self.pulse.note(heard_at);
+                    self.heartbeat_timer.note(heard_at);
                 }
                 message::encode(&answer)
             }
@@ -319,8 +319,8 @@ impl RaftGroup {
 
     /// Returns a watch on the time of the last message from the leader, or of the last heartbeat if this
     /// node is the leader.
-    pub(crate) fn pulse(&self) -> watch::Receiver<Option<Instant>> {
-        self.pulse.subscribe()
+    pub(crate) fn heartbeat_times(&self) -> watch::Receiver<Option<Instant>> {
+        self.heartbeat_timer.subscribe()
     }
 
     /// Returns the status for status pages and metrics. `topology` has the names of the members.

@@ -3,16 +3,16 @@
 mod config;
 mod files;
 mod group;
+mod heartbeat_timer;
 mod log_store;
 mod log_worker;
 mod network;
-mod pulse;
 mod quorum;
+mod quorum_check;
 mod state_machine;
 #[cfg(test)]
 mod tests;
 mod types;
-mod voice;
 
 pub(crate) use self::config::ELECTION_TIMEOUT_MAX;
 pub(crate) use self::files::RaftFiles;

@@ -21,8 +21,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::config::{APPEND_TIMEOUT, append_timeout};
+use super::quorum_check::QuorumCheck;
 use super::types::{RaftNode, TypeConfig, Vote};
-use super::voice::QuorumCheck;
 use crate::node::message::{self, kind};
 use crate::transport::{CallError, NotSent, Target, Transport};
 
@@ -148,7 +148,7 @@ pub(super) struct NetworkFactory {
     pub(super) transport: Transport,
     pub(super) book: AddressBook,
     pub(super) forced_term: Arc<AtomicU64>,
-    pub(super) voice: Arc<QuorumCheck>,
+    pub(super) quorum_check: Arc<QuorumCheck>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -203,7 +203,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.common.voice.check().map_err(|silent| Unreachable::new(&silent))?;
+        self.common.quorum_check.check().map_err(|silent| Unreachable::new(&silent))?;
         // Ignores the timeout of openraft, which is shorter than a heartbeat interval: no disk is always
         // that fast. Openraft itself limits the duration of heartbeats.
         let body = message::encode(&(self.store, &rpc));
@@ -236,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        self.common.voice.check().map_err(|silent| Unreachable::new(&silent))?;
+        self.common.quorum_check.check().map_err(|silent| Unreachable::new(&silent))?;
         let body = message::encode(&(self.store, (vote, snapshot.meta, &snapshot.snapshot[..])));
         let call = self.call_class(TrafficClass::Bulk, kind::RAFT_SNAPSHOT, body, option.soft_ttl());
         tokio::select! {

@@ -29,7 +29,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         Endpoint::get("/cluster", cluster)
             .summary("Returns the cluster with its nodes and partitions.")
             .conditional()
-            .json::<ClusterAnswer>("Cluster with its nodes and partitions."),
+            .json::<ClusterResponse>("Cluster with its nodes and partitions."),
         Endpoint::get("/partitions", partitions)
             .summary("Lists the partitions with the nodes that hold them.")
             .conditional()
@@ -57,14 +57,14 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         Endpoint::post("/join", join)
             .summary("Checks that a node is a member. Doesn't add the node: nodes join by themselves.")
             .body::<JoinRequest>()
-            .json::<JoinAnswer>("The node is a member.")
+            .json::<JoinResponse>("The node is a member.")
             .fails(&[code::CROSS_SITE, code::INVALID_VALUE, code::JOIN_FROM_NODE, code::MISSING_PARAMETER]),
     ]
 }
 
 /// A cluster, and how its keys are mapped to partitions.
 #[derive(Debug, Serialize, ToSchema)]
-struct ClusterAnswer {
+struct ClusterResponse {
     cluster: ClusterEntry,
     /// How keys are mapped to partitions. Null before the cluster has formed.
     hash_config: Option<HashFormat>,
@@ -176,7 +176,7 @@ async fn cluster(State(api): State<Api>, headers: HeaderMap) -> Response {
             partition_map: PartitionMap { partitions },
             config,
         };
-        ClusterAnswer { cluster: entry, hash_config: cluster.map(hash_format) }
+        ClusterResponse { cluster: entry, hash_config: cluster.map(hash_format) }
     })
 }
 
@@ -241,7 +241,7 @@ struct ConsensusLeader {
 async fn consensus_leader(State(api): State<Api>) -> JsonResult<ConsensusLeader> {
     let (control_plane, topology) = (api.ck.protocol().control_plane(), api.ck.topology());
     let controller = control_plane.controller.as_ref().and_then(|node| topology.node(node));
-    let unknown = || Problem::new(code::CONTROLLER_UNKNOWN, "this node does not know the controller");
+    let unknown = || Problem::new(code::CONTROLLER_UNKNOWN, "no controller is known; retry shortly");
     let controller = controller.ok_or_else(unknown)?;
     Ok(Json(ConsensusLeader {
         leader_id: controller.id.to_string(),
@@ -344,7 +344,7 @@ struct JoiningNode {
 
 /// Confirms that a node is a member of the cluster.
 #[derive(Debug, Serialize, ToSchema)]
-struct JoinAnswer {
+struct JoinResponse {
     success: bool,
     message: &'static str,
     data: JoinedCluster,
@@ -358,11 +358,11 @@ struct JoinedCluster {
     node_count: usize,
 }
 
-async fn join(State(api): State<Api>, Body(request): Body<JoinRequest>) -> JsonResult<JoinAnswer> {
+async fn join(State(api): State<Api>, Body(request): Body<JoinRequest>) -> JsonResult<JoinResponse> {
     check_member(&api, &request.node.id)?;
     let topology = api.ck.topology();
     let cluster_id = topology.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default();
     let data =
         JoinedCluster { node_id: request.node.id.to_string(), cluster_id, node_count: topology.nodes.len() };
-    Ok(Json(JoinAnswer { success: true, message: "the node is a member", data }))
+    Ok(Json(JoinResponse { success: true, message: "the node is a member", data }))
 }

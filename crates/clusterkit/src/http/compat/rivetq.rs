@@ -33,7 +33,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         Endpoint::post("/v1/cluster/join", join)
             .summary("Checks that a node is a member. Doesn't add the node: nodes join by themselves.")
             .body::<RivetqJoinRequest>()
-            .json::<NodeAnswer>("The node is a member. The status is `joined`.")
+            .json::<NodeResponse>("The node is a member. The status is `joined`.")
             .fails(&joining),
         Endpoint::post("/v1/cluster/announce", announce)
             .summary("Checks that a node is a member. Doesn't replace the node's own heartbeats.")
@@ -43,7 +43,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         Endpoint::post("/v1/cluster/leave", leave)
             .summary("Drains a node: moves its partitions away and removes it from the cluster.")
             .body::<RivetqLeaveRequest>()
-            .json::<NodeAnswer>("The node is `leaving` or has `left`.")
+            .json::<NodeResponse>("The node is `leaving` or has `left`.")
             .changes(&[code::INVALID_VALUE, code::MISSING_PARAMETER, code::UNKNOWN_NODE]),
     ]
 }
@@ -220,7 +220,7 @@ struct RivetqLeaveRequest {
 
 /// Status of a node after a request.
 #[derive(Debug, Serialize, ToSchema)]
-struct NodeAnswer {
+struct NodeResponse {
     /// Status of the node: `joined`, `leaving` or `left`.
     status: &'static str,
     node_id: String,
@@ -233,9 +233,9 @@ struct Acknowledged {
     status: &'static str,
 }
 
-async fn join(State(api): State<Api>, Body(request): Body<RivetqJoinRequest>) -> JsonResult<NodeAnswer> {
+async fn join(State(api): State<Api>, Body(request): Body<RivetqJoinRequest>) -> JsonResult<NodeResponse> {
     check_member(&api, &request.node_id)?;
-    Ok(Json(NodeAnswer { status: "joined", node_id: request.node_id.to_string() }))
+    Ok(Json(NodeResponse { status: "joined", node_id: request.node_id.to_string() }))
 }
 
 async fn announce(
@@ -258,12 +258,12 @@ pub(super) fn check_member(api: &Api, node: &NodeId) -> Result<(), Problem> {
     Err(Problem::new(code::JOIN_FROM_NODE, detail))
 }
 
-async fn leave(State(api): State<Api>, Body(request): Body<RivetqLeaveRequest>) -> JsonResult<NodeAnswer> {
+async fn leave(State(api): State<Api>, Body(request): Body<RivetqLeaveRequest>) -> JsonResult<NodeResponse> {
     let topology = api.ck.topology();
     let has_left = topology.node(&request.node_id).is_some_and(|node| node.status() == NodeStatus::Left);
     if !has_left {
         drop(changed(&api, api.ck.admin().drain(&request.node_id).await)?);
     }
     let status = if has_left { "left" } else { "leaving" };
-    Ok(Json(NodeAnswer { status, node_id: request.node_id.to_string() }))
+    Ok(Json(NodeResponse { status, node_id: request.node_id.to_string() }))
 }

@@ -36,13 +36,15 @@ const REQUEST_MICROS: [u64; 13] = [
 
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     vec![
-        Endpoint::get("/metrics", text).summary("Returns the metrics for Prometheus.").text(TEXT, "Metrics."),
+        Endpoint::get("/metrics", text)
+            .summary("Returns the metrics for Prometheus.")
+            .text(TEXT, "Node metrics."),
         Endpoint::get("/metrics/partitions", partitions_text)
             .summary("Returns metrics for each partition. The response can be large.")
-            .text(TEXT, "Metrics."),
+            .text(TEXT, "Node metrics."),
         Endpoint::get("/v1/metrics", json)
             .summary("Returns the main metrics as JSON.")
-            .json::<MetricsDto>("Metrics."),
+            .json::<MetricsDto>("Node metrics."),
     ]
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use hyper::Version;
 use tokio::time::{Instant, sleep_until};
 
-use crate::http::limits::{FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT, SILENCE_LOOK_PAUSE};
+use crate::http::limits::{FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT, SILENCE_CHECK_INTERVAL};
 
 /// Activity of one connection. Clones share it.
 ///
@@ -57,8 +57,8 @@ impl Activity {
                 return;
             }
             // No deadline that is set during the pause can pass before the next check.
-            let look_at = now + SILENCE_LOOK_PAUSE;
-            sleep_until(deadline.map_or(look_at, |deadline| deadline.min(look_at))).await;
+            let check_at = now + SILENCE_CHECK_INTERVAL;
+            sleep_until(deadline.map_or(check_at, |deadline| deadline.min(check_at))).await;
         }
     }
 

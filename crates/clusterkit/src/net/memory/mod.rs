@@ -60,8 +60,8 @@ impl MemNet {
     /// Returns the network as seen by the host `name`.
     #[must_use]
     pub fn host(&self, name: &str) -> MemHost {
-        let life = self.shared.with(|state| state.life(name));
-        MemHost { shared: self.shared.clone(), name: name.into(), life }
+        let generation = self.shared.with(|state| state.generation(name));
+        MemHost { shared: self.shared.clone(), name: name.into(), generation }
     }
 
     /// Blocks data from `from` to `to`. The other direction is not affected.
@@ -152,14 +152,14 @@ impl Shared {
 pub struct MemHost {
     shared: Arc<Shared>,
     name: Arc<str>,
-    life: u64,
+    generation: u64,
 }
 
 impl MemHost {
     /// Returns the backlog of the listener, or `None` if one of the directions is blocked.
     fn backlog(&self, host: &str, port: u16) -> io::Result<Option<Backlog>> {
         self.shared.with(|state| {
-            state.check_alive(&self.name, self.life)?;
+            state.check_alive(&self.name, self.generation)?;
             if state.is_blocked(&self.name, host) || state.is_blocked(host, &self.name) {
                 return Ok(None);
             }
@@ -171,9 +171,9 @@ impl MemHost {
     /// Creates both ends of a connection to `host`.
     fn join(&self, host: &str, port: u16) -> io::Result<(Connection, Connection)> {
         let (inbound, outbound, port_local) = self.shared.with(|state| {
-            state.check_alive(&self.name, self.life)?;
-            let ours = End { host: self.name.clone(), life: self.life };
-            let theirs = End { host: host.into(), life: state.life(host) };
+            state.check_alive(&self.name, self.generation)?;
+            let ours = End { host: self.name.clone(), generation: self.generation };
+            let theirs = End { host: host.into(), generation: state.generation(host) };
             let inbound = state.open(Ends { source: theirs.clone(), target: ours.clone() });
             let outbound = state.open(Ends { source: ours, target: theirs });
             io::Result::Ok((inbound, outbound, state.port(&self.name)))
@@ -193,7 +193,7 @@ impl MemHost {
 
 impl fmt::Debug for MemHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemHost").field("name", &self.name).field("life", &self.life).finish()
+        f.debug_struct("MemHost").field("name", &self.name).field("life", &self.generation).finish()
     }
 }
 
@@ -207,7 +207,7 @@ impl Net for MemHost {
             }
             let (sender, backlog) = mpsc::channel(BACKLOG_MAX);
             let port = self.shared.with(|state| {
-                state.check_alive(&self.name, self.life)?;
+                state.check_alive(&self.name, self.generation)?;
                 let port = if port == 0 { state.port(&self.name) } else { port };
                 state.listen(&self.name, port, sender).map(|()| port)
             })?;

@@ -24,7 +24,7 @@ pub(super) type Backlog = mpsc::Sender<Connection>;
 const HELD: &str = "a pipe exists until both of its ends have been dropped";
 
 /// Counts how often a host was killed. Identifies the time between two kills.
-type Life = u64;
+type Generation = u64;
 
 /// State behind the lock of the network.
 ///
@@ -72,17 +72,17 @@ impl State {
     }
 
     /// Returns the current life of `host`.
-    pub(super) fn life(&self, host: &str) -> Life {
-        self.hosts.get(host).map_or(0, |host| host.life)
+    pub(super) fn generation(&self, host: &str) -> Generation {
+        self.hosts.get(host).map_or(0, |host| host.generation)
     }
 
     fn host(&mut self, host: &str) -> &mut Host {
-        self.hosts.entry(host.into()).or_insert(Host { life: 0, port_next: PORT_FIRST })
+        self.hosts.entry(host.into()).or_insert(Host { generation: 0, port_next: PORT_FIRST })
     }
 
-    /// Returns an error if `host` was killed since `life`.
-    pub(super) fn check_alive(&self, host: &str, life: Life) -> io::Result<()> {
-        if self.life(host) == life { Ok(()) } else { Err(io::ErrorKind::NetworkDown.into()) }
+    /// Returns an error if `host` was killed since `generation`.
+    pub(super) fn check_alive(&self, host: &str, generation: Generation) -> io::Result<()> {
+        if self.generation(host) == generation { Ok(()) } else { Err(io::ErrorKind::NetworkDown.into()) }
     }
 
     /// Returns a port of `host` without a listener.
@@ -138,7 +138,7 @@ impl State {
     }
 
     pub(super) fn kill(&mut self, host: &str) {
-        self.host(host).life += 1;
+        self.host(host).generation += 1;
         let gone = self.listeners.extract_if(.., |(listening, _), _| &**listening == host);
         self.released.backlogs.extend(gone.map(|(_, backlog)| backlog));
         for pipe in self.pipes.values_mut().filter(|pipe| pipe.ends.includes(host)) {
@@ -245,7 +245,7 @@ impl State {
     }
 
     fn is_dead(&self, end: &End) -> bool {
-        self.life(&end.host) != end.life
+        self.generation(&end.host) != end.generation
     }
 
     fn pipe(&self, id: PipeId) -> &Pipe {
@@ -254,7 +254,7 @@ impl State {
 }
 
 struct Host {
-    life: Life,
+    generation: Generation,
     port_next: u16,
 }
 
@@ -286,7 +286,7 @@ impl Ends {
 #[derive(Clone, Default)]
 pub(super) struct End {
     pub(super) host: Arc<str>,
-    pub(super) life: Life,
+    pub(super) generation: Generation,
 }
 
 /// Result of a read.

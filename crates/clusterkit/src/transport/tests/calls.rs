@@ -135,7 +135,7 @@ async fn too_large_response_is_an_error() {
     let net = MemNet::new();
     let (a, _b) = (node(&net, "a").await, node(&net, "b").await);
     let error = a.call("b", kinds::TOO_MUCH, "").await.unwrap_err();
-    assert_matches!(error, CallError::Remote { code: ServiceError::ANSWER_TOO_LARGE, .. });
+    assert_matches!(error, CallError::Remote { code: ServiceError::RESPONSE_TOO_LARGE, .. });
     assert_echo(a.echo("b").await);
 }
 

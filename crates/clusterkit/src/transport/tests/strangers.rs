@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, split};
 
 use super::*;
 use crate::net::{Connection, Listener};
-use crate::transport::limits::PUBLIC_ANSWER_BYTES_MAX;
+use crate::transport::limits::PUBLIC_RESPONSE_BYTES_MAX;
 use clusterkit_wire::hello::Refusal;
 
 /// Listens on host `stranger` and handles every connection with `serve`.
@@ -299,7 +299,7 @@ async fn public_address_returns_the_node_address() {
 #[tokio::test(start_paused = true)]
 async fn responses_that_are_not_from_a_node_are_rejected() {
     let moved = "HTTP/1.1 302 Found\r\nlocation: /elsewhere\r\ncontent-length: 0\r\n\r\n";
-    let long = ok(&" ".repeat(PUBLIC_ANSWER_BYTES_MAX + 1));
+    let long = ok(&" ".repeat(PUBLIC_RESPONSE_BYTES_MAX + 1));
     for answer in [moved, &ok("{}"), &long, "+PONG\r\n", "HTTP/1.1 200 OK\r\n"] {
         assert_eq!(ask_one(answer).await, None, "{answer:.40}");
     }

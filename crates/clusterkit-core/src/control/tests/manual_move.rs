@@ -13,7 +13,7 @@ fn go_round(nodes: u64, replication_factor: u32) {
     let before = shares(&world, nodes);
     for partition in (0..12).map(PartitionId) {
         for number in 1..=nodes {
-            for command in relocate(&world.state.topology, partition, &node(number), &[]).unwrap() {
+            for command in manual_move(&world.state.topology, partition, &node(number), &[]).unwrap() {
                 world.apply(&command).unwrap();
             }
             world.settle();
@@ -34,11 +34,12 @@ fn a_node_without_a_replica_takes_one_and_gives_up_another() {
 }
 
 #[test]
-fn impossible_relocations_are_rejected() {
+fn impossible_moves_are_rejected() {
     let mut world = World::formed(4, 4, 2);
     world.settle();
     let ask = |world: &World, partition, name: &str| {
-        relocate(&world.state.topology, PartitionId(partition), &id(name), &[]).map(|commands| commands.len())
+        manual_move(&world.state.topology, PartitionId(partition), &id(name), &[])
+            .map(|commands| commands.len())
     };
     assert_eq!(ask(&world, 9, "n1"), Err(Rejected::UnknownPartition { partition: PartitionId(9) }));
     assert_eq!(ask(&world, 0, "n9"), Err(Rejected::UnknownNode { node: id("n9") }));
@@ -56,7 +57,7 @@ fn kept_partitions_are_not_given_in_exchange() {
     world.settle();
     let together = [0, 1].map(PartitionId);
     for partition in together {
-        for command in relocate(&world.state.topology, partition, &node(3), &together).unwrap() {
+        for command in manual_move(&world.state.topology, partition, &node(3), &together).unwrap() {
             world.apply(&command).unwrap();
         }
     }

@@ -11,14 +11,14 @@ use tokio::time::{Instant, sleep_until};
 pub(super) struct HeartbeatSchedule {
     every: Duration,
     last: Option<Instant>,
-    pulse: watch::Receiver<Option<Instant>>,
+    raft_heartbeats: watch::Receiver<Option<Instant>>,
 }
 
 impl HeartbeatSchedule {
     /// Creates a schedule that starts immediately and repeats after about `every`: 25 % earlier at most, or
     /// 20 % later.
-    pub(super) fn new(every: Duration, pulse: watch::Receiver<Option<Instant>>) -> Self {
-        Self { every, last: None, pulse }
+    pub(super) fn new(every: Duration, raft_heartbeats: watch::Receiver<Option<Instant>>) -> Self {
+        Self { every, last: None, raft_heartbeats }
     }
 
     /// Waits for the next heartbeat. Cancel-safe.
@@ -26,7 +26,7 @@ impl HeartbeatSchedule {
         if let Some(last) = self.last {
             let (soonest, latest) = (last + self.every / 4 * 3, last + self.every / 5 * 6);
             let along = async {
-                while self.pulse.changed().await.is_ok() {
+                while self.raft_heartbeats.changed().await.is_ok() {
                     if Instant::now() >= soonest {
                         return;
                     }
@@ -48,8 +48,8 @@ mod tests {
 
     const EVERY: Duration = Duration::from_millis(200);
 
-    async fn beats_of(count: usize, pulse: watch::Receiver<Option<Instant>>) -> Vec<u128> {
-        let (start, mut beats) = (Instant::now(), HeartbeatSchedule::new(EVERY, pulse));
+    async fn beats_of(count: usize, raft_heartbeats: watch::Receiver<Option<Instant>>) -> Vec<u128> {
+        let (start, mut beats) = (Instant::now(), HeartbeatSchedule::new(EVERY, raft_heartbeats));
         let mut at = Vec::new();
         for _ in 0..count {
             beats.next().await;
@@ -59,13 +59,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn heartbeats_follow_the_raft_pulse() {
-        let pulse = watch::Sender::new(None);
-        let heard = pulse.subscribe();
+    async fn heartbeats_follow_those_of_raft() {
+        let raft_heartbeats = watch::Sender::new(None);
+        let heard = raft_heartbeats.subscribe();
         tokio::spawn(async move {
             for _ in 0..5 {
                 tokio::time::sleep(EVERY / 2).await; // tidy: the clock is paused
-                pulse.send_replace(Some(Instant::now()));
+                raft_heartbeats.send_replace(Some(Instant::now()));
             }
             std::future::pending::<()>().await;
         });
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn heartbeats_continue_without_a_raft_pulse() {
+    async fn heartbeats_continue_without_those_of_raft() {
         let heard = watch::Sender::new(None).subscribe();
         assert_eq!(beats_of(3, heard).await, [0, 240, 480]);
     }

@@ -54,7 +54,7 @@ impl StreamVerifier {
         }
         if let Some(keys) = message.keys {
             self.is_complete = keys == self.keys && message.checksum == self.checksum;
-            return if self.is_complete { Ok(self.gathered()) } else { Err(StreamError::Incomplete) };
+            return if self.is_complete { Ok(self.take_batch()) } else { Err(StreamError::Incomplete) };
         }
         let checksum = checksum(self.checksum, &message);
         if message.checksum != checksum {
@@ -68,10 +68,10 @@ impl StreamVerifier {
         self.batch_bytes += entry.bytes();
         self.batch.push(entry);
         let is_full = self.batch.len() >= BATCH_KEYS_MAX || self.batch_bytes >= BATCH_BYTES_MAX;
-        Ok(if is_full { self.gathered() } else { Vec::new() })
+        Ok(if is_full { self.take_batch() } else { Vec::new() })
     }
 
-    fn gathered(&mut self) -> Vec<Entry> {
+    fn take_batch(&mut self) -> Vec<Entry> {
         self.batch_bytes = 0;
         std::mem::take(&mut self.batch)
     }

@@ -18,11 +18,11 @@ use super::types::Raft;
 
 /// How long the ticks stay disabled after a message from the leader. As long as the shortest election
 /// timeout allows.
-const REST: Duration = Duration::from_millis(250);
+const TICK_PAUSE: Duration = Duration::from_millis(250);
 
-const _: () = assert!(REST.as_millis() > HEARTBEAT.as_millis());
+const _: () = assert!(TICK_PAUSE.as_millis() > HEARTBEAT.as_millis());
 // After the ticks are enabled, the first one comes within a fifth of a heartbeat interval.
-const _: () = assert!(REST.as_millis() + HEARTBEAT.as_millis() / 4 < ELECTION_TIMEOUT_MIN.as_millis());
+const _: () = assert!(TICK_PAUSE.as_millis() + HEARTBEAT.as_millis() / 4 < ELECTION_TIMEOUT_MIN.as_millis());
 
 /// Time of the last message from the leader, or of the last heartbeat if this node is the leader. Other
 /// periodic messages are sent at the same time, so that the node wakes up only once.
@@ -40,18 +40,18 @@ impl HeartbeatTimer {
     }
 
     /// Returns how long the ticks can stay disabled. `None` if they are needed now.
-    fn rest(&self) -> Option<Duration> {
+    fn tick_pause(&self) -> Option<Duration> {
         let last = *self.0.borrow();
-        let rest = (last? + REST).saturating_duration_since(Instant::now());
-        (!rest.is_zero()).then_some(rest)
+        let tick_pause = (last? + TICK_PAUSE).saturating_duration_since(Instant::now());
+        (!tick_pause.is_zero()).then_some(tick_pause)
     }
 
     /// Triggers heartbeats, and enables or disables openraft's ticks, until the group stops.
-    pub(super) async fn keep(&self, raft: &Raft) {
-        let (mut life, mut heard) = (raft.server_metrics(), self.subscribe());
+    pub(super) async fn run(&self, raft: &Raft) {
+        let (mut metrics, mut heard) = (raft.server_metrics(), self.subscribe());
         loop {
-            let state = life.borrow_watched().state;
-            let rest = match state {
+            let state = metrics.borrow_watched().state;
+            let tick_pause = match state {
                 ServerState::Leader => {
                     if raft.trigger().heartbeat().await.is_err() {
                         return;
@@ -59,15 +59,15 @@ impl HeartbeatTimer {
                     self.note(Instant::now());
                     Some(HEARTBEAT)
                 }
-                ServerState::Follower | ServerState::Learner => self.rest(),
+                ServerState::Follower | ServerState::Learner => self.tick_pause(),
                 ServerState::Candidate | ServerState::Shutdown => None,
             };
             heard.mark_unchanged();
-            raft.runtime_config().tick(rest.is_none());
+            raft.runtime_config().tick(tick_pause.is_none());
             tokio::select! {
-                changed = life.changed() => if changed.is_err() { return },
+                changed = metrics.changed() => if changed.is_err() { return },
                 Ok(()) = heard.changed(), if state != ServerState::Leader => {}
-                () = sleep(rest.unwrap_or(HEARTBEAT)) => {}
+                () = sleep(tick_pause.unwrap_or(HEARTBEAT)) => {}
             }
         }
     }

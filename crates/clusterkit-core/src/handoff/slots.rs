@@ -24,11 +24,11 @@ pub(super) enum SlotPriority {
 /// late loses its slot, so that hooks that hang don't block others.
 ///
 /// Invariants:
-/// - at most `places_max` slots of each pool are in use;
+/// - at most `slots_max` slots of each pool are in use;
 /// - a partition uses at most one slot, and waits for at most one.
 #[derive(Debug, Default)]
 pub(super) struct HookSlots {
-    places_max: usize,
+    slots_max: usize,
     copies: BTreeSet<PartitionId>,
     /// Partitions in the pool for leaders and writes, each with the time when its hook is late.
     needed: BTreeMap<PartitionId, Instant>,
@@ -37,14 +37,14 @@ pub(super) struct HookSlots {
 }
 
 impl HookSlots {
-    pub(super) fn new(places_max: usize) -> Self {
-        Self { places_max, ..Self::default() }
+    pub(super) fn new(slots_max: usize) -> Self {
+        Self { slots_max, ..Self::default() }
     }
 
     pub(super) fn has_room(&self, need: SlotPriority) -> bool {
         match need {
-            SlotPriority::Copy => self.copies.len() < self.places_max,
-            SlotPriority::Leader | SlotPriority::Writes => self.needed.len() < self.places_max,
+            SlotPriority::Copy => self.copies.len() < self.slots_max,
+            SlotPriority::Leader | SlotPriority::Writes => self.needed.len() < self.slots_max,
         }
     }
 
@@ -65,12 +65,12 @@ impl HookSlots {
 
     /// Queues the partition for a slot. Replaces an earlier request.
     pub(super) fn wait(&mut self, partition: PartitionId, need: SlotPriority) {
-        self.wait_no_more(partition);
+        self.cancel_wait(partition);
         self.waiting.insert((need, partition));
         self.waiting_for.insert(partition, need);
     }
 
-    pub(super) fn wait_no_more(&mut self, partition: PartitionId) {
+    pub(super) fn cancel_wait(&mut self, partition: PartitionId) {
         if let Some(need) = self.waiting_for.remove(&partition) {
             self.waiting.remove(&(need, partition));
         }
@@ -86,7 +86,7 @@ impl HookSlots {
         let needed = self.waiting.range(..first_copy).next().filter(|_| self.has_room(SlotPriority::Writes));
         let copy = || self.waiting.range(first_copy..).next().filter(|_| self.has_room(SlotPriority::Copy));
         let (_, partition) = needed.or_else(copy).copied()?;
-        self.wait_no_more(partition);
+        self.cancel_wait(partition);
         Some(partition)
     }
 

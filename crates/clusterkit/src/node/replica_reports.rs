@@ -19,65 +19,65 @@ use tokio::sync::{Notify, watch};
 pub(crate) struct ReplicaReports {
     me: NodeId,
     topology: watch::Receiver<Arc<Topology>>,
-    standing: Mutex<Standing>,
+    pending: Mutex<PendingReports>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Standing {
+struct PendingReports {
     damaged: BTreeMap<PartitionId, ReplicaUid>,
     stalled: BTreeMap<PartitionId, Epoch>,
-    worries: Vec<HealthReason>,
+    warnings: Vec<HealthReason>,
 }
 
 impl ReplicaReports {
     pub(crate) fn new(me: NodeId, topology: watch::Receiver<Arc<Topology>>) -> Self {
-        Self { me, topology, standing: Mutex::default(), changed: Notify::new() }
+        Self { me, topology, pending: Mutex::default(), changed: Notify::new() }
     }
 
     /// Reports that the data of a replica is damaged.
-    pub(crate) fn say_damaged(&self, partition: PartitionId, uid: ReplicaUid) {
-        let mut standing = self.standing();
+    pub(crate) fn report_damaged(&self, partition: PartitionId, uid: ReplicaUid) {
+        let mut pending = self.pending();
         if self.is_placed(&self.topology.borrow(), partition, uid) {
-            standing.damaged.insert(partition, uid);
+            pending.damaged.insert(partition, uid);
             self.changed.notify_one();
         }
     }
 
     /// Reports that this node leads a partition but can't make progress.
-    pub(crate) fn say_stalled(&self, partition: PartitionId, epoch: Epoch) {
-        let mut standing = self.standing();
+    pub(crate) fn report_stalled(&self, partition: PartitionId, epoch: Epoch) {
+        let mut pending = self.pending();
         if self.leads(&self.topology.borrow(), partition, epoch) {
-            standing.stalled.insert(partition, epoch);
+            pending.stalled.insert(partition, epoch);
             self.changed.notify_one();
         }
     }
 
     /// Replaces the program's health warnings.
-    pub(crate) fn set_health_warnings(&self, worries: Vec<HealthReason>) {
-        self.standing().worries = worries;
+    pub(crate) fn set_health_warnings(&self, warnings: Vec<HealthReason>) {
+        self.pending().warnings = warnings;
     }
 
     pub(crate) fn health_warnings(&self) -> Vec<HealthReason> {
-        self.standing().worries.clone()
+        self.pending().warnings.clone()
     }
 
     /// Withdraws the report that a partition makes no progress.
-    pub(crate) fn take_back_stalled(&self, partition: PartitionId) {
-        self.standing().stalled.remove(&partition);
+    pub(crate) fn withdraw_stalled(&self, partition: PartitionId) {
+        self.pending().stalled.remove(&partition);
     }
 
     /// Removes facts that the newest topology no longer waits for. Uses the newest topology instead of the
     /// one that the agent has adopted, because a fact may be about the newer one.
     pub(super) fn retain(&self) {
-        let mut standing = self.standing();
+        let mut pending = self.pending();
         let topology = self.topology.borrow();
-        standing.damaged.retain(|partition, uid| self.is_placed(&topology, *partition, *uid));
-        standing.stalled.retain(|partition, epoch| self.leads(&topology, *partition, *epoch));
+        pending.damaged.retain(|partition, uid| self.is_placed(&topology, *partition, *uid));
+        pending.stalled.retain(|partition, epoch| self.leads(&topology, *partition, *epoch));
     }
 
     pub(super) fn facts(&self) -> Vec<(PartitionId, ReportKind)> {
-        let Standing { damaged, stalled, .. } = &*self.standing();
+        let PendingReports { damaged, stalled, .. } = &*self.pending();
         let damaged = damaged.iter().map(|(&partition, &uid)| (partition, ReportKind::Damaged { uid }));
         let stalled = stalled.iter().map(|(&partition, &epoch)| (partition, ReportKind::Stalled { epoch }));
         stalled.chain(damaged).collect()
@@ -88,8 +88,8 @@ impl ReplicaReports {
         self.changed.notified().await;
     }
 
-    fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, PendingReports> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_placed(&self, topology: &Topology, partition: PartitionId, uid: ReplicaUid) -> bool {

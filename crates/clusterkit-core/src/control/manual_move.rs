@@ -18,7 +18,7 @@ use crate::topology::{Node, Partition, ReplicaMove, Topology};
 ///
 /// The node or the partition is unknown, the partition has no leader or is already moving, or `node` can't
 /// lead it or take a replica.
-pub fn relocate(
+pub fn manual_move(
     topology: &Topology,
     partition: PartitionId,
     node: &NodeId,
@@ -28,21 +28,21 @@ pub fn relocate(
     if topology.node(node).is_none() {
         return Err(Rejected::UnknownNode { node: node.clone() });
     }
-    let Some(leader) = record.leader.as_ref().filter(|_| is_at_rest(record)) else {
+    let Some(leader) = record.leader.as_ref().filter(|_| is_stable(record)) else {
         return Err(Rejected::OtherState { partition });
     };
     if leader == node {
         return Ok(Vec::new());
     }
-    if !can_come(topology, record, node) {
+    if !can_receive(topology, record, node) {
         return Err(Rejected::NotElectable { partition, node: node.clone() });
     }
     let mut commands = vec![move_leadership(record, leader, node)];
     let can_go = |other: &&Partition| other.id != record.id && !kept.contains(&other.id);
     let others = || topology.partitions.iter().map(AsRef::as_ref).filter(can_go);
     let led = || {
-        let is_led = |other: &&Partition| other.is_led_by(node) && is_at_rest(other);
-        others().filter(is_led).filter(|other| can_come(topology, other, leader))
+        let is_led = |other: &&Partition| other.is_led_by(node) && is_stable(other);
+        others().filter(is_led).filter(|other| can_receive(topology, other, leader))
     };
     let is_alike = |other: &&Partition| other.holds(leader) == record.holds(node);
     let Some(other) = led().find(is_alike).or_else(|| led().next()) else { return Ok(commands) };
@@ -53,19 +53,19 @@ pub fn relocate(
         let (rich, poor) = if record.holds(node) { (leader, node) } else { (node, leader) };
         let is_spare = |spare: &&Partition| {
             let goes = spare.holds(rich) && !spare.is_led_by(rich) && !spare.holds(poor);
-            goes && is_at_rest(spare) && can_come(topology, spare, poor)
+            goes && is_stable(spare) && can_receive(topology, spare, poor)
         };
         commands.extend(others().find(is_spare).map(|spare| copy(spare, rich, poor)));
     }
     Ok(commands)
 }
 
-fn is_at_rest(record: &Partition) -> bool {
+fn is_stable(record: &Partition) -> bool {
     record.replica_move.is_none() && record.transfer_target.is_none()
 }
 
 /// Returns true if `node` can lead the partition, after it got a replica if it has none.
-fn can_come(topology: &Topology, record: &Partition, node: &NodeId) -> bool {
+fn can_receive(topology: &Topology, record: &Partition, node: &NodeId) -> bool {
     let can = if record.holds(node) {
         record.is_electable(node)
     } else {

@@ -23,14 +23,15 @@ use super::types::TypeConfig;
 /// How long a leader continues to send without responses from a majority.
 const UNANSWERED_MAX: Duration = Duration::from_millis(600);
 /// Interval at which a silent leader sends again. Leaves the other nodes enough time for an election.
-const CALL_INTERVAL: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a silent leader sends at each of these intervals. Long enough for a heartbeat to every node.
-const CALL: Duration = Duration::from_millis(200);
+const PROBE_TIME: Duration = Duration::from_millis(200);
 
 const _: () = assert!(UNANSWERED_MAX.as_millis() >= 5 * HEARTBEAT.as_millis());
-const _: () = assert!(CALL.as_millis() >= 2 * HEARTBEAT.as_millis());
+const _: () = assert!(PROBE_TIME.as_millis() >= 2 * HEARTBEAT.as_millis());
 // Voters wait until the leader's lease is over and for their own election timeout, then they vote.
-const _: () = assert!(CALL_INTERVAL.as_millis() > CALL.as_millis() + 3 * ELECTION_TIMEOUT_MAX.as_millis());
+const _: () =
+    assert!(PROBE_INTERVAL.as_millis() > PROBE_TIME.as_millis() + 3 * ELECTION_TIMEOUT_MAX.as_millis());
 
 type Metrics = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 
@@ -55,7 +56,7 @@ struct Unanswered {
 #[error(
     "a majority of the voters does not respond; this leader sends nothing, so that another one can be elected"
 )]
-pub(super) struct Silent;
+pub(super) struct QuorumLost;
 
 impl QuorumCheck {
     /// Sets the source of the information about responses. Until then, the leader may always send.
@@ -64,7 +65,7 @@ impl QuorumCheck {
     }
 
     /// Returns an error if the leader must not send a message now. Must be called before each message.
-    pub(super) fn check(&self) -> Result<(), Silent> {
+    pub(super) fn check(&self) -> Result<(), QuorumLost> {
         let Some(metrics) = self.metrics.get() else { return Ok(()) };
         let last = {
             let metrics = metrics.borrow_watched();
@@ -74,8 +75,8 @@ impl QuorumCheck {
             (metrics.current_term, metrics.last_quorum_acked.map(|at| *at))
         };
         let unanswered = self.unanswered(last, TokioInstant::now());
-        let is_calling = unanswered.as_millis() % CALL_INTERVAL.as_millis() < CALL.as_millis();
-        if unanswered < UNANSWERED_MAX || is_calling { Ok(()) } else { Err(Silent) }
+        let is_probing = unanswered.as_millis() % PROBE_INTERVAL.as_millis() < PROBE_TIME.as_millis();
+        if unanswered < UNANSWERED_MAX || is_probing { Ok(()) } else { Err(QuorumLost) }
     }
 
     /// Updates and returns the time without responses. Each call adds at most two heartbeat intervals, so
@@ -95,8 +96,8 @@ mod tests {
 
     #[test]
     fn time_during_which_the_leader_was_paused_does_not_count() {
-        let (voice, start) = (QuorumCheck::default(), TokioInstant::now());
-        let unanswered = |last, millis| voice.unanswered(last, start + Duration::from_millis(millis));
+        let (quorum_check, start) = (QuorumCheck::default(), TokioInstant::now());
+        let unanswered = |last, millis| quorum_check.unanswered(last, start + Duration::from_millis(millis));
         assert_eq!(unanswered((1, None), 0), Duration::ZERO);
         assert_eq!(unanswered((1, None), 100), Duration::from_millis(100));
         assert_eq!(unanswered((1, None), 5_100), Duration::from_millis(300));
