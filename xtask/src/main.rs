@@ -120,10 +120,10 @@ fn test(root: &Path) -> Outcome {
 }
 
 fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
-    let cargo_step = |name, line: &str| Step::command(name, cargo_command(root, line));
-    let mut doc = cargo_command(root, "doc --workspace --no-deps --all-features");
+    let cargo_step = |name, line: &str| Step::command(name, single_build(root, line));
+    let mut doc = single_build(root, "doc --workspace --no-deps --all-features");
     doc.env("RUSTDOCFLAGS", "-D warnings");
-    let mut clippy = cargo_command(root, "clippy --workspace --all-targets --all-features --");
+    let mut clippy = single_build(root, "clippy --workspace --all-targets --all-features --");
     clippy.args(["-D", "warnings"]);
     let mut steps = vec![
         cargo_step("format", "fmt --all --check"),
@@ -148,6 +148,16 @@ fn short_faults(root: &Path, metadata: &Metadata) -> Command {
     let programs = metadata.target_directory.join("debug");
     let mut command = Command::new(programs.join("clusterkit-faults"));
     command.args(["faults", "--short", "--binary"]).arg(programs.join("clusterkit")).current_dir(root);
+    command
+}
+
+/// Returns a command that compiles without incremental state and line tables: both slow down a build that isn't
+/// repeated. If `CARGO_INCREMENTAL` is set, the settings stay those of `cargo test`, whose builds are then reused.
+fn single_build(root: &Path, line: &str) -> Command {
+    let mut command = cargo_command(root, line);
+    if std::env::var_os("CARGO_INCREMENTAL").is_none() {
+        command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
+    }
     command
 }
 
