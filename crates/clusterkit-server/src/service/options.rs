@@ -79,17 +79,25 @@ pub(crate) fn session_name(partition: PartitionId, session: SessionId) -> String
     format!("{}.{}", session.epoch.0 * PARTITIONS + u64::from(partition.0), session.offset)
 }
 
-/// Reads a session's request, and the partition that the session is with.
+/// Parses the name of a session, a dot and the number of a request. Also returns the partition of the session.
 pub(super) fn session_request(text: &str) -> Result<(PartitionId, SessionRequest)> {
-    let numbers: Result<Vec<u64>, _> = text.split('.').map(str::parse).collect();
-    let Ok([place, offset, sequence @ 1_u64..=u64::MAX]) = numbers.as_deref() else {
-        return Err(invalid(format!(
+    let request =
+        text.rsplit_once('.').and_then(|(name, number)| numbered_request(name, number.parse().ok()?));
+    request.ok_or_else(|| {
+        invalid(format!(
             "invalid session request \"{text}\"; use the name of the session, a dot and a number from 1, as in 16389.17.1"
-        )));
-    };
-    let partition = PartitionId(u32::try_from(place % PARTITIONS).unwrap_or_default());
-    let session = SessionId { epoch: Epoch(place / PARTITIONS), offset: *offset };
-    Ok((partition, SessionRequest { session, sequence: *sequence }))
+        ))
+    })
+}
+
+/// Returns the request with this number in a session, and the partition of the session. `None` if the name is
+/// invalid or the number is 0.
+fn numbered_request(name: &str, sequence: u64) -> Option<(PartitionId, SessionRequest)> {
+    let (epoch_and_partition, offset) = name.split_once('.')?;
+    let epoch_and_partition: u64 = epoch_and_partition.parse().ok()?;
+    let partition = PartitionId(u32::try_from(epoch_and_partition % PARTITIONS).ok()?);
+    let session = SessionId { epoch: Epoch(epoch_and_partition / PARTITIONS), offset: offset.parse().ok()? };
+    (sequence > 0).then_some((partition, SessionRequest { session, sequence }))
 }
 
 /// Options of a read over gRPC.
@@ -130,7 +138,11 @@ pub(crate) fn grpc_write(namespace: &str, options: Option<v1::WriteOptions>) -> 
         Err(_) => return Err(invalid(format!("unknown `ack` value {ack}; use LEADER, QUORUM or ALL"))),
     };
     if let Some(v1::SessionRequest { session, number }) = request {
-        let (partition, request) = session_request(&format!("{session}.{number}"))?;
+        let (partition, request) = numbered_request(&session, number).ok_or_else(|| {
+            invalid(format!(
+                "invalid session request {number} in \"{session}\"; use the name of an open session and a number from 1"
+            ))
+        })?;
         (options.session_partition, options.request.session) = (Some(partition), Some(request));
     }
     Ok(options)
