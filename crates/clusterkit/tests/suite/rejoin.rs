@@ -1,7 +1,5 @@
 //! Tests that nodes find their cluster again after they lost their disk or changed their address.
 
-mod harness;
-
 use std::sync::Arc;
 use std::time::Duration;
 

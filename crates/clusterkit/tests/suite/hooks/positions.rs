@@ -7,8 +7,8 @@ use clusterkit::testing::Cluster;
 use clusterkit::{Epoch, Route};
 use clusterkit_core::topology::EpochOrigin;
 
-use crate::recorder::Recorders;
-use crate::{P, launch, leader, led};
+use super::recorder::Recorders;
+use super::{P, launch, leader, led};
 
 const BEHIND: Position = Position { last_epoch: Epoch(1), log_end: 70, damaged: false };
 const AHEAD: Position = Position { last_epoch: Epoch(1), log_end: 80, damaged: false };

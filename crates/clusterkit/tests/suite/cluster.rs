@@ -1,7 +1,5 @@
 //! Tests of whole clusters with a simulated network, disks and clock.
 
-mod harness;
-
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;

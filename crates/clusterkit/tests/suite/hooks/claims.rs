@@ -9,7 +9,7 @@ use clusterkit::testing::Cluster;
 use clusterkit::{PartitionId, Topology};
 use clusterkit_core::id::ReplicaUid;
 
-use crate::{P, leader, led, node, start};
+use super::{P, leader, led, node, start};
 
 /// More damaged replicas than fit into a registration.
 const MANY: u32 = 1_030;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::shelf::Shelf;
+use super::shelf::Shelf;
 
 /// Upper limit for every wait, so that a hanging test fails.
 const PATIENCE: Duration = Duration::from_secs(60);

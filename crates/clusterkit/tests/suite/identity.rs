@@ -1,8 +1,6 @@
 //! Tests of which process may use a node id: after restarts, with copied data directories, and at new
 //! addresses.
 
-mod harness;
-
 use std::sync::Arc;
 use std::time::Duration;
 

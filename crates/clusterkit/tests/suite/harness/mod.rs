@@ -1,5 +1,4 @@
 //! Conditions on topologies and other helpers for tests with whole nodes.
-#![allow(dead_code, reason = "each test binary uses only some of them")]
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use futures_util::stream;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::shelf::Shelf;
+use super::shelf::Shelf;
 
 const P: PartitionId = PartitionId(0);
 const KEYS: u64 = 2_000;

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::node::eventually;
+use super::node::eventually;
 
 /// A program that embeds a node and serves its own routes on the public port.
 struct Program {

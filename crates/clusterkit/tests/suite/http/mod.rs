@@ -1,15 +1,10 @@
 //! Tests of the public HTTP port of real nodes over real connections.
 
-#[path = "http/client.rs"]
 mod client;
-#[path = "http/hooks.rs"]
 mod hooks;
-#[path = "http/lint.rs"]
 mod lint;
-#[path = "http/node.rs"]
 mod node;
 #[cfg(feature = "http-client")]
-#[path = "http/requests.rs"]
 mod requests;
 
 use std::collections::BTreeSet;

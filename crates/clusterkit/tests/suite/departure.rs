@@ -2,8 +2,6 @@
 //! without a vote in the control plane.
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
-mod harness;
-
 use std::future::Future;
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
 //! Tests of messages between the programs that embed nodes.
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
-mod harness;
-
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
