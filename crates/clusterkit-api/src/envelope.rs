@@ -119,7 +119,7 @@ pub enum RequestError {
     #[error("the request is malformed; check that all nodes run compatible versions")]
     Malformed,
     /// The name of the namespace is invalid.
-    #[error("the name of the namespace is invalid")]
+    #[error("the name of the namespace is invalid; use ASCII letters, digits, `.`, `_` and `-`")]
     NamespaceInvalid,
     /// No service has this number.
     #[error("there is no service {0}; check that all nodes run compatible versions")]

@@ -165,7 +165,7 @@ pub enum InvalidBytes {
     #[error("give `{0}` or `{0}_base64`, not both")]
     Both(String),
     /// The second field is not base64.
-    #[error("`{0}_base64` is not base64")]
+    #[error("`{0}_base64` is not base64; encode the bytes as in /wA=")]
     NotBase64(String),
 }
 

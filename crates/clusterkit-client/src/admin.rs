@@ -309,7 +309,7 @@ fn numbered(mut request: Request<Bytes>) -> (Request<Bytes>, String) {
 }
 
 fn invalid_request(_: hyper::http::Error) -> Error {
-    Error::invalid("the arguments don't fit into a valid URL")
+    Error::invalid("the arguments don't fit into a valid URL; use shorter arguments")
 }
 
 #[cfg(test)]

@@ -45,13 +45,18 @@ pub enum WriteError {
     #[error("not all replicas are available; try again later or use a weaker ack level")]
     NotAllReplicas,
     /// Too few in-sync replicas can be reached to commit a write. Retry once they are back.
-    #[error("too few in-sync replicas to commit the write; unavailable nodes: {}", names(missing))]
+    #[error(
+        "too few in-sync replicas to commit the write; unavailable nodes: {}; retry when they are back",
+        names(missing)
+    )]
     NotEnoughReplicas {
         /// Nodes whose replicas are unavailable.
         missing: Vec<NodeId>,
     },
     /// The write may or may not have taken effect. A retry with the same session request is safe.
-    #[error("the outcome of the write is unknown: it may have taken effect")]
+    #[error(
+        "the outcome of the write is unknown: it may have taken effect; read the data before you write again"
+    )]
     OutcomeUnknown,
     /// Too many requests are in progress. Retry later.
     #[error("too many requests in progress; try again later")]
@@ -64,7 +69,7 @@ pub enum WriteError {
     #[error("a session can only be opened with ack level quorum or all")]
     SessionNeedsQuorum,
     /// The session has answered many later requests and no longer keeps the response to this one.
-    #[error("the session no longer keeps the response to this request")]
+    #[error("the session no longer keeps the response to this request; read the data before you write again")]
     SessionTooOld,
     /// This node is stopping, or its disk failed. Retry at another node.
     #[error("this node is stopping; try another node")]

@@ -290,7 +290,10 @@ async fn partitions(HttpRequest { server, .. }: HttpRequest) -> Result<Response>
 async fn consume(request: HttpRequest) -> Result<Response> {
     // This is the only `GET` that changes something, and any page can make a browser send one.
     if request.headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "cross-site") {
-        return Err(CallError::new(code::CROSS_SITE, "another web site caused this request"));
+        return Err(CallError::new(
+            code::CROSS_SITE,
+            "another web site caused this request; send it directly",
+        ));
     }
     let (topic, options) = (topic(&request)?, request.options()?);
     let pop = Pop { queue: topic.clone(), wait: Duration::ZERO };

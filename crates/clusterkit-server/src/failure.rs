@@ -64,7 +64,7 @@ pub(crate) enum Failure {
     #[error("{exit_report}")]
     NodeEnded { exit_report: String },
     /// The nodes did not form a cluster in time.
-    #[error("the nodes did not form a cluster within {seconds} s: {last}")]
+    #[error("the nodes did not form a cluster within {seconds} s: {last}; see the logs of the nodes")]
     NotFormed { seconds: u64, last: String },
     /// The node cannot listen on a public port. No file was changed.
     #[error("cannot listen for clients on {addr}: {source}; choose another {option}")]
@@ -81,7 +81,7 @@ pub(crate) enum Failure {
     )]
     FileLimit { needed: u64, allowed: u64 },
     /// A file, a directory or standard input cannot be read, written or used.
-    #[error("cannot {verb} {}: {source}", file.display())]
+    #[error("cannot {verb} {}: {source}; check the path, its permissions and the disk", file.display())]
     File { verb: &'static str, file: PathBuf, source: io::Error },
     /// A line of an import has a format that no export writes. Earlier lines are imported. The next line starts at
     /// the offset `behind`.
@@ -128,19 +128,22 @@ pub(crate) enum Failure {
     #[error("the interrupted export to {} has another prefix or namespace; omit --resume to start again", file.display())]
     OtherExport { file: PathBuf },
     /// Standard output cannot be written. All other IO errors have their own variants.
-    #[error("cannot write to standard output: {0}")]
+    #[error("cannot write to standard output: {0}; check the pipe or file that receives it")]
     Output(#[from] io::Error),
     /// The server of the public port ended unexpectedly.
     #[error("the server of the public port has failed; see the log for the reason")]
     PublicPortEnded,
     /// The runtime, a signal handler or a process cannot be started.
-    #[error("cannot start: {0}")]
+    #[error("cannot start: {0}; check the limits of processes and open files")]
     Runtime(io::Error),
     /// The node could not start or join its cluster.
     #[error("{}{}", .0, remedy(.0))]
     Start(#[from] StartError),
     /// The disk of the partitions failed. Acknowledged writes are still on the disk and on other nodes.
-    #[error("the node has stopped because its storage failed: {}", with_causes(&**.0))]
+    #[error(
+        "the node has stopped because its storage failed: {}; fix the cause, then restart the node",
+        with_causes(&**.0)
+    )]
     Storage(Arc<StorageError>),
     /// A second signal or the time limit ended an orderly stop early.
     #[error(
@@ -165,7 +168,7 @@ pub(crate) enum Failure {
     #[error("acknowledged writes were lost or applied twice; report this as a bug")]
     WritesLost,
     /// The cluster did not reach the awaited state in time.
-    #[error("not {wanted} after {waited}: {last}")]
+    #[error("not {wanted} after {waited}: {last}; check the cluster with clusterkit status")]
     WaitTimedOut { wanted: &'static str, waited: String, last: String, exit: u8 },
 }
 

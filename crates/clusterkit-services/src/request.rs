@@ -126,7 +126,10 @@ pub enum ServiceError {
     #[error(transparent)]
     Queue(#[from] QueueRefusal),
     /// The response has an unknown format. The request may have taken effect.
-    #[error("the response has an unknown format; the request may have taken effect")]
+    #[error(
+        "the response has an unknown format; the request may have taken effect; check the versions of the \
+         nodes"
+    )]
     Response(#[from] ResponseError),
     /// The requested values have more than [`GATHERED_BYTES_MAX`] bytes together, and this value was left out. Request fewer keys
     /// at a time.

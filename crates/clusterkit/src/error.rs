@@ -87,7 +87,7 @@ pub enum StartError {
     Panicked,
     /// The operating system returned no random bytes, which are needed to create ids. The node can be started
     /// again.
-    #[error("the operating system returned no random bytes: {source}")]
+    #[error("the operating system returned no random bytes: {source}; check that getrandom is allowed")]
     Randomness {
         /// The error of the operating system.
         source: Arc<io::Error>,
@@ -125,7 +125,7 @@ pub enum StartError {
     #[error(transparent)]
     Settings(#[from] Arc<InvalidSettings>),
     /// The node was stopped before it was ready. It can be started again.
-    #[error("the node was stopped before it was ready")]
+    #[error("the node was stopped before it was ready; start it again")]
     Stopped,
 }
 
@@ -204,7 +204,7 @@ pub enum ControlPlaneError {
         source: Arc<io::Error>,
     },
     /// The operating system could not create a thread for the control-plane log.
-    #[error("cannot create a thread for the control-plane log: {source}")]
+    #[error("cannot create a thread for the control-plane log: {source}; check the limit of threads")]
     Thread {
         /// The error of the operating system.
         source: io::Error,
@@ -289,7 +289,10 @@ pub enum DataDirError {
     /// The disk returned an error. A failed read changed nothing. If creating, syncing or repairing a file
     /// failed, that may be partly done, and the next start completes it. Start the node again once the cause
     /// is fixed.
-    #[error("cannot use the data directory {}: {}", dir.display(), Chain(source))]
+    #[error(
+        "cannot use the data directory {}: {}; check the path and its permissions",
+        dir.display(), Chain(source)
+    )]
     Disk {
         /// The data directory.
         dir: PathBuf,
@@ -352,7 +355,10 @@ pub enum DataDirError {
     },
     /// The control-plane log could not be created or changed. Its earlier contents are intact. Start the node
     /// again once the cause is fixed.
-    #[error("cannot change the control-plane log in {}: {}", dir.display(), Chain(source))]
+    #[error(
+        "cannot change the control-plane log in {}: {}; check the disk, then restart",
+        dir.display(), Chain(source)
+    )]
     LogChange {
         /// The directory of the control-plane log.
         dir: PathBuf,
@@ -420,7 +426,7 @@ pub enum DataDirError {
     },
     /// A file could not be replaced. Either the old or the new version exists, and both are usable. Start the
     /// node again once the cause is fixed.
-    #[error("cannot write {}: {}", file.display(), Chain(source))]
+    #[error("cannot write {}: {}; check the disk, then restart", file.display(), Chain(source))]
     Write {
         /// The file.
         file: PathBuf,
@@ -486,7 +492,7 @@ pub enum ChangeError {
     #[error("the outcome of the change is unknown; check the topology, then try again")]
     OutcomeUnknown,
     /// The change was accepted, but did not complete in time. It continues in the background.
-    #[error("not finished after {seconds} s; the change continues in the background")]
+    #[error("not finished after {seconds} s; the change continues in the background; watch the topology")]
     UnderWay {
         /// How long the call waited, in seconds.
         seconds: u64,

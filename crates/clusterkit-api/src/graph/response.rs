@@ -51,7 +51,7 @@ pub enum GraphRefusal {
         tag: String,
     },
     /// The node or edge should be missing, but exists. Read it and decide again.
-    #[error("{id} already exists, with CID {cid}")]
+    #[error("{id} already exists, with CID {cid}; update it, or use another id")]
     Exists {
         /// Id of the node or edge.
         id: ElementId,
@@ -59,7 +59,7 @@ pub enum GraphRefusal {
         cid: Cid,
     },
     /// The node or edge doesn't have the expected CID. Read it and decide again.
-    #[error("{id} has changed; its current CID is {current}")]
+    #[error("{id} has changed; its current CID is {current}; read it again before you retry")]
     Changed {
         /// Id of the node or edge.
         id: ElementId,
@@ -76,7 +76,7 @@ pub enum GraphRefusal {
     #[error("the layout of a graph has at least one partition")]
     LayoutInvalid,
     /// The node or edge doesn't exist, or the source node of a new edge doesn't exist.
-    #[error("there is no {0}")]
+    #[error("there is no {0}; check the id and the namespace")]
     NotFound(ElementId),
     /// Too many messages to other partitions are undelivered. Retry later.
     #[error("too many messages to other partitions are undelivered; retry later")]

@@ -130,7 +130,7 @@ pub enum KvRefusal {
     #[error("the time to live must be above 0 and at most 1000 years")]
     DeadlineInvalid,
     /// The entry should be missing, but exists. Read the entry and decide again.
-    #[error("the key already exists, at version {}", version.0)]
+    #[error("the key already exists, at version {}; use another key, or omit the condition", version.0)]
     Exists {
         /// Current version of the entry.
         version: Version,
@@ -144,7 +144,7 @@ pub enum KvRefusal {
     )]
     NotANumber,
     /// The entry doesn't exist. A retry helps after it was created.
-    #[error("there is no such key")]
+    #[error("there is no such key; check the key and the namespace")]
     NotFound,
     /// The result is out of the range of an `i64`.
     #[error("the result doesn't fit into a signed 64-bit number; use a smaller amount")]

@@ -79,7 +79,7 @@ pub enum QueueRefusal {
     #[error("the queue has {0} lane(s), not the expected number; read its settings and retry")]
     LanesOther(u32),
     /// The queue doesn't exist. A retry helps after a job was added to it.
-    #[error("there is no such queue")]
+    #[error("there is no such queue; check the name and the namespace")]
     QueueUnknown,
     /// The rate limit of the queue is exceeded. Retry after the given time.
     #[error("the rate limit of the queue is exceeded; retry in {after_millis} ms")]

@@ -70,7 +70,8 @@ impl Shared {
             let addr = self.nodes.any(&self.cache.addrs());
             let request = Request::post(path).header(ACCEPT, "text/event-stream");
             let request = request.header("x-request-id", reasons.request_id()).body(body.clone());
-            let request = request.map_err(|_| Error::invalid("the prefix makes no valid URL"))?;
+            let request =
+                request.map_err(|_| Error::invalid("the prefix makes no valid URL; use a shorter prefix"))?;
             // Half of the remaining time, so that a node that hangs leaves some for others.
             let patience = (until.saturating_duration_since(Instant::now()) / 2).min(STREAM_OPEN_TIMEOUT);
             match timeout(patience, self.try_stream(&addr, request, reasons.request_id())).await {

@@ -285,7 +285,9 @@ impl RunningCall<'_> {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        request.body(body.clone()).map_err(|_| Error::invalid("the arguments don't fit into a valid URL"))
+        request
+            .body(body.clone())
+            .map_err(|_| Error::invalid("the arguments don't fit into a valid URL; use shorter arguments"))
     }
 
     fn handle_response(

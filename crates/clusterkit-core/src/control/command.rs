@@ -394,7 +394,7 @@ pub(super) type CommandResult = Result<Applied, Rejected>;
 #[non_exhaustive]
 pub enum Rejected {
     /// A cluster with another id already exists.
-    #[error("a cluster already exists, with id {cluster}")]
+    #[error("a cluster already exists, with id {cluster}; join it instead")]
     AlreadyFormed {
         /// Id of the existing cluster.
         cluster: ClusterId,
@@ -423,7 +423,7 @@ pub enum Rejected {
         reason: InvalidReason,
     },
     /// A live node with another data directory uses this node id.
-    #[error("node id {node} is in use by {node_addr} (alive)")]
+    #[error("node id {node} is in use by {node_addr} (alive); use another node id")]
     NodeIdInUse {
         /// The node id.
         node: NodeId,
@@ -444,7 +444,9 @@ pub enum Rejected {
     NotFormed,
     /// No replica except the leader can lead. The record gets a new version, so that the stopped leader
     /// resumes.
-    #[error("no other replica can lead {partition}: none is in sync, untainted and on a live node")]
+    #[error(
+        "no other replica can lead {partition}: none is in sync, untainted and on a live node; retry later"
+    )]
     NoSuccessor {
         /// The partition.
         partition: PartitionId,
@@ -464,7 +466,7 @@ pub enum Rejected {
         partition: PartitionId,
     },
     /// The node has registered again since, so the command is about an earlier incarnation.
-    #[error("{node} has registered again since, as incarnation {current}")]
+    #[error("{node} has registered again since, as incarnation {current}; read the topology again")]
     StaleIncarnation {
         /// The node.
         node: NodeId,
@@ -480,19 +482,22 @@ pub enum Rejected {
         current: PartitionVersion,
     },
     /// The cluster has no node with this name.
-    #[error("unknown node {node}")]
+    #[error("unknown node {node}; use a node of the current topology")]
     UnknownNode {
         /// The name.
         node: NodeId,
     },
     /// The cluster has no partition with this number.
-    #[error("{partition} does not exist")]
+    #[error("{partition} does not exist; use a number below the partition count")]
     UnknownPartition {
         /// The number.
         partition: PartitionId,
     },
     /// Some partitions would lose their last complete copy.
-    #[error("{} partition(s) would lose their last complete copy", partitions.len())]
+    #[error(
+        "{} partition(s) would lose their last complete copy; start the node and drain it",
+        partitions.len()
+    )]
     WouldLoseData {
         /// The partitions, at least one.
         partitions: Vec<PartitionId>,
@@ -552,7 +557,7 @@ pub enum InvalidReason {
     #[error("the replication factor must be between 1 and 15")]
     ReplicationFactor,
     /// The node is not draining, so it can't leave.
-    #[error("the node is not draining")]
+    #[error("the node is not draining; check its state in the topology")]
     Stage,
     /// A registration lists too many damaged replicas.
     #[error("a registration lists at most {DAMAGED_REPLICAS_MAX} damaged replicas")]

@@ -62,7 +62,7 @@ pub enum SearchProblem {
     },
     /// A seed, or an address reported by another node, doesn't respond. Check the address and the network.
     /// There is nothing to do if the node just hasn't started yet.
-    #[error("no response from {addr}")]
+    #[error("no response from {addr}; start that node, or check the address and the network")]
     NoAnswer {
         /// Address that doesn't respond.
         addr: String,
@@ -136,7 +136,10 @@ pub enum SearchProblem {
     },
     /// The node at this address belongs to another cluster than the only one that this node may belong to.
     /// Correct the cluster id or the seeds.
-    #[error("the node at {addr} belongs to cluster {theirs}, and this node may only belong to {ours}")]
+    #[error(
+        "the node at {addr} belongs to cluster {theirs}, and this node may only belong to {ours}; correct \
+         the cluster id or the seeds"
+    )]
     ClusterIdDiffers {
         /// Address of the node.
         addr: String,

@@ -78,7 +78,7 @@ pub enum InvalidConfig {
     #[error("the dead timeout must be longer than the suspicion timeout")]
     DeadBeforeSuspect,
     /// `heartbeat` is too short to be divided into timer intervals.
-    #[error("the heartbeat interval is too short")]
+    #[error("the heartbeat interval is too short; use a longer one, such as 100ms")]
     HeartbeatTooShort,
     /// `probe_timeout` is not shorter than `dead_after`.
     #[error("the probe timeout must be shorter than the dead timeout")]

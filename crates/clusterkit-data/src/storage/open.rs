@@ -118,7 +118,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The identity file of the storage could not be written. Retry only in a new process.
-    #[error("the identity file of the storage could not be written")]
+    #[error("the identity file of the storage could not be written; check the disk, then restart")]
     IdentityUnwritten(#[source] WriteFileError),
     /// Another process uses the directory, or it can't be locked.
     #[error("the storage cannot be locked; another process may be using it")]
@@ -127,7 +127,7 @@ pub enum OpenError {
     #[error("the log cannot be opened")]
     Log(#[source] shared_log::OpenError),
     /// The log could not be repaired. Durable data is unchanged.
-    #[error("the log cannot be changed")]
+    #[error("the log cannot be changed; check the disk, then restart")]
     LogChange(#[source] ChangeError),
     /// A part of the storage is missing. Move the rest aside, and have the other nodes send everything again.
     #[error("{} is missing", path.display())]
@@ -137,10 +137,12 @@ pub enum OpenError {
     },
     /// This value already serves another node of the process. Create separate partitions for each node.
     /// Nothing was changed.
-    #[error("the partitions already belong to another node of this process")]
+    #[error(
+        "the partitions already belong to another node of this process; create separate ones for each node"
+    )]
     OpenedBefore,
     /// The system provides no random numbers. Nothing was changed.
-    #[error("the system provides no random numbers: {0}")]
+    #[error("the system provides no random numbers: {0}; check that getrandom is allowed")]
     Randomness(getrandom::Error),
     /// The state store failed.
     #[error("the state store cannot be read")]
@@ -149,7 +151,7 @@ pub enum OpenError {
     #[error("the state store cannot be opened")]
     StateOpen(#[source] state_store::OpenError),
     /// The operating system can't start the threads of the storage. Retry when it has free threads.
-    #[error("the threads of the storage cannot be started")]
+    #[error("the threads of the storage cannot be started; check the limit of threads")]
     Threads(#[source] std::io::Error),
 }
 

@@ -198,7 +198,7 @@ pub(crate) enum ConfigError {
     #[error("{name} is not a setting; {}", hint(nearest.as_deref()))]
     UnknownVariable { name: String, nearest: Option<String> },
     /// The file cannot be read.
-    #[error("cannot read {}: {source}", file.display())]
+    #[error("cannot read {}: {source}; check the path and the file", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     /// A variable has an invalid value.
     #[error("{name}={text}: {reason}")]

@@ -84,7 +84,7 @@ fn edge(Edge { id, cid, label, from, to, properties }: Edge) -> v1::Edge {
 fn operation(operation: v1::Operation) -> Result<GraphOperation> {
     use v1::operation::Kind;
     let expect = |text: &str| some(text).map(parse).transpose();
-    Ok(match operation.kind.ok_or_else(|| missing("the operation is missing"))? {
+    Ok(match operation.kind.ok_or_else(|| missing("the operation is missing; set one"))? {
         Kind::CreateNode(v1::NewNode { id: name, properties: known }) => GraphOperation::CreateNode {
             id: some(&name).map_or_else(|| Ok(ElementId::random()), parse)?,
             properties: properties(known)?,
@@ -183,7 +183,7 @@ grpc_service! {
     }
 
     set_index(SetIndexRequest { index, delete, namespace }) -> SetIndexResponse {
-        let v1::Index { label, property, .. } = index.ok_or_else(|| missing("`index` is missing"))?;
+        let v1::Index { label, property, .. } = index.ok_or_else(|| missing("`index` is missing; set it"))?;
         let index = PropertyIndex { label: some(&label).map(str::to_owned), property };
         server.call_in(&namespace, SetIndex { index, exists: !delete }).await?;
         v1::SetIndexResponse {}

@@ -37,7 +37,10 @@ impl From<InvalidQuery> for CallError {
 }
 
 fn not_found(what: &str, id: impl std::fmt::Display) -> CallError {
-    CallError::new(code::ELEMENT_NOT_FOUND, format!("there is no {what} {id}"))
+    CallError::new(
+        code::ELEMENT_NOT_FOUND,
+        format!("there is no {what} {id}; check the id and the namespace"),
+    )
 }
 
 /// Returns the partition of a node or edge.

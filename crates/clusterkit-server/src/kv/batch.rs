@@ -30,7 +30,7 @@ pub(super) fn parse(operations: Vec<KvOperation>) -> Result<Vec<BatchOperation>>
 
 fn parse_one(mut operation: KvOperation) -> Result<BatchOperation> {
     let key = bytes_of("key", operation.key.take(), operation.key_base64.take().as_deref())?;
-    let key = key.ok_or_else(|| missing("`key` is missing"))?;
+    let key = key.ok_or_else(|| missing("`key` is missing; give `key` or `key_base64`"))?;
     let condition = condition(&mut operation)?;
     let parsed = match change(&mut operation)? {
         None if condition != Condition::Any => return Err(invalid("`get` takes no condition; omit it")),
@@ -76,7 +76,7 @@ fn change(operation: &mut KvOperation) -> Result<Option<Change>> {
 
 fn value(operation: &mut KvOperation) -> Result<Bytes> {
     let value = bytes_of("value", operation.value.take(), operation.value_base64.take().as_deref())?;
-    value.ok_or_else(|| missing("`value` is missing"))
+    value.ok_or_else(|| missing("`value` is missing; give `value` or `value_base64`"))
 }
 
 fn deadline(operation: &mut KvOperation) -> Result<Deadline> {
@@ -84,7 +84,7 @@ fn deadline(operation: &mut KvOperation) -> Result<Deadline> {
         (Some(text), None) => ttl(&text),
         (None, Some(at)) => Ok(Deadline::At(LogTime(at))),
         (Some(_), Some(_)) => Err(invalid("give `ttl` or `expires_at_ms`, not both")),
-        (None, None) => Err(missing("`ttl` is missing")),
+        (None, None) => Err(missing("`ttl` is missing; give `ttl` or `expires_at_ms`")),
     }
 }
 
@@ -153,8 +153,8 @@ mod tests {
         let check = |json: &str, expect: &str| {
             assert_eq!(operation(json).expect_err("refused").to_string(), expect, "{json}");
         };
-        check(r#"{"op":"get"}"#, "`key` is missing");
-        check(r#"{"op":"put","key":"k"}"#, "`value` is missing");
+        check(r#"{"op":"get"}"#, "`key` is missing; give `key` or `key_base64`");
+        check(r#"{"op":"put","key":"k"}"#, "`value` is missing; give `value` or `value_base64`");
         check(
             r#"{"op":"get","key":"k","value":"v"}"#,
             "`value` doesn't apply to this kind of operation; omit it",
@@ -165,11 +165,14 @@ mod tests {
             "`by` doesn't apply to this kind of operation; omit it",
         );
         check(r#"{"op":"get","key":"k","key_base64":"aw=="}"#, "give `key` or `key_base64`, not both");
-        check(r#"{"op":"get","key_base64":"?"}"#, "`key_base64` is not base64");
+        check(r#"{"op":"get","key_base64":"?"}"#, "`key_base64` is not base64; encode the bytes as in /wA=");
         let both = "give one of `if_version`, `if_absent` and `if_exists`";
         check(r#"{"op":"delete","key":"k","if_absent":true,"if_exists":true}"#, both);
-        check(r#"{"op":"expire","key":"k"}"#, "`ttl` is missing");
+        check(r#"{"op":"expire","key":"k"}"#, "`ttl` is missing; give `ttl` or `expires_at_ms`");
         let second = parse(vec![KvOperation::new(KvOperationKind::Get, b"k"), KvOperation::default()]);
-        assert_eq!(second.expect_err("refused").to_string(), "operation 1: `key` is missing");
+        assert_eq!(
+            second.expect_err("refused").to_string(),
+            "operation 1: `key` is missing; give `key` or `key_base64`"
+        );
     }
 }

@@ -190,7 +190,8 @@ fn get_and_set(request: &mut HttpRequest) -> Result<Write> {
 }
 
 fn expire(request: &mut HttpRequest) -> Result<Write> {
-    let text = request.query.ttl.as_deref().ok_or_else(|| missing("`ttl` is missing"))?;
+    let text =
+        request.query.ttl.as_deref().ok_or_else(|| missing("`ttl` is missing; pass it as in `?ttl=30s`"))?;
     change(request, Change::Expire(ttl(text)?))
 }
 
@@ -272,7 +273,8 @@ fn entry_headers(position: LogPosition, version: Version, expires_at: Option<Log
 
 /// The response to a read of a key that doesn't exist.
 pub(crate) fn not_found(position: LogPosition) -> Response {
-    let error = CallError::new(code::KEY_NOT_FOUND, "there is no such key").at(Some(position.partition));
+    let error = CallError::new(code::KEY_NOT_FOUND, "there is no such key; check the key and the namespace")
+        .at(Some(position.partition));
     (position_headers(position), error).into_response()
 }
 

@@ -180,7 +180,10 @@ mod tests {
     fn errors_of_a_batch_name_the_operation() {
         let refused = |position, refusal| ServiceError::Kv(RefusedWrite { position, refusal });
         let check = |error: ServiceError, expect| assert_eq!(in_batch(error).to_string(), expect);
-        check(refused(3, KvRefusal::NotFound), "operation 3: there is no such key");
+        check(
+            refused(3, KvRefusal::NotFound),
+            "operation 3: there is no such key; check the key and the namespace",
+        );
         let too_many = KvRefusal::TooLarge { what: KvLimit::BatchWrites, size: 9, limit: 8 };
         check(refused(0, too_many), "a batch has at most 8 writes, not 9");
         assert_eq!(in_batch(refused(3, KvRefusal::NotFound)).code(), code::KEY_NOT_FOUND);

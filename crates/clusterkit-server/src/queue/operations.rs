@@ -174,9 +174,10 @@ fn settled(
 fn check_settled(outcome: SettleOutcome) -> Result<()> {
     match outcome {
         SettleOutcome::Done => Ok(()),
-        SettleOutcome::Stale => {
-            Err(CallError::new(code::STALE_LEASE, "the lease has ended, and another worker may have the job"))
-        }
+        SettleOutcome::Stale => Err(CallError::new(
+            code::STALE_LEASE,
+            "the lease has ended, and another worker may have the job; stop working on it",
+        )),
         SettleOutcome::Unknown => Err(CallError::new(
             code::JOB_NOT_FOUND,
             "there is no such job: it was acknowledged, cancelled or purged",
@@ -186,7 +187,7 @@ fn check_settled(outcome: SettleOutcome) -> Result<()> {
 
 async fn job(handle: JobHandle, call: Call<'_>) -> Result<JobInfo> {
     let job = call.server.queue.job(handle, call.options).await?;
-    job.ok_or_else(|| CallError::new(code::JOB_NOT_FOUND, "there is no such job"))
+    job.ok_or_else(|| CallError::new(code::JOB_NOT_FOUND, "there is no such job; check the id and the queue"))
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ pub enum LogError {
 pub enum ChangeError {
     /// The stream lost data, and this change could hide the loss. Nothing changed. Don't retry: remove the
     /// stream.
-    #[error("stream {stream} is damaged: durable data is lost")]
+    #[error("stream {stream} is damaged: durable data is lost; restore it from another replica")]
     Damaged {
         /// Id of the stream.
         stream: StreamId,
@@ -93,10 +93,10 @@ pub enum ChangeError {
     /// The disk is full. Some space is reserved for changes of streams, and more of it for changes that free
     /// space. Nothing changed. Release records or remove streams, then sync twice, because a segment is freed
     /// by an entry that has to be durable, too. Run upkeep and retry.
-    #[error("the disk is full: no space for another log segment")]
+    #[error("the disk is full: no space for another log segment; free disk space")]
     DiskFull(#[source] DiskError),
     /// A stream with this id already exists. Nothing changed. The existing stream can be removed.
-    #[error("stream {stream} already exists")]
+    #[error("stream {stream} already exists; use another id")]
     Exists {
         /// Id of the stream.
         stream: StreamId,
@@ -108,7 +108,7 @@ pub enum ChangeError {
     Log(#[from] LogError),
     /// The start offset is not the end of the stream. Nothing changed. Get the stream's status and retry from
     /// its end.
-    #[error("cannot append to stream {stream} at offset {start}: the stream ends at {end}")]
+    #[error("cannot append to stream {stream} at offset {start}: the stream ends at {end}; append there")]
     NotAtEnd {
         /// Id of the stream.
         stream: StreamId,
@@ -158,7 +158,7 @@ pub enum ChangeError {
         bytes_max: usize,
     },
     /// The stream doesn't exist. Nothing changed.
-    #[error("stream {stream} does not exist")]
+    #[error("stream {stream} does not exist; check the id")]
     Unknown {
         /// Id of the stream.
         stream: StreamId,
@@ -170,7 +170,7 @@ pub enum ChangeError {
 #[non_exhaustive]
 pub enum ReadError {
     /// The stream lost data. Don't retry: remove the stream and copy the partition from another node.
-    #[error("stream {stream} is damaged: durable data is lost")]
+    #[error("stream {stream} is damaged: durable data is lost; restore it from another replica")]
     Damaged {
         /// Id of the stream.
         stream: StreamId,
@@ -205,7 +205,7 @@ pub enum ReadError {
         position: u64,
     },
     /// The stream doesn't exist.
-    #[error("stream {stream} does not exist")]
+    #[error("stream {stream} does not exist; check the id")]
     Unknown {
         /// Id of the stream.
         stream: StreamId,
@@ -221,6 +221,6 @@ pub enum CompactError {
     Log(#[from] LogError),
     /// The disk failed to read a record. Other records may have been moved. Retry. If the error persists,
     /// remove the stream; otherwise the records of its segment are never moved.
-    #[error("could not read a record during compaction")]
+    #[error("could not read a record during compaction; check the disk and retry")]
     Read(#[source] ReadError),
 }

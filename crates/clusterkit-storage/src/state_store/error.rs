@@ -29,11 +29,11 @@ pub enum StateError {
     #[error("the disk of the state store failed")]
     Disk(#[from] DiskError),
     /// redb returned an unexpected error. Nothing changed. This happens only if the store has a bug.
-    #[error("the storage engine returned an unexpected error")]
+    #[error("the storage engine returned an unexpected error; report this as a bug")]
     Engine(#[source] Box<dyn Error + Send + Sync>),
     /// The entry isn't in memory. Only views of [`StateStore::read_in_memory`](super::StateStore::read_in_memory)
     /// return this.
-    #[error("the entry is not in memory")]
+    #[error("the entry is not in memory; use a view that reads from disk")]
     NotInMemory,
     /// An earlier call failed. Nothing changed. Stop the node.
     #[error("the state store has stopped because an earlier operation failed")]
@@ -46,7 +46,7 @@ pub enum StateError {
 #[non_exhaustive]
 pub enum WriteError {
     /// The installed entries don't match the expected digest. Copy the replica again.
-    #[error("the copy differs from its source: {pushed} entries received, {expected} expected")]
+    #[error("the copy differs from its source: {pushed} entries received, {expected} expected; copy again")]
     Different {
         /// Number of pushed entries.
         pushed: u64,
@@ -54,7 +54,7 @@ pub enum WriteError {
         expected: u64,
     },
     /// The disk has too little free space, even after an early checkpoint. Retry when there is more.
-    #[error("not enough disk space: {free_bytes} bytes free, {needed_bytes} needed")]
+    #[error("not enough disk space: {free_bytes} bytes free, {needed_bytes} needed; free disk space")]
     Full {
         /// Free disk space, in bytes.
         free_bytes: u64,
@@ -63,7 +63,7 @@ pub enum WriteError {
         needed_bytes: u64,
     },
     /// The index of the batch is not higher than the last applied index.
-    #[error("cannot apply entry {index}: entries up to {applied} are already applied")]
+    #[error("cannot apply entry {index}: entries up to {applied} are already applied; skip it")]
     NotNewer {
         /// Index of the refused batch.
         index: u64,
@@ -73,7 +73,8 @@ pub enum WriteError {
     /// The installed copy is older than the state that was applied meanwhile. Log entries up to that state may
     /// already be released. Copy a newer state.
     #[error(
-        "the copy is outdated: it ends at entry {index}, but entries up to {applied} are already applied"
+        "the copy is outdated: it ends at entry {index}, but entries up to {applied} are already applied; \
+         use a newer copy"
     )]
     Outdated {
         /// Applied index of the copy.
@@ -83,7 +84,7 @@ pub enum WriteError {
     },
     /// The replica was created, dropped or replaced since the installation began. Start again if the copy is
     /// still needed.
-    #[error("the replica was created, dropped or replaced since the installation began")]
+    #[error("the replica was created, dropped or replaced since the installation began; start again")]
     Replaced,
     /// The store failed.
     #[error(transparent)]

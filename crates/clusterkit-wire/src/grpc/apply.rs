@@ -52,13 +52,19 @@ impl v1::Topology {
 #[non_exhaustive]
 pub enum ApplyError {
     /// The delta skips a partition.
-    #[error("the delta skips partitions: it adds partition {partition}, which is not the next number")]
+    #[error(
+        "the delta skips partitions: it adds partition {partition}, which is not the next number; read \
+         the topology again"
+    )]
     Gap {
         /// Number of the partition in the delta.
         partition: u32,
     },
     /// The delta is for another version of the topology.
-    #[error("the delta applies to version {expected}, but this topology has version {found}")]
+    #[error(
+        "the delta applies to version {expected}, but this topology has version {found}; read the \
+         topology again"
+    )]
     OtherVersion {
         /// Version that the delta applies to.
         expected: u64,

@@ -112,7 +112,9 @@ impl ClusterService for ClusterApi {
             matches!(v1::NodeStatus::try_from(**number), Err(_) | Ok(v1::NodeStatus::Unspecified))
         };
         if let Some(number) = statuses.iter().find(is_invalid) {
-            return Err(Status::invalid_argument(format!("invalid status {number} in `statuses`")));
+            return Err(Status::invalid_argument(format!(
+                "invalid status {number} in `statuses`; see the .proto file"
+            )));
         }
         let is_wanted =
             |status| statuses.is_empty() || statuses.contains(&v1::NodeStatus::from(status).into());

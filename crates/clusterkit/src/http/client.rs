@@ -49,7 +49,10 @@ pub enum RequestError {
     },
     /// The timeout expired, the connection was lost, or the response is larger than
     /// [`CLIENT_RESPONSE_BYTES_MAX`]. The node may have carried out the request.
-    #[error("no complete response from node {node}; it may have carried out the request")]
+    #[error(
+        "no complete response from node {node}; it may have carried out the request; retry if it is \
+         idempotent"
+    )]
     NoResponse {
         /// Requested node.
         node: NodeId,

@@ -113,7 +113,7 @@ async fn drain(
         let _permit = permit;
         drain_plan(&view.state, &node).map_err(ChangeError::from)
     });
-    let lost = |_| Problem::new(code::INTERNAL, "the drain plan could not be calculated");
+    let lost = |_| Problem::new(code::INTERNAL, "the drain plan could not be calculated; see the log");
     Ok(Json(rehearsal.await.map_err(lost)??).into_response())
 }
 

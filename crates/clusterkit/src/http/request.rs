@@ -43,7 +43,9 @@ pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { b"{}" } else { body };
     serde_json::from_slice(body).map_err(|error| match error.is_data() {
         true => field_problem(&error.to_string()),
-        false => Problem::new(code::MALFORMED_JSON, format!("the body is not JSON: {error}")),
+        false => {
+            Problem::new(code::MALFORMED_JSON, format!("the body is not JSON: {error}; correct its syntax"))
+        }
     })
 }
 
@@ -90,9 +92,10 @@ pub async fn read_body(
             drop(timeout(BODY_TIMEOUT, read_over(body)).await);
             Err(too_large())
         }
-        Ok(Err(error)) => {
-            Err(Problem::new(code::MALFORMED_JSON, format!("the request body is incomplete: {error}")))
-        }
+        Ok(Err(error)) => Err(Problem::new(
+            code::MALFORMED_JSON,
+            format!("the request body is incomplete: {error}; send it again"),
+        )),
         Err(_) => {
             let detail = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
             Err(Problem::new(code::BODY_TOO_SLOW, detail))
@@ -120,7 +123,7 @@ fn field_problem(text: &str) -> Problem {
             Problem::new(code::UNKNOWN_FIELD, unknown_field(unknown, known))
         }
         Some((missing, _)) if text.contains("missing field") => {
-            Problem::new(code::MISSING_PARAMETER, format!("`{missing}` is missing"))
+            Problem::new(code::MISSING_PARAMETER, format!("`{missing}` is missing; add it to the request"))
         }
         _ => Problem::new(code::INVALID_VALUE, text),
     }
@@ -230,7 +233,8 @@ impl<S: Sync + Send> FromRequestParts<S> for NodeInPath {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let name = text_in_path(parts, state).await?;
-        let unknown = |_| Problem::new(code::UNKNOWN_NODE, format!("there is no node \"{name}\""));
+        let unknown =
+            |_| Problem::new(code::UNKNOWN_NODE, format!("there is no node \"{name}\"; check the id"));
         NodeId::new(&name).map(Self).map_err(unknown)
     }
 }
@@ -362,7 +366,7 @@ mod tests {
             assert!(problem.contains(expect), "{json}: {problem}");
         };
         check(r#"{"node_id":"a","forec":true}"#, "unknown field `forec`; did you mean `force`?");
-        check(r#"{"force":true}"#, "`node_id` is missing");
+        check(r#"{"force":true}"#, "`node_id` is missing; add it to the request");
         check(r#"{"node_id":1}"#, "invalid_value");
         check(r#"{"node_id":"#, "malformed_json");
     }

@@ -23,7 +23,7 @@ pub enum CopyError {
     #[error("the copy was refused or interrupted ({:?}): {}", .0.code(), .0.message())]
     Remote(Box<Status>),
     /// The program's own storage failed. Retry once it works again.
-    #[error("the storage of this node failed")]
+    #[error("the storage of this node failed; check it, then repeat the copy")]
     Store(#[source] Box<dyn Error + Send + Sync>),
 }
 

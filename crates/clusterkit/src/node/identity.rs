@@ -220,7 +220,8 @@ mod tests {
         disk.fail(Operation::Read, 0);
         check_refused(
             &disk,
-            "cannot use the data directory /data: cannot read /data/identity: simulated input/output error",
+            "cannot use the data directory /data: cannot read /data/identity: simulated input/output \
+             error; check the path and its permissions",
         );
         drop(open(&disk).expect("the disk works again and the file is intact"));
 
@@ -298,7 +299,8 @@ mod tests {
         disk.fail(Operation::Lock, 0);
         check_refused(
             &disk,
-            "cannot use the data directory /data: cannot lock /data/lock: simulated input/output error",
+            "cannot use the data directory /data: cannot lock /data/lock: simulated input/output error; \
+             check the path and its permissions",
         );
     }
 }

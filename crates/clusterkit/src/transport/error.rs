@@ -52,19 +52,19 @@ pub enum CallError {
 pub enum NotSent {
     /// Too many messages are queued for the receiver, or this node has too many connections. Retry later, and
     /// send less.
-    #[error("too many messages are queued")]
+    #[error("too many messages are queued; retry later")]
     Busy,
     /// The connection was closing during every attempt. Retry.
-    #[error("the connection was closing")]
+    #[error("the connection was closing; retry")]
     Closing,
     /// The receiver's address does not belong to a ClusterKit node. Retry when the topology has changed.
-    #[error("no ClusterKit node responds at the address")]
+    #[error("no ClusterKit node responds at the address; check the address")]
     NotClusterKit,
     /// This node is not a member of its cluster yet. Await [`ClusterKit::ready`](crate::ClusterKit::ready).
-    #[error("this node is not a member of its cluster yet")]
+    #[error("this node is not a member of its cluster yet; retry when it has joined")]
     NotReady,
     /// Another node answers at the receiver's address. Retry when the topology has changed.
-    #[error("another node, {found}, answers at the receiver's address")]
+    #[error("another node, {found}, answers at the receiver's address; check the topology")]
     OtherNode {
         /// The node that answers.
         found: NodeId,
@@ -79,7 +79,7 @@ pub enum NotSent {
     #[error("this node is stopping")]
     Stopping,
     /// There was no connection in time, or the message was still queued when the timeout expired. Retry.
-    #[error("could not connect in time")]
+    #[error("could not connect in time; check the node and the network")]
     TimedOut,
     /// The connection could not be established. Retry; this node tries to connect again after at most one
     /// second.

@@ -224,7 +224,10 @@ async fn a_second_node_with_the_same_id_is_refused() {
         panic!("{error}");
     };
     assert_eq!((node, node_addr.as_str()), (&id(3), "node-3:7000"));
-    assert_eq!(error.to_string(), "cannot join the cluster: node id node-3 is in use by node-3:7000 (alive)");
+    assert_eq!(
+        error.to_string(),
+        "cannot join the cluster: node id node-3 is in use by node-3:7000 (alive); use another node id"
+    );
     let after = cluster.until(1, "still healthy", healthy).await;
     assert_eq!(after.node(&id(3)).unwrap().store, before.node(&id(3)).unwrap().store);
 }
@@ -643,8 +646,8 @@ async fn unreachable_seeds_are_listed_in_the_error() {
         FormingProblem::Candidates(SearchProblem::NoAnswer { addr }),
     ];
     assert_eq!(*problems, expect);
-    let text =
-        "found no cluster within 5 s: nowhere:7000: nothing listens there; no response from nowhere:7000";
+    let text = "found no cluster within 5 s: nowhere:7000: nothing listens there; \
+         no response from nowhere:7000; start that node, or check the address and the network";
     assert_eq!(error.to_string(), text);
 }
 
@@ -659,7 +662,7 @@ async fn a_broken_disk_stops_only_its_node() {
     assert!(error.source().is_some(), "{error}");
     // The next write fails, and its error names the file.
     let text = error.to_string();
-    assert!(text.contains(" /data/") && text.ends_with(": simulated power cut"), "{text}");
+    assert!(text.contains(" /data/") && text.contains(": simulated power cut"), "{text}");
     cluster.until(1, "other nodes lead", led_without(3)).await;
 }
 

@@ -40,14 +40,14 @@ impl Line {
             return invalid("exactly one of `key` and `key_base64` is required".to_owned());
         }
         if self.key_base64.as_ref().is_some_and(|text| from_base64(text).is_none()) {
-            return invalid("`key_base64` is not base64".to_owned());
+            return invalid("`key_base64` is not base64; encode it as in /wA=".to_owned());
         }
         let key_bytes = name(self.key.as_deref(), self.key_base64.as_deref()).as_bytes().len();
         if !(1..=KEY_BYTES_MAX).contains(&key_bytes) {
             return invalid(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {key_bytes}"));
         }
         match from_base64(&self.value_base64) {
-            None => invalid("`value_base64` is not base64".to_owned()),
+            None => invalid("`value_base64` is not base64; encode it as in /wA=".to_owned()),
             Some(value) if value.len() > VALUE_BYTES_MAX => {
                 invalid(format!("a value has at most {VALUE_BYTES_MAX} bytes, not {}", value.len()))
             }
@@ -146,8 +146,8 @@ mod tests {
             r#"{"key":"a","key_base64":"YQ==","value_base64":""}"#,
             "exactly one of `key` and `key_base64` is required",
         );
-        check(r#"{"key_base64":"?","value_base64":""}"#, "`key_base64` is not base64");
-        check(r#"{"key":"a","value_base64":"?"}"#, "`value_base64` is not base64");
+        check(r#"{"key_base64":"?","value_base64":""}"#, "`key_base64` is not base64; encode it as in /wA=");
+        check(r#"{"key":"a","value_base64":"?"}"#, "`value_base64` is not base64; encode it as in /wA=");
         check(r#"{"key":"","value_base64":""}"#, "a key has 1 to 4096 bytes, not 0");
         let value = "A".repeat(VALUE_BYTES_MAX / 3 * 4 + 4);
         let long = format!(r#"{{"key":"a","value_base64":"{value}"}}"#);

@@ -45,7 +45,7 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
         // Ctrl-C must reach only the worker, so that the command can finish.
         .process_group(0)
         .spawn()
-        .map_err(|error| format!("cannot run sh: {error}"))?;
+        .map_err(|error| format!("cannot run sh: {error}; check that sh is in PATH"))?;
     let mut group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
     let mut input = child.stdin.take().expect("the pipe was requested");
     let errors = child.stderr.take().expect("the pipe was requested");

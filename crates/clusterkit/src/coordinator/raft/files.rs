@@ -326,7 +326,8 @@ mod tests {
         let disk = used();
         disk.fail(Operation::Read, 0);
         let error = open(&disk).unwrap_err().to_string();
-        let text = "cannot use the data directory /data/raft: cannot read /data/raft/snapshot: simulated input/output error";
+        let text = "cannot use the data directory /data/raft: cannot read /data/raft/snapshot: \
+                    simulated input/output error; check the path and its permissions";
         assert_eq!(error, text);
 
         let mut files = open(&disk).unwrap();

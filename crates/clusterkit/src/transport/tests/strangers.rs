@@ -100,7 +100,10 @@ async fn http_server_is_recognised() {
     let a = node(&net, "a").await;
     let error = a.echo("stranger").await.unwrap_err();
     assert_matches!(error, CallError::NotSent { reason: NotSent::NotClusterKit });
-    assert_eq!(error.to_string(), "the message was not sent: no ClusterKit node responds at the address");
+    assert_eq!(
+        error.to_string(),
+        "the message was not sent: no ClusterKit node responds at the address; check the address"
+    );
     let expect = ProbeOutcome::NotClusterKit;
     assert_eq!(a.probe("stranger:7000").await, expect);
 }
