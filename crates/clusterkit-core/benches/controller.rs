@@ -1,13 +1,15 @@
 //! Measures how the cost of the control plane grows with the number of nodes and partitions.
 //!
 //! The production controller runs against simulated nodes, without network and disks. So the times are CPU
-//! time; a real failover also takes one commit of the control-plane log for each entry.
+//! time; a real failover also takes one commit of the control-plane log for each entry, and one round trip to
+//! ask the candidates for their positions.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant as WallInstant};
 
 use clusterkit_core::control::{Action, Command, ControlState, Controller, ControllerConfig, Registration};
-use clusterkit_core::id::{BootId, ClusterId, NodeId, StoreId};
+use clusterkit_core::handoff::Position;
+use clusterkit_core::id::{BootId, ClusterId, Epoch, NodeId, StoreId};
 use clusterkit_core::member::ProbeOutcome;
 use clusterkit_core::placement::{PlacementNode, PlacementState, Strategy, first_table};
 use clusterkit_core::time::Instant;
@@ -28,7 +30,7 @@ struct Failover {
     deciding: Duration,
     /// Time that one node took to apply the entries.
     applying: Duration,
-    /// Longest time in which the controller could answer no heartbeat.
+    /// Longest time in which the controller could answer no heartbeat, including the step after the last election.
     step_max: Duration,
     entry_count: usize,
     entry_bytes: usize,
@@ -67,7 +69,10 @@ fn at(millis: u64) -> Instant {
 fn balanced_cluster(node_count: u64, partition_count: u32) -> ControlState {
     let registration = |number: u64| {
         let addrs = [7_000, 8_080].map(|port| format!("10.0.{}.{}:{port}", number / 256, number % 256));
-        Registration::new(node(number), StoreId(number), BootId(number), addrs)
+        Registration {
+            reports_position: true,
+            ..Registration::new(node(number), StoreId(number), BootId(number), addrs)
+        }
     };
     let config =
         ClusterConfig { partition_count, replication_factor: REPLICATION_FACTOR, ..ClusterConfig::default() };
@@ -131,7 +136,13 @@ fn fail_node(state: &ControlState, dead: &NodeId) -> Failover {
         failover.deciding += step;
         let begun;
         match controller.poll_action().expect("the controller acts while a partition has no leader") {
-            Action::AskPositions { .. } => unreachable!("the nodes report no positions"),
+            Action::AskPositions { node, partitions } => {
+                let position = Position { last_epoch: Epoch(1), log_end: 1, damaged: false };
+                let positions = partitions.keys().map(|partition| (*partition, Some(position))).collect();
+                let incarnation = state.topology.nodes[&node].incarnation;
+                begun = WallInstant::now();
+                controller.handle_positions(now, (&node, incarnation), &partitions, &positions);
+            }
             Action::Probe { node, token } => {
                 begun = WallInstant::now();
                 controller.handle_probe(now, &node, token, ProbeOutcome::Refused);

@@ -405,6 +405,7 @@ impl Controller {
             settled: self.is_settled(now),
             stranded: self.stranded.given_up(now, self.config.move_patience),
             ballots: self.elections.ballots(now),
+            awaits_positions: self.elections.awaits_first_positions(now),
             ..ReconcileInput::default()
         };
         self.reports.fill(now, &mut facts);

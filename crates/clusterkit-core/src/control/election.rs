@@ -82,12 +82,19 @@ struct PositionRequest {
     electors: BTreeMap<NodeId, AskedReplica>,
     statuses: BTreeMap<NodeId, MemberStatus>,
     deadline: Instant,
+    /// True if an earlier request in the same epoch led to no election.
+    is_repeated: bool,
 }
 
 impl PositionRequest {
     /// Returns true if all nodes have responded.
     fn is_complete(&self) -> bool {
         self.statuses.len() == self.electors.len()
+    }
+
+    /// Returns true if all nodes have responded or the deadline has passed.
+    fn has_ended(&self, now: Instant) -> bool {
+        self.is_complete() || self.deadline <= now
     }
 
     fn again_at(&self) -> Instant {
@@ -116,6 +123,7 @@ impl Elections {
             let stands = |known: &PositionRequest| {
                 known.epoch == record.epoch && known.electors == electors && known.again_at() > now
             };
+            let is_repeated = earlier.get(&record.id).is_some_and(|known| known.epoch == record.epoch);
             if let Some(known) = earlier.remove(&record.id).filter(stands) {
                 self.asked.insert(record.id, known);
                 continue;
@@ -124,7 +132,8 @@ impl Elections {
                 position_requests.entry(node.clone()).or_default().insert(record.id, record.version);
             }
             let (epoch, version, statuses) = (record.epoch, record.version, BTreeMap::new());
-            let request = PositionRequest { epoch, version, electors, statuses, deadline: now + patience };
+            let request =
+                PositionRequest { epoch, version, electors, statuses, deadline: now + patience, is_repeated };
             self.asked.insert(record.id, request);
         }
         position_requests
@@ -153,12 +162,18 @@ impl Elections {
 
     /// Returns the elections for which all candidates have responded or the deadline has passed.
     pub(super) fn ballots(&self, now: Instant) -> BTreeMap<PartitionId, ElectionStatuses> {
-        let ready = self.asked.iter().filter(|(_, asked)| asked.is_complete() || asked.deadline <= now);
+        let ready = self.asked.iter().filter(|(_, asked)| asked.has_ended(now));
         let statuses = |asked: &PositionRequest| ElectionStatuses {
             epoch: asked.epoch,
             statuses: asked.statuses.clone(),
         };
         ready.map(|(partition, asked)| (*partition, statuses(asked))).collect()
+    }
+
+    /// Returns true if the first request of an election still waits for responses. Repeated requests don't count,
+    /// because a partition without a usable candidate repeats them forever.
+    pub(super) fn awaits_first_positions(&self, now: Instant) -> bool {
+        self.asked.values().any(|request| !request.is_repeated && !request.has_ended(now))
     }
 
     pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {

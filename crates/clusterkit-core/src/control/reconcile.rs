@@ -55,6 +55,9 @@ pub struct ReconcileInput {
     pub stranded: BTreeSet<PartitionId>,
     /// Statuses that candidates for leadership have reported.
     pub ballots: BTreeMap<PartitionId, ElectionStatuses>,
+    /// True while candidates are asked for their positions for the first time in an election. No moves are planned
+    /// meanwhile, because planning would delay the election.
+    pub awaits_positions: bool,
     /// Hooks that are past their deadline. `None` for partitions where no hook is late any more.
     pub overruns: BTreeMap<PartitionId, Option<LateHook>>,
 }
@@ -143,9 +146,9 @@ pub fn reconcile(state: &ControlState, facts: &ReconcileInput, limits: Limits) -
     round.relieve_stalled();
     round.taint_damaged();
     round.elect_leaders();
-    // Clients wait for the new leaders, and the other steps take long in a large cluster. They follow in the next
-    // round.
-    if round.commands.iter().any(|command| matches!(command, Command::Elect { .. })) {
+    // Clients wait for new leaders, and the other steps take long in a large cluster. They follow in the next round.
+    let mut records = state.topology.partitions.iter().zip(&round.state.topology.partitions);
+    if records.any(|(old, new)| old.leader != new.leader) {
         return round.commands;
     }
     round.change_in_sync();
@@ -153,7 +156,9 @@ pub fn reconcile(state: &ControlState, facts: &ReconcileInput, limits: Limits) -
     round.advance_moves();
     round.cancel_dead_transfers();
     round.relieve_stopping();
-    round.plan_moves();
+    if !facts.awaits_positions {
+        round.plan_moves();
+    }
     round.lower_minimums();
     round.let_drained_leave();
     round.record_late_hooks();

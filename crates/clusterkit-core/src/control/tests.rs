@@ -4,6 +4,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::ToString;
+use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -246,6 +247,21 @@ fn elections_do_not_wait_for_the_planning_of_moves() {
         "{first:?}"
     );
     assert!(world.round().iter().any(|command| matches!(command, Command::StartMove { .. })));
+}
+
+#[test]
+fn the_death_of_a_leader_does_not_wait_for_the_planning_of_moves() {
+    let mut world = World::formed(3, 16, 3);
+    world.join(4);
+    // These nodes are asked for their positions, so the elections follow in a later round.
+    world.state.topology.nodes.values_mut().for_each(|node| Arc::make_mut(node).reports_position = true);
+    let liveness =
+        vec![LivenessChange { node: node(3), incarnation: Incarnation(1), liveness: Liveness::Dead }];
+    let facts = ReconcileInput { liveness: liveness.clone(), ..world.facts() };
+    assert_eq!(
+        reconcile(&world.state, &facts, Limits::default()),
+        [Command::SetLiveness { changes: liveness }]
+    );
 }
 
 #[test]

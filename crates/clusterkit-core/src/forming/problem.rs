@@ -41,7 +41,7 @@ pub enum SearchProblem {
         theirs: String,
     },
     /// The node at this address declines connections, for example because its version is too different.
-    #[error("the node at {addr} declined the connection: {reason}; check its version and its log")]
+    #[error("the node at {addr} declined the connection: {reason}; if this lasts, check its log")]
     Declined {
         /// Address of the node.
         addr: String,

@@ -136,10 +136,12 @@ impl Permit {
 #[non_exhaustive]
 pub enum NotReplicated {
     /// The lease ended before the write was complete. Repeat the write at the leader that the route names.
-    #[error("the lease ended before all replicas had the write; repeat the write at the leader")]
+    #[error(
+        "the lease ended before all replicas had the write; if it is idempotent, repeat it at the leader"
+    )]
     LeaseLost(#[from] LeaseLost),
     /// A replica did not accept the write in time. Repeat the write.
-    #[error("not all replicas accepted the write in time; repeat the write")]
+    #[error("not all replicas accepted the write in time; repeat it if it is idempotent")]
     TimedOut {
         /// A node that did not accept the write, if one is known.
         node: Option<NodeId>,

@@ -386,3 +386,34 @@ fn d2_a_replica_that_a_running_node_reports_as_damaged_is_replaced() {
     apply_all(&mut world, &mut controller, Instant::ORIGIN);
     assert_eq!(*world.record(0), record);
 }
+
+#[test]
+fn no_moves_are_planned_during_the_first_request_for_positions() {
+    let mut world = World::formed(3, 16, 3);
+    for number in 1..=3 {
+        let registration = Registration {
+            boot: BootId(100 + number),
+            reports_position: true,
+            ..registration(number, number)
+        };
+        world.apply(&Command::RegisterNode { registration, replace: false }).unwrap();
+        world.report(number, Liveness::Alive);
+    }
+    // All partitions but the first have a leader, and a fourth replica to be copied.
+    for record in &world.state.topology.partitions.clone()[1..] {
+        let (partition, version, leader) = (record.id, record.version, node(1));
+        world.apply(&Command::Elect { partition, version, leader, by_position: false }).unwrap();
+    }
+    world.join(4);
+    world.apply(&Command::SetReplicationFactor { replication_factor: 4 }).unwrap();
+    let moves =
+        |commands: Vec<Command>| commands.iter().any(|command| matches!(command, Command::StartMove { .. }));
+    let mut controller = controller(&world);
+    assert!(!moves(proposed(&mut controller)));
+    // A request that is repeated delays nothing.
+    let registration = Registration { boot: BootId(555), reports_position: true, ..registration(2, 2) };
+    world.apply(&Command::RegisterNode { registration, replace: false }).unwrap();
+    world.report(2, Liveness::Alive);
+    controller.handle_state(Instant::ORIGIN, world.state.clone());
+    assert!(moves(proposed(&mut controller)));
+}
