@@ -233,9 +233,11 @@ async fn a_node_whose_drain_was_cancelled_is_alive_for_the_next_controller() {
     let witness = (1..=4).find(|other| ![controller, number].contains(other)).unwrap();
     drained_unheard(&cluster, controller, number).await;
     cluster.node(controller).admin().cancel_drain(&id(number)).await.unwrap();
-    cluster
-        .until(witness, "the node is a member again", |topology| !status(number, NodeStatus::Left)(topology))
-        .await;
+    // A member that still shows the node as having left would tell it so, and the node would stop.
+    for member in (1..=4).filter(|member| *member != number) {
+        let is_member = |topology: &Topology| !status(number, NodeStatus::Left)(topology);
+        cluster.until(member, "the node is a member again", is_member).await;
+    }
     cluster.kill(controller).await;
     cluster.net().heal();
     cluster.until(witness, "the node is alive", status(number, NodeStatus::Alive)).await;
