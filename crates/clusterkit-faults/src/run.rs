@@ -121,6 +121,8 @@ fn strike(
     let rhythm = fault.rhythm();
     thread::sleep(rhythm.rests.end);
     report.quiet_gap = stage.traffic.take_gap().as_secs_f64();
+    // The variant of the fault during which the last gap began.
+    let mut cause = None;
     for _ in 0..strikes {
         let begun = Instant::now();
         let struck = fault.strike(stage);
@@ -131,9 +133,10 @@ fn strike(
         thread::sleep(stage.chance.time(&rhythm.rests));
         let gap = stage.traffic.take_gap().as_secs_f64();
         stage.story.tell(format!("longest time without an acknowledged write in a partition: {gap:.2} s"));
-        report.note_gap(fault.variant(), gap);
         // A longer gap began during an earlier fault.
         let is_own = gap <= begun.elapsed().as_secs_f64() + 1.0;
+        cause = cause.filter(|_| !is_own).or(fault.variant());
+        report.note_gap(cause, gap);
         let longest = fault.write_gap_max(stage.cluster.sites.len()).filter(|_| is_own);
         if let Some(longest) = longest.filter(|longest| gap > longest.as_secs_f64()) {
             let what = fault.variant().map(|shape| format!(" ({shape})")).unwrap_or_default();
