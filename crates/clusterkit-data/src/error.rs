@@ -44,7 +44,8 @@ pub enum WriteError {
     /// weaker level.
     #[error("not all replicas are available; try again later or use a weaker ack level")]
     NotAllReplicas,
-    /// Too few in-sync replicas can be reached to commit a write. Retry once they are back.
+    /// Too few in-sync replicas can be reached to commit a write. Retry once they are back. If their nodes are
+    /// alive and only slow, the write has waited for them until its deadline.
     #[error(
         "too few in-sync replicas to commit the write; unavailable nodes: {}; retry when they are back",
         names(missing)

@@ -189,6 +189,11 @@ impl<'a> Router<'a> {
                     return Err(last_error);
                 }
                 Attempt::Done(Err(_)) | Attempt::Retry(_) if last_error == WriteError::OutcomeUnknown => {}
+                Attempt::Done(Err(error @ WriteError::NotEnoughReplicas { .. }))
+                    if has_enough_live_replicas(node, &seen, record) =>
+                {
+                    last_error = error;
+                }
                 Attempt::Done(Err(error)) => return Err(error),
                 // A client that asked for forwarding doesn't have to find the leader itself.
                 Attempt::Retry(WriteError::NotLeader { .. }) if options.forward => {
@@ -638,6 +643,13 @@ async fn until_replaced(node: &ClusterKit, partition: PartitionId, leader: &Node
     });
     // If the node is stopping, the topology no longer changes, and the node's requests end as well.
     drop(replaced.await);
+}
+
+/// Returns true if enough replicas are known to be alive to commit a write. If the leader refuses a write all
+/// the same, followers are slow or still catching up, so it is worth waiting for them.
+fn has_enough_live_replicas(node: &ClusterKit, topology: &Topology, record: &Partition) -> bool {
+    let live_count = record.holders().filter(|holder| topology.is_live(holder)).count();
+    live_count >= record.min_in_sync as usize && node.protocol().has_controller()
 }
 
 fn needs_leader(read: ReadConsistency) -> bool {

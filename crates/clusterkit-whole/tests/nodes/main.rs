@@ -6,6 +6,7 @@ mod clocks;
 mod full_disks;
 mod losses;
 mod reads;
+mod slow_disks;
 
 use clusterkit::{Builder, ClusterKit, StartError};
 use clusterkit_api::kv::Write;

@@ -239,6 +239,13 @@ impl Protocol<'_> {
         let raft = self.ck.shared.raft.get();
         raft.map_or_else(ControlPlaneStatus::starting, |raft| raft.status(&self.ck.topology()))
     }
+
+    /// Returns true if this node has recently heard from a controller that a majority of the voters answers.
+    /// Otherwise the topology may be outdated, and may list dead nodes as live.
+    #[must_use]
+    pub fn has_controller(self) -> bool {
+        self.ck.shared.has_controller()
+    }
 }
 
 // Proposals and reports about replicas.
