@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -18,7 +19,9 @@ use clusterkit_storage::disk::{Disk, RealDisk};
 use clusterkit_storage::limits::SEGMENT_BYTES_DEFAULT;
 use clusterkit_storage::worker::IoMode;
 use clusterkit_storage::{shared_log, state_store};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -30,7 +33,7 @@ use crate::error::{QueryError, WriteError};
 use crate::events::EventHub;
 use crate::hooks::Hooks;
 use crate::limits::{
-    CACHE_BYTES_DEFAULT, COPY_RATE_DEFAULT, COPY_RATE_MIN, DISK_RESERVE_DEFAULT, INBOX_MAX, REQUESTS_MAX,
+    CACHE_BYTES_DEFAULT, COPY_RATE_DEFAULT, COPY_RATE_MIN, DISK_RESERVE_DEFAULT, REQUESTS_MAX, SNAPSHOTS_MAX,
 };
 use crate::machine::StateMachine;
 use crate::messages::Messages;
@@ -40,10 +43,11 @@ use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::relay::{self, RemoteEvents};
 use crate::router::Router;
 use crate::session_pool::SessionPool;
+use crate::shards::{self, Inbox, Shards};
 use crate::shared::{Shared, Storage};
 use crate::snapshots::Incoming;
 use crate::storage::{
-    self, NodeStorage, OpenError, Queue, StateOptions, StorageError, log_headroom, state_headroom,
+    self, NodeStorage, OpenError, StateOptions, StorageError, log_headroom, state_headroom,
 };
 use crate::watch::{Watch, WatchPosition};
 
@@ -55,6 +59,7 @@ pub struct Options {
     sessions: SessionConfig,
     copy_rate: u64,
     memory: bool,
+    shards: usize,
     cache_bytes: usize,
     disk_reserve: u64,
     segment_bytes: u64,
@@ -73,6 +78,7 @@ impl Options {
             sessions: SessionConfig::default(),
             copy_rate: COPY_RATE_DEFAULT,
             memory: false,
+            shards: shards::count_default(),
             cache_bytes: CACHE_BYTES_DEFAULT,
             disk_reserve: DISK_RESERVE_DEFAULT,
             segment_bytes: SEGMENT_BYTES_DEFAULT,
@@ -93,6 +99,16 @@ impl Options {
     #[must_use]
     pub fn sessions(mut self, config: SessionConfig) -> Self {
         self.sessions = config;
+        self
+    }
+
+    /// Sets the number of shards: tasks that each replicate a part of the node's partitions, so that writes use
+    /// several cores. It is rounded down to a power of two from 1 to [`SHARDS_MAX`](crate::SHARDS_MAX). Default: one
+    /// for every two cores. Nodes may have different numbers, and a restart may change it. With more shards than
+    /// free cores, messages between nodes are smaller and cost more CPU time.
+    #[must_use]
+    pub fn shards(mut self, count: usize) -> Self {
+        self.shards = count;
         self
     }
 
@@ -184,7 +200,7 @@ pub struct Data {
 /// Values that are used once, to open the storage and to start the engine.
 struct Startup {
     options: Options,
-    inbox: Option<mpsc::Receiver<Input>>,
+    inboxes: Vec<Inbox>,
     /// When the storage was opened, and the replicas that were found in it.
     recovered: Option<(Instant, BTreeMap<ReplicaKey, RecoveredReplica>)>,
 }
@@ -200,20 +216,20 @@ impl Data {
     /// Creates the handle, without opening anything. The stored partitions are opened when the node starts.
     #[must_use]
     pub fn new(options: Options, machine: impl StateMachine) -> Self {
-        let (inbox, inputs) = mpsc::channel(INBOX_MAX);
+        let (shards, inboxes) = Shards::new(options.shards);
         let machine: Arc<dyn StateMachine> = Arc::new(machine);
         let shared = Arc::new(Shared {
             clock: options.clock.clone(),
             io: options.io.clone(),
             machine,
             storage: OnceLock::new(),
-            storage_events: Queue::new(|_| 0),
-            inbox,
+            shards,
             counters: Counters::default(),
             events: EventHub::default(),
             relays: RemoteEvents::default(),
             incoming: Incoming::default(),
             copy_limiter: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
+            copy_permits: Semaphore::new(SNAPSHOTS_MAX),
             pool: SessionPool::default(),
             detours: Detours::default(),
             leases: PublishedLeases::default(),
@@ -224,7 +240,7 @@ impl Data {
             stop: CancellationToken::new(),
             failure: watch::Sender::new(None),
         });
-        let startup = Startup { options, inbox: Some(inputs), recovered: None };
+        let startup = Startup { options, inboxes, recovered: None };
         Self { shared, startup: Arc::new(Mutex::new(startup)) }
     }
 
@@ -294,6 +310,7 @@ impl Data {
             log,
             disk_reserve_bytes: *disk_reserve,
             state,
+            shard_count: self.shared.shards.count(),
         };
         let dir = data_dir.join(dir);
         let opened = match NodeStorage::open(disk, &dir, &options) {
@@ -313,8 +330,7 @@ impl Data {
             let uids = &opened.unnamed;
             tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node");
         }
-        let sink = self.shared.storage_events.clone();
-        let emit = Arc::new(move |event| sink.push(event));
+        let emit = self.shared.shards.event_sink();
         let running =
             opened.storage.start(&self.shared.machine, sessions, emit).map_err(OpenError::Threads)?;
         self.shared.storage.get_or_init(|| Storage::new(running));
@@ -330,25 +346,28 @@ impl Data {
         let mut startup = self.startup.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(storage) = self.shared.storage.get().and_then(Storage::handles) else { return };
         let Some((started_at, recovered)) = startup.recovered.take() else { return };
-        let mut inbox = startup.inbox.take().expect("the inbox is taken with the recovered replicas");
+        let inboxes = std::mem::take(&mut startup.inboxes);
         let config = startup.options.replicas.clone();
         let (shared, node) = (self.shared.clone(), node.clone());
         // Requests may arrive as soon as the node listens. They wait until the engine runs. `node` is set
         // only here.
         drop(shared.node.set(node.clone()));
         self.shared.tracker.spawn(async move {
-            let offline = OfflineReader::new(shared.clone(), storage.clone(), node.clone(), recovered);
-            if let Some(recovered) = offline.serve(&mut inbox).await {
+            let starting = inboxes.into_iter().map(async |mut inbox| {
+                let own = recovered.iter().filter(|(key, _)| inbox.shard.contains(key.partition));
+                let own = own.map(|(key, replica)| (*key, replica.clone())).collect();
+                let offline = OfflineReader::new(shared.clone(), storage.clone(), node.clone(), own);
+                let own = offline.serve(&mut inbox).await?;
                 let (me, incarnation) = (node.node_id().clone(), node.protocol().incarnation());
-                let replicas = Replicas::new(config, me, incarnation, started_at, recovered);
-                let engine = Engine::new(shared.clone(), storage, node.clone(), replicas);
-                shared.tracker.spawn(relay::run(shared.clone(), node.clone()));
-                tokio::select! {
-                    () = engine.run(inbox) => {}
-                    _ = node.stopped() => {}
-                }
+                let replicas =
+                    Replicas::new(config.clone(), me, incarnation, started_at, own).for_shard(inbox.shard);
+                Some(Engine::new(shared.clone(), storage.clone(), node.clone(), replicas, inbox))
+            });
+            if let Some(engines) = join_all(starting).await.into_iter().collect() {
+                run_engines(&shared, &node, engines).await;
             }
             shared.stop.cancel();
+            drop(storage);
             if shared.failure.borrow().is_some() {
                 // Without its replicas, the node can't hand over its partitions.
                 node.protocol().abort().await;
@@ -457,7 +476,7 @@ impl Data {
     /// running.
     pub async fn status(&self, partition: PartitionId) -> Option<ReplicaStatus> {
         let (reply, status) = oneshot::channel();
-        self.shared.send_input(Input::Status { partition, reply }).await;
+        self.shared.send_input(partition, Input::Status { partition, reply }).await;
         status.await.ok().flatten()
     }
 
@@ -528,8 +547,40 @@ impl Data {
     }
 }
 
+/// Runs the engines of all shards, until the node stops or one of them ends.
+async fn run_engines(shared: &Arc<Shared>, node: &ClusterKit, engines: Vec<Engine>) {
+    shared.running.send_replace(true);
+    shared.tracker.spawn(relay::run(shared.clone(), node.clone()));
+    for engine in engines {
+        shared.tracker.spawn(run_shard(shared.clone(), engine.run()));
+    }
+    drop(shared.stop.run_until_cancelled(node.stopped()).await);
+}
+
+/// Runs the engine of a shard, and stops the other shards when it ends. A panic counts as a failure, which stops
+/// the node: it would otherwise remain the leader of partitions that nothing serves.
+async fn run_shard(shared: Arc<Shared>, engine: impl Future<Output = ()>) {
+    if AssertUnwindSafe(engine).catch_unwind().await.is_err() {
+        shared.fail(&Arc::new(StorageError::Panicked));
+    }
+    shared.stop.cancel();
+}
+
 fn random() -> Result<u128, OpenError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(OpenError::Randomness)?;
     Ok(u128::from_le_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::tests::Registers;
+
+    #[tokio::test]
+    async fn a_panic_in_a_shard_is_reported_as_a_failure() {
+        let data = Data::new(Options::new("partitions"), Registers);
+        run_shard(data.shared().clone(), async { panic!("a bug") }).await;
+        assert!(matches!(*data.stopped().await.unwrap_err(), StorageError::Panicked));
+    }
 }

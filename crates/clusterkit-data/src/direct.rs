@@ -2,7 +2,7 @@
 //! published, if everything that the query reads is in memory. All other queries go through the engine.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit::net::Clock;
@@ -10,11 +10,12 @@ use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::{LogTime, ReadLease, ReplicaKey};
 
 use crate::options::QueryResponse;
+use crate::shards::Striped;
 use crate::storage::{QueryResult, QueryWorker};
 
 /// Published leases of the partitions that this node leads and that were queried lately.
 #[derive(Default)]
-pub(crate) struct PublishedLeases(RwLock<BTreeMap<PartitionId, Arc<PublishedLease>>>);
+pub(crate) struct PublishedLeases(Striped<BTreeMap<PartitionId, Arc<PublishedLease>>>);
 
 struct PublishedLease {
     key: ReplicaKey,
@@ -27,8 +28,8 @@ impl PublishedLeases {
     pub(crate) fn publish(&self, key: ReplicaKey, lease: Option<ReadLease>, worker: &Arc<QueryWorker>) {
         let published = lease.map(|lease| Arc::new(PublishedLease { key, lease, worker: worker.clone() }));
         let before = match published {
-            Some(published) => self.write().insert(key.partition, published),
-            None => self.write().remove(&key.partition),
+            Some(published) => self.0.lock(key.partition).insert(key.partition, published),
+            None => self.0.lock(key.partition).remove(&key.partition),
         };
         // Dropped after the table is unlocked.
         drop(before);
@@ -36,7 +37,7 @@ impl PublishedLeases {
 
     /// Withdraws all leases. The storage can't be closed before that.
     pub(crate) fn clear(&self) {
-        self.write().clear();
+        self.0.lock_each().for_each(|mut leases| leases.clear());
     }
 
     /// Answers a query, if possible. Returns `None` if the engine has to answer it.
@@ -61,10 +62,6 @@ impl PublishedLeases {
     }
 
     fn get(&self, partition: PartitionId) -> Option<Arc<PublishedLease>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&partition).cloned()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<PartitionId, Arc<PublishedLease>>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock(partition).get(&partition).cloned()
     }
 }

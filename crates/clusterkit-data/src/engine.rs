@@ -1,4 +1,4 @@
-//! The task that owns a node's replicas: it passes events to the [`Replicas`] state machine and carries out
+//! The task that owns the replicas of one shard: it passes events to the [`Replicas`] state machine and carries out
 //! its actions.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit::messages::Lane;
+use clusterkit::net::BoxFuture;
 use clusterkit::{ClusterKit, TopologyWatch};
 use clusterkit_core::handoff::Position;
 use clusterkit_core::id::{Epoch, NodeId, PartitionId, PartitionVersion};
@@ -18,7 +19,7 @@ use clusterkit_core::replica::{
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 use futures_util::FutureExt as _;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 use tokio_util::sync::CancellationToken;
 
@@ -27,17 +28,17 @@ use crate::copies::ReceivedBytes;
 use crate::error::{QueryError, WriteError};
 use crate::lagging::{FollowerKey, LaggingFollowers};
 use crate::limits::{
-    CLOCK_WARNING_PAUSE, CONTROL_CALLS_MAX, NOTICE_BYTES_MAX, RESULTS_MAX, SNAPSHOTS_MAX, SWEEP_EVERY,
-    TURN_MAX,
+    CLOCK_WARNING_PAUSE, CONTROL_CALLS_MAX, NOTICE_BYTES_MAX, RESULTS_MAX, SWEEP_EVERY, TURN_MAX,
 };
 use crate::notice::Notice;
 use crate::options::{QueryResponse, WriteResponse};
+use crate::shards::Inbox;
 use crate::shared::Shared;
 use crate::snapshots;
 use crate::space::DiskSpaces;
 use crate::storage::{
-    ApplyResult, DiskSpace, KeptTail, LogInput, QUEUED_BYTES_MAX, QueryResult, QueuedQuery, StateInput,
-    StorageEvent, StorageHandles,
+    ApplyResult, Batch, DiskSpace, KeptTail, LogInput, QUEUED_BYTES_MAX, QueryResult, QueuedQuery,
+    StateInput, StorageEvent, StorageHandles,
 };
 
 /// Inputs of the engine, besides topologies and events of the storage.
@@ -50,8 +51,8 @@ pub(crate) enum Input {
     AwaitAdopted { partition: PartitionId, version: PartitionVersion, reply: oneshot::Sender<()> },
     /// Asks for the progress of the copy that this node is making.
     Copied { partition: PartitionId, reply: oneshot::Sender<Option<CatchUpProgress>> },
-    /// A message from another node.
-    Message { from: NodeId, message: Message },
+    /// Messages from another node, in order.
+    Messages { from: NodeId, messages: Vec<Message> },
     /// Asks for the log position of a replica.
     Position { partition: PartitionId, reply: oneshot::Sender<Option<Position>> },
     /// A write of a client.
@@ -134,7 +135,7 @@ struct ApplyResults {
     waiting_for_all: usize,
 }
 
-/// Owner of a node's replicas.
+/// Owner of the replicas of one shard.
 ///
 /// Invariant: `results` has an entry for each partition with `writes` that wait for a response of the state machine.
 pub(crate) struct Engine {
@@ -142,6 +143,16 @@ pub(crate) struct Engine {
     storage: StorageHandles,
     node: ClusterKit,
     replicas: Replicas,
+    inbox: Inbox,
+    topology: TopologyWatch,
+    /// Timer and its deadline, which may be earlier than the next timeout.
+    timer: Option<(Instant, BoxFuture<'static, ()>)>,
+    /// True if the queues of the storage were so long at the start of this turn that writes are refused.
+    is_storage_behind: bool,
+    /// Inputs for the log, passed on together so that one sync covers them.
+    log_inputs: Vec<LogInput>,
+    /// Committed records, applied after the log and the other nodes have got their work.
+    committed: Vec<Batch>,
     writes: BTreeMap<RequestId, PendingWrite>,
     results: BTreeMap<PartitionId, ApplyResults>,
     reads: BTreeMap<ReadId, PendingRead>,
@@ -149,7 +160,6 @@ pub(crate) struct Engine {
     control_requests: BTreeSet<ControlRequestKey>,
     /// Partitions that were reported as stalled, with their commit offsets at that time.
     stalled: BTreeMap<PartitionId, u64>,
-    snapshots: Arc<Semaphore>,
     /// Snapshots that are being sent, by replica and receiver, each with the number of its transfer.
     sending: BTreeMap<FollowerKey, (u64, CancellationToken)>,
     snapshot_last: u64,
@@ -165,13 +175,16 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
+    /// Creates the engine, and adopts the current topology.
     pub(crate) fn new(
         shared: Arc<Shared>,
         storage: StorageHandles,
         node: ClusterKit,
         replicas: Replicas,
+        inbox: Inbox,
     ) -> Self {
-        Self {
+        let mut engine = Self {
+            topology: node.watch(),
             sweep_at: shared.clock.now() + SWEEP_EVERY,
             clock_warned_at: None,
             disks: DiskSpaces::new(node.node_id().clone()),
@@ -179,13 +192,17 @@ impl Engine {
             storage,
             node,
             replicas,
+            inbox,
+            timer: None,
+            is_storage_behind: false,
+            log_inputs: Vec::new(),
+            committed: Vec::new(),
             writes: BTreeMap::new(),
             results: BTreeMap::new(),
             reads: BTreeMap::new(),
             outbox: BTreeMap::new(),
             control_requests: BTreeSet::new(),
             stalled: BTreeMap::new(),
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             sending: BTreeMap::new(),
             snapshot_last: 0,
             lagging: LaggingFollowers::default(),
@@ -193,48 +210,49 @@ impl Engine {
             awaiting_active: Vec::new(),
             awaiting_adopted: Vec::new(),
             moved: BTreeSet::new(),
-        }
+        };
+        engine.adopt(&engine.topology.current());
+        engine.update_disks();
+        engine
     }
 
     /// Runs until the node stops or its storage fails.
-    pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Input>) {
-        let mut topology = self.node.watch();
-        self.adopt(&topology.current());
-        self.update_disks();
-        self.shared.running.send_replace(true);
+    pub(crate) async fn run(mut self) {
         self.end_turn();
         let mut inputs = Vec::with_capacity(TURN_MAX);
-        while self.turn(&mut topology, &mut inbox, &mut inputs).await {
+        while self.wait(&mut inputs).await && self.turn(&mut inputs) {
             self.end_turn();
         }
     }
 
-    /// Handles the next inputs. Returns `false` if the engine must end.
-    async fn turn(
-        &mut self,
-        topology: &mut TopologyWatch,
-        inbox: &mut mpsc::Receiver<Input>,
-        inputs: &mut Vec<Input>,
-    ) -> bool {
+    /// Waits until there is work. Returns `false` if the engine must end.
+    async fn wait(&mut self, inputs: &mut Vec<Input>) -> bool {
         // Yields to the other tasks of this thread, however much work there is.
         consume_budget().await;
         let due = self.replicas.poll_timeout().map_or(self.sweep_at, |due| due.min(self.sweep_at));
+        self.timer.take_if(|(deadline, _)| *deadline > due);
+        let (_, timer) = self.timer.get_or_insert_with(|| (due, self.shared.clock.sleep_until(due)));
         tokio::select! {
             biased;
             () = self.shared.stop.cancelled() => return false,
-            () = self.shared.storage_events.ready() => return self.handle_events(),
-            newer = topology.changed() => match newer {
+            newer = self.topology.changed() => match newer {
                 Some(newer) => self.adopt(&newer),
                 None => return false,
             },
-            count = inbox.recv_many(inputs, TURN_MAX) => {
-                if count == 0 {
-                    return false;
-                }
-                inputs.drain(..).for_each(|input| self.handle_input(input));
-            }
-            () = self.shared.clock.sleep_until(due) => {}
+            count = self.inbox.inputs.recv_many(inputs, TURN_MAX) => return count > 0,
+            () = self.inbox.events.ready() => {}
+            () = timer => self.timer = None,
         }
+        true
+    }
+
+    /// Handles the events of the storage, the inputs, and the timeouts. Returns `false` if the engine must end.
+    fn turn(&mut self, inputs: &mut Vec<Input>) -> bool {
+        if !self.inbox.events.take(TURN_MAX).into_iter().all(|event| self.handle_event(event)) {
+            return false;
+        }
+        self.is_storage_behind = self.storage.log.bytes().max(self.storage.states.bytes()) > QUEUED_BYTES_MAX;
+        inputs.drain(..).for_each(|input| self.handle_input(input));
         self.handle_time();
         true
     }
@@ -263,13 +281,19 @@ impl Engine {
         for partition in std::mem::take(&mut self.moved) {
             if let Some(status) = self.replicas.status(now, partition) {
                 let (key, commit) = (status.key, status.commit_durable);
-                self.storage.log.push(LogInput::NoteCommit { key, commit });
+                self.log_inputs.push(LogInput::NoteCommit { key, commit });
             }
         }
     }
 
+    /// Updates the free space of this node's disk. The first shard also reports it for the node.
     fn update_disks(&mut self) {
-        self.disks.update(&self.shared, &self.node, self.storage.disk.space());
+        let space = self.storage.disk.space();
+        if self.replicas.shard().index() == 0 {
+            self.disks.update(&self.shared, &self.node, space);
+        } else {
+            let _is_report_due = self.disks.handle_own(self.shared.clock.now(), space);
+        }
     }
 
     /// Removes writes whose clients no longer wait.
@@ -293,7 +317,8 @@ impl Engine {
         let (now, wall_ms) = self.time();
         self.shared.detours.note_adopted(topology);
         self.replicas.handle_topology(now, wall_ms, topology);
-        for record in &topology.partitions {
+        let shard = self.replicas.shard();
+        for record in topology.partitions.iter().filter(|record| shard.contains(record.id)) {
             let status = self.replicas.status(now, record.id);
             let known = status.and_then(|status| Some((self.replicas.epochs(status.key)?, status)));
             match known {
@@ -301,16 +326,6 @@ impl Engine {
                 None => self.shared.events.forget(record.id),
             }
         }
-    }
-
-    fn handle_events(&mut self) -> bool {
-        for event in self.shared.storage_events.take(TURN_MAX) {
-            if !self.handle_event(event) {
-                return false;
-            }
-        }
-        self.handle_time();
-        true
     }
 
     fn handle_event(&mut self, event: StorageEvent) -> bool {
@@ -336,9 +351,9 @@ impl Engine {
                     self.replicas.handle_durable(now, wall_ms, key, op);
                 }
             }
-            StorageEvent::QueryDone { read, result } => self.finish_read(read, result),
+            StorageEvent::QueryDone { read, result, .. } => self.finish_read(read, result),
             StorageEvent::Failed(error) => {
-                self.shared.fail(error);
+                self.shared.fail(&error);
                 return false;
             }
             StorageEvent::Fetched { key, token, first, records } => {
@@ -370,11 +385,15 @@ impl Engine {
             Input::AwaitAdopted { partition, version, reply } => {
                 self.awaiting_adopted.push((partition, version, reply));
             }
-            Input::Message { from, message } => self.replicas.handle_message(now, wall_ms, &from, message),
+            Input::Messages { from, messages } => {
+                for message in messages {
+                    self.replicas.handle_message(now, wall_ms, &from, message);
+                }
+            }
             // The receiver of a reply may be gone, here and below.
             Input::Copied { partition, reply } => drop(reply.send(self.copied(now, partition))),
             Input::Position { partition, reply } => drop(reply.send(self.replicas.position(partition))),
-            Input::Propose { partition, write, reply } => self.propose(partition, write, reply),
+            Input::Propose { partition, write, reply } => self.propose(now, partition, write, reply),
             Input::Read { partition, read, reply } => self.begin_read(partition, read, reply),
             Input::Resign { partition } => self.replicas.resign(now, wall_ms, partition),
             Input::SnapshotHeader { key, to, end, tail, reply } => {
@@ -412,7 +431,7 @@ impl Engine {
         Some(CatchUpProgress { key, streamed: self.streamed.bytes(key), applied })
     }
 
-    fn propose(&mut self, partition: PartitionId, write: Write, reply: WriteReply) {
+    fn propose(&mut self, now: Instant, partition: PartitionId, write: Write, reply: WriteReply) {
         let record = self.replicas.topology().partition(partition);
         let nodes = self.disks.without_room(record, &write.entry, &*self.shared.machine);
         if !nodes.is_empty() {
@@ -420,11 +439,10 @@ impl Engine {
             return drop(reply.send(Err(WriteError::NoSpace { nodes })));
         }
         let ack = write.ack;
-        let queued = self.storage.log.bytes().max(self.storage.states.bytes());
-        let outcome = if queued > QUEUED_BYTES_MAX {
+        let outcome = if self.is_storage_behind {
             Err(ProposeError::Overloaded)
         } else {
-            self.replicas.propose(self.shared.clock.now(), partition, write)
+            self.replicas.propose(now, partition, write)
         };
         match outcome {
             Ok(request) => {
@@ -578,13 +596,31 @@ impl Engine {
 impl Engine {
     /// Carries out all actions of the replicas, and notifies waiting hooks.
     fn end_turn(&mut self) {
-        self.execute_actions();
-        for (to, notice) in std::mem::take(&mut self.outbox) {
-            self.send(&to, notice);
+        loop {
+            self.execute_actions();
+            self.storage.log.extend(self.log_inputs.drain(..));
+            for (to, notice) in std::mem::take(&mut self.outbox) {
+                self.send(&to, notice);
+            }
+            // Ends because nothing is committed meanwhile, and only a small batch is applied here.
+            if self.committed.is_empty() {
+                break;
+            }
+            self.apply_committed();
         }
         self.prune_results();
         self.check_stalled();
         self.notify_waiters();
+    }
+
+    /// Applies batches in this task as far as that is quick, and passes the rest to the state workers.
+    fn apply_committed(&mut self) {
+        for batch in std::mem::take(&mut self.committed) {
+            match self.storage.state_worker.apply_in_memory(batch) {
+                Ok(applied) => drop(self.handle_event(applied)),
+                Err(rest) => self.storage.states.push(StateInput::Apply(rest)),
+            }
+        }
     }
 
     fn execute_actions(&mut self) {
@@ -610,15 +646,15 @@ impl Engine {
         match action {
             Action::Alarm { partition, alarm } => self.handle_alarm(partition, &alarm),
             Action::Apply { replica, first, records } => {
-                self.storage.states.push(StateInput::Apply { key: replica, first, records });
+                self.committed.push(Batch::new(replica, first, records));
             }
             Action::FailRead { read, error } => self.fail_read(read, error),
             Action::Fetch { replica, token, range, bytes_max } => {
-                self.storage.log.push(LogInput::Fetch { key: replica, token, range, bytes_max });
+                self.log_inputs.push(LogInput::Fetch { key: replica, token, range, bytes_max });
             }
             Action::Log { replica, op, change } => {
                 self.streamed.count(replica, &change);
-                self.storage.log.push(LogInput::Change { key: replica, op, change });
+                self.log_inputs.push(LogInput::Change { key: replica, op, change });
             }
             // The topology arrives without a request, unless the control plane can't reach this node.
             Action::RefreshTopology { partition, epoch } => {
@@ -632,7 +668,8 @@ impl Engine {
                 self.shared.leases.publish(replica, lease, &self.storage.query_worker);
             }
             Action::Remove { replica } => {
-                self.storage.log.push(LogInput::Remove { key: replica });
+                self.committed.retain(|batch| batch.key != replica);
+                self.log_inputs.push(LogInput::Remove { key: replica });
                 self.storage.states.push(StateInput::Remove { key: replica });
             }
             Action::Reply { request, outcome } => self.reply(request, outcome),
@@ -694,10 +731,10 @@ impl Engine {
         if let Some((_, before)) = self.sending.insert((key, to.clone()), (number, aborted.clone())) {
             before.cancel();
         }
-        let (shared, node, permits) = (self.shared.clone(), self.node.clone(), self.snapshots.clone());
+        let (shared, node) = (self.shared.clone(), self.node.clone());
         self.shared.tracker.spawn(async move {
             let sent = async {
-                let _permit = permits.acquire_owned().await.ok()?;
+                let _permit = shared.copy_permits.acquire().await.ok()?;
                 snapshots::send(&shared, &node, key, &to).await
             };
             // A panic, for example of the store, counts as a failed transfer, so that the next one can begin.
@@ -705,7 +742,7 @@ impl Engine {
             // An aborted transfer has a successor, which reports its own end.
             if let Some(sent) = aborted.run_until_cancelled(sent).await {
                 let end = sent.ok().flatten();
-                shared.send_input(Input::SnapshotSent { key, to, number, end }).await;
+                shared.send_input(key.partition, Input::SnapshotSent { key, to, number, end }).await;
             }
         });
     }
@@ -727,13 +764,14 @@ impl Engine {
             }
         };
         // The replicas repeat the request until the partition's record changes.
-        if self.control_requests.len() >= CONTROL_CALLS_MAX || !self.control_requests.insert(key) {
+        let calls_max = CONTROL_CALLS_MAX / self.shared.shards.count();
+        if self.control_requests.len() >= calls_max || !self.control_requests.insert(key) {
             return;
         }
         let (shared, node) = (self.shared.clone(), self.node.clone());
         self.shared.tracker.spawn(async move {
             control_plane::send(&*shared.clock, &node, request).await;
-            shared.send_input(Input::ControlRequestEnded { key }).await;
+            shared.send_input(key.0, Input::ControlRequestEnded { key }).await;
         });
     }
 

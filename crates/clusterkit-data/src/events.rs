@@ -3,7 +3,6 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use clusterkit_core::id::{PartitionId, ReplicaUid};
@@ -11,7 +10,7 @@ use clusterkit_core::replica::{EpochIndex, ReplicaKey};
 use tokio::sync::watch;
 
 use crate::limits::{EVENTS_BYTES_MAX, EVENTS_KEPT};
-use crate::storage::lock;
+use crate::shards::Striped;
 use crate::watch::WatchPosition;
 use crate::wire::PartitionEvents;
 
@@ -24,7 +23,7 @@ use crate::wire::PartitionEvents;
 /// - `epochs` has the epochs of all commands from the one before `start` up to `end`.
 #[derive(Debug, Default)]
 pub(crate) struct EventHub {
-    partitions: Mutex<BTreeMap<PartitionId, EventBuffer>>,
+    partitions: Striped<BTreeMap<PartitionId, EventBuffer>>,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +101,7 @@ impl EventHub {
     /// Notes that the state of a replica is at `applied`: when the node starts, when a replica is created, or
     /// after a snapshot. Does nothing if the position is already known.
     pub(crate) fn begin(&self, key: ReplicaKey, applied: u64, epochs: &EpochIndex) {
-        let mut partitions = lock(&self.partitions);
+        let mut partitions = self.partitions.lock(key.partition);
         let kept = partitions.entry(key.partition).or_default();
         if kept.uid != Some(key.uid) || kept.end < applied {
             kept.begin(key.uid, applied, epochs);
@@ -111,7 +110,7 @@ impl EventHub {
 
     /// Starts again at `applied`, because an unclean election has undone the known commands.
     pub(crate) fn reset(&self, key: ReplicaKey, applied: u64, epochs: &EpochIndex) {
-        lock(&self.partitions).entry(key.partition).or_default().begin(key.uid, applied, epochs);
+        self.partitions.lock(key.partition).entry(key.partition).or_default().begin(key.uid, applied, epochs);
     }
 
     /// Adds the `events` of the commands of a replica in `range`. `epochs` has the epochs of these commands.
@@ -122,7 +121,7 @@ impl EventHub {
         events: Vec<(u64, Bytes)>,
         epochs: &EpochIndex,
     ) {
-        let mut partitions = lock(&self.partitions);
+        let mut partitions = self.partitions.lock(key.partition);
         let kept = partitions.entry(key.partition).or_default();
         if kept.uid != Some(key.uid) || kept.end < range.start {
             kept.begin(key.uid, range.start, epochs);
@@ -135,7 +134,9 @@ impl EventHub {
 
     /// Removes the events of a partition, because this node no longer has a replica of it.
     pub(crate) fn forget(&self, partition: PartitionId) {
-        if let Some(kept) = lock(&self.partitions).get_mut(&partition).filter(|kept| kept.uid.is_some()) {
+        if let Some(kept) =
+            self.partitions.lock(partition).get_mut(&partition).filter(|kept| kept.uid.is_some())
+        {
             *kept = EventBuffer { changed: kept.changed.clone(), ..EventBuffer::default() };
             kept.changed.send_replace(());
         }
@@ -143,21 +144,21 @@ impl EventHub {
 
     /// Returns the events of a partition from a position on, or the current position if `from` is `None`.
     pub(crate) fn read(&self, partition: PartitionId, from: Option<WatchPosition>) -> PartitionEvents {
-        let partitions = lock(&self.partitions);
+        let partitions = self.partitions.lock(partition);
         let kept = partitions.get(&partition).filter(|kept| kept.uid.is_some());
         kept.map_or(PartitionEvents::NotHeld, |kept| kept.events_from(from))
     }
 
     /// Returns the position up to which the events of a partition are known.
     pub(crate) fn position(&self, partition: PartitionId) -> Option<WatchPosition> {
-        let partitions = lock(&self.partitions);
+        let partitions = self.partitions.lock(partition);
         let kept = partitions.get(&partition).filter(|kept| kept.uid.is_some())?;
         Some(WatchPosition::within(kept.end, &kept.epochs))
     }
 
     /// Returns a receiver that is notified of new events of a partition.
     pub(crate) fn watch(&self, partition: PartitionId) -> watch::Receiver<()> {
-        lock(&self.partitions).entry(partition).or_default().changed.subscribe()
+        self.partitions.lock(partition).entry(partition).or_default().changed.subscribe()
     }
 }
 

@@ -34,6 +34,7 @@ impl Hooks {
 /// Sends a request to the engine. Returns `None` if the engine ends, or if the stage is cancelled.
 async fn call_engine<T>(
     shared: &Shared,
+    partition: PartitionId,
     context: &Context,
     input: impl FnOnce(oneshot::Sender<T>) -> Input,
 ) -> Option<T> {
@@ -42,7 +43,7 @@ async fn call_engine<T>(
             return None;
         }
         let (reply, response) = oneshot::channel();
-        shared.send_input(input(reply)).await;
+        shared.send_input(partition, input(reply)).await;
         response.await.ok()
     };
     tokio::select! {
@@ -68,7 +69,9 @@ async fn watch(
             () = context.cancelled().cancelled() => return false,
             () = pause => {}
         }
-        let copied = call_engine(shared, context, |reply| Input::Copied { partition, reply }).await.flatten();
+        let copied = call_engine(shared, partition, context, |reply| Input::Copied { partition, reply })
+            .await
+            .flatten();
         let Some(CatchUpProgress { key, streamed, applied }) = copied else { continue };
         let before = copy;
         copy = copy.after(shared.incoming.progress(key), streamed, applied);
@@ -86,7 +89,7 @@ impl PartitionHandler for Hooks {
         let version = version.unwrap_or_default();
         let partition = stage.partition;
         let adopt = |reply| Input::AwaitAdopted { partition, version, reply };
-        call_engine(&*self.shared()?, &stage.context, adopt).await.ok_or_else(not_running)
+        call_engine(&*self.shared()?, partition, &stage.context, adopt).await.ok_or_else(not_running)
     }
 
     /// The leader adds a replica to the in-sync set by itself, and reports once the replica is complete. A
@@ -135,7 +138,7 @@ impl PartitionHandler for Hooks {
         // it leads.
         let resigning = async {
             loop {
-                shared.send_input(Input::Resign { partition }).await;
+                shared.send_input(partition, Input::Resign { partition }).await;
                 shared.clock.sleep_until(shared.clock.now() + HOOK_PAUSE).await;
             }
         };
@@ -151,7 +154,7 @@ impl PartitionHandler for Hooks {
     async fn activate(&self, stage: Activate) -> HookResult {
         let (partition, epoch): (_, Epoch) = (stage.partition, stage.epoch);
         let activate = |reply| Input::AwaitActive { partition, epoch, reply };
-        match call_engine(&*self.shared()?, &stage.context, activate).await {
+        match call_engine(&*self.shared()?, partition, &stage.context, activate).await {
             Some(true) => Ok(()),
             Some(false) => Err(HookError::outdated("a newer epoch has begun")),
             None => Err(not_running()),
@@ -179,7 +182,7 @@ impl PartitionHandler for Hooks {
             return None;
         }
         let (reply, response) = oneshot::channel();
-        shared.send_input(Input::Position { partition, reply }).await;
+        shared.send_input(partition, Input::Position { partition, reply }).await;
         response.await.ok().flatten()
     }
 }

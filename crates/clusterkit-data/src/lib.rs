@@ -29,6 +29,7 @@ mod options;
 mod relay;
 mod router;
 mod session_pool;
+mod shards;
 mod shared;
 mod snapshots;
 mod space;
@@ -36,7 +37,7 @@ mod storage;
 mod watch;
 mod wire;
 
-pub use clusterkit_core::replica::{Ack, LogTime, ReadConsistency, SessionId, SessionRequest};
+pub use clusterkit_core::replica::{Ack, LogTime, ReadConsistency, SHARDS_MAX, SessionId, SessionRequest};
 pub use clusterkit_storage::state_store::{Order, Query, RangeResult, StateError};
 
 pub use data::{Data, Options};

@@ -27,9 +27,11 @@ pub const FILES_MAX: usize = SHARED_SEGMENTS_MAX + 16 + STATE_FILES_DEFAULT as u
 
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < COMMAND_BYTES_MAX);
 
-/// Maximum number of inputs that wait for the engine. When the inbox is full, requests of clients are
+/// Maximum number of inputs that wait for the engine of a shard. When the inbox is full, requests of clients are
 /// refused, messages of replicas are dropped (their senders repeat them), and inputs of this node wait.
 pub(crate) const INBOX_MAX: usize = 8_192;
+/// Maximum number of messages of replicas in one input.
+pub(crate) const INPUT_MESSAGES_MAX: usize = 32;
 /// Maximum number of inputs that the engine takes before it carries out the resulting actions.
 pub(crate) const TURN_MAX: usize = 512;
 /// Size from which on a batch of messages to another node is sent, in bytes. A single message may be larger.
@@ -41,13 +43,16 @@ pub(crate) const LZ4_BYTES_MIN: usize = 16 << 10;
 pub(crate) const SAMPLE_BYTES: usize = 2 << 10;
 /// Maximum decompressed size of a message body, in bytes. Equals the maximum size of any message.
 pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
-/// Maximum number of concurrent requests to the control plane.
+/// Maximum number of concurrent requests to the control plane, of all shards together.
 pub(crate) const CONTROL_CALLS_MAX: usize = 256;
 /// Maximum number of client requests that a node holds, forwards or answers at the same time.
 pub(crate) const REQUESTS_MAX: usize = 65_536;
 /// How long a request waits before it looks up its route again, unless the partition's record changes
 /// earlier.
 pub(crate) const ROUTE_PAUSE: Duration = Duration::from_millis(20);
+/// Longest pause between two attempts of a write that waits for slow followers. The pause doubles from
+/// [`ROUTE_PAUSE`], because each attempt sends the whole write to the leader again.
+pub(crate) const STALL_PAUSE_MAX: Duration = Duration::from_millis(160);
 /// How long a node may leave a request unanswered before it is probed, and the interval between two probes.
 pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(150);
 /// Timeout of a probe. Pauses of 100 to 200 ms are common on busy machines.

@@ -44,6 +44,14 @@ pub trait StateMachine: Send + Sync + 'static {
         true
     }
 
+    /// Returns true if [`apply`](Self::apply) takes only microseconds for this command, and waits for nothing but
+    /// `state`. The command is then first tried in an asynchronous task, which saves the way to a storage thread and
+    /// back. If it reads a range, many entries, or an entry that isn't in memory, `state` returns an error, the
+    /// changes are discarded, and the command runs again in a thread. By default, no command is quick.
+    fn is_quick(&self, _command: &Bytes) -> bool {
+        false
+    }
+
     /// Answers a query of the state. A query can't change the state. If it only reads a few entries, it may run in an
     /// asynchronous task, so it must not wait for anything but `state`. It may also run twice for one request: pass on
     /// every error that `state` returns.

@@ -21,16 +21,9 @@ pub(crate) struct Messages {
 }
 
 impl MessageHandler for Messages {
-    /// Drops messages for which the engine's inbox has no room. Their senders repeat them.
     fn handle_notice(&self, notice: Message) {
         let Some(shared) = self.shared.upgrade().filter(|shared| *shared.running.borrow()) else { return };
-        let Message { from, body, .. } = notice;
-        for message in notice::messages(&body) {
-            let input = Input::Message { from: from.clone(), message };
-            if shared.inbox.try_send(input).is_err() {
-                return;
-            }
-        }
+        shared.shards.deliver(&notice.from, notice::messages(&notice.body));
     }
 
     async fn handle_request(&self, request: Message) -> Result<Bytes, BoxError> {
@@ -56,7 +49,10 @@ impl MessageHandler for Messages {
                 Response::Events(relay::respond(&shared, from, cursors, wait_ms).await)
             }
             Some(Request::Space(space)) => {
-                shared.send_input(Input::Space { from, space }).await;
+                for inputs in shared.shards.all_inputs() {
+                    // If the engine has ended, nothing needs the report any more.
+                    drop(inputs.send(Input::Space { from: from.clone(), space }).await);
+                }
                 Response::Received
             }
             Some(request) => Response::Snapshot(shared.incoming.handle(&shared, from, request).await),

@@ -101,10 +101,11 @@ impl Histogram {
 /// Returns the metrics of this node's partitions.
 pub(crate) fn collect(shared: &Shared) -> Vec<Metric> {
     let mut metrics = shared.counters.metrics();
+    let waiting = shared.shards.all_inputs().map(|inputs| INBOX_MAX.saturating_sub(inputs.capacity()));
     metrics.push(Metric {
         name: "clusterkit_data_inbox_messages",
-        help: "Messages and requests that wait for the task that owns the replicas.",
-        value: MetricValue::Gauge(INBOX_MAX.saturating_sub(shared.inbox.capacity()) as u64),
+        help: "Requests and groups of messages that wait for the tasks that own the replicas.",
+        value: MetricValue::Gauge(waiting.sum::<usize>() as u64),
     });
     if let Some(node) = shared.node.get() {
         metrics.push(Metric {

@@ -18,7 +18,7 @@ use clusterkit_core::replica::{Message, Record, ReplicaMessage, ReplicaMessageBo
 use crate::compression;
 use crate::storage::{decode_record, put_record};
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 const KIND_OTHER: u8 = 0;
 const KIND_APPEND: u8 = 1;
 const KIND_ACK: u8 = 2;

@@ -12,15 +12,15 @@ use std::time::Duration;
 use clusterkit::ClusterKit;
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::{FetchToken, LogTime, ReadConsistency, ReadId, RecoveredReplica, ReplicaKey};
-use tokio::sync::mpsc;
 
 use crate::engine::{Input, ReadReply, ReadRequest};
 use crate::error::QueryError;
 use crate::limits::TURN_MAX;
 use crate::options::QueryResponse;
+use crate::shards::Inbox;
 use crate::shared::Shared;
 use crate::storage::{
-    LogInput, QUEUED_BYTES_MAX, QueryResult, QueuedQuery, SpaceLevel, StateInput, StorageEvent,
+    Batch, LogInput, QUEUED_BYTES_MAX, QueryResult, QueuedQuery, SpaceLevel, StateInput, StorageEvent,
     StorageHandles,
 };
 
@@ -29,7 +29,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Size of the records that are applied in one step, in bytes.
 const STEP_BYTES: usize = 1 << 20;
 
-/// The replicas of the previous run, until the engine runs.
+/// The replicas of the previous run in one shard, until its engine runs.
 pub(crate) struct OfflineReader {
     shared: Arc<Shared>,
     storage: StorageHandles,
@@ -74,20 +74,19 @@ impl OfflineReader {
 
     /// Answers queries until the node is a member of its cluster. Returns the recovered replicas for the
     /// engine, or `None` if the node stops first.
-    pub(crate) async fn serve(
-        mut self,
-        inbox: &mut mpsc::Receiver<Input>,
-    ) -> Option<BTreeMap<ReplicaKey, RecoveredReplica>> {
+    pub(crate) async fn serve(mut self, inbox: &mut Inbox) -> Option<BTreeMap<ReplicaKey, RecoveredReplica>> {
         while self.node.protocol().last_known_topology().is_none() {
             tokio::select! {
                 ready = self.node.ready() => return ready.is_ok().then_some(self.recovered),
                 () = self.shared.clock.sleep_until(self.shared.clock.now() + CHECK_EVERY) => {}
             }
         }
-        tracing::warn!(
-            target: "clusterkit::data",
-            "no majority of the cluster found; until there is one, this node only answers queries with `read=any`, from the data of its previous run"
-        );
+        if inbox.shard.index() == 0 {
+            tracing::warn!(
+                target: "clusterkit::data",
+                "no majority of the cluster found; until there is one, this node only answers queries with `read=any`, from the data of its previous run"
+            );
+        }
         loop {
             let is_ready = self.node.protocol().is_ready();
             if !is_ready {
@@ -97,22 +96,22 @@ impl OfflineReader {
             tokio::select! {
                 biased;
                 () = self.shared.stop.cancelled() => return None,
-                ready = self.node.ready(), if is_idle => return ready.is_ok().then(|| self.hand_over()),
-                () = self.shared.storage_events.ready() => {
-                    for event in self.shared.storage_events.take(TURN_MAX) {
+                ready = self.node.ready(), if is_idle => return ready.is_ok().then(|| self.hand_over(inbox)),
+                () = inbox.events.ready() => {
+                    for event in inbox.events.take(TURN_MAX) {
                         self.handle_event(event);
                     }
                 }
                 // Queries wait until all committed records are applied.
-                Some(input) = inbox.recv(), if is_idle => self.handle_input(input),
+                Some(input) = inbox.inputs.recv(), if is_idle => self.handle_input(input),
             }
         }
     }
 
-    fn hand_over(self) -> BTreeMap<ReplicaKey, RecoveredReplica> {
+    fn hand_over(self, inbox: &Inbox) -> BTreeMap<ReplicaKey, RecoveredReplica> {
         // The storage reports damage only once, and the engine has to know it.
         for key in self.damaged {
-            self.shared.storage_events.push(StorageEvent::Damaged { key });
+            inbox.events.push(StorageEvent::Damaged { key });
         }
         self.recovered
     }
@@ -141,20 +140,20 @@ impl OfflineReader {
                 self.damaged.insert(key);
                 self.applying.take_if(|applying| *applying == key);
             }
-            StorageEvent::QueryDone { read, result } => {
+            StorageEvent::QueryDone { read, result, .. } => {
                 if let Some(PendingQuery { partition, reply, .. }) = self.queries.remove(&read) {
                     let result = result.map(|result| self.to_response(partition, result));
                     // The client may be gone.
                     drop(reply.send(result));
                 }
             }
-            StorageEvent::Failed(error) => self.shared.fail(error),
+            StorageEvent::Failed(error) => self.shared.fail(&error),
             StorageEvent::Fetched { key, records, .. } if records.is_empty() => {
                 self.unreadable.insert(key);
                 self.applying.take_if(|applying| *applying == key);
             }
             StorageEvent::Fetched { key, first, records, .. } => {
-                self.storage.states.push(StateInput::Apply { key, first, records });
+                self.storage.states.push(StateInput::Apply(Batch::new(key, first, records)));
             }
             StorageEvent::Released { key, start } => self.change(key, |replica| replica.log_start = start),
             StorageEvent::Durable(_) | StorageEvent::SpaceChanged => {}

@@ -23,7 +23,7 @@ pub struct WriteOptions {
     /// True if this node assigns a session request to a write that has none. The node can then safely repeat
     /// the write when the leader fails. Default true. If false, such a write fails with
     /// [`OutcomeUnknown`](crate::WriteError::OutcomeUnknown) instead, but costs a little less. Has no effect
-    /// with [`Ack::Leader`].
+    /// with [`Ack::Leader`] or without [`forward`](Self::forward).
     pub repeat: bool,
 }
 

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use crate::engine::{Input, ReadRequest};
 use crate::error::{QueryError, WriteError};
 use crate::limits::{
-    DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, SILENCE_MAX,
+    DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, SILENCE_MAX, STALL_PAUSE_MAX,
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::session_pool::{AcquireResult, SessionPool};
@@ -71,8 +71,10 @@ impl<'a> Router<'a> {
             return Err(WriteError::NoPartition);
         }
         let deadline = self.shared.clock.now() + options.deadline.min(DEADLINE_MAX);
+        // A write that must not be forwarded can't be repeated at the next leader.
+        let repeats = options.repeat && options.forward && options.ack != Ack::Leader;
         match entry {
-            Operation::Write { request: None, payload } if options.repeat && options.ack != Ack::Leader => {
+            Operation::Write { request: None, payload } if repeats => {
                 self.write_in_session(partition, payload, options, deadline).await
             }
             entry => self.route_write(partition, entry, options, deadline).await,
@@ -147,7 +149,7 @@ impl<'a> Router<'a> {
         let node = self.node(deadline).await.ok_or(WriteError::Unavailable)?;
         let mut topology = node.watch();
         let mut last_error = WriteError::Unavailable;
-        let mut tries = 0;
+        let (mut tries, mut pause) = (0, ROUTE_PAUSE);
         loop {
             let seen = topology.current();
             let Some(record) = seen.partition(partition) else { return Err(WriteError::NoPartition) };
@@ -164,6 +166,8 @@ impl<'a> Router<'a> {
                 Some(hop) if hop.is_here(node) => {
                     self.write_once(partition, entry.clone(), options.ack, timeout).await
                 }
+                // `NotLeader` would tell the client that nothing was written.
+                _ if !options.forward && last_error == WriteError::OutcomeUnknown => return Err(last_error),
                 _ if !options.forward => {
                     let other = record.leader.clone().filter(|leader| leader != node.node_id());
                     let (leader, epoch) = (other, record.epoch);
@@ -192,6 +196,11 @@ impl<'a> Router<'a> {
                 Attempt::Done(Err(error @ WriteError::NotEnoughReplicas { .. }))
                     if has_enough_live_replicas(node, &seen, record) =>
                 {
+                    pause = (2 * pause).min(STALL_PAUSE_MAX);
+                    // An attempt without time for its response would end with an unknown outcome.
+                    if deadline.since(self.shared.clock.now()) < 2 * pause {
+                        return Err(error);
+                    }
                     last_error = error;
                 }
                 Attempt::Done(Err(error)) => return Err(error),
@@ -201,7 +210,7 @@ impl<'a> Router<'a> {
                 }
                 Attempt::Retry(reason) => last_error = reason,
             }
-            self.pause(&mut topology, partition, record, deadline).await;
+            self.pause(&mut topology, record, pause, deadline).await;
         }
     }
 
@@ -242,7 +251,7 @@ impl<'a> Router<'a> {
         let (reply, received) = oneshot::channel();
         let write = Write { entry, ack, wall_ms: self.shared.clock.wall().0 };
         // If the inbox is full, the write fails at once: it would wait in vain.
-        match self.shared.inbox.try_send(Input::Propose { partition, write, reply }) {
+        match self.shared.shards.inputs(partition).try_send(Input::Propose { partition, write, reply }) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => return Attempt::Done(Err(WriteError::Overloaded)),
             // This node is stopping; another node will lead.
@@ -376,7 +385,7 @@ impl Router<'_> {
                 Attempt::Retry(reason) => last_error = reason,
             }
             tries += 1;
-            self.pause(&mut topology, partition, record, deadline).await;
+            self.pause(&mut topology, record, ROUTE_PAUSE, deadline).await;
         }
     }
 
@@ -424,7 +433,7 @@ impl Router<'_> {
         let by_leader = needs_leader(read);
         let read = ReadRequest { read, deadline, query };
         let (reply, received) = oneshot::channel();
-        match self.shared.inbox.try_send(Input::Read { partition, read, reply }) {
+        match self.shared.shards.inputs(partition).try_send(Input::Read { partition, read, reply }) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => return Attempt::Done(Err(QueryError::Overloaded)),
             Err(TrySendError::Closed(_)) => return Attempt::Retry(QueryError::Unavailable),
@@ -605,9 +614,11 @@ impl Router<'_> {
     }
 
     async fn node(&self, deadline: Instant) -> Option<&ClusterKit> {
-        let timeout = deadline.since(self.shared.clock.now());
-        let running = self.within(timeout, self.shared.is_running()).await;
-        running.filter(|running| *running).and_then(|_| self.shared.node.get())
+        if !*self.shared.running.borrow() {
+            let timeout = deadline.since(self.shared.clock.now());
+            self.within(timeout, self.shared.is_running()).await.filter(|is_running| *is_running)?;
+        }
+        self.shared.node.get()
     }
 
     async fn within<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
@@ -618,17 +629,17 @@ impl Router<'_> {
         }
     }
 
-    /// Waits until the partition's record differs from `seen`, for [`ROUTE_PAUSE`] at most.
+    /// Waits until the partition's record differs from `seen`, for `pause` at most.
     async fn pause(
         &self,
         topology: &mut TopologyWatch,
-        partition: PartitionId,
         seen: &Partition,
+        pause: Duration,
         deadline: Instant,
     ) {
-        let timeout = deadline.since(self.shared.clock.now()).min(ROUTE_PAUSE);
+        let timeout = deadline.since(self.shared.clock.now()).min(pause);
         let moved = topology
-            .wait_for(|newer| newer.partition(partition).is_none_or(|record| record.version != seen.version));
+            .wait_for(|newer| newer.partition(seen.id).is_none_or(|record| record.version != seen.version));
         // In both cases the route is looked up again.
         drop(self.within(timeout, moved).await);
     }

@@ -6,7 +6,7 @@
 //! sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::{SessionId, SessionRequest};
@@ -14,6 +14,7 @@ use clusterkit_core::time::Instant;
 use tokio::sync::Mutex as AsyncMutex;
 
 use crate::limits::{POOL_SESSIONS_MAX, SESSION_IDLE_MAX, SESSION_WINDOW};
+use crate::shards::Striped;
 
 /// The sessions that this node has open, by partition.
 ///
@@ -23,8 +24,8 @@ use crate::limits::{POOL_SESSIONS_MAX, SESSION_IDLE_MAX, SESSION_WINDOW};
 ///   of them.
 #[derive(Debug, Default)]
 pub(crate) struct SessionPool {
-    partitions: Mutex<BTreeMap<PartitionId, Vec<Session>>>,
-    turns: Mutex<BTreeMap<PartitionId, Arc<AsyncMutex<()>>>>,
+    partitions: Striped<BTreeMap<PartitionId, Vec<Session>>>,
+    turns: Striped<BTreeMap<PartitionId, Arc<AsyncMutex<()>>>>,
 }
 
 #[derive(Debug)]
@@ -48,14 +49,10 @@ pub(crate) enum AcquireResult {
 }
 
 impl SessionPool {
-    fn partitions(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Vec<Session>>> {
-        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Assigns a session request to a write. Sessions that were idle for long are no longer used, because the
     /// partition may have expired them.
     pub(crate) fn acquire(&self, now: Instant, partition: PartitionId) -> AcquireResult {
-        let mut partitions = self.partitions();
+        let mut partitions = self.partitions.lock(partition);
         let sessions = partitions.entry(partition).or_default();
         sessions
             .retain(|session| !session.in_use.is_empty() || now.since(session.used_at) < SESSION_IDLE_MAX);
@@ -73,12 +70,12 @@ impl SessionPool {
 
     /// Returns the lock for opening a session with a partition: one task opens it, and the others wait.
     pub(crate) fn turn(&self, partition: PartitionId) -> Arc<AsyncMutex<()>> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner).entry(partition).or_default().clone()
+        self.turns.lock(partition).entry(partition).or_default().clone()
     }
 
     /// Adds a session that was opened for this node.
     pub(crate) fn opened(&self, now: Instant, partition: PartitionId, id: SessionId) {
-        let mut partitions = self.partitions();
+        let mut partitions = self.partitions.lock(partition);
         partitions.entry(partition).or_default().push(Session {
             id,
             last: 0,
@@ -89,7 +86,7 @@ impl SessionPool {
 
     /// Releases the sequence number of a write whose result is final.
     pub(crate) fn release(&self, partition: PartitionId, request: SessionRequest) {
-        let mut partitions = self.partitions();
+        let mut partitions = self.partitions.lock(partition);
         let sessions = partitions.get_mut(&partition).into_iter().flatten();
         if let Some(session) = sessions.into_iter().find(|session| session.id == request.session) {
             session.in_use.remove(&request.sequence);
@@ -98,7 +95,7 @@ impl SessionPool {
 
     /// Removes a session that has ended, for whatever reason.
     pub(crate) fn ended(&self, partition: PartitionId, id: SessionId) {
-        if let Some(sessions) = self.partitions().get_mut(&partition) {
+        if let Some(sessions) = self.partitions.lock(partition).get_mut(&partition) {
             sessions.retain(|session| session.id != id);
         }
     }

@@ -4,8 +4,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use clusterkit::ClusterKit;
 use clusterkit::net::Clock;
+use clusterkit_core::id::PartitionId;
 use clusterkit_storage::worker::IoMode;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -18,8 +19,9 @@ use crate::machine::StateMachine;
 use crate::metrics::Counters;
 use crate::relay::RemoteEvents;
 use crate::session_pool::SessionPool;
+use crate::shards::Shards;
 use crate::snapshots::Incoming;
-use crate::storage::{Queue, Running, Snapshots, StorageError, StorageEvent, StorageHandles};
+use crate::storage::{Running, Snapshots, StorageError, StorageHandles};
 
 /// State that is shared by the engine, the request handlers and the hooks.
 pub(crate) struct Shared {
@@ -29,15 +31,15 @@ pub(crate) struct Shared {
     pub(crate) machine: Arc<dyn StateMachine>,
     /// The storage. Set when the node opens it, which is before the node listens.
     pub(crate) storage: OnceLock<Storage>,
-    /// Events of the storage that the engine hasn't taken yet. Bounded by what the engine has requested.
-    pub(crate) storage_events: Arc<Queue<StorageEvent>>,
-    pub(crate) inbox: mpsc::Sender<Input>,
+    pub(crate) shards: Shards,
     pub(crate) counters: Counters,
     pub(crate) events: EventHub,
     pub(crate) relays: RemoteEvents,
     pub(crate) incoming: Incoming,
     /// Limits the rate at which snapshots are sent.
     pub(crate) copy_limiter: RateLimiter,
+    /// Limits the number of snapshots that are being sent.
+    pub(crate) copy_permits: Semaphore,
     pub(crate) pool: SessionPool,
     pub(crate) detours: Detours,
     pub(crate) leases: PublishedLeases,
@@ -90,10 +92,10 @@ impl Shared {
         Some(self.storage.get()?.handles()?.snapshots)
     }
 
-    /// Sends an input to the engine. The input is lost if the engine has ended.
-    pub(crate) async fn send_input(&self, input: Input) {
+    /// Sends an input to the engine of a partition. The input is lost if the engine has ended.
+    pub(crate) async fn send_input(&self, partition: PartitionId, input: Input) {
         // If the engine has ended, nothing needs the input any more.
-        drop(self.inbox.send(input).await);
+        drop(self.shards.inputs(partition).send(input).await);
     }
 
     /// Waits until the engine runs. Returns false if the node stops before that.
@@ -107,9 +109,11 @@ impl Shared {
     }
 
     /// Reports that the disk failed, and stops the replicas of this node (rule D3).
-    pub(crate) fn fail(&self, error: StorageError) {
-        tracing::error!(target: "clusterkit::data", %error, "the disk failed; this node is stopping");
-        self.failure.send_replace(Some(Arc::new(error)));
+    pub(crate) fn fail(&self, error: &Arc<StorageError>) {
+        // Every shard reports the same failure.
+        if self.failure.send_replace(Some(error.clone())).is_none() {
+            tracing::error!(target: "clusterkit::data", %error, "the disk failed; this node is stopping");
+        }
         self.stop.cancel();
     }
 }

@@ -47,7 +47,7 @@ async fn try_send(
     let (end, mut reader) = opened.ok_or("the replica has no state")?;
     let digest = reader.digest();
     let (reply, header) = oneshot::channel();
-    shared.send_input(Input::SnapshotHeader { key, to: to.clone(), end, tail, reply }).await;
+    shared.send_input(key.partition, Input::SnapshotHeader { key, to: to.clone(), end, tail, reply }).await;
     let header = header.await.ok().flatten().ok_or("the follower no longer needs the snapshot")?;
     let transfer = shared.incoming.transfer_next();
     call(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
@@ -245,7 +245,7 @@ impl Incoming {
         }
         let (reply, installs) = oneshot::channel();
         let end = header.end;
-        shared.send_input(Input::SnapshotReceived { header, reply }).await;
+        shared.send_input(key.partition, Input::SnapshotReceived { header, reply }).await;
         let installs = installs.await.unwrap_or(false);
         if let Some(snapshots) = shared.snapshots().filter(|_| !installs) {
             snapshots.discard(key, end);

@@ -47,7 +47,7 @@ impl DiskSpaces {
     /// the level changes, and repeatedly while space is short, because reports can get lost and nodes can
     /// restart.
     #[must_use]
-    fn handle_own(&mut self, now: Instant, own: DiskSpace) -> bool {
+    pub(crate) fn handle_own(&mut self, now: Instant, own: DiskSpace) -> bool {
         self.own = own;
         self.others.retain(|_, (_, received_at)| now.since(*received_at) < SPACE_REPORT_TTL);
         let (level, reported_at) = self.reported;

@@ -50,6 +50,11 @@ impl StateMachine for Services {
         }
     }
 
+    /// Most commands of graphs look up new ids, which are never in memory, so the attempt would be in vain.
+    fn is_quick(&self, command: &Bytes) -> bool {
+        service(command) != Some(SERVICE_GRAPH)
+    }
+
     fn query(&self, request: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
         match service(request.payload) {
             Some(SERVICE_QUEUE) => respond(request.payload, |namespace, query| {

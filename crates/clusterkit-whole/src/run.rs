@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use clusterkit::net::Clock;
 use clusterkit::{ClusterKit, ControlPlaneStatus, StartError};
 use clusterkit_data::Data;
 use clusterkit_services::graph::GraphStore;
@@ -93,6 +94,8 @@ async fn program(
     mutant: Option<PlantedMistake>,
 ) -> Result<Node, StartError> {
     let settings = mutant.map_or_else(|| seat.data(), |mutant| mutant.plant(seat.data()));
+    // Nodes with different numbers of shards work together, and the number may change with a restart.
+    let settings = settings.shards(1 << ((seat.clock().wall().0 + u64::from(seat.number())) % 3));
     let data = Data::new(settings, Machine { witness, number: seat.number(), mutant });
     let kit = data.start(seat.builder().partitions(PARTITIONS)).await?;
     let graph = GraphStore::new(data.clone());

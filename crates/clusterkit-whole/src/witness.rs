@@ -98,6 +98,10 @@ impl StateMachine for Machine {
         Services::new().may_grow(command)
     }
 
+    fn is_quick(&self, command: &Bytes) -> bool {
+        Services::new().is_quick(command)
+    }
+
     fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
         if **question.payload != *DIGEST {
             return Services::new().query(question, state);

@@ -14,6 +14,7 @@ use super::log::LogChangeId;
 use super::message::{Message, ReplicaMessage, ReplicaMessageBody, SnapshotHeader};
 use super::mistake::Mistake;
 use super::record::{EpochIndex, LogTime, Record};
+use super::shard::Shard;
 use super::support::Support;
 use super::window::SendWindows;
 use super::{Context, Replica, Role};
@@ -22,7 +23,7 @@ use crate::id::{Epoch, Incarnation, NodeId, PartitionId};
 use crate::time::Instant;
 use crate::topology::Topology;
 
-/// All replicas of one node.
+/// All replicas of one node, or of [one of its shards](Self::for_shard).
 ///
 /// Inputs go in through the `handle_*` methods. [`poll_action`](Self::poll_action) returns the work to do,
 /// and [`poll_timeout`](Self::poll_timeout) returns the time at which
@@ -47,6 +48,7 @@ pub struct Replicas {
     config: Config,
     me: NodeId,
     incarnation: Incarnation,
+    shard: Shard,
     topology: Arc<Topology>,
     support: Support,
     windows: SendWindows,
@@ -176,6 +178,7 @@ impl Replicas {
             config,
             me,
             incarnation,
+            shard: Shard::WHOLE,
             topology: Arc::default(),
             windows: SendWindows::default(),
             replicas: BTreeMap::new(),
@@ -193,6 +196,26 @@ impl Replicas {
         }
     }
 
+    /// Restricts a new state machine to the partitions of one shard. The node needs one for each of its shards.
+    /// They are independent: each gets all topologies, the messages [for it](Message::is_for), and an equal part
+    /// of the limits that [`Config`] has for the whole node, but no less than the window of one partition.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the state machine has already adopted a topology.
+    #[must_use]
+    pub fn for_shard(mut self, shard: Shard) -> Self {
+        assert!(self.topology.cluster.is_none(), "the shard is chosen before the first topology");
+        self.shard = shard;
+        self.number_last = shard.index() as u64;
+        self.recovered.retain(|key, _| shard.contains(key.partition));
+        let Config { window_bytes, node_window_bytes, tails_bytes_max, .. } = &mut self.config;
+        // A busy partition must still be able to fill its own window.
+        *node_window_bytes = (*node_window_bytes / shard.count()).max(*window_bytes).min(*node_window_bytes);
+        *tails_bytes_max = tails_bytes_max.div_ceil(shard.count());
+        self
+    }
+
     /// Adopts a new topology. Older topologies, and topologies that don't contain this run of the node, are
     /// ignored.
     pub fn handle_topology(&mut self, now: Instant, wall_ms: u64, topology: &Arc<Topology>) {
@@ -206,7 +229,8 @@ impl Replicas {
         }
         let before = core::mem::replace(&mut self.topology, topology.clone());
         let is_first = before.cluster.is_none();
-        for record in &topology.partitions {
+        let shard = self.shard;
+        for record in topology.partitions.iter().filter(|record| shard.contains(record.id)) {
             let known = before.partition(record.id);
             if is_first || known.is_none_or(|known| known.version != record.version) {
                 self.adopt(now, wall_ms, record.id, is_first);
@@ -230,21 +254,24 @@ impl Replicas {
         self.advance_readers(now, wall_ms);
     }
 
-    /// Handles a message from another node.
+    /// Handles a message from another node. Ignores messages for other shards.
     pub fn handle_message(&mut self, now: Instant, wall_ms: u64, from: &NodeId, message: Message) {
-        if self.topology.cluster.is_none() {
+        if self.topology.cluster.is_none() || !message.is_for(self.shard) {
             return;
         }
         match message {
             Message::Replica(message) => self.handle_replica_message(now, wall_ms, from, message),
-            Message::SupportRequest { incarnation, sent_at } => {
+            Message::SupportRequest { incarnation, sent_at, .. } => {
                 if self.support.promise(now + self.config.support, from, incarnation) {
                     let (version, lasts) = (self.topology.version, self.config.support);
-                    let message = Message::Support { incarnation, sent_at, version, lasts };
+                    let message =
+                        Message::Support { incarnation, sent_at, version, lasts, shard: self.shard };
                     self.actions.push_back(Action::Send { to: from.clone(), message });
                 }
             }
-            Message::Support { incarnation, sent_at, version, lasts } if incarnation == self.incarnation => {
+            Message::Support { incarnation, sent_at, version, lasts, shard }
+                if incarnation == self.incarnation =>
+            {
                 let mistakes = self.config.mistakes;
                 let sent_at = if mistakes.has(Mistake::MarginIgnored) { now } else { Instant::at(sent_at) };
                 // The promise lasts by the clock of the node that gave it.
@@ -252,7 +279,7 @@ impl Replicas {
                 let until = sent_at + counted;
                 let is_valid =
                     version <= self.topology.version || mistakes.has(Mistake::PromiseAheadOfTopology);
-                self.support.handle_promise(from, until, (!is_valid).then_some(version));
+                self.support.handle_promise(from, shard, until, (!is_valid).then_some(version));
                 self.advance_readers(now, wall_ms);
             }
             Message::Support { .. } => {}
@@ -483,14 +510,21 @@ impl Replicas {
         self.with(now, wall_ms, partition, Replica::resign);
     }
 
+    /// Returns a number for a request that no shard of this node has used.
     fn number_next(&mut self) -> u64 {
-        self.number_last += 1;
+        self.number_last += self.shard.count() as u64;
         self.number_last
     }
 }
 
 // Queries.
 impl Replicas {
+    /// Returns the shard whose partitions this state machine has.
+    #[must_use]
+    pub fn shard(&self) -> Shard {
+        self.shard
+    }
+
     /// Returns the topology that all replicas have adopted.
     #[must_use]
     pub fn topology(&self) -> &Arc<Topology> {
@@ -646,6 +680,7 @@ impl Replicas {
         // Takes the whole map out of `self`, so that `self` can be borrowed while a replica is changed. No
         // replica is moved.
         let mut replicas = core::mem::take(&mut self.replicas);
+        let alarm = self.timeouts.get(&partition).copied();
         let timeout = replicas.get_mut(&partition).and_then(|replica| {
             let tail_bytes = replica.log.tail_bytes;
             replica.window_usage(&self.config).for_each(|(node, bytes)| self.windows.take_out(node, bytes));
@@ -653,7 +688,7 @@ impl Replicas {
             act(replica, &cx);
             // The timer may be late: handle an expired timeout before the replica returns a new one, or the
             // old one would be lost.
-            if self.timeouts.get(&partition).is_some_and(|due| *due <= now) {
+            if alarm.is_some_and(|due| due <= now) {
                 replica.handle_timeout(&cx);
             }
             let timeout = replica.poll_timeout(&cx);
@@ -665,7 +700,12 @@ impl Replicas {
             timeout
         });
         self.replicas = replicas;
-        self.set_alarm(partition, timeout);
+        // Most events postpone the timeout. An alarm that goes off too early is cheaper than moving it each time.
+        let is_early_enough =
+            alarm.zip(timeout).is_some_and(|(alarm, timeout)| now < alarm && alarm <= timeout);
+        if !is_early_enough && alarm != timeout {
+            self.set_alarm(partition, timeout);
+        }
     }
 
     fn set_alarm(&mut self, partition: PartitionId, timeout: Option<Instant>) {
@@ -719,7 +759,8 @@ impl Replicas {
         let led = read.filter(|replica| replica.leader().is_some());
         let members: BTreeSet<&NodeId> = led.flat_map(Replica::maximal).collect();
         for to in members.into_iter().filter(|member| **member != self.me).cloned() {
-            let message = Message::SupportRequest { incarnation: self.incarnation, sent_at: now.elapsed() };
+            let (incarnation, sent_at, shard) = (self.incarnation, now.elapsed(), self.shard);
+            let message = Message::SupportRequest { incarnation, sent_at, shard };
             self.actions.push_back(Action::Send { to, message });
         }
     }

@@ -6,6 +6,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::record::{EpochIndex, LogTime, Record};
+use super::shard::Shard;
 use crate::id::{Epoch, Incarnation, PartitionId, ReplicaUid, TopologyVersion};
 
 /// Message between nodes. Messages may be lost, repeated, delayed or reordered.
@@ -21,6 +22,8 @@ pub enum Message {
         incarnation: Incarnation,
         /// Time of the request, by the clock of the requesting node.
         sent_at: Duration,
+        /// Shard that asks. Only shards that have partitions in common with it answer.
+        shard: Shard,
     },
     /// Promise of support, in response to `SupportRequest`. The requesting node counts the promise from the
     /// time of its request, shortens it a little, and relies on it only after all its partitions have
@@ -34,7 +37,20 @@ pub enum Message {
         version: TopologyVersion,
         /// Duration of the promise, by the clock of the promising node.
         lasts: Duration,
+        /// Shard that promises. The promise covers only its partitions (rule L7).
+        shard: Shard,
     },
+}
+
+impl Message {
+    /// Returns true if this shard of the receiving node has to get the message.
+    #[must_use]
+    pub fn is_for(&self, receiver: Shard) -> bool {
+        match self {
+            Self::Replica(message) => receiver.contains(message.partition),
+            Self::Support { shard, .. } | Self::SupportRequest { shard, .. } => receiver.overlaps(*shard),
+        }
+    }
 }
 
 /// Message about the replica of a follower. The receiver drops the message unless epoch, uid and

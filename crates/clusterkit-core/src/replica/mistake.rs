@@ -56,6 +56,7 @@ mistakes! {
     MarginIgnored, "L1: a promise is counted from its arrival instead of from the request";
     NoWait, "L3: a new leader does not wait for any promise to expire";
     PromiseAheadOfTopology, "L3: a promise counts before its topology is adopted";
+    PromiseOfAnyShard, "L7: a promise counts for partitions of other shards than the one that gave it";
     PromisesForgottenAtStart, "L3: a starting process assumes that it has promised nothing";
     ProgressKeptAcrossUid, "The progress of a replica is kept when its node gets a new replica";
     ProposalForgotten, "S4: a proposal without a response is forgotten";

@@ -11,9 +11,8 @@
 //! diverged logs by epoch (KIP-101 and KIP-279), and on leases backed by promises between nodes. Rule ids
 //! in comments (W5, T3, ..) refer to the rules of this protocol; see docs/protocol.md.
 //!
-//! There is one state machine per node, not one per partition, because all partitions have to adopt a
-//! topology at the same time: a promise of support given under a version of the topology applies to every
-//! partition (rule L3).
+//! There is one state machine per node, or per [`Shard`] of a node, not one per partition: its partitions
+//! adopt a topology at the same time, so that one promise of support can cover all of them (rules L3, L7).
 //!
 //! | module | responsibility |
 //! | --- | --- |
@@ -22,6 +21,7 @@
 //! | `follower` | attaching to a leader, taking records, truncation, snapshots |
 //! | `log` | end of the log, durable part of the log, newest records |
 //! | `support` | promises of support between nodes |
+//! | `shard` | divides the partitions of a node among several state machines |
 //! | `window` | limits the data in flight to each node; partitions take turns |
 //! | `session` | applies each client request at most once |
 //! | `log_clock` | timestamps of records |
@@ -39,6 +39,7 @@ mod record;
 #[cfg(test)]
 mod scenarios;
 mod session;
+mod shard;
 mod support;
 mod window;
 
@@ -67,6 +68,7 @@ pub use self::record::{
 pub use self::session::{
     SESSIONS_ENDED_MAX, SessionChanges, SessionConfig, SessionDecision, SessionRow, Sessions,
 };
+pub use self::shard::{SHARDS_MAX, Shard};
 use self::support::Support;
 use self::window::SendWindows;
 use crate::handoff::Position;

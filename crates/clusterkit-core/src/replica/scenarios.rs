@@ -2,6 +2,7 @@
 
 mod credit;
 mod lab;
+mod shards;
 
 use super::*;
 use crate::id::NodeId;

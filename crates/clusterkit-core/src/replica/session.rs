@@ -46,6 +46,12 @@ pub struct SessionConfig {
 impl SessionConfig {
     /// Default of `answers_max`.
     pub const ANSWERS_MAX_DEFAULT: usize = 64;
+
+    /// Returns true if a session that was last used at `used_at` has expired by `now`.
+    fn is_idle(&self, used_at: LogTime, now: LogTime) -> bool {
+        let idle_ms = u64::try_from(self.idle_max.as_millis()).unwrap_or(u64::MAX);
+        used_at.0.saturating_add(idle_ms) < now.0
+    }
 }
 
 impl Default for SessionConfig {
@@ -195,6 +201,18 @@ impl Sessions {
         }
     }
 
+    /// Returns true only if [`decide`](Self::decide) would return [`SessionDecision::Apply`] for this record. Changes
+    /// nothing.
+    #[must_use]
+    pub fn will_apply(&self, config: &SessionConfig, record: &Record) -> bool {
+        let Operation::Write { request, .. } = &record.entry else { return false };
+        let Some(SessionRequest { session, sequence }) = request else { return true };
+        self.sessions.get(session).is_some_and(|session| {
+            let is_new = *sequence > session.row.floor && !session.answers.contains_key(sequence);
+            is_new && !config.is_idle(session.row.used_at, record.time)
+        })
+    }
+
     fn open(&mut self, config: &SessionConfig, id: SessionId, time: LogTime) -> SessionDecision {
         if self.sessions.len() >= config.sessions_max
             && let Some((_, oldest)) = self.by_use.pop_first()
@@ -284,10 +302,8 @@ impl Sessions {
     }
 
     fn expire(&mut self, config: &SessionConfig, now: LogTime) {
-        let idle_ms = u64::try_from(config.idle_max.as_millis()).unwrap_or(u64::MAX);
-        let is_over = |used_at: LogTime| used_at.0.saturating_add(idle_ms) < now.0;
         for _ in 0..SESSIONS_ENDED_MAX {
-            let oldest = self.by_use.first().filter(|(used_at, _)| is_over(*used_at)).copied();
+            let oldest = self.by_use.first().filter(|(used_at, _)| config.is_idle(*used_at, now)).copied();
             let Some((_, id)) = oldest else { return };
             self.end(id);
         }

@@ -4,13 +4,16 @@
 //! supports another one promises: if it is elected leader of any partition later, it stays inactive until
 //! the promise has expired. So while every member of the maximal in-sync set supports a leader, no other
 //! leader can have committed anything.
+//!
+//! Each shard of a node gives its own promises, for its own partitions (rule L7).
 
 use alloc::collections::BTreeMap;
 
 use super::Context;
 use super::config::{Config, SUPPORT_MAX};
 use super::mistake::Mistake;
-use crate::id::{Incarnation, NodeId, TopologyVersion};
+use super::shard::Shard;
+use crate::id::{Incarnation, NodeId, PartitionId, TopologyVersion};
 use crate::time::Instant;
 use crate::topology::{EpochOrigin, Partition, Topology};
 
@@ -26,9 +29,10 @@ pub(super) struct Support {
     given: BTreeMap<NodeId, Promise>,
     /// Time until which promises of an earlier run may be valid.
     given_before: Instant,
-    held: BTreeMap<NodeId, Instant>,
-    /// Promises under a topology that this node hasn't adopted yet: the newest one of each node.
-    ahead: BTreeMap<NodeId, (TopologyVersion, Instant)>,
+    /// Ends of the valid promises that were received, by the node and the shard that gave them.
+    held: BTreeMap<NodeId, BTreeMap<Shard, Instant>>,
+    /// Promises under a topology that this node hasn't adopted yet: the newest one of each giver.
+    ahead: BTreeMap<(NodeId, Shard), (TopologyVersion, Instant)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -59,14 +63,15 @@ impl Support {
     pub(super) fn handle_promise(
         &mut self,
         giver: &NodeId,
+        shard: Shard,
         until: Instant,
         awaited: Option<TopologyVersion>,
     ) {
         if let Some(version) = awaited {
-            let known = self.ahead.entry(giver.clone()).or_insert((version, until));
+            let known = self.ahead.entry((giver.clone(), shard)).or_insert((version, until));
             *known = (version, until).max(*known);
         } else {
-            let held = self.held.entry(giver.clone()).or_insert(until);
+            let held = self.held.entry(giver.clone()).or_default().entry(shard).or_insert(until);
             *held = until.max(*held);
         }
     }
@@ -74,8 +79,8 @@ impl Support {
     /// Activates the promises that waited for `version`, which all partitions of this node have adopted
     /// now.
     pub(super) fn handle_applied(&mut self, version: TopologyVersion) {
-        for (giver, (_, until)) in self.ahead.extract_if(.., |_, (needed, _)| *needed <= version) {
-            let held = self.held.entry(giver).or_insert(until);
+        for ((giver, shard), (_, until)) in self.ahead.extract_if(.., |_, (needed, _)| *needed <= version) {
+            let held = self.held.entry(giver).or_default().entry(shard).or_insert(until);
             *held = until.max(*held);
         }
     }
@@ -83,13 +88,21 @@ impl Support {
     /// Removes expired promises and those to nodes that left the cluster.
     pub(super) fn forget(&mut self, now: Instant, topology: &Topology) {
         self.given.retain(|node, promise| promise.until > now || topology.node(node).is_some());
-        self.held.retain(|_, until| *until > now);
+        self.held.retain(|_, shards| shards.values().any(|until| *until > now));
         self.ahead.retain(|_, (_, until)| *until > now);
     }
 
-    /// Returns the time until which `node` supports this node, or `None` if it doesn't now.
-    pub(super) fn held_until(&self, now: Instant, node: &NodeId) -> Option<Instant> {
-        self.held.get(node).copied().filter(|until| *until > now)
+    /// Returns the time until which `node` supports this node as leader of `partition`, or `None` if it doesn't
+    /// now.
+    pub(super) fn held_until(
+        &self,
+        cx: &Context<'_>,
+        node: &NodeId,
+        partition: PartitionId,
+    ) -> Option<Instant> {
+        let covers = |shard: &Shard| shard.contains(partition) || cx.makes(Mistake::PromiseOfAnyShard);
+        let promises = self.held.get(node)?.iter().filter(|(shard, _)| covers(shard));
+        promises.map(|(_, until)| *until).max().filter(|until| *until > cx.now)
     }
 
     /// Returns the time until which this node has to stay inactive after it was elected leader of `record`.

@@ -1,13 +1,17 @@
 use std::time::Duration;
 
-use clusterkit_core::replica::{LogTime, Operation, SessionId, SessionRequest};
+use clusterkit_core::replica::{LogTime, Operation, SessionId, SessionRequest, Shard};
 use clusterkit_wire::frame::{CallId, Frame, MessageType};
 use proptest::prelude::*;
 
 use super::*;
 
 fn support(millis: u64) -> Message {
-    Message::SupportRequest { incarnation: Incarnation(3), sent_at: Duration::from_millis(millis) }
+    Message::SupportRequest {
+        incarnation: Incarnation(3),
+        sent_at: Duration::from_millis(millis),
+        shard: Shard::WHOLE,
+    }
 }
 
 fn replica(body: ReplicaMessageBody) -> Message {
@@ -121,7 +125,7 @@ proptest! {
 fn the_format_does_not_change() {
     let check = |message, expect: &[u8]| {
         let length = u32::try_from(expect.len()).expect("the message is short").to_le_bytes();
-        assert_eq!(notice(&[message])[..], [&[0, 2][..], &length, expect].concat()[..]);
+        assert_eq!(notice(&[message])[..], [&[0, 3][..], &length, expect].concat()[..]);
     };
     let head = b"\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0";
     let ack = b"\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0";
@@ -139,7 +143,7 @@ fn the_format_does_not_change() {
     ];
     check(replica(append), &expect.concat());
     check(replica(ReplicaMessageBody::Barrier { round: 5 }), b"\x00\x00\x01\x02\x03\x04\x04\x05");
-    check(support(1), b"\x00\x01\x03\x00\xc0\x84\x3d");
+    check(support(1), b"\x00\x01\x03\x00\xc0\x84\x3d\x00\x00");
 }
 
 #[test]

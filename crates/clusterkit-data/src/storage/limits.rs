@@ -10,12 +10,16 @@ use clusterkit_storage::limits::{
 
 use crate::limits::{COMMAND_BYTES_MAX, COMMAND_CHANGES_MAX, RESPONSE_BYTES_MAX};
 
-/// Number of threads that apply records. A replica always uses the same thread.
-pub(crate) const STATE_THREADS: usize = 2;
+/// Minimum number of threads that apply records; there is at least one for each shard. A replica always uses the
+/// same thread.
+pub(crate) const STATE_THREADS_MIN: usize = 2;
+/// Maximum size of a batch of records that is applied in the engine's task, in bytes. The other partitions of the
+/// shard wait meanwhile.
+pub(crate) const DIRECT_APPLY_BYTES_MAX: usize = 32 << 10;
 /// Number of threads that answer queries. While fewer queries than this are slow, the others don't have to
 /// wait for them.
 pub(crate) const QUERY_THREADS: usize = 4;
-/// Maximum number of entries that a query may read in the caller's task. Other tasks and writes wait meanwhile.
+/// Maximum number of entries that a query or a command may read in the caller's task. Other tasks and writes wait meanwhile.
 pub(crate) const DIRECT_READS_MAX: usize = 16;
 /// Maximum size of each of these entries, in bytes.
 pub(crate) const DIRECT_READ_BYTES_MAX: usize = 64 << 10;

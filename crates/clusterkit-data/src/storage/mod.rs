@@ -15,6 +15,7 @@
 //! | `log_worker` | changes, syncs, reads and compacts the log |
 //! | `state_worker` | applies records to states |
 //! | `query_worker` | answers queries |
+//! | `memory_view` | limits what queries and commands read outside the threads of the storage |
 //! | `maintenance` | makes checkpoints, frees space, finds and repairs damage |
 //! | `snapshot` | states that are sent to other nodes or received from them |
 //! | `disk_space` | measures the free disk space |
@@ -52,6 +53,7 @@ mod disk_space;
 mod limits;
 mod log_worker;
 mod maintenance;
+mod memory_view;
 mod open;
 mod query_worker;
 mod queue;
@@ -61,7 +63,7 @@ mod snapshot;
 mod state_worker;
 mod tails;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod threads;
 
 use std::sync::Arc;
@@ -84,7 +86,7 @@ pub(crate) use self::query_worker::{QueryResult, QueryWorker, QueuedQuery};
 pub(crate) use self::queue::{Queue, StateQueue};
 pub(crate) use self::shared::lock;
 pub(crate) use self::snapshot::{Receiver, Snapshots};
-pub(crate) use self::state_worker::{StateInput, StateWorker};
+pub(crate) use self::state_worker::{Batch, StateInput, StateWorker};
 pub(crate) use self::tails::KeptTail;
 #[cfg(test)]
 pub(crate) use self::tails::Tails;
@@ -120,13 +122,15 @@ pub(crate) enum StorageEvent {
     Durable(Vec<(ReplicaKey, LogChangeId)>),
     /// A query was answered.
     QueryDone {
+        /// Replica that was queried.
+        key: ReplicaKey,
         /// Id of the query.
         read: ReadId,
         /// Result of the query.
         result: Result<QueryResult, QueryError>,
     },
     /// The storage has stopped. This is reported once. The node must stop.
-    Failed(StorageError),
+    Failed(Arc<StorageError>),
     /// Records were read back from the log.
     Fetched {
         /// Replica whose log was read.
@@ -164,7 +168,7 @@ pub enum StorageError {
     /// fewer partitions on this node.
     #[error("the log has no room for another partition; place fewer partitions on this node")]
     LogFull(#[source] ChangeError),
-    /// A thread panicked, because of an error in a state machine or in this library.
+    /// A thread or a task panicked, because of an error in a state machine or in this library.
     #[error("a thread of the storage panicked")]
     Panicked,
     /// The state store failed.

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 
 use super::codec::{Note, UnknownFormat, decode_record, unversioned, versioned};
 use super::disk_space::DiskGauge;
-use super::limits::{RECOVERY_BYTES, SET_ASIDE_MAX, STATE_THREADS};
+use super::limits::{RECOVERY_BYTES, SET_ASIDE_MAX, STATE_THREADS_MIN};
 use super::log_worker::stream_of;
 use super::rows::{Applied, RowError};
 use super::shared::{DirectoryGuard, Shared, state_of};
@@ -46,6 +46,8 @@ pub(crate) struct Options {
     pub(crate) disk_reserve_bytes: u64,
     /// Where the states are stored.
     pub(crate) state: StateOptions,
+    /// Number of shards of the node.
+    pub(crate) shard_count: usize,
 }
 
 /// Where the states are stored.
@@ -73,6 +75,7 @@ pub(crate) struct Opened {
 #[derive(Debug)]
 pub(crate) struct NodeStorage {
     io: IoMode,
+    state_threads: usize,
     disk: DiskGauge,
     log: SharedLog,
     store: Arc<dyn StateStore>,
@@ -87,7 +90,9 @@ pub(crate) struct Workers {
     /// Changes the log.
     pub(crate) log: LogWorker,
     /// Apply records. [`worker_of`](super::queue::worker_of) returns the worker of a replica.
-    pub(crate) states: [StateWorker; STATE_THREADS],
+    pub(crate) states: Vec<StateWorker>,
+    /// Applies records in the task of the caller.
+    pub(crate) state_worker: Arc<StateWorker>,
     /// Answer queries. Each worker handles any query.
     pub(crate) query_worker: Arc<QueryWorker>,
     /// Makes checkpoints, and finds and repairs damage.
@@ -186,6 +191,7 @@ impl NodeStorage {
         }
         let storage = Self {
             io: options.io.clone(),
+            state_threads: options.shard_count.max(STATE_THREADS_MIN),
             disk: DiskGauge::new(Arc::clone(disk), dir, options.disk_reserve_bytes),
             log,
             store,
@@ -206,15 +212,16 @@ impl NodeStorage {
         sessions: &SessionConfig,
         emit: EventSink,
     ) -> Workers {
-        let Self { disk, log, store, notes, damaged, damages, lock, .. } = self;
+        let Self { state_threads, disk, log, store, notes, damaged, damages, lock, .. } = self;
         let keys = notes.keys().copied().collect();
         let closed = CancellationToken::new();
         let guard = DirectoryGuard::new(lock, &closed);
         let shared = Arc::new(Shared::new((store, guard), disk, emit, keys, damaged, damages));
-        let state = |_| StateWorker::new(Arc::clone(&shared), Arc::clone(machine), sessions.clone());
+        let state = || StateWorker::new(Arc::clone(&shared), Arc::clone(machine), sessions.clone());
         Workers {
             log: LogWorker::new(log, Arc::clone(&shared), notes),
-            states: std::array::from_fn(state),
+            states: std::iter::repeat_with(state).take(state_threads).collect(),
+            state_worker: Arc::new(state()),
             query_worker: Arc::new(QueryWorker::new(Arc::clone(&shared), Arc::clone(machine))),
             maintenance: Maintenance::new(Arc::clone(&shared)),
             snapshots: Snapshots::new(Arc::clone(&shared)),

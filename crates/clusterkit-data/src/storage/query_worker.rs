@@ -1,14 +1,13 @@
 //! Answers queries of states.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use clusterkit_core::replica::{LogTime, ReadId, ReplicaKey};
-use clusterkit_storage::state_store::{Query, RangeResult, StateError, StateView};
+use clusterkit_storage::state_store::StateView;
 
 use super::StorageEvent;
-use super::limits::{DIRECT_READ_BYTES_MAX, DIRECT_READS_MAX};
+use super::memory_view::MemoryView;
 use super::rows::{RowError, read_time};
 use super::shared::{Shared, lock, state_of};
 use crate::error::QueryError;
@@ -64,7 +63,7 @@ impl QueryWorker {
             return;
         }
         let result = self.evaluate(queued.key, &queued.query, queued.time);
-        self.shared.emit(StorageEvent::QueryDone { read: queued.read, result });
+        self.shared.emit(StorageEvent::QueryDone { key: queued.key, read: queued.read, result });
     }
 
     /// Answers a query at once, if it reads only a few entries, if they are in memory, and if all records below
@@ -81,8 +80,8 @@ impl QueryWorker {
         let mut result = None;
         self.shared.store.read_in_memory(state_of(key), &mut |state| {
             if state.applied_index() >= applied_min {
-                let state = LimitedView { state, reads: AtomicUsize::new(0) };
-                result = self.run(key, Some(&state), query, time).ok();
+                let state = MemoryView::new(state);
+                result = state.attempt(|| self.run(key, Some(&state), query, time));
             }
         });
         result
@@ -117,32 +116,5 @@ impl QueryWorker {
         let query = QueryRequest::new(key.partition, applied, now, query).logged(logged);
         let response = self.machine.query(&query, &View::of(state))?;
         Ok(QueryResult { response, applied, time: now, passed: query.passed() })
-    }
-}
-
-/// View for queries in the caller's task. Fails if a query reads too much.
-#[derive(Debug)]
-struct LimitedView<'a> {
-    state: &'a dyn StateView,
-    /// Number of entries that were read.
-    reads: AtomicUsize,
-}
-
-impl StateView for LimitedView<'_> {
-    fn applied_index(&self) -> u64 {
-        self.state.applied_index()
-    }
-
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if self.reads.fetch_add(1, Ordering::Relaxed) >= DIRECT_READS_MAX {
-            return Err(StateError::NotInMemory);
-        }
-        let value = self.state.get(key)?;
-        let is_short = value.as_ref().is_none_or(|value| value.len() <= DIRECT_READ_BYTES_MAX);
-        is_short.then_some(value).ok_or(StateError::NotInMemory)
-    }
-
-    fn range(&self, _query: &Query<'_>) -> Result<RangeResult, StateError> {
-        Err(StateError::NotInMemory)
     }
 }

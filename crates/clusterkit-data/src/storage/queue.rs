@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time;
 
 use super::StateInput;
-use super::limits::{STATE_THREADS, STEP_BYTES_MAX, STEP_INPUTS_MAX};
+use super::limits::{STEP_BYTES_MAX, STEP_INPUTS_MAX};
 use super::shared::lock;
 
 /// Inputs in order, with their total size in bytes.
@@ -30,6 +30,13 @@ struct Waiting<T> {
     is_closed: bool,
 }
 
+impl<T> Waiting<T> {
+    fn push(&mut self, bytes: usize, input: T) {
+        self.bytes += bytes;
+        self.inputs.push_back((bytes, input));
+    }
+}
+
 impl<T> Queue<T> {
     /// Creates a queue. `bytes_of` returns the size of an input.
     pub(crate) fn new(bytes_of: fn(&T) -> usize) -> Arc<Self> {
@@ -42,6 +49,19 @@ impl<T> Queue<T> {
         drop(self.try_push(input, usize::MAX));
     }
 
+    /// Adds inputs like [`push`](Self::push), and wakes a worker only after the last one.
+    pub(crate) fn extend(&self, inputs: impl ExactSizeIterator<Item = T>) {
+        if inputs.len() == 0 {
+            return;
+        }
+        let mut waiting = lock(&self.waiting);
+        if !waiting.is_closed {
+            inputs.for_each(|input| waiting.push((self.bytes_of)(&input), input));
+        }
+        drop(waiting);
+        self.notify.notify_one();
+    }
+
     /// Adds an input like [`push`](Self::push). Returns the input if the queue is closed, or already has
     /// `count_max` inputs.
     pub(super) fn try_push(&self, input: T, count_max: usize) -> Result<(), T> {
@@ -49,9 +69,7 @@ impl<T> Queue<T> {
         if waiting.is_closed || waiting.inputs.len() >= count_max {
             return Err(input);
         }
-        let bytes = (self.bytes_of)(&input);
-        waiting.bytes += bytes;
-        waiting.inputs.push_back((bytes, input));
+        waiting.push((self.bytes_of)(&input), input);
         drop(waiting);
         self.notify.notify_one();
         Ok(())
@@ -137,12 +155,12 @@ impl<T> Queue<T> {
 
 /// Queues of the state workers.
 #[derive(Debug, Clone)]
-pub(crate) struct StateQueue(pub(super) [Arc<Queue<StateInput>>; STATE_THREADS]);
+pub(crate) struct StateQueue(pub(super) Vec<Arc<Queue<StateInput>>>);
 
 impl StateQueue {
     /// Adds an input after the other inputs of its replica. Never blocks.
     pub(crate) fn push(&self, input: StateInput) {
-        self.0[worker_of(input.key())].push(input);
+        self.0[worker_of(input.key(), self.0.len())].push(input);
     }
 
     /// Returns the size of the waiting inputs of the worker that has most, in bytes. From
@@ -152,9 +170,10 @@ impl StateQueue {
     }
 }
 
-/// Returns the index of the state worker of a replica.
-pub(super) fn worker_of(key: ReplicaKey) -> usize {
-    usize::try_from(key.uid.0 % STATE_THREADS as u64).unwrap_or(0)
+/// Returns the index of the state worker of a replica. As with shards, it follows from the partition, so that each
+/// worker serves one shard.
+pub(super) fn worker_of(key: ReplicaKey, worker_count: usize) -> usize {
+    key.partition.index() % worker_count
 }
 
 #[cfg(test)]

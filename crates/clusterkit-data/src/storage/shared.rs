@@ -19,13 +19,14 @@ use super::snapshot::Received;
 use super::tails::Tails;
 use super::{EventSink, StorageError, StorageEvent};
 use crate::metrics::LogMetrics;
+use crate::shards::Striped;
 
 /// State that the workers share.
 ///
 /// Invariants:
 /// - a batch is applied, and a state replaced or deleted, only while the replica's slot is locked;
 /// - a damaged replica stays damaged until it is removed, and is reported once;
-/// - no event is reported, and the store is not called, while the table is locked.
+/// - no event is reported, and the store is not called, while a table is locked.
 pub(crate) struct Shared {
     pub(super) store: Arc<dyn StateStore>,
     emit: EventSink,
@@ -35,6 +36,7 @@ pub(crate) struct Shared {
     pub(super) tails: Arc<Tails>,
     pub(super) disk: Arc<DiskGauge>,
     table: Mutex<Table>,
+    replicas: Striped<ReplicaTable>,
     /// The last field, so that everything is closed before the directory is unlocked.
     _guard: DirectoryGuard,
 }
@@ -56,10 +58,15 @@ impl DirectoryGuard {
 #[derive(Debug, Default)]
 struct Table {
     keys: BTreeMap<ReplicaUid, ReplicaKey>,
-    damaged: BTreeSet<ReplicaKey>,
-    slots: BTreeMap<ReplicaKey, Arc<Mutex<Slot>>>,
     received: BTreeMap<(ReplicaKey, u64), Received>,
     damages: Vec<Damage>,
+}
+
+/// What every command and every query looks up.
+#[derive(Debug, Default)]
+struct ReplicaTable {
+    damaged: BTreeSet<ReplicaKey>,
+    slots: BTreeMap<ReplicaKey, Arc<Mutex<Slot>>>,
 }
 
 /// What was applied to a state. `None` before the state is first used.
@@ -82,7 +89,11 @@ impl Shared {
         damages: Vec<Damage>,
     ) -> Self {
         let keys = keys.into_iter().map(|key| (key.uid, key)).collect();
-        let table = Table { keys, damaged, damages, ..Table::default() };
+        let table = Table { keys, damages, ..Table::default() };
+        let replicas = Striped::<ReplicaTable>::default();
+        for key in damaged {
+            replicas.lock(key.partition).damaged.insert(key);
+        }
         Self {
             store,
             emit,
@@ -91,6 +102,7 @@ impl Shared {
             tails: Arc::default(),
             disk: Arc::new(disk),
             table: Mutex::new(table),
+            replicas,
             _guard: guard,
         }
     }
@@ -116,7 +128,7 @@ impl Shared {
     pub(super) fn fail(&self, reason: StorageError) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             error!(error = &reason as &dyn std::error::Error, "the storage of this node has failed");
-            self.emit(StorageEvent::Failed(reason));
+            self.emit(StorageEvent::Failed(Arc::new(reason)));
         }
     }
 
@@ -133,8 +145,10 @@ impl Shared {
     pub(super) fn forget(&self, key: ReplicaKey) {
         let mut table = lock(&self.table);
         table.keys.remove(&key.uid);
-        table.damaged.remove(&key);
-        table.slots.remove(&key);
+        let mut replicas = self.replicas.lock(key.partition);
+        replicas.damaged.remove(&key);
+        replicas.slots.remove(&key);
+        drop(replicas);
         let dropped: Vec<_> = table.received.extract_if((key, 0)..=(key, u64::MAX), |_, _| true).collect();
         drop(table);
         drop(dropped);
@@ -146,16 +160,16 @@ impl Shared {
 
     /// Returns the slot of a replica. It must be locked to change the replica's state.
     pub(super) fn slot(&self, key: ReplicaKey) -> Arc<Mutex<Slot>> {
-        Arc::clone(lock(&self.table).slots.entry(key).or_default())
+        Arc::clone(self.replicas.lock(key.partition).slots.entry(key).or_default())
     }
 
     pub(super) fn is_damaged(&self, key: ReplicaKey) -> bool {
-        lock(&self.table).damaged.contains(&key)
+        self.replicas.lock(key.partition).damaged.contains(&key)
     }
 
     /// Marks a replica as damaged and emits an event. The replica is not served any more.
     pub(super) fn damage(&self, key: ReplicaKey, cause: &(dyn std::error::Error + 'static)) {
-        let is_new = lock(&self.table).damaged.insert(key);
+        let is_new = self.replicas.lock(key.partition).damaged.insert(key);
         if is_new {
             error!(partition = %key.partition, uid = key.uid.0, error = cause, "a replica is damaged");
             self.emit(StorageEvent::Damaged { key });

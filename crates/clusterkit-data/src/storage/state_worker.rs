@@ -1,15 +1,19 @@
 //! Applies records to states.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit_core::replica::{Operation, Record, ReplicaKey, SessionConfig, SessionDecision};
-use clusterkit_storage::state_store::{self, StateError};
+use clusterkit_core::replica::{
+    Operation, Record, ReplicaKey, SessionConfig, SessionDecision, SessionRequest,
+};
+use clusterkit_storage::state_store::{self, Change, StateError};
 
 use super::codec::{UnknownFormat, decode_outcome, encode_outcome};
-use super::limits::{PART_BYTES, PART_CHANGES, SPACE_RETRY};
+use super::limits::{DIRECT_APPLY_BYTES_MAX, PART_BYTES, PART_CHANGES, SPACE_RETRY};
+use super::memory_view::MemoryView;
 use super::rows::{Applied, session_changes};
 use super::shared::{Loaded, Shared, lock, state_of};
 use super::{ApplyResult, StorageError, StorageEvent};
@@ -19,16 +23,8 @@ use crate::machine::{LogEntry as Command, StateMachine, Transaction, View};
 /// An input of a state worker.
 #[derive(Debug)]
 pub(crate) enum StateInput {
-    /// Applies records. They must be committed, and durable in the log.
-    Apply {
-        /// Replica of the state.
-        key: ReplicaKey,
-        /// Offset of the first record. If it is not the next offset of the state, a snapshot was installed in
-        /// between, and nothing is done.
-        first: u64,
-        /// The records.
-        records: Vec<Record>,
-    },
+    /// Applies records.
+    Apply(Batch),
     /// Deletes a state.
     Remove {
         /// Replica of the state.
@@ -40,14 +36,14 @@ impl StateInput {
     /// Returns the replica of the input.
     pub(super) fn key(&self) -> ReplicaKey {
         match self {
-            Self::Apply { key, .. } | Self::Remove { key } => *key,
+            Self::Apply(Batch { key, .. }) | Self::Remove { key } => *key,
         }
     }
 
     /// Returns the size of the input while it waits in the queue, in bytes.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Apply { records, .. } => records.iter().map(Record::bytes).sum(),
+            Self::Apply(batch) => batch.bytes(),
             Self::Remove { .. } => 0,
         }
     }
@@ -71,17 +67,36 @@ enum ApplyFailure {
     Row(UnknownFormat),
 }
 
-/// Records that are to be applied.
-struct Batch {
-    key: ReplicaKey,
+/// Records that are to be applied. They must be committed, and durable in the log.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(crate) key: ReplicaKey,
+    /// Offset of the first record. If the state doesn't continue there, a snapshot was installed in between, and
+    /// nothing is done.
     first: u64,
     records: Vec<Record>,
     /// Results of the records that are already in the state.
     outcome: Outcome,
 }
 
+impl Batch {
+    pub(crate) fn new(key: ReplicaKey, first: u64, records: Vec<Record>) -> Self {
+        Self { key, first, records, outcome: Outcome::default() }
+    }
+
+    fn bytes(&self) -> usize {
+        self.records.iter().map(Record::bytes).sum()
+    }
+
+    /// Returns the event that reports the batch as applied.
+    fn into_event(self) -> StorageEvent {
+        let Self { key, first, records, outcome: Outcome { results, events } } = self;
+        StorageEvent::Applied { key, first, end: first + records.len() as u64, results, events }
+    }
+}
+
 /// Results of applied records.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Outcome {
     results: Vec<(u64, ApplyResult)>,
     events: Vec<(u64, Bytes)>,
@@ -102,6 +117,8 @@ struct Part<'a> {
     before: Applied,
     /// Size of the responses, in bytes.
     response_bytes: usize,
+    /// Results of the records. They become valid once the part is written.
+    outcome: Outcome,
 }
 
 impl StateWorker {
@@ -114,9 +131,7 @@ impl StateWorker {
         let was_stalled = !self.waiting.is_empty();
         for input in inputs {
             match input {
-                StateInput::Apply { key, first, records } => {
-                    self.waiting.push_back(Batch { key, first, records, outcome: Outcome::default() });
-                }
+                StateInput::Apply(batch) => self.waiting.push_back(batch),
                 StateInput::Remove { key } => {
                     self.waiting.retain(|batch| batch.key != key);
                     self.remove(key);
@@ -151,13 +166,10 @@ impl StateWorker {
         }
         let next = batch.first + batch.outcome.results.len() as u64;
         let loaded = self.shared.load(key, &mut slot).filter(|loaded| loaded.applied.end == next)?;
-        let applied = self.apply_records(loaded, &mut batch);
-        let end = loaded.applied.end;
-        match applied {
+        match self.apply_records(loaded, &mut batch) {
             Ok(()) => {
                 drop(slot);
-                let Batch { first, outcome: Outcome { results, events }, .. } = batch;
-                self.shared.emit(StorageEvent::Applied { key, first, end, results, events });
+                self.shared.emit(batch.into_event());
                 None
             }
             Err(failure) => {
@@ -186,33 +198,20 @@ impl StateWorker {
     fn apply_records(&self, loaded: &mut Loaded, batch: &mut Batch) -> Result<(), ApplyFailure> {
         let Batch { key, records, outcome, .. } = batch;
         let (key, done) = (*key, outcome.results.len());
-        // Results of the records in the current part. They become valid once the part is written.
-        let mut of_part = Outcome::default();
-        let mut part = self.part(key, loaded);
+        let view = View::new(&*self.shared.store, state_of(key));
+        let mut part = Part::new(view, loaded);
         for record in &records[done..] {
-            let offset = loaded.applied.end;
             let result = self.apply_record(key, loaded, record, &mut part)?;
-            of_part.results.push((offset, result));
-            of_part.events.extend(part.transaction.take_events().into_iter().map(|event| (offset, event)));
-            loaded.applied.epochs.note(record.epoch, offset);
-            loaded.applied.time = loaded.applied.time.max(record.time);
-            loaded.applied.end += 1;
+            part.end_record(loaded, record, result);
             if part.is_full(loaded) {
-                self.write(key, loaded, part)?;
-                outcome.append(&mut of_part);
-                part = self.part(key, loaded);
+                self.write(key, loaded, part, outcome)?;
+                part = Part::new(view, loaded);
             }
         }
         if part.before.end < loaded.applied.end {
-            self.write(key, loaded, part)?;
+            self.write(key, loaded, part, outcome)?;
         }
-        outcome.append(&mut of_part);
         Ok(())
-    }
-
-    fn part(&self, key: ReplicaKey, loaded: &Loaded) -> Part<'_> {
-        let view = View::new(&*self.shared.store, state_of(key));
-        Part { transaction: Transaction::new(view), before: loaded.applied.clone(), response_bytes: 0 }
     }
 
     fn apply_record(
@@ -231,23 +230,40 @@ impl StateWorker {
         let command = Command::new(key.partition, (record.epoch, offset), record.time, payload);
         let response = self.machine.apply(&command, &mut part.transaction);
         let response = response.map_err(|error| ApplyFailure::Apply(error.into()))?;
+        Ok(self.end_command(loaded, part, *request, response))
+    }
+
+    /// Checks the limits of a command that the state machine has applied, and keeps its response in the session.
+    fn end_command(
+        &self,
+        loaded: &mut Loaded,
+        part: &mut Part<'_>,
+        request: Option<SessionRequest>,
+        response: Bytes,
+    ) -> ApplyResult {
         let outcome = part.transaction.end_command(&response).map(|()| response);
         if let Some(request) = request {
             // A refusal is kept like a response, so that a late copy of a refused command doesn't take
             // effect.
             let kept = encode_outcome(&outcome);
             part.response_bytes += kept.len();
-            loaded.sessions.note_answer(&self.sessions, *request, kept);
+            loaded.sessions.note_answer(&self.sessions, request, kept);
         }
-        Ok(outcome.map(|response| (response, false)).map_err(WriteError::EffectTooLarge))
+        outcome.map(|response| (response, false)).map_err(WriteError::EffectTooLarge)
     }
 
-    /// Writes a part to the store, with the library's own rows.
-    fn write(&self, key: ReplicaKey, loaded: &mut Loaded, part: Part<'_>) -> Result<(), ApplyFailure> {
-        let mut changes = part.transaction.into_changes();
-        changes.extend(loaded.applied.changes_since(&part.before));
-        changes.extend(session_changes(loaded.sessions.take_changes()));
-        self.shared.store.apply(state_of(key), &changes, loaded.applied.end).map_err(ApplyFailure::Apply)
+    /// Writes a part to the store, and adds its results to `outcome`.
+    fn write(
+        &self,
+        key: ReplicaKey,
+        loaded: &mut Loaded,
+        part: Part<'_>,
+        outcome: &mut Outcome,
+    ) -> Result<(), ApplyFailure> {
+        let (changes, mut of_part) = part.finish(loaded);
+        self.shared.store.apply(state_of(key), &changes, loaded.applied.end).map_err(ApplyFailure::Apply)?;
+        outcome.append(&mut of_part);
+        Ok(())
     }
 
     fn remove(&self, key: ReplicaKey) {
@@ -266,7 +282,108 @@ impl StateWorker {
     }
 }
 
-impl Part<'_> {
+// Applying in the task of the caller.
+impl StateWorker {
+    /// Applies a small batch of [quick](StateMachine::is_quick) commands at once, as far as they read only what is in
+    /// memory. Reads and writes no file. Returns the event of the complete batch, or the batch for a thread to finish.
+    pub(crate) fn apply_in_memory(&self, mut batch: Batch) -> Result<StorageEvent, Batch> {
+        let is_quick = |record: &Record| match &record.entry {
+            Operation::Write { payload, .. } => self.machine.is_quick(payload),
+            Operation::NoOp | Operation::OpenSession => false,
+        };
+        let applied = catch_unwind(AssertUnwindSafe(|| {
+            let is_suited = batch.bytes() <= DIRECT_APPLY_BYTES_MAX && batch.records.iter().all(is_quick);
+            is_suited.then(|| self.try_records(&batch))?
+        }));
+        match applied {
+            Ok(outcome) => batch.outcome = outcome.unwrap_or_default(),
+            Err(_) => self.shared.fail(StorageError::Panicked),
+        }
+        if batch.outcome.results.len() == batch.records.len() { Ok(batch.into_event()) } else { Err(batch) }
+    }
+
+    /// Applies the first records of a batch, and returns their results.
+    fn try_records(&self, batch: &Batch) -> Option<Outcome> {
+        let key = batch.key;
+        let slot = self.shared.slot(key);
+        let mut slot = slot.try_lock().ok()?;
+        if self.shared.has_failed() || self.shared.is_damaged(key) {
+            return None;
+        }
+        // Taken out, so that it is read again if the store doesn't get the changes.
+        let mut loaded = slot.take_if(|loaded| loaded.applied.end == batch.first)?;
+        let mut outcome = None;
+        let written = self.shared.store.apply_in_memory(state_of(key), &mut |state| {
+            let state = MemoryView::new(state);
+            let mut part = Part::new(View::of(Some(&state)), &loaded);
+            for record in &batch.records {
+                let Some(result) = self.try_record(key, &mut loaded, record, &mut part, &state) else {
+                    break;
+                };
+                part.end_record(&mut loaded, record, result);
+                if part.is_full(&loaded) {
+                    break;
+                }
+            }
+            let (changes, of_part) = part.finish(&mut loaded);
+            outcome = Some(of_part);
+            (loaded.applied.end > batch.first).then_some((changes, loaded.applied.end))
+        });
+        // A thread runs into the same error, and handles it.
+        written.ok()?;
+        *slot = Some(loaded);
+        outcome
+    }
+
+    /// Applies a new command that reads only what is in memory. Otherwise changes nothing. Sessions can't be rolled
+    /// back, so they learn of the record only after the state machine has succeeded.
+    fn try_record(
+        &self,
+        key: ReplicaKey,
+        loaded: &mut Loaded,
+        record: &Record,
+        part: &mut Part<'_>,
+        state: &MemoryView<'_>,
+    ) -> Option<ApplyResult> {
+        let Operation::Write { request, payload } = &record.entry else { return None };
+        if !loaded.sessions.will_apply(&self.sessions, record) {
+            return None;
+        }
+        let offset = loaded.applied.end;
+        let command = Command::new(key.partition, (record.epoch, offset), record.time, payload);
+        let Some(response) = state.attempt(|| self.machine.apply(&command, &mut part.transaction)) else {
+            part.transaction.rollback();
+            return None;
+        };
+        assert_eq!(loaded.sessions.decide(&self.sessions, offset, record), SessionDecision::Apply);
+        Some(self.end_command(loaded, part, *request, response))
+    }
+}
+
+impl<'a> Part<'a> {
+    fn new(view: View<'a>, loaded: &Loaded) -> Self {
+        let (transaction, before) = (Transaction::new(view), loaded.applied.clone());
+        Self { transaction, before, response_bytes: 0, outcome: Outcome::default() }
+    }
+
+    /// Notes that the next record was applied.
+    fn end_record(&mut self, loaded: &mut Loaded, record: &Record, result: ApplyResult) {
+        let offset = loaded.applied.end;
+        self.outcome.results.push((offset, result));
+        self.outcome.events.extend(self.transaction.take_events().into_iter().map(|event| (offset, event)));
+        loaded.applied.epochs.note(record.epoch, offset);
+        loaded.applied.time = loaded.applied.time.max(record.time);
+        loaded.applied.end += 1;
+    }
+
+    /// Returns the changes for the store, with the library's own rows, and the results of the records.
+    fn finish(self, loaded: &mut Loaded) -> (Vec<Change>, Outcome) {
+        let mut changes = self.transaction.into_changes();
+        changes.extend(loaded.applied.changes_since(&self.before));
+        changes.extend(session_changes(loaded.sessions.take_changes()));
+        (changes, self.outcome)
+    }
+
     fn is_full(&self, loaded: &Loaded) -> bool {
         let count = self.transaction.count() + loaded.sessions.changed_count();
         self.transaction.bytes() + self.response_bytes >= PART_BYTES || count >= PART_CHANGES

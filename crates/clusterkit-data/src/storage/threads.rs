@@ -28,6 +28,8 @@ pub(crate) struct StorageHandles {
     pub(crate) log: Arc<Queue<LogInput>>,
     /// Queues of the state workers.
     pub(crate) states: StateQueue,
+    /// Applies records without a queue.
+    pub(crate) state_worker: Arc<StateWorker>,
     /// Queue of the workers that answer queries.
     pub(crate) query_queue: Arc<Queue<QueuedQuery>>,
     /// Answers queries without a queue.
@@ -63,10 +65,12 @@ struct TaskQueues {
 
 impl Running {
     pub(super) fn start(workers: Workers, io: &IoMode) -> io::Result<Self> {
-        let Workers { log, states, query_worker, maintenance, snapshots, shared, closed } = workers;
+        let Workers { log, states, state_worker, query_worker, maintenance, snapshots, shared, closed } =
+            workers;
         let handles = StorageHandles {
             log: Queue::new(LogInput::bytes),
-            states: StateQueue(std::array::from_fn(|_| Queue::new(StateInput::bytes))),
+            states: StateQueue(states.iter().map(|_| Queue::new(StateInput::bytes)).collect()),
+            state_worker,
             query_queue: Queue::new(|queued: &QueuedQuery| queued.query.len()),
             query_worker,
             snapshots,

@@ -107,7 +107,7 @@ impl World {
 
     /// Handles the registration of a node.
     pub(super) fn register(&mut self, node: usize, run: u64) {
-        if !self.nodes[node].runs(run) || self.nodes[node].replicas().is_some() {
+        if !self.nodes[node].runs(run) || self.nodes[node].is_registered() {
             return;
         }
         self.after(REGISTER_PAUSE, Event::Register { node, run });
@@ -148,7 +148,7 @@ impl World {
     pub(super) fn publish_again(&mut self) {
         self.after(PUBLISH_PAUSE, Event::Publish);
         for node in 0..self.nodes.len() {
-            let known = self.nodes[node].replicas().map(|replicas| replicas.topology().version);
+            let known = self.nodes[node].shards().iter().map(|replicas| replicas.topology().version).min();
             if known.is_some_and(|known| known < self.control.topology.version) {
                 self.show_topology(node);
             }
@@ -165,7 +165,7 @@ impl World {
         for key in keys {
             let is_known = self.status(node, key.partition).is_some_and(|status| status.damaged);
             if !is_known && (self.are_faults_stopped || self.chance.permille(300)) {
-                self.act(node, Some(key.partition), |replicas, now, wall_ms| {
+                self.act(node, key.partition, |replicas, now, wall_ms| {
                     replicas.handle_damage(now, wall_ms, key);
                 });
             }
@@ -186,16 +186,21 @@ impl World {
         self.propose_commands(vec![Command::ReplaceReplica { partition, version, node, incarnation }]);
     }
 
+    /// Sends the current topology to a node. Each of its shards gets it at another time.
     pub(super) fn show_topology(&mut self, node: usize) {
-        if self.nodes[node].replicas().is_none() {
-            return;
+        // The first partitions belong to different shards.
+        for partition in (0..self.nodes[node].shards().len() as u32).map(PartitionId) {
+            self.show_topology_to_shard(node, partition);
         }
+    }
+
+    fn show_topology_to_shard(&mut self, node: usize, partition: PartitionId) {
         let lag_max = if self.chance_of_lag() { 400 } else { 8 };
         let lag = self.chance.millis(0, lag_max);
         for delay in self.network.arrivals(&mut self.chance, self.now, (CONTROL, node)).into_iter().flatten()
         {
             let topology = Arc::clone(&self.control.topology);
-            self.after(delay + lag, Event::Topology { node, topology });
+            self.after(delay + lag, Event::Topology { node, partition, topology });
         }
     }
 

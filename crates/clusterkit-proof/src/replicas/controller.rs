@@ -122,7 +122,7 @@ impl World {
         let (now, loss) = (self.now, self.network.loss_permille);
         for node in 0..self.nodes.len() {
             let state = &self.nodes[node];
-            let beats = state.replicas().is_some() && state.paused_until <= now;
+            let beats = state.is_registered() && state.paused_until <= now;
             if beats && self.network.is_open(now, node, CONTROL) && !self.chance.permille(loss) {
                 self.controller.heard[node] = now;
             }
@@ -222,7 +222,7 @@ impl World {
 
     /// A node reports its log position, once it knows that the epoch has ended.
     pub(super) fn tell_position(&mut self, node: usize, term: u64, partition: PartitionId, epoch: Epoch) {
-        let Some(replicas) = self.nodes[node].replicas() else { return };
+        let Some(replicas) = self.nodes[node].replicas(partition) else { return };
         let known = replicas.topology().partition(partition).map(|record| record.epoch);
         let position = replicas.position(partition);
         let incarnation =

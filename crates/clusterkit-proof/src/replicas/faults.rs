@@ -376,7 +376,7 @@ impl World {
         let partition = PartitionId(self.chance.below(u64::from(self.settings.partitions)) as u32);
         let record = self.control.topology.partition(partition);
         if let Some(leader) = record.and_then(|record| record.leader.as_ref()).map(super::node::index) {
-            self.act(leader, Some(partition), |replicas, now, wall_ms| {
+            self.act(leader, partition, |replicas, now, wall_ms| {
                 replicas.resign(now, wall_ms, partition);
             });
         }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use clusterkit_core::control::Registration;
 use clusterkit_core::id::{BootId, Incarnation, NodeId, PartitionId, ReplicaUid, StoreId};
 use clusterkit_core::replica::{
-    LogChangeId, ReadId, ReadLease, RecoveredReplica, ReplicaKey, Replicas, RequestId,
+    LogChangeId, ReadId, ReadLease, RecoveredReplica, ReplicaKey, Replicas, RequestId, Shard,
 };
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Partition;
@@ -54,8 +54,8 @@ pub(super) struct Process {
     /// True if acknowledged writes may be missing (rule R3).
     is_doubtful: bool,
     pub(super) incarnation: Incarnation,
-    /// The replicas; `None` until the process has registered.
-    pub(super) replicas: Option<Replicas>,
+    /// The replicas of each shard; empty until the process has registered.
+    pub(super) shards: Vec<Replicas>,
     pub(super) machines: BTreeMap<ReplicaKey, RegisterMachine>,
     /// Snapshots that were received and not installed yet.
     pub(super) packages: BTreeMap<ReplicaKey, Rc<Snapshot>>,
@@ -68,6 +68,13 @@ pub(super) struct Process {
     pub(super) armed: Option<Instant>,
     pub(super) refreshes_until: Instant,
     pub(super) seen: BTreeMap<PartitionId, LastReplicaState>,
+}
+
+impl Process {
+    /// Returns the replicas of the shard that has a partition.
+    pub(super) fn replicas_mut(&mut self, partition: PartitionId) -> Option<&mut Replicas> {
+        self.shards.iter_mut().find(|replicas| replicas.shard().contains(partition))
+    }
 }
 
 pub(super) fn name(index: usize) -> NodeId {
@@ -108,12 +115,25 @@ impl Node {
         self.process.as_ref().is_some_and(|process| process.run == run)
     }
 
-    pub(super) fn replicas(&self) -> Option<&Replicas> {
-        self.process.as_ref()?.replicas.as_ref()
+    pub(super) fn is_registered(&self) -> bool {
+        !self.shards().is_empty()
     }
 
-    pub(super) fn replicas_mut(&mut self) -> Option<&mut Replicas> {
-        self.process.as_mut()?.replicas.as_mut()
+    pub(super) fn shards(&self) -> &[Replicas] {
+        self.process.as_ref().map_or(&[], |process| &process.shards)
+    }
+
+    pub(super) fn shards_mut(&mut self) -> &mut [Replicas] {
+        self.process.as_mut().map_or(&mut [], |process| &mut process.shards)
+    }
+
+    /// Returns the replicas of the shard that has a partition.
+    pub(super) fn replicas(&self, partition: PartitionId) -> Option<&Replicas> {
+        self.shards().iter().find(|replicas| replicas.shard().contains(partition))
+    }
+
+    pub(super) fn replicas_mut(&mut self, partition: PartitionId) -> Option<&mut Replicas> {
+        self.process.as_mut()?.replicas_mut(partition)
     }
 
     pub(super) fn registration(&self, index: usize) -> Registration {
@@ -144,7 +164,7 @@ impl Process {
             damaged: BTreeMap::new(),
             is_doubtful: false,
             incarnation: Incarnation(1),
-            replicas: None,
+            shards: Vec::new(),
             machines: BTreeMap::new(),
             packages: BTreeMap::new(),
             installing: BTreeMap::new(),
@@ -205,7 +225,7 @@ impl World {
     /// Handles the response to a registration, which contains the incarnation.
     pub(super) fn registered(&mut self, index: usize, run: u64, incarnation: Incarnation) {
         let node = &mut self.nodes[index];
-        if !node.runs(run) || node.replicas().is_some() {
+        if !node.runs(run) || node.is_registered() {
             return;
         }
         self.begin_run(index, incarnation);
@@ -216,6 +236,7 @@ impl World {
 
     fn begin_run(&mut self, index: usize, incarnation: Incarnation) {
         let config = self.settings.config.clone();
+        let shard_count = self.chance.pick(&[1, 1, 2, 4]).unwrap_or(1);
         let node = &mut self.nodes[index];
         let keys: Vec<_> = node.disk.stores().map(|(key, _)| *key).collect();
         keys.into_iter().for_each(|key| node.note_durable(key));
@@ -228,8 +249,16 @@ impl World {
                 .insert(*key, RecoveredReplica { damaged: store.damaged && is_known, ..store.recovered() });
             process.machines.insert(*key, RegisterMachine::clone(&store.checkpoint));
         }
-        let name = node.name.clone();
-        process.replicas = Some(Replicas::new(config, name, incarnation, process.started_at, recovered));
+        let whole = || {
+            Replicas::new(
+                config.clone(),
+                node.name.clone(),
+                incarnation,
+                process.started_at,
+                recovered.clone(),
+            )
+        };
+        process.shards = Shard::all(shard_count).map(|shard| whole().for_shard(shard)).collect();
     }
 
     /// Ends the process, which loses its memory. The first `kept` unsynced changes of the disk survive.

@@ -47,7 +47,7 @@ pub(super) struct Evaluated {
 impl World {
     /// Handles a client's request.
     pub(super) fn serve(&mut self, node: usize, request: Request) {
-        if self.nodes[node].replicas().is_none() {
+        if !self.nodes[node].is_registered() {
             return self.answer_later(node, &request, Outcome::Refused { leader: None });
         }
         match request.asked.clone() {
@@ -81,16 +81,14 @@ impl World {
         session: clusterkit_core::replica::SessionRequest,
     ) -> Option<u64> {
         let process = self.nodes[node].process.as_ref()?;
-        let key =
-            process.replicas.as_ref()?.status(self.nodes[node].clock.local(self.now), request.partition)?;
-        process.machines.get(&key.key)?.answer(session)
+        process.machines.get(&self.status(node, request.partition)?.key)?.answer(session)
     }
 
     fn propose(&mut self, node: usize, request: Request, (entry, ack): (Operation, Ack)) {
         let (local, wall_ms) = self.clocks(node);
         let partition = request.partition;
         let Some(process) = self.nodes[node].process.as_mut() else { return };
-        let Some(replicas) = process.replicas.as_mut() else { return };
+        let Some(replicas) = process.replicas_mut(partition) else { return };
         match replicas.propose(local, partition, Write { entry, ack, wall_ms }) {
             Ok(id) => drop(process.requests.insert(id, request)),
             Err(error) => {
@@ -117,7 +115,7 @@ impl World {
         let partition = request.partition;
         let committed = self.ghosts[partition.index()].end();
         let Some(process) = self.nodes[node].process.as_mut() else { return };
-        let Some(replicas) = process.replicas.as_mut() else { return };
+        let Some(replicas) = process.replicas_mut(partition) else { return };
         match replicas.read(local, wall_ms, partition, consistency, local + READ_TIME) {
             Ok(id) => drop(process.reads.insert(id, Reading { request, committed })),
             Err(error) => {
@@ -157,11 +155,12 @@ impl World {
     }
 
     pub(super) fn finish(&mut self, node: usize, run: u64, read: ReadId, evaluated: &Evaluated) {
-        if !self.nodes[node].runs(run) {
-            return;
-        }
-        let outcome = self
-            .act(node, None, |replicas, now, wall_ms| replicas.finish_read(now, wall_ms, read, LogTime(0)));
+        let process = self.nodes[node].process.as_ref().filter(|process| process.run == run);
+        let Some(reading) = process.and_then(|process| process.reads.get(&read)) else { return };
+        let partition = reading.request.partition;
+        let outcome = self.act(node, partition, |replicas, now, wall_ms| {
+            replicas.finish_read(now, wall_ms, read, LogTime(0))
+        });
         let Some(ReadOutcome::Done(_)) = outcome else { return };
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let Some(reading) = process.reads.remove(&read) else { return };
@@ -274,6 +273,6 @@ impl World {
         partition: clusterkit_core::id::PartitionId,
     ) -> Option<clusterkit_core::replica::ReplicaStatus> {
         let local: Instant = self.nodes[node].clock.local(self.now);
-        self.nodes[node].replicas()?.status(local, partition)
+        self.nodes[node].replicas(partition)?.status(local, partition)
     }
 }

@@ -28,26 +28,33 @@ const REFRESH_PAUSE: Duration = Duration::from_millis(20);
 
 // Events.
 impl World {
-    /// Passes an event to the replicas of a node, executes the resulting actions, and checks the
-    /// invariants. `touched` is the affected partition, if it is a single one.
+    /// Passes an event about a partition to its shard of a node, executes the resulting actions, and checks
+    /// the invariants.
     pub(super) fn act<T>(
         &mut self,
         node: usize,
-        touched: Option<PartitionId>,
+        partition: PartitionId,
         act: impl FnOnce(&mut Replicas, Instant, u64) -> T,
     ) -> Option<T> {
-        let now = self.now;
-        let clock = &self.nodes[node].clock;
-        let (local, wall_ms) = (clock.local(now), clock.wall_ms(now));
-        let answer = act(self.nodes[node].replicas_mut()?, local, wall_ms);
-        self.run_actions(node, touched);
+        let (local, wall_ms) = self.clocks(node);
+        let answer = act(self.nodes[node].replicas_mut(partition)?, local, wall_ms);
+        self.run_actions(node, Some(partition));
         Some(answer)
+    }
+
+    /// Passes an event to all shards of a node, and continues like [`act`](Self::act).
+    fn act_on_all(&mut self, node: usize, mut act: impl FnMut(&mut Replicas, Instant, u64)) {
+        if self.nodes[node].is_registered() {
+            let (local, wall_ms) = self.clocks(node);
+            self.nodes[node].shards_mut().iter_mut().for_each(|replicas| act(replicas, local, wall_ms));
+            self.run_actions(node, None);
+        }
     }
 
     /// Executes all pending actions of a node's replicas.
     pub(super) fn run_actions(&mut self, node: usize, touched: Option<PartitionId>) {
         let mut count = 0;
-        while let Some(action) = self.nodes[node].replicas_mut().and_then(Replicas::poll_action) {
+        while let Some(action) = self.nodes[node].shards_mut().iter_mut().find_map(Replicas::poll_action) {
             self.carry_out(node, action);
             count += 1;
             if count > ACTIONS_AT_ONCE_MAX {
@@ -62,7 +69,9 @@ impl World {
 
     fn arm(&mut self, node: usize) {
         let now = self.now;
-        let Some(due) = self.nodes[node].replicas().and_then(Replicas::poll_timeout) else { return };
+        let Some(due) = self.nodes[node].shards().iter().filter_map(Replicas::poll_timeout).min() else {
+            return;
+        };
         let is_late = !self.are_faults_stopped && self.chance.permille(self.settings.slow_work / 4);
         let jitter = if is_late { self.timer_delay() } else { self.chance.micros(0, 2_000) };
         let node_state = &mut self.nodes[node];
@@ -87,23 +96,27 @@ impl World {
         };
         if process.armed == Some(at) {
             process.armed = None;
-            let is_due = self.act(node, None, |replicas, now, wall_ms| {
+            let mut is_due = false;
+            self.act_on_all(node, |replicas, now, wall_ms| {
                 replicas.handle_timeout(now, wall_ms);
-                replicas.poll_timeout().is_some_and(|due| due <= now)
+                is_due |= replicas.poll_timeout().is_some_and(|due| due <= now);
             });
-            if is_due == Some(true) {
+            if is_due {
                 self.violate("work terminates", None, || format!("n{node} requests a timer in the past"));
             }
         }
     }
 
-    pub(super) fn see_topology(&mut self, node: usize, topology: &Arc<Topology>) {
-        let version = topology.version;
-        let before = self.nodes[node].replicas().map(|replicas| replicas.topology().version);
-        self.act(node, None, |replicas, now, wall_ms| replicas.handle_topology(now, wall_ms, topology));
-        let after = self.nodes[node].replicas().map(|replicas| replicas.topology().version);
+    /// Shows a topology to the shard of a node that has `partition`.
+    pub(super) fn see_topology(&mut self, node: usize, partition: PartitionId, topology: &Arc<Topology>) {
+        let (local, wall_ms) = self.clocks(node);
+        let Some(replicas) = self.nodes[node].replicas_mut(partition) else { return };
+        let before = replicas.topology().version;
+        replicas.handle_topology(local, wall_ms, topology);
+        let (after, shard) = (replicas.topology().version, replicas.shard().index());
+        self.run_actions(node, None);
         if before != after {
-            self.tell(None, || format!("n{node} adopts topology {version}"));
+            self.tell(None, || format!("shard {shard} of n{node} adopts topology {after}"));
             self.check_adopted(node, before, after);
         }
     }
@@ -114,9 +127,16 @@ impl World {
         if self.trace.is_kept() {
             self.tell(partition, || format!("n{to} <- n{from} {message:?}"));
         }
-        self.act(to, partition, |replicas, now, wall_ms| {
-            replicas.handle_message(now, wall_ms, &sender, message);
-        });
+        match partition {
+            Some(partition) => {
+                self.act(to, partition, |replicas, now, wall_ms| {
+                    replicas.handle_message(now, wall_ms, &sender, message);
+                });
+            }
+            None => self.act_on_all(to, |replicas, now, wall_ms| {
+                replicas.handle_message(now, wall_ms, &sender, message.clone());
+            }),
+        }
     }
 
     pub(super) fn applied(
@@ -129,7 +149,7 @@ impl World {
         if self.nodes[node].runs(run)
             && let Some(end) = self.apply(node, key, first, &records)
         {
-            self.act(node, Some(key.partition), |replicas, now, wall_ms| {
+            self.act(node, key.partition, |replicas, now, wall_ms| {
                 replicas.handle_applied(now, wall_ms, key, end);
             });
         }
@@ -143,7 +163,7 @@ impl World {
         (token, first, records): (FetchToken, u64, Vec<Record>),
     ) {
         if self.nodes[node].runs(run) {
-            self.act(node, Some(key.partition), |replicas, now, wall_ms| {
+            self.act(node, key.partition, |replicas, now, wall_ms| {
                 replicas.handle_fetched(now, wall_ms, key, token, (first, records));
             });
         }
@@ -156,9 +176,8 @@ impl World {
         if let Some(process) = self.nodes[to].process.as_mut() {
             process.packages.insert(key, Rc::clone(package));
         }
-        let installs = self.act(to, Some(partition), |replicas, now, wall_ms| {
-            replicas.handle_snapshot(now, wall_ms, header)
-        });
+        let installs =
+            self.act(to, partition, |replicas, now, wall_ms| replicas.handle_snapshot(now, wall_ms, header));
         self.tell(Some(partition), || {
             format!("n{to} <- n{from} snapshot of {} records: installed {installs:?}", header.end)
         });
@@ -186,7 +205,7 @@ impl World {
     ) {
         if self.nodes[node].runs(run) {
             let name = self.nodes[to].name.clone();
-            self.act(node, Some(key.partition), |replicas, _, _| {
+            self.act(node, key.partition, |replicas, _, _| {
                 replicas.handle_snapshot_ended(key, &name, taken);
             });
         }
@@ -241,7 +260,7 @@ impl World {
 
     fn tell_applied(&mut self, node: usize, key: ReplicaKey, end: u64) {
         let (local, wall_ms) = self.clocks(node);
-        if let Some(replicas) = self.nodes[node].replicas_mut() {
+        if let Some(replicas) = self.nodes[node].replicas_mut(key.partition) {
             replicas.handle_applied(local, wall_ms, key, end);
         }
     }
@@ -415,7 +434,7 @@ impl World {
     fn package(&self, node: usize, key: ReplicaKey, to: &clusterkit_core::id::NodeId) -> Option<Snapshot> {
         let process = self.nodes[node].process.as_ref()?;
         let machine = process.machines.get(&key)?.clone();
-        let header = process.replicas.as_ref()?.snapshot_header(key, to, machine.applied)?;
+        let header = self.nodes[node].replicas(key.partition)?.snapshot_header(key, to, machine.applied)?;
         Some(self.nodes[node].disk.store(key)?.package(key, header, machine))
     }
 
@@ -465,7 +484,7 @@ impl World {
             if let Some(op) = change.op {
                 self.put_in_place(node, change.key, op);
             }
-            let Some(replicas) = self.nodes[node].replicas_mut() else { return };
+            let Some(replicas) = self.nodes[node].replicas_mut(change.key.partition) else { return };
             if let Some(op) = change.op {
                 replicas.handle_durable(local, wall_ms, change.key, op);
             }
@@ -506,7 +525,7 @@ impl World {
         let Some(store) = node.disk.store_mut(key) else { return };
         store.release(covered.saturating_sub(kept));
         let start = store.start();
-        if let Some(replicas) = node.replicas_mut() {
+        if let Some(replicas) = node.replicas_mut(key.partition) {
             replicas.handle_released(key, start);
         }
     }

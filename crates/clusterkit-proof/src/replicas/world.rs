@@ -147,6 +147,8 @@ pub(super) enum Event {
     },
     Topology {
         node: usize,
+        /// A partition of the shard that gets the topology.
+        partition: PartitionId,
         topology: Arc<Topology>,
     },
     Wish {
@@ -304,7 +306,7 @@ impl World {
             Event::Start(node) => self.start(node),
             Event::Synced { node, run } => self.synced(node, run),
             Event::Timer { node, run, at } => self.timer(node, run, at),
-            Event::Topology { node, topology } => self.see_topology(node, &topology),
+            Event::Topology { node, partition, topology } => self.see_topology(node, partition, &topology),
             Event::Wish { from, wish } => self.hear_wish(from, &wish),
         }
     }

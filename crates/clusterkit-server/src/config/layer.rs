@@ -42,6 +42,9 @@ pub(crate) struct Layer {
     /// Size of the memory cache that all partitions share [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) cache_size: Option<Size>,
+    /// Number of tasks that share the partitions of this node: 1, 2, 4, 8 or 16 [default: half of the cores]
+    #[arg(long, value_name = "N")]
+    pub(crate) shards: Option<usize>,
     /// Free disk space below which writes that add data are refused [default: 192MiB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) disk_reserve: Option<Size>,
@@ -187,7 +190,7 @@ impl Layer {
         }
         merged!(
             [
-                node_id http_addr grpc_addr listen advertise advertise_http data_dir cache_size disk_reserve
+                node_id http_addr grpc_addr listen advertise advertise_http data_dir cache_size shards disk_reserve
                 cluster_name cluster_id partitions replication_factor min_in_sync key_hash strategy zone weight role
                 no_data heartbeat dead_after gone_after rebalance_delay copy_rate join_timeout shutdown_delay grace
                 log_level log_format insecure

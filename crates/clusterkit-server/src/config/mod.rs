@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use clusterkit::ControllerConfig;
 use clusterkit::core::member;
+use clusterkit_data::SHARDS_MAX;
 
 pub(crate) use self::environment::{
     CONFIG as CONFIG_VARIABLE, URL as URL_VARIABLE, check as check_variables, names as variables,
@@ -101,6 +102,11 @@ impl Config {
             sources,
         };
         config.check_addresses()?;
+        if let Some(shards) =
+            config.settings.shards.filter(|count| !count.is_power_of_two() || *count > SHARDS_MAX)
+        {
+            return Err(ConfigError::Shards { shards });
+        }
         Ok(config)
     }
 
@@ -188,6 +194,9 @@ pub(crate) enum ConfigError {
     /// The id of the node is missing.
     #[error("missing node id; set --node-id, CK_NODE_ID, or node_id in the --config file")]
     NoNodeId,
+    /// The number of shards is not possible.
+    #[error("--shards must be 1, 2, 4, 8 or 16, not {shards}")]
+    Shards { shards: usize },
     /// The times of the failure detector contradict each other.
     #[error("--heartbeat and --dead-after contradict each other: {0}")]
     Times(#[from] member::InvalidConfig),

@@ -27,6 +27,15 @@ fn the_defaults_listen_only_on_this_machine() {
 }
 
 #[test]
+fn the_number_of_shards_must_be_a_small_power_of_two() {
+    let is_accepted = |shards| {
+        let options = Layer { node_id: Some("a".to_owned()), shards: Some(shards), ..Layer::default() };
+        !matches!(resolve(options, None, |_| None), Err(ConfigError::Shards { .. }))
+    };
+    assert_eq!([0, 1, 3, 4, 16, 32].map(is_accepted), [false, true, false, true, true, false]);
+}
+
+#[test]
 fn options_override_the_environment_which_overrides_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("node.toml");

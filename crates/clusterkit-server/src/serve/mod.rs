@@ -63,6 +63,7 @@ async fn serve(config: &Config, parent: &Parent) -> Result {
     let bytes = |Size(bytes): Size| bytes.get();
     let options = Options::new(PARTITIONS_DIR);
     let options = option(options, settings.cache_size.map(Size::in_memory), Options::cache_bytes);
+    let options = option(options, settings.shards, Options::shards);
     let options = option(options, settings.copy_rate.map(bytes), Options::copy_rate);
     let options = option(options, settings.disk_reserve.map(bytes), Options::disk_reserve);
     let data = Data::new(options, Services::new());

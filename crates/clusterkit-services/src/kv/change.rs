@@ -29,7 +29,7 @@ pub(super) struct Changes<'a, 's> {
 }
 
 /// The change of a namespace's stats.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Delta {
     keys: i64,
     value_bytes: i64,
@@ -78,7 +78,7 @@ impl<'a, 's> Changes<'a, 's> {
 
     /// Updates the stats.
     pub(super) fn finish(self) -> Result<(), StateError> {
-        for (namespace, delta) in &self.deltas {
+        for (namespace, delta) in self.deltas.iter().filter(|(_, delta)| **delta != Delta::default()) {
             let key = row::stats_key(namespace);
             let before = row::read_stats(self.state.get(&key)?);
             let add = |count: u64, delta| count.checked_add_signed(delta).expect("stats count every entry");

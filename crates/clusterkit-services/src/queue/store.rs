@@ -230,6 +230,7 @@ impl QueueStore {
         let mut probes = Box::pin(first.chain(others.buffer_unordered(PARTITIONS_AT_ONCE_MAX)));
         let jobs_max = (wanted.jobs_max as usize).clamp(1, JOBS_MAX);
         let (mut jobs, mut bytes, mut failure, mut has_response) = (Vec::new(), 0, None, false);
+        let mut is_unknown = false;
         while jobs.len() < jobs_max && bytes < ANSWERED_BYTES_MAX {
             let probed =
                 if jobs.is_empty() { probes.next().await } else { probes.next().now_or_never().flatten() };
@@ -247,8 +248,13 @@ impl QueueStore {
                     bytes += more.iter().map(|(_, job)| job_bytes(&job.payload, &job.headers)).sum::<usize>();
                     jobs.extend(more);
                 }
+                Err(ServiceError::Write(WriteError::OutcomeUnknown)) => is_unknown = true,
                 Err(error) => failure = Some(error),
             }
+        }
+        // Jobs may have been leased without a worker, so the result is neither a refusal nor an empty queue.
+        if is_unknown && jobs.is_empty() {
+            return Err(WriteError::OutcomeUnknown.into());
         }
         failure.filter(|_| !has_response).map_or(Ok(jobs), Err)
     }

@@ -16,6 +16,8 @@ use super::http::PUBLIC_PORT;
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// Size of the cache of states, in bytes. This is the minimum.
 const CACHE_BYTES: usize = 4 << 20;
+/// Number of shards of a node. It is fixed, so that a seed gives the same run on every machine.
+const SHARDS: usize = 2;
 
 /// The environment of a program on its simulated machine: a clock, a network and a disk, and a builder for a
 /// node that uses them.
@@ -78,6 +80,7 @@ impl NodeEnvironment {
             .sync_time(self.sync_time.clone())
             .segment_bytes(SEGMENT_BYTES)
             .cache_bytes(CACHE_BYTES)
+            .shards(SHARDS)
     }
 
     /// Returns the clock of the machine.

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 use bytes::Bytes;
 
 use super::{
-    Change, Damage, DamageKind, Digest, DiskUse, EntryCollector, Install, Order, Query, RangeResult,
-    ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore, StateView,
-    WriteError, check_changes, check_entries,
+    Change, Damage, DamageKind, Digest, DiskUse, EntryCollector, Install, Order, PrepareChanges, Query,
+    RangeResult, ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore,
+    StateView, WriteError, check_changes, check_entries, check_index,
 };
 use crate::limits::STATE_SCRUB_UNITS_MAX;
 
@@ -69,6 +69,11 @@ impl Replica {
         Replica { generation, digest: Digest::default(), entries: Arc::default() }
     }
 
+    fn apply(&mut self, changes: &[Change], index: u64) {
+        changes.iter().map(Change::parts).for_each(|(key, value)| self.change(key, value));
+        self.digest.applied_index = index;
+    }
+
     /// Sets the value of a key, or deletes the entry.
     fn change(&mut self, key: &Bytes, value: Option<&Bytes>) {
         let entries = Arc::make_mut(&mut self.entries);
@@ -124,12 +129,25 @@ impl StateStore for MemoryStore {
         check_changes(changes)?;
         let mut replicas = self.inner.write();
         let applied = replicas.get(&replica).map(|held| held.digest.applied_index);
-        if let Some(applied) = applied.filter(|applied| *applied >= index) {
-            return Err(WriteError::NotNewer { index, applied });
-        }
+        check_index(applied, index)?;
         let held = replicas.entry(replica).or_insert_with(|| Replica::new(self.inner.next_generation()));
-        changes.iter().map(Change::parts).for_each(|(key, value)| held.change(key, value));
-        held.digest.applied_index = index;
+        held.apply(changes, index);
+        Ok(())
+    }
+
+    fn apply_in_memory(
+        &self,
+        replica: ReplicaKey,
+        prepare: &mut PrepareChanges<'_>,
+    ) -> Result<(), WriteError> {
+        let Ok(mut replicas) = self.inner.replicas.try_write() else { return Ok(()) };
+        // While a view shares the entries, a change would copy all of them.
+        let held = replicas.get_mut(&replica).filter(|held| Arc::strong_count(&held.entries) == 1);
+        let Some(held) = held else { return Ok(()) };
+        let Some((changes, index)) = prepare(held) else { return Ok(()) };
+        check_changes(&changes)?;
+        check_index(Some(held.digest.applied_index), index)?;
+        held.apply(&changes, index);
         Ok(())
     }
 

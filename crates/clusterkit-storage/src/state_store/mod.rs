@@ -89,6 +89,16 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// it has to be short.
     fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView));
 
+    /// Applies the changes that `prepare` returns, like [`apply`](Self::apply), if that takes no more than
+    /// memory. `prepare` gets a view like that of [`read_in_memory`](Self::read_in_memory), and has to be short. It
+    /// isn't called if the store would have to wait or to write to a disk, or if the replica doesn't exist. Nothing
+    /// else may change the replica meanwhile.
+    fn apply_in_memory(
+        &self,
+        replica: ReplicaKey,
+        prepare: &mut PrepareChanges<'_>,
+    ) -> Result<(), WriteError>;
+
     /// Returns a snapshot of a replica that can be copied to another node while writes continue, or `None` if
     /// the replica doesn't exist. Costs as much as [`digest`](Self::digest), and takes up space like a
     /// [view](Self::view).
@@ -144,6 +154,10 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// ended. The result reports any damage; the scrub continues after it.
     fn scrub(&self, units_max: usize) -> Result<ScrubResult, StateError>;
 }
+
+/// Computes changes from the state of a replica. Returns them with the index of their log entry, or `None` to
+/// change nothing.
+pub type PrepareChanges<'a> = dyn FnMut(&dyn StateView) -> Option<(Vec<Change>, u64)> + 'a;
 
 /// A consistent view of a replica.
 pub trait StateView: Send + Sync + fmt::Debug {
@@ -415,6 +429,14 @@ fn check_sizes(
 fn check_changes(changes: &[Change]) -> Result<usize, WriteError> {
     let parts = changes.iter().map(Change::parts);
     check_sizes(parts.map(|(key, value)| (key.len(), value.map_or(0, Bytes::len))))
+}
+
+/// Checks that `index` is higher than the applied index of a replica, if the replica exists.
+fn check_index(applied: Option<u64>, index: u64) -> Result<(), WriteError> {
+    match applied {
+        Some(applied) if applied >= index => Err(WriteError::NotNewer { index, applied }),
+        _ => Ok(()),
+    }
 }
 
 fn check_entries(entries: &[(Bytes, Bytes)]) -> Result<usize, WriteError> {

@@ -40,7 +40,7 @@ fn the_store_on_a_real_disk_conforms() {
 
 /// Tests state stores. `make` must return an empty store on each call.
 fn check_store<S: StateStore>(mut make: impl FnMut() -> S) {
-    let checks: [Check; 18] = [
+    let checks: [Check; 19] = [
         a_batch_is_carried_out_in_order,
         a_checkpoint_says_what_was_applied,
         a_digest_says_what_a_replica_holds,
@@ -57,6 +57,7 @@ fn check_store<S: StateStore>(mut make: impl FnMut() -> S) {
         an_installation_never_goes_back,
         an_installation_that_is_given_up_leaves_no_trace,
         changes_and_read_values_are_in_memory,
+        changes_are_computed_and_applied_in_memory,
         nothing_is_missing_without_an_error,
         replicas_are_kept_apart,
     ];
@@ -388,6 +389,25 @@ fn changes_and_read_values_are_in_memory(store: &dyn StateStore) {
     apply(store, ONE, 3, &[put("b", "3")]);
     store.checkpoint().expect("a checkpoint succeeds");
     assert_eq!(value(store, ONE, "a"), None, "the value of the dropped replica is not returned");
+}
+
+fn changes_are_computed_and_applied_in_memory(store: &dyn StateStore) {
+    // Copies `a` to `b`, and returns the result and whether the changes were asked for.
+    let copy = |index: u64| {
+        let mut is_asked = false;
+        let result = store.apply_in_memory(ONE, &mut |view| {
+            is_asked = true;
+            Some((vec![Change::new("b".into(), view.get(b"a").ok()?)], index))
+        });
+        (result, is_asked)
+    };
+    assert!(matches!(copy(1), (Ok(()), false)), "there is no replica");
+    apply(store, ONE, 1, &[put("a", "1")]);
+    assert!(matches!(copy(1), (Err(WriteError::NotNewer { .. }), true)));
+    assert!(matches!(copy(2), (Ok(()), true)));
+    store.apply_in_memory(ONE, &mut |_| None).expect("nothing has to be applied");
+    assert_eq!(store.checkpoint().expect("a checkpoint succeeds").indexes[&ONE], 2);
+    assert_eq!(all(store, ONE), entries(&[("a", "1"), ("b", "1")]));
 }
 
 fn nothing_is_missing_without_an_error(store: &dyn StateStore) {

@@ -3,6 +3,7 @@
 
 mod broken_disks;
 mod clocks;
+mod deposed;
 mod full_disks;
 mod losses;
 mod reads;

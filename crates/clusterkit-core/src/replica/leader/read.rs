@@ -251,7 +251,7 @@ impl Replica {
             return None;
         }
         let mut supporters = self.others(cx, Mistake::LeaseByInSync);
-        let held_until = |node| cx.support.held_until(cx.now, node);
+        let held_until = |node| cx.support.held_until(cx, node, self.key.partition);
         supporters.try_fold(cx.now + SUPPORT_MAX, |end, node| Some(end.min(held_until(node)?)))
     }
 

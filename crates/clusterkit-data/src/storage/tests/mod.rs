@@ -3,6 +3,7 @@
 mod crash;
 mod damage;
 mod excess;
+mod in_memory;
 mod sessions;
 mod space;
 mod threads;
@@ -24,6 +25,7 @@ use clusterkit_storage::state_store::{Digest, StateError};
 use clusterkit_storage::worker::IoMode;
 use clusterkit_storage::{shared_log, state_store};
 
+use super::limits::STATE_THREADS_MIN;
 use super::open::{Opened, Workers};
 use super::queue::worker_of;
 use super::shared::{Shared, state_of};
@@ -35,7 +37,7 @@ pub(super) const DIR: &str = "/node";
 /// A state machine with registers: a command `key=value` sets a key, returns its previous value, and emits
 /// the command as an event.
 #[derive(Debug)]
-pub(super) struct Registers;
+pub(crate) struct Registers;
 
 impl StateMachine for Registers {
     fn apply(&self, entry: &Command<'_>, state: &mut Transaction<'_>) -> Result<Bytes, StateError> {
@@ -58,6 +60,10 @@ pub(super) fn key(uid: u64) -> ReplicaKey {
     ReplicaKey { partition: PartitionId(uid as u32 + 100), uid: ReplicaUid(uid) }
 }
 
+pub(super) fn is_panic(event: &StorageEvent) -> bool {
+    matches!(event, StorageEvent::Failed(error) if matches!(**error, StorageError::Panicked))
+}
+
 pub(super) fn record(epoch: u64, time: u64, entry: Operation) -> Record {
     Record { epoch: Epoch(epoch), time: LogTime(time), entry }
 }
@@ -74,6 +80,7 @@ pub(super) fn request(offset: u64, sequence: u64, command: &'static str) -> Oper
 
 pub(super) fn options() -> Options {
     Options {
+        shard_count: 1,
         identity: 5,
         placed: BTreeMap::new(),
         io: IoMode::Threads,
@@ -174,11 +181,11 @@ impl Node {
     }
 
     pub(super) fn state(&mut self, input: StateInput) {
-        self.workers.states[worker_of(input.key())].step(vec![input]);
+        self.workers.states[worker_of(input.key(), STATE_THREADS_MIN)].step(vec![input]);
     }
 
     pub(super) fn apply(&mut self, key: ReplicaKey, first: u64, records: &[Record]) {
-        self.state(StateInput::Apply { key, first, records: records.to_vec() });
+        self.state(StateInput::Apply(Batch::new(key, first, records.to_vec())));
     }
 
     pub(super) fn evaluate(&mut self, key: ReplicaKey, query: &'static str, now_ms: u64) -> Option<Bytes> {
@@ -567,7 +574,8 @@ fn a_failed_sync_stops_everything_and_is_reported_once() {
     disk.fail(clusterkit_storage::disk::Operation::Sync, 0);
     node.append(key(1), 0, &[record(1, 1, set("a=1"))]);
     let failed = node.events();
-    assert!(matches!(failed[..], [StorageEvent::Failed(StorageError::Log(_))]), "{failed:?}");
+    let is_of_log = |error: &StorageError| matches!(error, StorageError::Log(_));
+    assert!(matches!(&failed[..], [StorageEvent::Failed(error)] if is_of_log(error)), "{failed:?}");
     node.append(key(1), 1, &[record(1, 1, set("a=1"))]);
     node.apply(key(1), 0, &[record(1, 1, set("a=1"))]);
     node.maintain();

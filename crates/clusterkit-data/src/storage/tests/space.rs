@@ -104,7 +104,7 @@ fn a_batch_without_room_waits_and_is_reported_once_it_is_complete() {
     assert_eq!(node.digest(key(1)).unwrap().applied_index, 2, "the first part had room");
     assert!(node.evaluate(key(1), "a", 0).is_some(), "queries are answered");
     disk.set_capacity_bytes(None);
-    node.workers.states[worker_of(key(1))].step(Vec::new());
+    node.workers.states[worker_of(key(1), STATE_THREADS_MIN)].step(Vec::new());
     let told = node.events();
     assert!(
         matches!(&told[..], [StorageEvent::SpaceChanged, StorageEvent::Applied { first: 0, end: 4, results, events, .. }]

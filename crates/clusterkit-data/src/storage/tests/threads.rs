@@ -80,7 +80,7 @@ fn pushed_inputs_are_carried_out_and_survive_a_restart() {
     assert!(matches!(next(&events), StorageEvent::Durable(_)));
     running.handles.log.push(change(2, LogChange::Append { first: 0, records: records.clone() }));
     assert!(matches!(next(&events), StorageEvent::Durable(_)));
-    running.handles.states.push(StateInput::Apply { key: key(1), first: 0, records: records.clone() });
+    running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, records.clone())));
     assert!(matches!(next(&events), StorageEvent::Applied { end: 2, .. }));
     running.handles.log.push(LogInput::Fetch {
         key: key(1),
@@ -115,13 +115,9 @@ async fn tasks_wait_for_the_simulated_duration_of_a_sync() {
 #[tokio::test(start_paused = true)]
 async fn a_task_that_panics_stops_everything() {
     let (running, events) = start_in(&SimDisk::new(), Panics, IoMode::tasks());
-    running.handles.states.push(StateInput::Apply {
-        key: key(1),
-        first: 0,
-        records: vec![record(1, 1, set("a=1"))],
-    });
+    running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, vec![record(1, 1, set("a=1"))])));
     time::sleep(Duration::from_millis(1)).await; // tidy: the clock is paused
-    assert!(matches!(events.try_recv(), Ok(StorageEvent::Failed(StorageError::Panicked))));
+    assert!(is_panic(&events.try_recv().unwrap()));
 }
 
 /// Otherwise another process could change files that are still being read.
@@ -131,11 +127,7 @@ fn the_directory_is_locked_while_anything_in_it_is_open() {
     let (running, events) = start(&disk, Registers);
     running.handles.log.push(change(1, LogChange::Create));
     assert!(matches!(next(&events), StorageEvent::Durable(_)));
-    running.handles.states.push(StateInput::Apply {
-        key: key(1),
-        first: 0,
-        records: vec![record(1, 1, set("a=1"))],
-    });
+    running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, vec![record(1, 1, set("a=1"))])));
     assert!(matches!(next(&events), StorageEvent::Applied { .. }));
     let (snapshots, closed) = (running.handles.snapshots.clone(), running.closed.clone());
     drop(running);
@@ -164,11 +156,11 @@ fn a_slow_query_delays_no_commands_and_no_other_queries() {
     let ask = |number, query| ask_for(number, query, Arc::downgrade(&awaited));
     let apply = |first, command: &'static str| {
         let records = vec![record(1, 1, set(command))];
-        running.handles.states.push(StateInput::Apply { key: key(1), first, records });
+        running.handles.states.push(StateInput::Apply(Batch::new(key(1), first, records)));
     };
     let evaluated = |expected: u64, value: &str| {
         let event = next(&events);
-        let StorageEvent::QueryDone { read, result } = event else {
+        let StorageEvent::QueryDone { read, result, .. } = event else {
             panic!("expected a response, got {event:?}")
         };
         assert_eq!((read, &result.unwrap().response[..]), (ReadId(expected), value.as_bytes()));
@@ -182,7 +174,7 @@ fn a_slow_query_delays_no_commands_and_no_other_queries() {
     evaluated(2, "2");
     go_on.send(()).unwrap();
     let event = next(&events);
-    let StorageEvent::QueryDone { read: ReadId(1), result } = event else { panic!("{event:?}") };
+    let StorageEvent::QueryDone { read: ReadId(1), result, .. } = event else { panic!("{event:?}") };
     assert!(["1", "2"].iter().any(|value| *value == result.as_ref().unwrap().response), "{result:?}");
     ask_for(3, "now", Weak::new());
     ask(4, "now");
@@ -193,10 +185,6 @@ fn a_slow_query_delays_no_commands_and_no_other_queries() {
 #[test]
 fn a_thread_that_panics_stops_everything() {
     let (running, events) = start(&SimDisk::new(), Panics);
-    running.handles.states.push(StateInput::Apply {
-        key: key(1),
-        first: 0,
-        records: vec![record(1, 1, set("a=1"))],
-    });
-    assert!(matches!(next(&events), StorageEvent::Failed(StorageError::Panicked)));
+    running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, vec![record(1, 1, set("a=1"))])));
+    assert!(is_panic(&next(&events)));
 }

@@ -39,7 +39,8 @@ impl World {
 
     /// Checks that all replicas that the leader knows have the record.
     fn check_all_have(&mut self, node: usize, partition: PartitionId, offset: u64) {
-        let Some(topology) = self.nodes[node].replicas().map(|replicas| replicas.topology().clone()) else {
+        let Some(topology) = self.nodes[node].replicas(partition).map(|replicas| replicas.topology().clone())
+        else {
             return;
         };
         let Some(record) = topology.partition(partition) else { return };

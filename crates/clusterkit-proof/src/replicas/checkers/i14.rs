@@ -44,11 +44,11 @@ impl World {
     pub(in super::super) fn check_adopted(
         &mut self,
         node: usize,
-        before: Option<TopologyVersion>,
-        after: Option<TopologyVersion>,
+        before: TopologyVersion,
+        after: TopologyVersion,
     ) {
         if after < before {
-            self.violate("I14", None, || format!("n{node} went back from topology {before:?} to {after:?}"));
+            self.violate("I14", None, || format!("n{node} went back from topology {before} to {after}"));
         }
     }
 }

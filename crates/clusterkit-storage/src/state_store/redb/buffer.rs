@@ -18,13 +18,16 @@ use bytes::Bytes;
 
 use super::cache::ReadCache;
 use super::space::cost_bytes;
-use crate::state_store::{Change, Order, Query, RangeResult, ReplicaKey, StateError, StateView, WriteError};
+use crate::state_store::{
+    Change, Order, PrepareChanges, Query, RangeResult, ReplicaKey, StateError, StateView, WriteError,
+    check_index,
+};
 
 /// Memory that a changed entry takes in addition to its key and value, in bytes.
 pub(super) const ENTRY_BYTES: usize = 160;
-/// Number of deleted entries of a replica above which the buffer is flushed. Until then, every range reads them again,
-/// in the buffer and in the database. In a queue, they are at the start, where each lease begins to search.
-const DELETED_ENTRIES_MAX: usize = 64;
+/// How often ranges may skip deleted entries of a replica before the buffer is flushed. Skipping this many costs about
+/// as much as a flush. In a queue, deleted entries are at the start, where each lease begins to search.
+const SKIPPED_ENTRIES_MAX: usize = 2_048;
 /// Number of changes that a range copies at once.
 const CHUNK_ENTRIES: usize = 32;
 
@@ -78,6 +81,8 @@ pub(super) struct ChangeTable {
     changes: RwLock<Changes>,
     /// Number of views that may need earlier versions of the entries.
     view_count: AtomicUsize,
+    /// Number of times that a range came across a deleted entry.
+    skipped_count: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -87,8 +92,6 @@ pub(super) struct Changes {
     /// False if the row of the replica is up to date.
     is_changed: bool,
     entries: BTreeMap<Bytes, Versions>,
-    /// Number of entries that were deleted last.
-    deleted_count: usize,
     bytes: usize,
 }
 
@@ -144,15 +147,33 @@ impl WriteBuffer {
 
     /// Calls `read` with what is in memory of a replica. Does nothing if a lock is held.
     pub(super) fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView)) {
-        let Ok(replicas) = self.replicas.try_read() else { return };
-        let Some(buffer) = replicas.get(&replica) else { return };
-        let Ok(latest) = buffer.latest.changes.try_read() else { return };
-        let Ok(flushing) = buffer.flushing.as_ref().map(|table| table.changes.try_read()).transpose() else {
-            return;
+        if let Some(buffer) = self.replicas.try_read().ok().as_deref().and_then(|all| all.get(&replica)) {
+            self.with_memory(buffer, read);
+        }
+    }
+
+    /// Applies the changes that `prepare` computes from what is in memory of a replica. Does nothing if a lock is
+    /// held, or if the replica needs a flush.
+    pub(super) fn apply_in_memory(
+        &self,
+        replica: ReplicaKey,
+        prepare: &mut PrepareChanges<'_>,
+    ) -> Result<(), WriteError> {
+        let Ok(replicas) = self.replicas.try_read() else { return Ok(()) };
+        let Some(buffer) = replicas.get(&replica).filter(|buffer| !buffer.slows_ranges()) else {
+            return Ok(());
         };
-        let Some(applied) = latest.applied else { return };
+        match self.with_memory(buffer, prepare).flatten() {
+            Some((changes, index)) => self.apply(buffer, &changes, index),
+            None => Ok(()),
+        }
+    }
+
+    fn with_memory<T>(&self, buffer: &ReplicaBuffer, read: impl FnOnce(&dyn StateView) -> T) -> Option<T> {
+        let latest = buffer.latest.changes.try_read().ok()?;
+        let flushing = buffer.flushing.as_ref().map(|table| table.changes.try_read()).transpose().ok()?;
         let (flushing, cache, buffer) = (flushing.as_deref(), &self.cache, buffer.number);
-        read(&MemoryView { latest: &latest, flushing, cache, buffer, applied });
+        Some(read(&MemoryView { latest: &latest, flushing, cache, buffer, applied: latest.applied? }))
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, ReplicaBuffers> {
@@ -168,19 +189,16 @@ impl WriteBuffer {
         self.bytes.load(Memory::Relaxed)
     }
 
-    /// Applies a batch to a replica. Returns true if the replica has so many deleted entries that the buffer should be
-    /// flushed.
+    /// Applies a batch to a replica.
     pub(super) fn apply(
         &self,
         buffer: &ReplicaBuffer,
         changes: &[Change],
         index: u64,
-    ) -> Result<bool, WriteError> {
+    ) -> Result<(), WriteError> {
         // Stable while the lock is held: a view increments the count while it reads the applied index.
         let mut table = buffer.latest.write();
-        if let Some(applied) = table.applied.filter(|applied| *applied >= index) {
-            return Err(WriteError::NotNewer { index, applied });
-        }
+        check_index(table.applied, index)?;
         let is_viewed = buffer.latest.view_count.load(Memory::Acquire) > 0;
         let before = table.bytes;
         changes.iter().for_each(|change| table.note(change, index, is_viewed));
@@ -188,7 +206,7 @@ impl WriteBuffer {
         table.is_changed = true;
         self.bytes.fetch_add(table.bytes, Memory::Relaxed);
         self.bytes.fetch_sub(before, Memory::Relaxed);
-        Ok(table.deleted_count > DELETED_ENTRIES_MAX)
+        Ok(())
     }
 
     /// Begins a flush, and returns the changes to write.
@@ -250,6 +268,11 @@ impl ReplicaBuffer {
         self.latest.read().applied
     }
 
+    /// Returns true if ranges have skipped so many deleted entries that the buffer should be flushed.
+    pub(super) fn slows_ranges(&self) -> bool {
+        self.latest.skipped_count.load(Memory::Relaxed) > SKIPPED_ENTRIES_MAX
+    }
+
     /// Returns the changed value of a key, or `None` if the key didn't change.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.latest.get(key, u64::MAX).or_else(|| self.flushing.as_ref()?.get(key, u64::MAX))
@@ -305,7 +328,11 @@ impl ChangeTable {
             Some(chunk)
         });
         // Entries that changed only after the index have no value here.
-        chunks.flatten().filter_map(|(key, value)| Some((key, value?)))
+        chunks.flatten().filter_map(|(key, value)| Some((key, value?))).inspect(|(_, value)| {
+            if value.is_none() {
+                self.skipped_count.fetch_add(1, Memory::Relaxed);
+            }
+        })
     }
 }
 
@@ -313,16 +340,14 @@ impl Changes {
     fn note(&mut self, change: &Change, index: u64, is_viewed: bool) {
         // Copies: the originals may be small parts of a large message, which would stay in memory.
         let (key, value) = change.parts();
-        let (key, value) = (Bytes::copy_from_slice(key), value.map(|value| Bytes::copy_from_slice(value)));
+        let value = value.map(|value| Bytes::copy_from_slice(value));
         self.bytes += ENTRY_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
         let latest = Version { index, value };
-        self.deleted_count += usize::from(latest.value.is_none());
-        let Some(versions) = self.entries.get_mut(&key) else {
-            self.entries.insert(key, Versions { latest, earlier: Vec::new() });
+        let Some(versions) = self.entries.get_mut(key) else {
+            self.entries.insert(Bytes::copy_from_slice(key), Versions { latest, earlier: Vec::new() });
             return;
         };
         let previous = std::mem::replace(&mut versions.latest, latest);
-        self.deleted_count -= usize::from(previous.value.is_none());
         if is_viewed {
             versions.earlier.push(previous);
             return;
@@ -499,20 +524,19 @@ mod tests {
         assert_eq!((buffer.cached(before, b"k"), buffer.cached(now(&buffer), b"k")), (None, None));
     }
 
-    /// Otherwise, each lease of a queue would read all jobs that were finished since the last checkpoint.
+    /// Without the flush, each lease of a queue would read all jobs that were finished since the last checkpoint.
+    /// Sessions delete an entry with every write, but nothing reads those.
     #[test]
-    fn a_flush_is_due_after_many_entries_were_deleted() {
+    fn deleted_entries_cause_a_flush_only_once_ranges_skip_them() {
         let buffer = buffer();
-        let key = |number: usize| Bytes::from(number.to_string());
-        let apply = |change: Change, index: u64| {
-            buffer.apply(&buffer.read()[&ONE], &[change], index).expect("the index is newer")
-        };
-        for number in 1..=DELETED_ENTRIES_MAX {
-            assert!(!apply(Change::Delete { key: key(number) }, number as u64));
-        }
-        let next = DELETED_ENTRIES_MAX as u64 + 1;
-        assert!(!apply(Change::Put { key: key(1), value: NEW }, next));
-        assert!(!apply(Change::Delete { key: key(1) }, next + 1));
-        assert!(apply(Change::Delete { key: key(0) }, next + 2));
+        let replicas = buffer.read();
+        let deletes =
+            (0..SKIPPED_ENTRIES_MAX).map(|number| Change::Delete { key: number.to_string().into() });
+        buffer.apply(&replicas[&ONE], &deletes.collect::<Vec<_>>(), 1).expect("the index is newer");
+        let view = replicas[&ONE].view().expect("the replica exists");
+        assert_eq!(view.range::<()>(&Query::default()).count(), SKIPPED_ENTRIES_MAX);
+        assert!(!replicas[&ONE].slows_ranges());
+        assert!(view.range::<()>(&Query::default()).next().is_some());
+        assert!(replicas[&ONE].slows_ranges());
     }
 }

@@ -21,8 +21,8 @@ use super::lock;
 use super::pages::{Backend, Pages};
 use super::record::{Generation, Row, key_of, seal, unseal};
 use crate::state_store::{
-    Change, Damage, DamageKind, Digest, EntryCollector, Order, Query, ReplicaKey, Replicas, ScrubResult,
-    StateError, StateView, WriteError,
+    Change, Damage, DamageKind, Digest, EntryCollector, Order, PrepareChanges, Query, ReplicaKey, Replicas,
+    ScrubResult, StateError, StateView, WriteError,
 };
 
 type RawBytes = &'static [u8];
@@ -118,9 +118,10 @@ impl StateFile {
         index: u64,
     ) -> Result<(), WriteError> {
         let buffers = self.buffers_with(replica, true)?;
-        let has_many_deleted = self.buffer.apply(&buffers[&replica], changes, index)?;
+        self.buffer.apply(&buffers[&replica], changes, index)?;
+        let slows_ranges = buffers[&replica].slows_ranges();
         drop(buffers);
-        if has_many_deleted {
+        if slows_ranges {
             self.flush()?;
         } else if self.is_buffer_full() {
             let writing = lock(&self.writing);
@@ -131,6 +132,16 @@ impl StateFile {
             }
         }
         Ok(())
+    }
+
+    /// Applies the changes that `prepare` computes from what is in memory of a replica, if the buffer has room.
+    pub(super) fn apply_in_memory(
+        &self,
+        replica: ReplicaKey,
+        prepare: &mut PrepareChanges<'_>,
+    ) -> Result<(), WriteError> {
+        let is_possible = self.pages.check().is_ok() && !self.is_buffer_full();
+        if is_possible { self.buffer.apply_in_memory(replica, prepare) } else { Ok(()) }
     }
 
     fn is_buffer_full(&self) -> bool {

@@ -42,9 +42,9 @@ use self::pages::{Identity, PageCheck, Pages};
 use self::space::{Unwritten, cost_bytes};
 use self::view::ReplicaView;
 use super::{
-    Change, Damage, DamageKind, Digest, DiskUse, Install, OpenError, Query, RangeResult, ReclaimResult,
-    ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore, StateView, WriteError,
-    check_changes,
+    Change, Damage, DamageKind, Digest, DiskUse, Install, OpenError, PrepareChanges, Query, RangeResult,
+    ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore, StateView,
+    WriteError, check_changes,
 };
 use crate::disk::{Disk, DiskError};
 use crate::limits::{
@@ -197,6 +197,23 @@ impl StateStore for RedbStore {
             file.flush()?;
         }
         Ok(())
+    }
+
+    fn apply_in_memory(
+        &self,
+        replica: ReplicaKey,
+        prepare: &mut PrepareChanges<'_>,
+    ) -> Result<(), WriteError> {
+        let file = self.inner.slot_of(replica).try_read().map(|file| Arc::clone(&file));
+        let Some(file) = file.ok().filter(|_| self.inner.has_room_for_any_write()) else { return Ok(()) };
+        let mut admitted = None;
+        file.apply_in_memory(replica, &mut |state| {
+            let (changes, index) = prepare(state)?;
+            let checked = check_changes(&changes);
+            let admission = checked.map(|bytes| self.inner.unwritten.admit(cost_bytes(changes.len(), bytes)));
+            admitted.insert(admission).is_ok().then_some((changes, index))
+        })?;
+        admitted.transpose().map(drop)
     }
 
     fn get(&self, replica: ReplicaKey, key: &[u8]) -> Result<Option<Bytes>, StateError> {

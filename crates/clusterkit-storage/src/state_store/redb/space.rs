@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Inner;
 use super::buffer::flush_cost_bytes;
-use crate::limits::PAGE_BYTES;
+use crate::limits::{PAGE_BYTES, STATE_BATCH_BYTES_MAX, STATE_CHANGES_MAX};
 use crate::state_store::{StateError, WriteError};
 
 /// Number of pages that a write changes in addition to its entries: rows, garbage, roots and branch pages.
@@ -70,6 +70,10 @@ impl Inner {
     /// Admits a write if there is room for it, after an early checkpoint if necessary.
     pub(super) fn admit(&self, cost_bytes: u64) -> Result<Admitted<'_>, WriteError> {
         self.health.check()?;
+        let free_bytes = self.disk.free_bytes(&self.dir).map_err(|error| self.fail(error))?;
+        if self.is_ample(free_bytes, cost_bytes) {
+            return Ok(self.unwritten.admit(cost_bytes));
+        }
         let (mut free_bytes, mut needed_bytes) = self.room_for(cost_bytes)?;
         let waiting_bytes = self.waiting_bytes();
         if free_bytes < needed_bytes && waiting_bytes > 0 && free_bytes >= waiting_bytes {
@@ -79,10 +83,30 @@ impl Inner {
         if free_bytes < needed_bytes {
             return Err(WriteError::Full { free_bytes, needed_bytes });
         }
-        let full_buffers = flush_cost_bytes(self.file_cache_bytes / 4) * self.files.len() as u64;
         let mut admitted = self.unwritten.admit(cost_bytes);
-        admitted.is_room_short = free_bytes - needed_bytes < full_buffers;
+        admitted.is_room_short = free_bytes - needed_bytes < self.full_buffers_bytes();
         Ok(admitted)
+    }
+
+    /// Returns true if the store works and has [ample](Self::is_ample) room for a write of any size. Errors are left to
+    /// [`admit`](Self::admit), which reports them.
+    pub(super) fn has_room_for_any_write(&self) -> bool {
+        let cost_bytes_max = cost_bytes(STATE_CHANGES_MAX, STATE_BATCH_BYTES_MAX);
+        let is_ample = |free_bytes| self.is_ample(free_bytes, cost_bytes_max);
+        !self.health.is_poisoned() && self.disk.free_bytes(&self.dir).is_ok_and(is_ample)
+    }
+
+    /// Returns true if `free_bytes` are enough for a write, for all unwritten changes, and for a flush of full buffers.
+    fn is_ample(&self, free_bytes: u64, cost_bytes: u64) -> bool {
+        let needed_bytes = self.headroom_bytes.saturating_add(self.full_buffers_bytes() + cost_bytes);
+        let spare_bytes = free_bytes.saturating_sub(needed_bytes);
+        // The first bound is higher, but needs no look at each file.
+        spare_bytes > self.unwritten.bytes() || spare_bytes > self.waiting_bytes()
+    }
+
+    /// Returns the maximum number of bytes that a flush of all buffers writes when they are full.
+    fn full_buffers_bytes(&self) -> u64 {
+        flush_cost_bytes(self.file_cache_bytes / 4) * self.files.len() as u64
     }
 
     /// Returns the free space, and the space that must be free for a write.

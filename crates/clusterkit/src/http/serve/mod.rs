@@ -13,6 +13,8 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::middleware::from_fn_with_state;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
@@ -100,7 +102,9 @@ impl Port {
         // Disables Nagle's algorithm, so that small responses are sent immediately. An error only costs
         // latency.
         drop(stream.set_nodelay(true));
-        self.tracker.spawn(self.clone().serve(stream, peer, place));
+        // Every request clones the token, which takes a lock. So each connection gets its own.
+        let port = Self { stop: self.stop.child_token(), ..self.clone() };
+        self.tracker.spawn(port.serve(stream, peer, place));
     }
 
     /// Serves one connection until it ends.
@@ -122,12 +126,20 @@ impl Port {
             .max_header_list_size(u32::try_from(HEADER_BYTES_MAX).unwrap_or(u32::MAX));
         let served = service_fn(|request| self.answer(request, peer, &activity));
         let mut connection = pin!(builder.serve_connection(io, served));
+        let end = async {
+            tokio::select! {
+                () = activity.silence() => Some(CLOSE_TIMEOUT),
+                () = self.stop.cancelled() => Some(SHUTDOWN_GRACE),
+                () = self.abort.cancelled() => None,
+            }
+        };
+        // This set polls `end` only when its timer or one of its tokens has woken it, not for every request.
+        let mut end = FuturesUnordered::from_iter([end]);
         let closing = tokio::select! {
             ended = connection.as_mut() => return note(ended, peer),
-            () = activity.silence() => CLOSE_TIMEOUT,
-            () = self.stop.cancelled() => SHUTDOWN_GRACE,
-            () = self.abort.cancelled() => return,
+            closing = end.next() => closing.flatten(),
         };
+        let Some(closing) = closing else { return };
         connection.as_mut().graceful_shutdown();
         tokio::select! {
             ended = timeout(closing, connection.as_mut()) => if let Ok(ended) = ended { note(ended, peer) },
