@@ -348,5 +348,7 @@ fn writes_without_enough_replicas_are_refused_until_nodes_return() {
 
     others.iter().for_each(|index| nodes[*index] = plans[*index].start());
     eventually("writes succeed again", || (put().status() == 200).then_some(()));
+    // One returned node is enough for the write, so this one may still be starting.
+    serves(&plans[others[0]]);
     assert_eq!(ask(&plans[others[0]].http, "GET", "/v1/kv/a", &[], "").body, "2");
 }
