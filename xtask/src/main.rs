@@ -24,7 +24,7 @@ Runs the checks and tools of the ClusterKit repository.
 Usage: cargo xtask <COMMAND>
 
 Commands:
-  test                  Run all checks of CI in order; stop at the first failure
+  test                  Run all checks of CI; stop at the first failure
   tidy                  Check only the repository rules
   loc                   Count production and test lines of code per crate
   model --steps N       Check the model of the replication protocol with N random steps
@@ -125,17 +125,22 @@ fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
     doc.env("RUSTDOCFLAGS", "-D warnings");
     let mut clippy = single_build(root, "clippy --workspace --all-targets --all-features --");
     clippy.args(["-D", "warnings"]);
+    // Tests leave a third of the CPU time unused, while they wait for timeouts and disks. The check of the format
+    // comes first because it doesn't lock the build directory, which `cargo test` needs for a moment.
+    let checks =
+        vec![("format", single_build(root, "fmt --all --check")), ("lints", clippy), ("documentation", doc)];
+    let (start_checks, checks) = Step::background("checks", checks);
     let mut steps = vec![
-        cargo_step("format", "fmt --all --check"),
-        Step::command("lints", clippy),
         Step::new("servers", SERVERS, move || servers::install(root).map_err(StepError::Spawn)),
         // Tests run these programs, but do not build them.
         cargo_step("programs", "build --workspace --all-features --bins --examples"),
+        cargo_step("test programs", "test --workspace --all-features --tests --examples --no-run"),
+        start_checks,
         cargo_step("tests", "test --workspace --all-features --tests --examples"),
         Step::command("faults", short_faults(root, metadata)),
-        cargo_step("doc tests", "test --workspace --all-features --doc"),
-        Step::command("documentation", doc),
     ];
+    steps.extend(checks);
+    steps.push(cargo_step("doc tests", "test --workspace --all-features --doc"));
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);
         steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));

@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::io::{self, Write};
-use std::process::{Command, ExitStatus};
+use std::process::{Command, ExitStatus, Output};
+use std::sync::mpsc;
+use std::thread;
 use std::time::Instant;
 
 use crate::no_std::NoStdError;
@@ -27,11 +29,47 @@ impl<'a> Step<'a> {
     /// Creates a step that runs `command`. The command inherits standard output and standard error.
     pub fn command(name: &'static str, mut command: Command) -> Self {
         let description = command_line(&command);
-        Self::new(name, description, move || {
-            let status = command.status().map_err(StepError::Spawn)?;
-            if status.success() { Ok(()) } else { Err(StepError::Exit { status }) }
-        })
+        Self::new(name, description, move || check(command.status().map_err(StepError::Spawn)?))
     }
+
+    /// Creates a step that starts `commands` in the background, and one step for each command, which waits for the
+    /// command and shows its output. The commands run in order, with the CPU time that other steps leave unused.
+    pub fn background(name: &'static str, commands: Vec<(&'static str, Command)>) -> (Self, Vec<Self>) {
+        let names: Vec<&str> = commands.iter().map(|(name, _)| *name).collect();
+        let (mut jobs, mut results) = (Vec::new(), Vec::new());
+        for (name, command) in commands {
+            let (sender, receiver) = mpsc::sync_channel(1);
+            jobs.push((with_lowest_priority(&command), sender));
+            results.push(Self::new(name, command_line(&command), move || {
+                let output: io::Result<Output> = receiver.recv().expect("the commands were started");
+                let output = output.map_err(StepError::Spawn)?;
+                print!("{}", String::from_utf8_lossy(&output.stdout));
+                eprint!("{}", String::from_utf8_lossy(&output.stderr));
+                check(output.status)
+            }));
+        }
+        let start = Self::new(name, format!("start {}", names.join(", ")), move || {
+            thread::spawn(move || {
+                jobs.into_iter().try_for_each(|(mut command, sender)| sender.send(command.output()))
+            });
+            Ok(())
+        });
+        (start, results)
+    }
+}
+
+fn check(status: ExitStatus) -> Result<(), StepError> {
+    if status.success() { Ok(()) } else { Err(StepError::Exit { status }) }
+}
+
+fn with_lowest_priority(command: &Command) -> Command {
+    let mut nice = Command::new("nice");
+    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    nice.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    if let Some(directory) = command.get_current_dir() {
+        nice.current_dir(directory);
+    }
+    nice
 }
 
 impl fmt::Debug for Step<'_> {
@@ -182,6 +220,21 @@ mod tests {
         };
         check("--version", Summary { passed: 1, failed: 0 });
         check("--no-such-option", Summary { passed: 0, failed: 1 });
+    }
+
+    #[test]
+    fn a_background_command_fails_its_own_step() {
+        let mut passing = Command::new("sh");
+        passing
+            .args(["-c", r#"test "$NAME" = value && test "$PWD" = /"#])
+            .env("NAME", "value")
+            .current_dir("/");
+        let (start, results) = Step::background("start", vec![("a", passing), ("b", Command::new("false"))]);
+        let steps = [start].into_iter().chain(results).collect();
+        assert_eq!(
+            run(steps, &mut io::sink()).expect("writing to nowhere"),
+            Summary { passed: 2, failed: 1 }
+        );
     }
 
     #[test]

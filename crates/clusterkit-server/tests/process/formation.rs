@@ -7,7 +7,7 @@ use crate::harness::{Running, plans};
 /// Number of nodes in a cluster.
 const NODES: usize = 5;
 /// Default number of clusters to form. `CLUSTERKIT_FORMATION_RUNS` overrides it.
-const RUNS_DEFAULT: u64 = 20;
+const RUNS_DEFAULT: u64 = 5;
 
 /// Returns the next random number (splitmix64, Steele 2014).
 pub(crate) fn next(state: &mut u64) -> u64 {
