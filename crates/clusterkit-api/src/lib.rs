@@ -22,6 +22,7 @@ mod envelope;
 pub mod graph;
 pub mod kv;
 mod namespace;
+mod portable_json;
 pub mod queue;
 mod reply;
 pub mod text;

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::value::RawValue;
 
+use crate::portable_json;
+
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_padding_mode(DecodePaddingMode::Indifferent)
     .with_decode_allow_trailing_bits(true);
@@ -137,10 +139,10 @@ pub fn bytes_of(
     }
 }
 
-/// Returns bytes as JSON if they are JSON, and else in base64: the two fields of a payload.
+/// Returns bytes as JSON if they are JSON that common parsers can read, and else in base64: the two fields of a payload.
 #[must_use]
 pub fn json_or_base64(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
-    let text = std::str::from_utf8(bytes).ok();
+    let text = std::str::from_utf8(bytes).ok().filter(|text| portable_json::check(text).is_ok());
     match text.and_then(|text| RawValue::from_string(text.to_owned()).ok()) {
         // Parsing drops white space around the value.
         Some(json) if json.get().len() == bytes.len() => (Some(json), None),
@@ -152,21 +154,27 @@ pub fn json_or_base64(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
 ///
 /// # Errors
 ///
-/// If both fields are set, or the second one is not base64.
+/// If both fields are set, common parsers can't read the first one, or the second one is not base64.
 pub fn payload_of(json: Option<Box<RawValue>>, encoded: Option<&str>) -> Result<Bytes, InvalidBytes> {
+    if let Some(Err(error)) = json.as_deref().map(RawValue::get).map(portable_json::check) {
+        return Err(InvalidBytes::NotPortable(error.to_string()));
+    }
     let json = json.map(|json| Box::<str>::from(json).into_string());
     Ok(bytes_of("payload", json, encoded)?.unwrap_or(Bytes::from_static(b"null")))
 }
 
-/// Bytes in JSON are invalid. Each variant has the name of the field for text.
+/// Bytes in JSON are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBytes {
-    /// Both fields are set.
+    /// Both fields are set. Has the name of the field for text.
     #[error("give `{0}` or `{0}_base64`, not both")]
     Both(String),
-    /// The second field is not base64.
+    /// The second field is not base64. Has the name of the field for text.
     #[error("`{0}_base64` is not base64; encode the bytes as in /wA=")]
     NotBase64(String),
+    /// A JSON payload is nested too deeply, or has half a surrogate pair or a number out of range. Has the reason.
+    #[error("workers could not parse `payload` ({0}); correct it, or send it as `payload_base64`")]
+    NotPortable(String),
 }
 
 /// Returns true if a name has 1 to `bytes_max` bytes: ASCII letters, digits and `others`.
@@ -287,5 +295,23 @@ mod tests {
         check(b"\xff", None);
         assert_eq!(payload_of(None, None).expect("valid"), "null");
         assert!(payload_of(None, Some("?")).is_err());
+    }
+
+    #[test]
+    fn json_that_parsers_reject_is_refused_as_json_and_returned_as_base64() {
+        let nested = |levels: usize| format!("{}{}", "[".repeat(levels), "]".repeat(levels));
+        let check = |json: &str, is_portable: bool| {
+            let raw = RawValue::from_string(json.to_owned()).expect("valid syntax");
+            assert_eq!(payload_of(Some(raw), None).is_ok(), is_portable, "{json:.80}");
+            assert_eq!(json_or_base64(json.as_bytes()).0.is_some(), is_portable, "{json:.80}");
+        };
+        check(&nested(64), true);
+        check(&nested(65), false);
+        check(&format!(r#"{{"a":{}}}"#, nested(64)), false);
+        check(&nested(100_000), false);
+        check(r#"{"a":["\ud83d\ude00",true,null,-1,1.5]}"#, true);
+        check(r#""\ud83d""#, false);
+        check(r#"{"\ude00":1}"#, false);
+        check("1e999", false);
     }
 }

@@ -8,6 +8,8 @@ use clusterkit_core::replica::PAYLOAD_BYTES_MAX;
 pub const QUEUE_BYTES_MAX: usize = 128;
 /// Maximum size of a job, in bytes: payload, and names and values of its headers.
 pub const JOB_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of levels of arrays and objects in a payload that is sent as JSON.
+pub const PAYLOAD_DEPTH_MAX: usize = 64;
 /// Maximum number of headers of a job.
 pub const HEADERS_MAX: usize = 64;
 /// Maximum length of an idempotency key, in bytes. It has at least one byte.
