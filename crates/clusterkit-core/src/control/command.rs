@@ -347,7 +347,8 @@ impl Registration {
 
 /// Checks the fields of a node's record that have limits.
 pub(super) fn check_limits(node: &Node) -> Result<(), InvalidReason> {
-    let fits = |text: &String| text.len() <= TEXT_BYTES_MAX;
+    // The texts are shown in terminals, which would execute control characters.
+    let fits = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
     if ![&node.node_addr, &node.public_addr].into_iter().all(|addr| !addr.is_empty() && fits(addr)) {
         return Err(InvalidReason::Address);
     }
@@ -528,8 +529,8 @@ impl From<InvalidReason> for Rejected {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidReason {
-    /// An address is empty or too long.
-    #[error("an address must be host:port, of at most 256 bytes")]
+    /// An address is empty, too long, or has control characters.
+    #[error("an address must be host:port, of at most 256 bytes and without control characters")]
     Address,
     /// The cluster name is empty or too long.
     #[error("a cluster name has 1 to 64 bytes")]
@@ -545,9 +546,10 @@ pub enum InvalidReason {
     /// The minimum number of in-sync replicas is out of range.
     #[error("min_in_sync must be between 1 and 15")]
     MinInSync,
-    /// The zone, the software version or the metadata is too long, or there are too many metadata entries.
+    /// The zone, the software version or the metadata is too long or has control characters, or there are too many
+    /// metadata entries.
     #[error(
-        "zone, software version, metadata keys and metadata values have at most 256 bytes each, and a node has at most 64 metadata entries"
+        "zone, software version, metadata keys and metadata values have at most 256 bytes each and no control characters, and a node has at most 64 metadata entries"
     )]
     Metadata,
     /// The partition count is out of range.

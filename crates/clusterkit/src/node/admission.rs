@@ -127,9 +127,11 @@ mod tests {
         let small = Registration { node, store: StoreId(4), ..own.registration.clone() };
         let many = (0..65).map(|number| (number.to_string(), String::new())).collect();
         let long = BTreeMap::from([("key".to_owned(), "x".repeat(257))]);
+        let escape = BTreeMap::from([("key".to_owned(), "\u{1b}[2J".to_owned())]);
         for (metadata, weight, reason) in [
             (many, 1, InvalidReason::Metadata),
             (long, 1, InvalidReason::Metadata),
+            (escape, 1, InvalidReason::Metadata),
             (BTreeMap::new(), 0, InvalidReason::Weight),
         ] {
             let registration = Registration { metadata, weight, ..small.clone() };
