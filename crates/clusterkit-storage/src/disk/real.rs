@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,7 +16,11 @@ const AMPLE_BYTES: u64 = 4 << 30;
 /// Maximum age of such a measurement. A disk writes only a small part of [`AMPLE_BYTES`] in this time.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(10);
 
-/// The file system of the operating system.
+/// Permissions of new directories and files: only their owner has access.
+const DIRECTORY_MODE: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
+
+/// The file system of the operating system. Other users can't read the directories and files that it creates.
 #[derive(Debug, Default)]
 pub struct RealDisk {
     /// The last measurement of the free space in each directory.
@@ -126,7 +130,7 @@ fn failed<E: Into<io::Error>>(operation: Operation, path: &Path) -> impl FnOnce(
 
 fn options(mode: OpenMode) -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.read(true);
+    options.read(true).mode(FILE_MODE);
     match mode {
         OpenMode::Create => options.write(true).create(true),
         OpenMode::CreateNew => options.write(true).create_new(true),
@@ -143,7 +147,7 @@ fn create_durably(dir: &Path) -> io::Result<()> {
     if dir.parent().is_some() && !above.try_exists()? {
         create_durably(above)?;
     }
-    match fs::create_dir(dir) {
+    match DirBuilder::new().mode(DIRECTORY_MODE).create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
         other => other?,
     }
