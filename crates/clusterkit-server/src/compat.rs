@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::http::HeaderName;
+use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use clusterkit::PartitionId;
@@ -287,12 +287,24 @@ async fn partitions(HttpRequest { server, .. }: HttpRequest) -> Result<Response>
     Ok(Json(CompatPartitions { node_id, count: partitions.len(), partitions }).into_response())
 }
 
+/// Returns true if a page of another origin may have sent a `GET`. To addresses that are neither HTTPS nor loopback,
+/// browsers send nothing about the page, so there every browser counts as foreign.
+fn may_be_foreign(headers: &HeaderMap) -> bool {
+    match headers.get(SEC_FETCH_SITE) {
+        // A page can make the browser prefetch any address, as if the user had typed it.
+        Some(site) => site != "same-origin" && (site != "none" || headers.contains_key("sec-purpose")),
+        None => {
+            headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+        }
+    }
+}
+
 async fn consume(request: HttpRequest) -> Result<Response> {
     // This is the only `GET` that changes something, and any page can make a browser send one.
-    if request.headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "cross-site") {
+    if may_be_foreign(&request.headers) {
         return Err(CallError::new(
             code::CROSS_SITE,
-            "another web site caused this request; send it directly",
+            "another web site may have caused this request; send it with a client that is not a browser",
         ));
     }
     let (topic, options) = (topic(&request)?, request.options()?);

@@ -81,6 +81,8 @@ pub(crate) struct Settings {
     pub(crate) public_addr: String,
     pub(crate) listen: String,
     pub(crate) advertise: Option<String>,
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "hosts are checked by the public port"))]
+    pub(crate) allowed_hosts: Vec<String>,
     pub(crate) data_dir: PathBuf,
     pub(crate) cluster_name: String,
     pub(crate) cluster: Option<ClusterId>,
@@ -122,6 +124,7 @@ impl Builder {
                 public_addr: public_addr.to_owned(),
                 listen: LISTEN_DEFAULT.to_owned(),
                 advertise: None,
+                allowed_hosts: Vec::new(),
                 data_dir: PathBuf::from(DATA_DIR_DEFAULT),
                 cluster_name: CLUSTER_NAME_DEFAULT.to_owned(),
                 cluster: None,
@@ -166,6 +169,16 @@ impl Builder {
     /// unspecified (`:7000`, `0.0.0.0:7000`), the node uses the local address of its connection to a seed.
     pub fn advertise(mut self, addr: &str) -> Self {
         self.settings.advertise = Some(addr.to_owned());
+        self
+    }
+
+    /// Sets further host names under which clients reach the public port, such as the name of a load balancer.
+    /// `*.example.com` stands for all names below a domain, and `*` for all names.
+    ///
+    /// The node always answers to IP addresses, `localhost`, its id, and the hosts of its own addresses. It refuses other
+    /// names, because a web page could make its own name resolve to the node (DNS rebinding).
+    pub fn allowed_hosts<S: Into<String>>(mut self, hosts: impl IntoIterator<Item = S>) -> Self {
+        self.settings.allowed_hosts = hosts.into_iter().map(Into::into).collect();
         self
     }
 

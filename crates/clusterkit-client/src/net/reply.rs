@@ -54,7 +54,8 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
     let not_done = AttemptResult::NotDone { retry_after: retry_after.map(Duration::from_secs) };
     match response.status() {
         StatusCode::GONE => Some(AttemptResult::SessionOver),
-        StatusCode::MISDIRECTED_REQUEST => {
+        // A node that doesn't know its name will refuse a retry, too.
+        StatusCode::MISDIRECTED_REQUEST if problem.code() != "unknown_host" => {
             Some(AttemptResult::Misdirected { is_leader_named: problem.body.leader.is_some() })
         }
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Some(not_done),
@@ -178,6 +179,14 @@ mod tests {
         }
         let body = format!(r#"{{"code":"{code}","leader":"n2:1","epoch":4,"retryable":true}}"#);
         response.body(if code.is_empty() { Bytes::new() } else { body.into() }).unwrap()
+    }
+
+    #[test]
+    fn an_unknown_host_is_not_retried() {
+        assert!(matches!(
+            classify(response(421, "unknown_host", &[]), false, "r"),
+            AttemptOutcome::Final(Err(_))
+        ));
     }
 
     #[test]

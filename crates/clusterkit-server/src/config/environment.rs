@@ -54,7 +54,9 @@ pub(super) fn read(lookup: impl Fn(&str) -> Option<String>) -> Result<(Layer, Ve
         let found = names.into_iter().find_map(|name| lookup(&name).map(|text| (name, text)));
         let Some((name, text)) = found else { continue };
         let values: Vec<&str> = match option {
-            "metadata" | "seeds" => text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect(),
+            "allowed-hosts" | "metadata" | "seeds" => {
+                text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect()
+            }
             _ => vec![&text],
         };
         let own: Vec<String> = values.iter().map(|value| format!("--{option}={value}")).collect();

@@ -36,6 +36,11 @@ pub(crate) struct Layer {
     /// --http-addr]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise_http: Option<String>,
+    /// Further host names of the public port, separated by commas, as in kv.example.com or *.example.com; IP
+    /// addresses, localhost, the node id and advertised names are always allowed
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[serde(default)]
+    pub(crate) allowed_hosts: Vec<String>,
     /// Data directory; never share it between nodes or clusters [default: ./clusterkit-data]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
@@ -181,6 +186,8 @@ impl Layer {
             stated => stated,
         };
         let seeds = if self.seeds.is_empty() { lower.seeds } else { self.seeds };
+        let allowed_hosts =
+            if self.allowed_hosts.is_empty() { lower.allowed_hosts } else { self.allowed_hosts };
         let metadata = lower.metadata.into_iter().chain(self.metadata).collect();
         /// Takes the settings in brackets from `lower` if `self` doesn't have them.
         macro_rules! merged {
@@ -195,7 +202,7 @@ impl Layer {
                 no_data heartbeat dead_after gone_after rebalance_delay copy_rate join_timeout shutdown_delay grace
                 log_level log_format insecure
             ],
-            expect, bootstrap, seeds, metadata, cluster: None, server: None, storage: None
+            allowed_hosts, expect, bootstrap, seeds, metadata, cluster: None, server: None, storage: None
         )
     }
 

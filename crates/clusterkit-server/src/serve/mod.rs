@@ -182,6 +182,7 @@ fn builder(config: &Config, public_addr: &str) -> Builder {
         .data_dir(&config.data_dir)
         .cluster_name(&config.cluster_name)
         .seeds(&settings.seeds)
+        .allowed_hosts(settings.allowed_hosts.iter().chain([&config.http_addr]).chain(&settings.grpc_addr))
         .role(if settings.role == Some(Role::Learner) { RaftRole::Learner } else { RaftRole::Voter })
         .holds_data(!settings.no_data.unwrap_or(false))
         .controller(config.controller.clone());

@@ -165,7 +165,7 @@ impl HttpRequest {
 
     /// Parses a JSON body.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
-        check_media_type(&self.headers)?;
+        check_media_type(&self.headers, &self.body)?;
         Ok(parse_json(&self.body)?)
     }
 

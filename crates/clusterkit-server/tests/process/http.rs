@@ -48,7 +48,8 @@ impl Reply {
     }
 }
 
-/// Sends a request. Each element of `headers` is a header line.
+/// Sends a request. Each element of `headers` is a header line. A body that begins with `{` is JSON, unless a header
+/// says otherwise.
 pub(crate) fn ask(addr: &str, method: &str, target: &str, headers: &[&str], body: &str) -> Reply {
     try_ask(addr, method, target, headers, body).expect("a response")
 }
@@ -63,7 +64,9 @@ pub(crate) fn try_ask(
 ) -> io::Result<Reply> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(DEADLINE))?;
-    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+    let is_json = body.starts_with('{') && !headers.iter().any(|header| header.starts_with("content-type"));
+    let json = is_json.then_some(&"content-type: application/json");
+    let headers: String = headers.iter().chain(json).map(|header| format!("{header}\r\n")).collect();
     let head = format!(
         "{method} {target} HTTP/1.0\r\nhost: {addr}\r\n{headers}content-length: {}\r\n\r\n",
         body.len()

@@ -112,8 +112,14 @@ fn jobs_can_be_pushed_and_popped_without_leases() {
     let published = ask("POST", "/publish?topic=news&payload=a%20b", &[], "").json();
     assert_eq!((&published["topic"], &published["status"]), (&json!("news"), &json!("published")));
     assert_eq!(ask("GET", "/topics", &[], "").json(), json!({ "topics": ["a", "news"], "count": 2 }));
-    let foreign = ask("GET", "/consume?topic=news", &["sec-fetch-site: cross-site"], "");
-    assert_eq!((foreign.status(), foreign.json()["code"].clone()), (403, json!("cross_site")));
+    for browser in ["sec-fetch-site: cross-site", "sec-fetch-site: same-site", "user-agent: Mozilla/5.0"] {
+        let foreign = ask("GET", "/consume?topic=news", &[browser], "");
+        assert_eq!(
+            (foreign.status(), foreign.json()["code"].clone()),
+            (403, json!("cross_site")),
+            "{browser}"
+        );
+    }
     let consumed = ask("GET", "/consume?topic=news", &[], "").json();
     assert_eq!((&consumed["message"]["payload"], &consumed["status"]), (&json!("a b"), &json!("consumed")));
     for topic in ["news", "nobody"] {

@@ -16,6 +16,7 @@ mod lanes;
 mod queue;
 mod refusals;
 mod requests;
+mod security;
 mod serve;
 mod stop;
 mod transfer;

@@ -14,6 +14,8 @@ mod watch;
 
 use std::sync::Arc;
 
+use axum::extract::{Request, State};
+use axum::middleware::map_request_with_state;
 use clusterkit_wire::grpc::FILE_DESCRIPTOR_SET;
 use clusterkit_wire::grpc::cluster::v1::cluster_service_server::ClusterServiceServer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -30,6 +32,7 @@ pub use self::limits::{
 pub use self::program::Service;
 use self::service::ClusterApi;
 use crate::handle::ClusterKit;
+use crate::http::browser;
 
 /// Returns the gRPC services of `node`, to be served over HTTP/2 or merged into another router.
 ///
@@ -59,7 +62,24 @@ pub fn routes_with(node: &ClusterKit, program: Vec<Service>) -> axum::Router {
         .max_encoding_message_size(REQUEST_BYTES_MAX);
     services.push(Service::new(health, tonic_health::pb::FILE_DESCRIPTOR_SET));
     let reflection = program::reflection(&services);
-    services.into_iter().fold(reflection, |router, service| router.merge(service.routes))
+    let router = services.into_iter().fold(reflection, |router, service| router.merge(service.routes));
+    guarded(node, router)
+}
+
+/// Adds the checks against web pages to gRPC services.
+pub(crate) fn guarded(node: &ClusterKit, services: axum::Router) -> axum::Router {
+    services.route_layer(map_request_with_state(node.clone(), refuse_web_pages))
+}
+
+/// Browsers have no gRPC client, but a page can send the bytes of a call in a `POST` over HTTP/1.1.
+async fn refuse_web_pages(
+    State(node): State<ClusterKit>,
+    request: Request,
+) -> Result<Request, axum::response::Response> {
+    match browser::check(&node.shared().settings, &request) {
+        Ok(()) => Ok(request),
+        Err(problem) => Err(Status::permission_denied(problem.detail()).into_http()),
+    }
 }
 
 /// Outcome of a call.

@@ -90,6 +90,8 @@ pub const TOO_BUSY: Code = Code::retryable(429, "too_busy", "Too many operations
 pub const UNDER_WAY: Code = Code::retryable(504, "under_way", "The change is still in progress");
 /// The request has an unknown field or parameter.
 pub const UNKNOWN_FIELD: Code = Code::new(400, "unknown_field", "Unknown field or parameter");
+/// The request names a host that the node doesn't answer to.
+pub const UNKNOWN_HOST: Code = Code::new(421, "unknown_host", "Unknown host name");
 /// The cluster has no such node.
 pub const UNKNOWN_NODE: Code = Code::new(404, "unknown_node", "Node not found");
 /// The cluster has no such partition.

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use super::limits::REQUEST_ID_BYTES_MAX;
 use super::metrics::HttpLabels;
 use super::problem::{Problem, render};
-use super::{Api, code};
+use super::{Api, browser, code};
 use crate::handle::ClusterKit;
 use crate::node::StartWait;
 
@@ -22,7 +22,6 @@ pub(super) const CK_TOPOLOGY: HeaderName = HeaderName::from_static("ck-topology"
 const CK_STALE: HeaderName = HeaderName::from_static("ck-stale");
 /// Id of the request, sent by the client or assigned by the node.
 pub(super) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Route label in metrics for requests that match no route.
 const NO_ROUTE: &str = "none";
 /// Number of request ids that this process has assigned.
@@ -34,9 +33,9 @@ pub(super) async fn edge(State(api): State<Api>, request: Request, next: Next) -
     let (uri, method) = (request.uri().clone(), method_label(request.method()));
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let request_id = request_id(request.headers(), &api.ck);
-    let response = match foreign(&request) {
-        Some(problem) => problem.into_response(),
-        None => next.run(request).await,
+    let response = match browser::check(&api.ck.shared().settings, &request) {
+        Err(problem) => problem.into_response(),
+        Ok(()) => next.run(request).await,
     };
     let response = finish(response, &api.ck, &uri, &request_id);
     let labels = HttpLabels { route, method, code: response.status().as_u16() };
@@ -83,16 +82,6 @@ fn request_id(headers: &HeaderMap, ck: &ClusterKit) -> HeaderValue {
         HeaderValue::try_from(id).expect("digits and dashes are valid in headers")
     };
     headers.get(X_REQUEST_ID).filter(is_usable).cloned().unwrap_or_else(assigned)
-}
-
-/// Refuses changes that a browser sends on behalf of a page of another site (CSRF). Browsers mark such
-/// requests with the header `sec-fetch-site`.
-fn foreign(request: &Request) -> Option<Problem> {
-    let changes = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    let from = request.headers().get(SEC_FETCH_SITE);
-    let is_foreign = changes && from.is_some_and(|site| site == "cross-site");
-    let detail = "a page of another web site sent this request; use the CLI or the cluster's own page";
-    is_foreign.then(|| Problem::new(code::CROSS_SITE, detail))
 }
 
 fn finish(mut response: Response, ck: &ClusterKit, uri: &Uri, request_id: &HeaderValue) -> Response {

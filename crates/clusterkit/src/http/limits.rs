@@ -9,7 +9,8 @@ pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of bytes that are read and discarded of a request body which is too large. Reading them
 /// lets the client finish sending and then read the error response.
 pub(crate) const BODY_REFUSED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum number of connections to the port. Further connections are closed as soon as they are accepted.
+/// Maximum number of connections to the port. A further connection replaces the oldest one without a
+/// request in progress, of the address that has the most. If all are busy, the new connection is closed.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Maximum number of connections from one IPv4 address or one IPv6 /64 network (one machine usually has a
 /// whole /64). Connections from this machine itself count only towards [`CONNECTIONS_MAX`].
@@ -60,6 +61,10 @@ pub const PAGE_LIMIT_MAX: usize = 1_000;
 pub const NODES_PAGE_LIMIT_DEFAULT: usize = 50;
 /// Maximum length of a request id that a client sends, in bytes. A longer id is replaced by a new one.
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
+/// Size of the chunks in which a response is sent, in bytes.
+pub const SEND_CHUNK_BYTES: usize = 256 * 1024;
+/// Longest time in which a client has to make room for the next chunk of a response. Then its connection is closed.
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long running requests may take to finish when the port closes.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 /// Longest pause between two checks whether a connection has been silent for too long. At most the shortest
@@ -83,5 +88,6 @@ const _: () = assert!(KEY_BYTES_MAX * 3 < HEADER_BYTES_MAX, "a percent-encoded k
 const _: () = assert!(HEADER_TIMEOUT.as_millis() < IDLE_TIMEOUT.as_millis());
 const _: () = assert!(SILENCE_CHECK_INTERVAL.as_millis() <= HEADER_TIMEOUT.as_millis());
 const _: () = assert!(SILENCE_CHECK_INTERVAL.as_millis() <= FIRST_REQUEST_TIMEOUT.as_millis());
+const _: () = assert!(SILENCE_CHECK_INTERVAL.as_millis() <= SEND_TIMEOUT.as_millis());
 const _: () = assert!(PAGE_LIMIT_DEFAULT <= PAGE_LIMIT_MAX && NODES_PAGE_LIMIT_DEFAULT <= PAGE_LIMIT_MAX);
 const _: () = assert!(EVENT_STREAMS_MAX < CONNECTIONS_MAX);

@@ -20,6 +20,7 @@
 //! | [`code`] | error codes of the node's own routes |
 //! | [`limits`] | sizes, counts and timeouts of the port |
 
+pub(crate) mod browser;
 #[cfg(feature = "http-client")]
 mod client;
 mod cluster;
@@ -83,6 +84,9 @@ use crate::handle::ClusterKit;
 /// The router keeps the node running, as a handle does: drop the router or [`stop`](ClusterKit::stop) the
 /// node. The router has no fallback, so that it can be merged with any other router. Each call creates new
 /// metrics, which count from the time of the call.
+///
+/// The routes refuse requests for unknown host names (see [`Builder::allowed_hosts`](crate::Builder::allowed_hosts)),
+/// and changes that a page of another web site sends. Routes that are merged into the router are not checked.
 ///
 /// # Panics
 ///

@@ -20,7 +20,7 @@ use super::{Problem, code, nearest};
 /// Extracts a JSON request body of at most [`BODY_BYTES_MAX`] bytes.
 ///
 /// Unknown fields are errors if `T` denies them. An empty body counts as `{}`. The `content-type` must be
-/// `application/json` or missing.
+/// `application/json`.
 #[derive(Debug)]
 pub struct Body<T>(pub T);
 
@@ -28,9 +28,10 @@ impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        check_media_type(request.headers())?;
         let (parts, body) = request.into_parts();
-        parse_json(&read_body(&parts.headers, body, BODY_BYTES_MAX).await?).map(Self)
+        let body = read_body(&parts.headers, body, BODY_BYTES_MAX).await?;
+        check_media_type(&parts.headers, &body)?;
+        parse_json(&body).map(Self)
     }
 }
 
@@ -49,22 +50,27 @@ pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     })
 }
 
-/// Checks that the `content-type` of a JSON body is `application/json` or missing. This protects against
-/// cross-site requests: a browser sends JSON to another site only after a CORS preflight request, which this
-/// server never allows.
+/// Checks that the `content-type` of a JSON body is `application/json`. Only an empty body needs none. This
+/// protects against cross-site requests: a browser sends JSON to another site only after a CORS preflight
+/// request, which this server never allows.
 ///
 /// # Errors
 ///
 /// Returns an error if the body has another media type.
-pub fn check_media_type(headers: &HeaderMap) -> Result<(), Problem> {
-    let Some(media_type) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
-    let essence = media_type.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
-    if essence.eq_ignore_ascii_case("application/json") {
-        return Ok(());
-    }
-    let detail = format!(
-        "the body must be application/json, not {essence:?}: send it with `content-type: application/json`"
-    );
+pub fn check_media_type(headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
+    let wrong = match headers.get(header::CONTENT_TYPE) {
+        None if body.is_empty() => return Ok(()),
+        None => "the body has no media type".to_owned(),
+        Some(media_type) => {
+            let essence =
+                media_type.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
+            if essence.eq_ignore_ascii_case("application/json") {
+                return Ok(());
+            }
+            format!("the body must be application/json, not {essence:?}")
+        }
+    };
+    let detail = format!("{wrong}: send it with `content-type: application/json`");
     Err(Problem::new(code::UNSUPPORTED_MEDIA_TYPE, detail))
 }
 

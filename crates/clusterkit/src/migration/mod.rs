@@ -71,7 +71,7 @@ use self::journal::CopyProgress;
 use self::limits::{MESSAGE_BYTES_MAX, STREAMS_MAX};
 use self::service::MigrationApi;
 use self::store::AnyStore;
-use crate::grpc::Channels;
+use crate::grpc::{Channels, guarded};
 use crate::handle::ClusterKit;
 
 /// Copies the partitions of a program's storage between nodes. Clones share the same state.
@@ -121,7 +121,7 @@ impl Migration {
         let service = MigrationServiceServer::new(api)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Routes::from(axum::Router::new()).add_service(service).into_axum_router()
+        guarded(node, Routes::from(axum::Router::new()).add_service(service).into_axum_router())
     }
 }
 

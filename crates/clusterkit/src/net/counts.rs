@@ -1,4 +1,4 @@
-//! Counts open connections, so that they can be limited.
+//! Counts open connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,20 +21,10 @@ impl<K: Ord + Clone> ConnectionCounts<K> {
         Arc::new(Self(Mutex::new(BTreeMap::new())))
     }
 
-    /// Counts a new connection if `is_allowed` returns true. Its arguments are the number of open connections
-    /// in total, and with the same key.
-    pub(crate) fn begin(
-        self: &Arc<Self>,
-        key: K,
-        is_allowed: impl FnOnce(usize, usize) -> bool,
-    ) -> Option<CountedConnection<K>> {
-        let mut counts = self.counts();
-        let (total, own) = (counts.values().sum(), counts.get(&key).copied().unwrap_or_default());
-        if !is_allowed(total, own) {
-            return None;
-        }
-        counts.insert(key.clone(), own + 1);
-        Some(CountedConnection { counts: Arc::clone(self), key })
+    /// Counts a new connection.
+    pub(crate) fn begin(self: &Arc<Self>, key: K) -> CountedConnection<K> {
+        *self.counts().entry(key.clone()).or_default() += 1;
+        CountedConnection { counts: Arc::clone(self), key }
     }
 }
 
@@ -42,11 +32,6 @@ impl<K: Ord> ConnectionCounts<K> {
     /// Returns true if there is an open connection with this key.
     pub(crate) fn contains(&self, key: &K) -> bool {
         self.counts().contains_key(key)
-    }
-
-    #[cfg(test)]
-    pub(crate) fn total(&self) -> usize {
-        self.counts().values().sum()
     }
 
     fn counts(&self) -> MutexGuard<'_, BTreeMap<K, usize>> {

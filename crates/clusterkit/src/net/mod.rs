@@ -10,6 +10,7 @@ mod counts;
 mod faults;
 #[cfg(any(test, feature = "testing"))]
 mod memory;
+mod slots;
 mod tcp;
 
 use std::fmt;
@@ -25,13 +26,14 @@ pub(crate) use self::clock::SuspendClock;
 pub use self::clock::TokioClock;
 pub(crate) use self::clock::millis;
 pub use self::clock::{Clock, SystemClock, WallTime};
-pub(crate) use self::counts::{ConnectionCounts, CountedConnection};
+pub(crate) use self::counts::ConnectionCounts;
 #[cfg(any(test, feature = "faults"))]
 pub(crate) use self::faults::FaultNet;
 #[cfg(any(test, feature = "faults"))]
 pub use self::faults::{DirectionFaults, FaultSwitch, LinkFaults};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{MemHost, MemNet};
+pub(crate) use self::slots::{ConnectionSlots, Slot};
 pub use self::tcp::TcpNet;
 
 /// A boxed future, as returned by the object-safe traits of this crate.

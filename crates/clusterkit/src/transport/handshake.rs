@@ -6,14 +6,13 @@ use std::sync::Arc;
 use clusterkit_core::id::ClusterId;
 use clusterkit_wire::frame::{Frame, FrameError, MessageType, kind};
 use clusterkit_wire::hello::{
-    Hello, HelloError, Identity, PREFACE, PROTOCOLS, Refusal, Refused, TrafficClass, Welcome, common_protocol,
+    Hello, HelloError, Identity, PROTOCOLS, Refusal, Refused, TrafficClass, Welcome, common_protocol,
 };
 use clusterkit_wire::limits::HELLO_BYTES_MAX;
 use clusterkit_wire::versioned::DecodeError;
-use futures_util::FutureExt;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use super::limits::{CONNECT_TIMEOUT, HELLO_TIMEOUT};
@@ -104,16 +103,21 @@ fn other_cluster(answering: &Identity, dialling: Option<ClusterId>) -> Option<Re
 }
 
 /// Reads the hello on an incoming connection and responds to it. Each established connection takes a permit
-/// from `seats`.
+/// from `seats`. If `evicted` is cancelled before the hello has been read, the connection is refused as busy.
 pub(super) async fn answer(
     shared: &Shared,
     connection: Connection,
+    evicted: &CancellationToken,
 ) -> Result<(EstablishedConnection, OwnedSemaphorePermit), ConnectionError> {
     let (read_half, write_half) = connection.into_halves();
     let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
     let mut writer = FrameWriter::new(write_half, HELLO_BYTES_MAX);
-    reader.preface(HELLO_TIMEOUT).await?;
-    let heard = read_hello(&mut reader).await?;
+    let heard = tokio::select! {
+        biased;
+        heard = read_hello(&mut reader) => heard?,
+        // Without a refusal, a node that checks whether this node is alive would take the reset for a dead node.
+        () = evicted.cancelled() => Err(Refusal::Busy),
+    };
     let own = shared.own();
     let (protocol, hello, seat) = match heard.and_then(|hello| check_hello(shared, &own, hello)) {
         Ok(accepted) => accepted,
@@ -136,6 +140,7 @@ pub(super) async fn answer(
 /// Reads the hello. Returns the inner error if the hello must be refused, and the outer error if the
 /// connection is unusable.
 async fn read_hello(reader: &mut FrameReader) -> Result<Result<Hello, Refusal>, ConnectionError> {
+    reader.preface(HELLO_TIMEOUT).await?;
     match reader.next(HELLO_TIMEOUT).await {
         Ok(frame) if (frame.kind, frame.exchange) == (kind::HELLO, MessageType::Request) => {
             Ok(Hello::decode(&frame.body).map_err(|error| match error {
@@ -175,14 +180,6 @@ fn refusal(own: &Identity, reason: Refusal) -> Frame {
     own_frame(kind::REFUSED, own.cluster, refused.encode())
 }
 
-/// Refuses a connection because this node is busy, if this is possible without waiting. Without the refusal,
-/// a node that checks whether this node is alive would take the closed connection for a dead node.
-pub(super) fn refuse_as_busy(mut connection: Connection, own: &Identity) {
-    let Ok(frame) = refusal(own, Refusal::Busy).encode(HELLO_BYTES_MAX) else { return };
-    let bytes = [&PREFACE[..], &frame].concat();
-    let _ = connection.write_all(&bytes).now_or_never();
-}
-
 impl From<io::Error> for DialError {
     fn from(error: io::Error) -> Self {
         Self::Io(Arc::new(error))
@@ -195,7 +192,7 @@ impl From<ReadError> for DialError {
             ReadError::Ended => Self::from(io::Error::from(io::ErrorKind::UnexpectedEof)),
             ReadError::Frame(_) | ReadError::Stranger => Self::NotClusterKit,
             ReadError::Io(error) => Self::from(error),
-            ReadError::Silent => Self::TimedOut,
+            ReadError::Silent | ReadError::TooSlow => Self::TimedOut,
         }
     }
 }

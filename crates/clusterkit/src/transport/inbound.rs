@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::call::permits;
-use super::handshake::{EstablishedConnection, answer, differ, refuse_as_busy};
-use super::limits::{ACCEPT_RETRY, BATCH_MAX, BODY_BYTES_MAX, HELLO_TIMEOUT, Limits, SILENCE_MAX};
+use super::handshake::{EstablishedConnection, answer, differ};
+use super::limits::{ACCEPT_RETRY, BATCH_MAX, BODY_BYTES_MAX, HELLO_TIMEOUT, SILENCE_MAX};
 use super::link::ConnectionError;
 use super::stream::{FrameReader, FrameWriter, own_frame};
 use super::{Peer, ServiceError, ServiceResult, Shared};
-use crate::net::{Connection, CountedConnection, Listener};
+use crate::net::{Connection, Listener, Slot};
 
 /// Accepts connections until the transport stops.
 pub(super) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>) {
@@ -40,29 +40,22 @@ pub(super) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
 }
 
 fn admit(shared: &Arc<Shared>, connection: Connection) {
-    let Limits { handshakes_max, handshakes_per_host_max, .. } = shared.options.limits;
-    let is_allowed = |total, of_host| total < handshakes_max && of_host < handshakes_per_host_max;
-    match shared.handshakes.begin(connection.peer_host().to_owned(), is_allowed) {
-        Some(pass) => {
-            shared.options.tracker.spawn(serve(shared.clone(), connection, pass));
-        }
-        None => {
-            debug!(peer = connection.peer_addr(), "too many connections without a completed handshake");
-            refuse_as_busy(connection, &shared.own());
-        }
+    let (host, own_max) = (connection.peer_host().to_owned(), shared.options.limits.handshakes_per_host_max);
+    // A node sends its hello at once, so every connection that still waits for one is idle.
+    if let Some(slot) = shared.handshakes.admit(host, own_max, || true) {
+        shared.options.tracker.spawn(serve(shared.clone(), connection, slot));
     }
 }
 
-async fn serve(shared: Arc<Shared>, connection: Connection, pass: CountedConnection<String>) {
+async fn serve(shared: Arc<Shared>, connection: Connection, slot: Slot<String>) {
     let peer_addr = connection.peer_addr().to_owned();
-    let answering = timeout(HELLO_TIMEOUT, answer(&shared, connection));
-    let answered = shared.options.stop.run_until_cancelled(answering).await;
-    drop(pass);
+    let answering = timeout(HELLO_TIMEOUT, answer(&shared, connection, &slot.evicted));
+    let Some(answered) = shared.options.stop.run_until_cancelled(answering).await else { return };
+    drop(slot);
     match answered {
-        Some(Ok(Ok((greeted, seat)))) => run_connection(shared, greeted, seat).await,
-        Some(Ok(Err(error))) => debug!(peer = peer_addr, %error, "incoming connection refused"),
-        Some(Err(_)) => debug!(peer = peer_addr, "handshake timed out"),
-        None => {}
+        Ok(Ok((greeted, seat))) => run_connection(shared, greeted, seat).await,
+        Ok(Err(error)) => debug!(peer = peer_addr, %error, "incoming connection refused"),
+        Err(_) => debug!(peer = peer_addr, "handshake timed out"),
     }
 }
 
@@ -77,7 +70,7 @@ async fn run_connection(shared: Arc<Shared>, greeted: EstablishedConnection, _se
     let bodies = Arc::new(Semaphore::new(BODY_BYTES_MAX));
     let mut request_reader =
         RequestReader { shared: shared.clone(), reader, peer: peer.clone(), in_flight, bodies, answers };
-    let hearing = shared.heard.begin(peer.store, |_, _| true);
+    let hearing = shared.heard.begin(peer.store);
     shared.links.note_heard(&peer.node_addr);
     let heard = closed.run_until_cancelled(request_reader.read_requests()).await;
     closed.cancel();

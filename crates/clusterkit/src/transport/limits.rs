@@ -14,6 +14,9 @@ pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const PING_EVERY: Duration = Duration::from_secs(1);
 /// A connection on which nothing was received for this time is closed.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Longest time in which a frame has to arrive, counted from its first bytes. Without it, a peer that sends a byte
+/// now and then could hold the memory of a frame forever.
+pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(120);
 /// A link without calls is closed after this time. The next call connects again.
 pub(super) const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Pause after the first failed attempt to connect. Doubles with each further failure.
@@ -67,7 +70,8 @@ pub struct Limits {
     /// largest possible cluster, and some for connections that are being replaced. If this is less than three
     /// per node of the cluster, some nodes are refused as if this node were busy.
     pub connections_max: usize,
-    /// Connections from all hosts together that have not completed the handshake. Default 1,024.
+    /// Connections from all hosts together that have not completed the handshake. Default 1,024. A further
+    /// connection replaces the oldest one of the host that has the most.
     pub handshakes_max: usize,
     /// Connections from one host that have not completed the handshake. Default 64. Must not exceed
     /// `handshakes_max`, otherwise one host could use up that limit.

@@ -48,7 +48,7 @@ use self::limits::{CALL_TIMEOUT_MAX, LINK_ATTEMPTS_MAX, LOSSES_MAX};
 use self::link::Links;
 pub use self::probe::ProbeOutcome;
 pub use self::public::fetch_node_addr;
-use crate::net::{BoxFuture, ConnectionCounts, Net};
+use crate::net::{BoxFuture, ConnectionCounts, ConnectionSlots, Net};
 
 /// Parameters of a transport.
 pub struct Options {
@@ -84,7 +84,7 @@ impl Transport {
             links: Links::default(),
             losses: broadcast::Sender::new(LOSSES_MAX),
             connection_permits: Arc::new(Semaphore::new(options.limits.connections_max)),
-            handshakes: ConnectionCounts::new(),
+            handshakes: ConnectionSlots::new(options.limits.handshakes_max),
             heard: ConnectionCounts::new(),
             options,
         });
@@ -234,7 +234,7 @@ struct Shared {
     /// One permit for each established incoming connection.
     connection_permits: Arc<Semaphore>,
     /// Incoming connections that have not completed the handshake, by host.
-    handshakes: Arc<ConnectionCounts<String>>,
+    handshakes: Arc<ConnectionSlots<String>>,
     /// Established incoming connections, by the store that opened them.
     heard: Arc<ConnectionCounts<StoreId>>,
 }

@@ -30,12 +30,15 @@ pub async fn fetch_node_addr(net: &dyn Net, addr: &str, patience: Duration) -> O
 }
 
 async fn fetch(net: &dyn Net, addr: &str) -> Result<String, BoxError> {
-    let connection = TokioIo::new(net.connect(addr).await?);
+    let connection = net.connect(addr).await?;
+    // A node answers to its IP address, but may not know the name under which it is a seed.
+    let host = connection.peer_addr().to_owned();
+    let connection = TokioIo::new(connection);
     let (mut sender, driver) =
         http1::Builder::new().max_buf_size(PUBLIC_HEAD_BYTES_MAX).handshake(connection).await?;
     // Moves the bytes until `sender` is dropped. If it fails, the request returns the error.
     tokio::spawn(driver);
-    let request = Request::get(PATH).header(HOST, addr).header(ACCEPT, "application/json");
+    let request = Request::get(PATH).header(HOST, host).header(ACCEPT, "application/json");
     let request = request.header(CONNECTION, "close").body(Empty::<Bytes>::new())?;
     let response = sender.send_request(request).await?;
     if response.status() != StatusCode::OK {

@@ -10,7 +10,7 @@ use clusterkit_wire::hello::PREFACE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::time::{Instant, timeout};
 
-use super::limits::{PING_EVERY, READ_CHUNK_BYTES, READ_ROOM_BYTES_MIN, WRITE_BUFFER_BYTES};
+use super::limits::{FRAME_TIMEOUT, PING_EVERY, READ_CHUNK_BYTES, READ_ROOM_BYTES_MIN, WRITE_BUFFER_BYTES};
 use crate::net::{ReadHalf, WriteHalf};
 
 /// Reads frames from a connection.
@@ -20,21 +20,29 @@ use crate::net::{ReadHalf, WriteHalf};
 pub(super) struct FrameReader {
     half: ReadHalf,
     buffer: BytesMut,
+    /// Since when the reader has been waiting for the rest of a frame.
+    incomplete_since: Option<Instant>,
     /// Maximum size of the next frames.
     pub(super) bytes_max: usize,
 }
 
 impl FrameReader {
     pub(super) fn new(half: ReadHalf, bytes_max: usize) -> Self {
-        Self { half, buffer: BytesMut::new(), bytes_max }
+        Self { half, buffer: BytesMut::new(), incomplete_since: None, bytes_max }
     }
 
-    /// Reads the next frame. Fails if nothing is received for `silence_max`. Dropping the future loses no
-    /// data.
+    /// Reads the next frame. Fails if nothing is received for `silence_max`, or if the frame takes longer than
+    /// [`FRAME_TIMEOUT`]. Dropping the future loses no data.
     pub(super) async fn next(&mut self, silence_max: Duration) -> Result<Frame, ReadError> {
         loop {
             if let Some(frame) = Frame::take_from(&mut self.buffer, self.bytes_max)? {
+                self.incomplete_since = None;
                 return Ok(frame);
+            }
+            if !self.buffer.is_empty()
+                && self.incomplete_since.get_or_insert_with(Instant::now).elapsed() > FRAME_TIMEOUT
+            {
+                return Err(ReadError::TooSlow);
             }
             self.fill(silence_max).await?;
         }
@@ -82,6 +90,8 @@ pub(super) enum ReadError {
     Silent,
     #[error("the first bytes are not those of a ClusterKit node")]
     Stranger,
+    #[error("a frame did not arrive within {} s", FRAME_TIMEOUT.as_secs())]
+    TooSlow,
 }
 
 /// Writes frames. Combines small frames into one write, and does not copy large bodies.

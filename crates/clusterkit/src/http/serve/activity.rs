@@ -1,15 +1,18 @@
-//! Tracks the activity of a connection, to close connections that are silent for too long.
+//! Tracks the activity of a connection, to close connections that are silent or don't read for too long.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hyper::Version;
 use tokio::time::{Instant, sleep_until};
 
-use crate::http::limits::{FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT, SILENCE_CHECK_INTERVAL};
+use crate::http::limits::{
+    FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT, SEND_TIMEOUT, SILENCE_CHECK_INTERVAL,
+};
 
 /// Activity of one connection. Clones share it.
 ///
-/// Changes three times per request. The task that closes silent connections polls it: waking the task at
+/// Changes several times per request. The task that closes silent connections polls it: waking the task at
 /// each change would cost more than everything else here.
 #[derive(Debug, Clone)]
 pub(super) struct Activity(Arc<Mutex<State>>);
@@ -17,8 +20,9 @@ pub(super) struct Activity(Arc<Mutex<State>>);
 /// State of a connection.
 #[derive(Debug)]
 struct State {
-    /// Number of requests in progress.
-    requests: usize,
+    /// The requests in progress, by number. A request whose response waits for the client has a deadline.
+    requests: BTreeMap<u64, Option<Instant>>,
+    next_number: u64,
     /// When a connection without requests in progress has been silent for too long.
     deadline: Instant,
     /// True if the next bytes start a request. On HTTP/2, bytes after the first request can belong to the
@@ -29,27 +33,39 @@ struct State {
 impl Activity {
     pub(super) fn new() -> Self {
         let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
-        Self(Arc::new(Mutex::new(State { requests: 0, deadline, awaits_headers: true })))
+        Self(Arc::new(Mutex::new(State {
+            requests: BTreeMap::new(),
+            next_number: 0,
+            deadline,
+            awaits_headers: true,
+        })))
     }
 
     /// Records that bytes have arrived.
     pub(super) fn read(&self) {
         let mut state = self.state();
-        if state.requests == 0 && state.awaits_headers {
+        if state.requests.is_empty() && state.awaits_headers {
             state.deadline = Instant::now() + HEADER_TIMEOUT;
             state.awaits_headers = false;
         }
     }
 
     /// Records the start of a request. The request ends when the returned value is dropped.
-    pub(super) fn begin(&self, version: Version) -> Count {
+    pub(super) fn begin(&self, version: Version) -> RunningRequest {
         let mut state = self.state();
-        state.requests += 1;
+        let number = state.next_number;
+        state.next_number += 1;
+        state.requests.insert(number, None);
         state.awaits_headers = version != Version::HTTP_2;
-        Count(self.clone())
+        RunningRequest { activity: self.clone(), number }
     }
 
-    /// Returns when the connection has been silent for too long and should be closed.
+    /// Returns true if no request is in progress.
+    pub(super) fn is_idle(&self) -> bool {
+        self.state().requests.is_empty()
+    }
+
+    /// Returns when the client has been silent, or has not read a response, for too long.
     pub(super) async fn silence(&self) {
         loop {
             let (now, deadline) = (Instant::now(), self.deadline());
@@ -62,10 +78,14 @@ impl Activity {
         }
     }
 
-    /// Returns when the connection has been silent for too long. `None` while requests are in progress.
+    /// Returns when the connection has to be closed. `None` while the client waits for all of its requests.
     fn deadline(&self) -> Option<Instant> {
         let state = self.state();
-        (state.requests == 0).then_some(state.deadline)
+        if state.requests.is_empty() {
+            Some(state.deadline)
+        } else {
+            state.requests.values().flatten().min().copied()
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -75,12 +95,22 @@ impl Activity {
 
 /// A request in progress. Dropping it ends the request.
 #[derive(Debug)]
-pub(super) struct Count(Activity);
+pub(super) struct RunningRequest {
+    activity: Activity,
+    number: u64,
+}
 
-impl Drop for Count {
+impl RunningRequest {
+    /// Records whether the response waits for the client, which then has [`SEND_TIMEOUT`] to read more of it.
+    pub(super) fn set_waits_for_client(&self, waits: bool) {
+        self.activity.state().requests.insert(self.number, waits.then(|| Instant::now() + SEND_TIMEOUT));
+    }
+}
+
+impl Drop for RunningRequest {
     fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.requests -= 1;
+        let mut state = self.activity.state();
+        state.requests.remove(&self.number);
         state.deadline = Instant::now() + IDLE_TIMEOUT;
     }
 }

@@ -3,18 +3,25 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
+use super::activity::Activity;
 use crate::http::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX};
-use crate::net::{ConnectionCounts, CountedConnection};
+use crate::net::{ConnectionSlots, Slot};
 
-/// Counts a connection from `address`. Returns `None` if there are too many.
-pub(super) fn admit(
-    connections: &Arc<ConnectionCounts<IpAddr>>,
-    address: IpAddr,
-) -> Option<CountedConnection<IpAddr>> {
-    let address = accountable(address);
-    connections.begin(address, |total, own| {
-        total < CONNECTIONS_MAX && (own < CONNECTIONS_PER_ADDRESS_MAX || address.is_loopback())
-    })
+/// The connections of a port.
+pub(super) struct Connections(Arc<ConnectionSlots<IpAddr>>);
+
+impl Connections {
+    pub(super) fn new() -> Self {
+        Self(ConnectionSlots::new(CONNECTIONS_MAX))
+    }
+
+    /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
+    /// evicted; if there is none, returns `None`.
+    pub(super) fn admit(&self, address: IpAddr, activity: Activity) -> Option<Slot<IpAddr>> {
+        let address = accountable(address);
+        let own_max = if address.is_loopback() { CONNECTIONS_MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
+        self.0.admit(address, own_max, move || activity.is_idle())
+    }
 }
 
 /// Returns the address that a connection is counted for. IPv6 addresses are counted per /64 network,
@@ -30,49 +37,58 @@ fn accountable(address: IpAddr) -> IpAddr {
 
 #[cfg(test)]
 mod tests {
+    use hyper::Version;
+
     use super::*;
 
-    fn address(text: &str) -> IpAddr {
-        text.parse().expect("valid address")
+    /// Opens up to `count` connections with a request in progress.
+    fn fill(connections: &Connections, from: &str, count: usize) -> Vec<impl Sized + use<>> {
+        let open = |_| {
+            let activity = Activity::new();
+            let request = activity.begin(Version::HTTP_11);
+            Some((connections.admit(from.parse().expect("valid address"), activity)?, request))
+        };
+        (0..count).map_while(open).collect()
     }
 
-    fn fill(
-        admission: &Arc<ConnectionCounts<IpAddr>>,
-        from: &str,
-        count: usize,
-    ) -> Vec<CountedConnection<IpAddr>> {
-        (0..count).map_while(|_| admit(admission, address(from))).collect()
+    fn is_admitted(connections: &Connections, from: &str) -> bool {
+        !fill(connections, from, 1).is_empty()
     }
 
     #[test]
     fn connections_are_limited_per_address() {
-        let admission = ConnectionCounts::new();
-        let mut places = fill(&admission, "192.0.2.1", CONNECTIONS_PER_ADDRESS_MAX + 1);
-        assert_eq!(places.len(), CONNECTIONS_PER_ADDRESS_MAX);
-        assert!(
-            admit(&admission, address("::ffff:192.0.2.1")).is_none(),
-            "the same address in IPv6 notation"
-        );
-        assert!(admit(&admission, address("192.0.2.2")).is_some());
-        places.pop();
-        assert!(admit(&admission, address("192.0.2.1")).is_some());
+        let connections = Connections::new();
+        let mut open = fill(&connections, "192.0.2.1", CONNECTIONS_PER_ADDRESS_MAX + 1);
+        assert_eq!(open.len(), CONNECTIONS_PER_ADDRESS_MAX);
+        assert!(!is_admitted(&connections, "::ffff:192.0.2.1"), "the same address in IPv6 notation");
+        assert!(is_admitted(&connections, "192.0.2.2"));
+        open.pop();
+        assert!(is_admitted(&connections, "192.0.2.1"));
     }
 
     #[test]
     fn one_ipv6_network_counts_as_one_address() {
-        let admission = ConnectionCounts::new();
-        let _places = fill(&admission, "2001:db8::1", CONNECTIONS_PER_ADDRESS_MAX);
-        assert!(admit(&admission, address("2001:db8::ffff:1")).is_none());
-        assert!(admit(&admission, address("2001:db8:0:1::1")).is_some());
+        let connections = Connections::new();
+        let _open = fill(&connections, "2001:db8::1", CONNECTIONS_PER_ADDRESS_MAX);
+        assert!(!is_admitted(&connections, "2001:db8::ffff:1"));
+        assert!(is_admitted(&connections, "2001:db8:0:1::1"));
     }
 
     #[test]
     fn local_connections_count_only_towards_the_total() {
-        let admission = ConnectionCounts::new();
-        let places = fill(&admission, "127.0.0.1", CONNECTIONS_MAX + 1);
-        assert_eq!(places.len(), CONNECTIONS_MAX);
-        assert!(admit(&admission, address("192.0.2.1")).is_none());
-        drop(places);
-        assert_eq!(admission.total(), 0);
+        let connections = Connections::new();
+        let open = fill(&connections, "127.0.0.1", CONNECTIONS_MAX + 1);
+        assert_eq!(open.len(), CONNECTIONS_MAX);
+        assert!(!is_admitted(&connections, "192.0.2.1"));
+    }
+
+    #[test]
+    fn idle_connections_do_not_keep_a_client_out() {
+        let connections = Connections::new();
+        let open = |_| connections.admit(IpAddr::from([127, 0, 0, 1]), Activity::new()).expect("admitted");
+        let idle: Vec<_> = (0..CONNECTIONS_MAX).map(open).collect();
+        assert!(is_admitted(&connections, "192.0.2.1"));
+        let evicted = idle.iter().map(|slot| slot.evicted.is_cancelled());
+        assert!(evicted.eq((0..CONNECTIONS_MAX).map(|index| index == 0)), "only the oldest is evicted");
     }
 }

@@ -3,11 +3,11 @@
 
 mod activity;
 mod admission;
+mod response_body;
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
-use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
@@ -15,7 +15,6 @@ use axum::extract::ConnectInfo;
 use axum::middleware::from_fn_with_state;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
@@ -30,14 +29,15 @@ use tokio_util::task::TaskTracker;
 use tower::Service;
 
 use self::activity::Activity;
-use self::admission::admit;
+use self::admission::Connections;
+use self::response_body::ResponseBody;
 use super::edge::outer_edge;
 use super::limits::{
     ACCEPT_PAUSE, CLOSE_TIMEOUT, HEADER_BYTES_MAX, SHUTDOWN_GRACE, STREAMS_PER_CONNECTION_MAX,
 };
 use super::request::PortClosing;
 use crate::handle::ClusterKit;
-use crate::net::{BoxFuture, ConnectionCounts, CountedConnection};
+use crate::net::{BoxFuture, Slot};
 
 /// Serves `router` on `listener` until `stop` is cancelled.
 ///
@@ -59,7 +59,7 @@ pub fn serve(
     let router = router.layer(from_fn_with_state(ck.clone(), outer_edge));
     let port =
         Port { router, stop: stop.clone(), abort: CancellationToken::new(), tracker: TaskTracker::new() };
-    let connections = ConnectionCounts::new();
+    let connections = Connections::new();
     Box::pin(async move {
         loop {
             tokio::select! {
@@ -94,8 +94,9 @@ struct Port {
 }
 
 impl Port {
-    fn take(&self, stream: TcpStream, peer: SocketAddr, connections: &Arc<ConnectionCounts<IpAddr>>) {
-        let Some(place) = admit(connections, peer.ip()) else {
+    fn take(&self, stream: TcpStream, peer: SocketAddr, connections: &Connections) {
+        let activity = Activity::new();
+        let Some(slot) = connections.admit(peer.ip(), activity.clone()) else {
             tracing::debug!(target: "clusterkit::http", %peer, "connection closed: too many connections");
             return;
         };
@@ -104,12 +105,11 @@ impl Port {
         drop(stream.set_nodelay(true));
         // Every request clones the token, which takes a lock. So each connection gets its own.
         let port = Self { stop: self.stop.child_token(), ..self.clone() };
-        self.tracker.spawn(port.serve(stream, peer, place));
+        self.tracker.spawn(port.serve(stream, peer, activity, slot));
     }
 
     /// Serves one connection until it ends.
-    async fn serve(self, stream: TcpStream, peer: SocketAddr, _place: CountedConnection<IpAddr>) {
-        let activity = Activity::new();
+    async fn serve(self, stream: TcpStream, peer: SocketAddr, activity: Activity, slot: Slot<IpAddr>) {
         let heard = activity.clone();
         let io = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
             if !bytes.is_empty() {
@@ -129,6 +129,8 @@ impl Port {
         let end = async {
             tokio::select! {
                 () = activity.silence() => Some(CLOSE_TIMEOUT),
+                // A request may have begun since the eviction.
+                () = slot.evicted.cancelled() => (!activity.is_idle()).then_some(SHUTDOWN_GRACE),
                 () = self.stop.cancelled() => Some(SHUTDOWN_GRACE),
                 () = self.abort.cancelled() => None,
             }
@@ -152,21 +154,15 @@ impl Port {
         request: Request<Incoming>,
         peer: SocketAddr,
         activity: &Activity,
-    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + Send + use<> {
-        let count = activity.begin(request.version());
+    ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send + use<> {
+        let running = activity.begin(request.version());
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(peer));
         request.extensions_mut().insert(PortClosing(self.stop.clone()));
         let mut router = self.router.clone();
         async move {
             let response = router.call(request).await?;
-            // The body owns `count`, so the request is in progress until its response has been sent.
-            Ok(response.map(|body| {
-                Body::new(body.map_err(move |error| {
-                    let _count = &count;
-                    error
-                }))
-            }))
+            Ok(response.map(|body| ResponseBody::new(body, running)))
         }
     }
 }

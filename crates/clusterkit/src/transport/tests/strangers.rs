@@ -158,31 +158,44 @@ async fn handshake_has_a_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_host_cannot_use_up_all_handshakes() {
+async fn a_host_with_too_many_silent_connections_loses_the_oldest() {
     let net = MemNet::new();
     let limits = Limits { handshakes_per_host_max: 2, ..Limits::DEFAULT };
     let b = node_with(&net, identity("b"), limits).await;
-    let _held = [dial(&net, b"").await, dial(&net, b"").await];
-    let mut third = dial(&net, b"").await;
-    let refused = Refused::decode(&answer(&mut third).await.unwrap().body).unwrap();
+    let start = Instant::now();
+    let [mut oldest, _newer] = [dial(&net, b"").await, dial(&net, b"").await];
+    let _guest = welcome_guest(&net).await;
+    let refused = Refused::decode(&answer(&mut oldest).await.unwrap().body).unwrap();
     assert_eq!(refused, Refused { reason: Refusal::Busy, identity: identity("b") });
-    let a = node(&net, "a").await;
-    assert_echo(a.echo("b").await);
-    assert_eq!(b.transport.shared.handshakes.total(), 2);
+    assert_eq!(bytes_until_closed(&mut oldest).await, 0);
+    assert!(start.elapsed() < limits::HELLO_TIMEOUT);
+    assert_eq!(b.transport.shared.handshakes.total(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn number_of_handshakes_is_limited() {
+async fn silent_connections_do_not_keep_a_node_out() {
     let net = MemNet::new();
     let limits = Limits { handshakes_max: 2, ..Limits::DEFAULT };
     let _b = node_with(&net, identity("b"), limits).await;
     let _held = [dial(&net, b"").await, dial(&net, b"").await];
-    let a = node(&net, "a").await;
-    assert_eq!(a.probe("b:7000").await, ProbeOutcome::Answered(identity("b")));
-    let busy = a.echo("b").await;
-    assert_matches!(busy, Err(CallError::NotSent { reason: NotSent::Refused { reason: Refusal::Busy } }));
-    tokio::time::sleep(limits::HELLO_TIMEOUT).await; // tidy: the clock is paused
-    assert_echo(a.echo("b").await);
+    assert_echo(node(&net, "a").await.echo("b").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frame_that_arrives_byte_by_byte_closes_the_connection() {
+    let net = MemNet::new();
+    let _b = node(&net, "b").await;
+    let (mut reader, mut writer) = welcome_guest(&net).await.into_halves();
+    let bytes = frame(kinds::TELL, MessageType::OneWay, vec![0; 500]).encode(1_024).unwrap();
+    let start = Instant::now();
+    tokio::spawn(async move {
+        for byte in bytes {
+            let _ = writer.write_u8(byte).await;
+            tokio::time::sleep(SECOND).await; // tidy: the clock is paused
+        }
+    });
+    let _ = reader.read_to_end(&mut Vec::new()).await;
+    assert!(start.elapsed().abs_diff(limits::FRAME_TIMEOUT) < limits::SILENCE_MAX, "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

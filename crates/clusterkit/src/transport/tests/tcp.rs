@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::net::TcpNet;
-use clusterkit_wire::hello::Refusal;
 
 async fn tcp_node(node: &str) -> Node {
     start(Arc::new(TcpNet), "127.0.0.1:0", identity(node), Limits::DEFAULT).await
@@ -56,15 +55,16 @@ async fn stopped_node_is_reported_as_lost_and_then_refuses_connections() {
 
 #[tokio::test]
 async fn busy_node_is_not_taken_for_a_dead_node() {
-    let limits = Limits { handshakes_max: 0, handshakes_per_host_max: 0, ..Limits::DEFAULT };
+    // Most connections of each burst are evicted before their hello has been read.
+    let limits = Limits { handshakes_per_host_max: 1, ..Limits::DEFAULT };
     let b = start(Arc::new(TcpNet), "127.0.0.1:0", identity("b"), limits).await;
     let a = tcp_node("a").await;
-    for _ in 0..200 {
-        let outcome = a.transport.probe(b.transport.local_addr(), MINUTE).await;
-        assert_eq!(outcome, ProbeOutcome::Answered(identity("b")));
+    for _ in 0..10 {
+        let burst = (0..20).map(|_| a.transport.probe(b.transport.local_addr(), MINUTE));
+        for outcome in futures_util::future::join_all(burst).await {
+            assert_eq!(outcome, ProbeOutcome::Answered(identity("b")));
+        }
     }
-    let call = a.transport.call(&to(&b), TrafficClass::Control, kinds::ECHO, Bytes::new(), MINUTE).await;
-    assert_matches!(call, Err(CallError::NotSent { reason: NotSent::Refused { reason: Refusal::Busy } }));
 }
 
 #[tokio::test]

@@ -758,8 +758,10 @@ async fn one_port_serves_http_1_and_http_2() {
 async fn oversized_headers_are_refused() {
     let node = single().await;
     let mut stream = TcpStream::connect(node.addr).await.expect("a connection");
-    let head =
-        format!("GET /livez HTTP/1.1\r\nhost: a\r\nx-filler: {}\r\n\r\n", "x".repeat(HEADER_BYTES_MAX));
+    let head = format!(
+        "GET /livez HTTP/1.1\r\nhost: localhost\r\nx-filler: {}\r\n\r\n",
+        "x".repeat(HEADER_BYTES_MAX)
+    );
     // The server may close the connection before it has read everything.
     drop(stream.write_all(head.as_bytes()).await);
     let mut answer = Vec::new();
@@ -771,10 +773,9 @@ async fn oversized_headers_are_refused() {
 #[tokio::test]
 async fn requests_with_two_lengths_are_refused() {
     let node = single().await;
-    let smuggled = "POST /v1/cluster/leave HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n\
-                    0\r\n\r\nGET /livez HTTP/1.1\r\nhost: a\r\n\r\n";
-    let twice =
-        "POST /v1/cluster/leave HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\n{}";
+    let smuggled = "POST /v1/cluster/leave HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n\
+                    0\r\n\r\nGET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let twice = "POST /v1/cluster/leave HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2\r\ncontent-length: 3\r\n\r\n{}";
     for request in [smuggled, twice] {
         let mut stream = TcpStream::connect(node.addr).await.expect("a connection");
         stream.write_all(request.as_bytes()).await.expect("sent");

@@ -1,0 +1,167 @@
+//! Protects a node from web pages that a user with access to the node opens in a browser.
+//!
+//! - **DNS rebinding**: a page makes its own host name resolve to the node. The browser then sends that name as
+//!   `host`, so the node answers only to names that it knows.
+//! - **Cross-site request forgery**: any page can send a `POST` to any address. Browsers name the page in `origin`.
+//!   They also send `sec-fetch-site`, but only to HTTPS and loopback addresses.
+
+use std::net::IpAddr;
+
+use axum::extract::Request;
+use axum::http::header::{HOST, ORIGIN};
+use axum::http::uri::Authority;
+use axum::http::{HeaderName, Method};
+
+use super::{Problem, code};
+use crate::builder::Settings;
+
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// Refuses a request that a foreign web page may have sent.
+pub(crate) fn check(settings: &Settings, request: &Request) -> Result<(), Problem> {
+    let authority = authority(request);
+    // Browsers always send a host.
+    if let Some(host) = authority.map(host_of).filter(|host| !is_own(settings, host)) {
+        let detail = format!(
+            "this node does not answer to the name {host:?}; use its advertised address or its IP address, or add the \
+             name to its setting `allowed_hosts`"
+        );
+        return Err(Problem::new(code::UNKNOWN_HOST, detail));
+    }
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    if !is_read && is_foreign(request, authority) {
+        let detail = "a page of another web site sent this request; use the CLI or the cluster's own page";
+        return Err(Problem::new(code::CROSS_SITE, detail));
+    }
+    Ok(())
+}
+
+/// Returns the host and port to which the client sent the request. HTTP/2 has them in the URI.
+fn authority(request: &Request) -> Option<&str> {
+    let header = || request.headers().get(HOST).map(|host| host.to_str().unwrap_or("?"));
+    request.uri().authority().map(Authority::as_str).or_else(header).filter(|authority| !authority.is_empty())
+}
+
+/// Returns the host of `host` or `host:port`, without the brackets of an IPv6 address and the final dot of a name.
+fn host_of(authority: &str) -> &str {
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    };
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    bare.or_else(|| host.strip_suffix('.')).unwrap_or(host)
+}
+
+/// Returns true if no foreign page can have this host, or the operator has allowed it.
+fn is_own(settings: &Settings, host: &str) -> bool {
+    let addrs = [&settings.public_addr, &settings.listen].into_iter().chain(&settings.advertise);
+    let mut names = ["localhost", "*.localhost", &settings.node]
+        .into_iter()
+        .chain(addrs.chain(&settings.allowed_hosts).map(|addr| host_of(addr)));
+    host.parse::<IpAddr>().is_ok() || names.any(|pattern| matches(pattern, host))
+}
+
+/// Compares a host with a name, with `*.domain` for all names below a domain, or with `*` for all names.
+fn matches(pattern: &str, host: &str) -> bool {
+    match pattern.strip_prefix('*') {
+        Some("") => true,
+        Some(domain) if domain.starts_with('.') => {
+            let end = host.len().checked_sub(domain.len()).and_then(|start| host.get(start..));
+            end.is_some_and(|end| end.eq_ignore_ascii_case(domain))
+        }
+        _ => pattern.eq_ignore_ascii_case(host),
+    }
+}
+
+/// Returns true if a browser says that a page of another origin sent the request. Another port of the same host is
+/// another origin.
+fn is_foreign(request: &Request, authority: Option<&str>) -> bool {
+    let headers = request.headers();
+    let is_other_site =
+        headers.get(SEC_FETCH_SITE).is_some_and(|site| site != "same-origin" && site != "none");
+    let is_other_origin = headers.get(ORIGIN).is_some_and(|origin| {
+        let page = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+        page.zip(authority).is_none_or(|((_, page), own)| !page.eq_ignore_ascii_case(own))
+    });
+    is_other_site || is_other_origin
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+    use crate::ClusterKit;
+
+    /// Returns the code of the refusal, or `ok`.
+    fn outcome(method: &str, uri: &str, headers: &[(&str, &str)]) -> &'static str {
+        let builder =
+            ClusterKit::builder("node-1", "kv.example.com:8080").advertise("inner.example.com:7000");
+        let settings =
+            builder.allowed_hosts(["proxy.example.com", "*.svc.example.com", "*typo.com"]).settings;
+        let mut request = Request::builder().method(method).uri(uri);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let checked = check(&settings, &request.body(Body::empty()).expect("valid request"));
+        checked.map_or_else(|problem| problem.code().name(), |()| "ok")
+    }
+
+    #[test]
+    fn addresses_and_own_names_are_answered() {
+        for host in [
+            "127.0.0.1:8080",
+            "192.0.2.1",
+            "[::1]:8080",
+            "[2001:db8::1]",
+            "LocalHost:1",
+            "app.localhost",
+            "node-1:8080",
+            "kv.example.com.:443",
+            "inner.example.com",
+            "proxy.example.com",
+            "a.b.svc.example.com:80",
+            "",
+        ] {
+            assert_eq!(outcome("GET", "/", &[("host", host)]), "ok", "{host}");
+        }
+        assert_eq!(outcome("GET", "/", &[]), "ok");
+        assert!(matches("*", "any.example"));
+    }
+
+    #[test]
+    fn other_names_are_refused() {
+        for host in [
+            "evil.example:8080",
+            "evil",
+            "127.0.0.1.evil.example",
+            "localhost.evil.example",
+            "evillocalhost",
+            "kv.example.com.evil.example",
+            "svc.example.com",
+            "eviltypo.com",
+            "evil.example:x",
+        ] {
+            assert_eq!(outcome("GET", "/", &[("host", host)]), "unknown_host", "{host}");
+        }
+        assert_eq!(outcome("GET", "http://evil.example/", &[("host", "localhost")]), "unknown_host");
+    }
+
+    #[test]
+    fn only_pages_of_the_same_origin_change_something() {
+        let check = |header: (&str, &str), expect: &str| {
+            let headers = [("host", "192.0.2.1:8080"), header];
+            assert_eq!(outcome("POST", "/", &headers), expect, "{header:?}");
+            assert_eq!(outcome("GET", "/", &headers), "ok", "{header:?}");
+        };
+        check(("origin", "http://192.0.2.1:8080"), "ok");
+        check(("origin", "http://192.0.2.1:8081"), "cross_site");
+        check(("origin", "http://192.0.2.1"), "cross_site");
+        check(("origin", "http://evil.example"), "cross_site");
+        check(("origin", "null"), "cross_site");
+        check(("sec-fetch-site", "same-origin"), "ok");
+        check(("sec-fetch-site", "none"), "ok");
+        check(("sec-fetch-site", "same-site"), "cross_site");
+        check(("sec-fetch-site", "cross-site"), "cross_site");
+    }
+}

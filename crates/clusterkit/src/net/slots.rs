@@ -1,0 +1,154 @@
+//! Limits the connections of a port, so that silent connections can't keep others out.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio_util::sync::CancellationToken;
+
+/// The connections of a port, by client. At a limit, a new connection takes the slot of an idle one.
+pub(crate) struct ConnectionSlots<K: Ord> {
+    total_max: usize,
+    table: Mutex<Table<K>>,
+}
+
+/// Invariants: every client has at least one connection, and `total` is the number of all connections.
+struct Table<K> {
+    /// The connections of each client, by their number: the oldest comes first.
+    clients: BTreeMap<K, BTreeMap<u64, Occupant>>,
+    total: usize,
+    next_number: u64,
+}
+
+struct Occupant {
+    is_idle: Box<dyn Fn() -> bool + Send>,
+    evicted: CancellationToken,
+}
+
+/// The slot of one connection. Dropping it frees the slot.
+pub(crate) struct Slot<K: Ord> {
+    slots: Arc<ConnectionSlots<K>>,
+    client: K,
+    number: u64,
+    /// Cancelled when another connection has taken the slot. The connection must then be closed.
+    pub(crate) evicted: CancellationToken,
+}
+
+impl<K: Ord + Clone> ConnectionSlots<K> {
+    pub(crate) fn new(total_max: usize) -> Arc<Self> {
+        let table = Table { clients: BTreeMap::new(), total: 0, next_number: 0 };
+        Arc::new(Self { total_max, table: Mutex::new(table) })
+    }
+
+    /// Returns a slot for a new connection of `client`, which may have `own_max` connections. `is_idle` tells later
+    /// whether the connection may be evicted.
+    ///
+    /// A client at its own limit loses its oldest idle connection. At the limit of the port, the client with the most
+    /// connections does. Returns `None` if no such connection is idle.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        client: K,
+        own_max: usize,
+        is_idle: impl Fn() -> bool + Send + 'static,
+    ) -> Option<Slot<K>> {
+        let mut table = self.table();
+        let is_at_own_limit = table.clients.get(&client).is_some_and(|own| own.len() >= own_max);
+        if is_at_own_limit || table.total >= self.total_max {
+            let (loser, number) = table.oldest_idle(is_at_own_limit.then_some(&client))?;
+            table.remove(&loser, number)?.evicted.cancel();
+        }
+        let (number, evicted) = (table.next_number, CancellationToken::new());
+        let occupant = Occupant { is_idle: Box::new(is_idle), evicted: evicted.clone() };
+        table.clients.entry(client.clone()).or_default().insert(number, occupant);
+        table.total += 1;
+        table.next_number += 1;
+        Some(Slot { slots: Arc::clone(self), client, number, evicted })
+    }
+}
+
+impl<K: Ord> ConnectionSlots<K> {
+    /// Returns the number of slots in use.
+    pub(crate) fn total(&self) -> usize {
+        self.table().total
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table<K>> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<K: Ord> Table<K> {
+    /// Returns the oldest idle connection of `client`, or else of the largest client that has an idle connection.
+    fn oldest_idle(&self, client: Option<&K>) -> Option<(K, u64)>
+    where
+        K: Clone,
+    {
+        let candidates = self.clients.iter().filter(|(key, _)| client.is_none_or(|client| client == *key));
+        let idle = candidates.filter_map(|(key, connections)| {
+            let (number, _) = connections.iter().find(|(_, occupant)| (occupant.is_idle)())?;
+            Some((connections.len(), *number, key))
+        });
+        let (_, number, key) = idle.max_by_key(|(count, number, _)| (*count, std::cmp::Reverse(*number)))?;
+        Some((key.clone(), number))
+    }
+
+    fn remove(&mut self, client: &K, number: u64) -> Option<Occupant> {
+        let connections = self.clients.get_mut(client)?;
+        let occupant = connections.remove(&number)?;
+        if connections.is_empty() {
+            self.clients.remove(client);
+        }
+        self.total -= 1;
+        Some(occupant)
+    }
+}
+
+impl<K: Ord> Drop for Slot<K> {
+    fn drop(&mut self) {
+        self.slots.table().remove(&self.client, self.number);
+    }
+}
+
+impl<K: Ord> fmt::Debug for ConnectionSlots<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectionSlots").field("total", &self.total()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Admits a connection for each letter, with 5 slots and 3 for each client. Capital letters are busy connections.
+    /// Returns the letters again, with `x` for an evicted connection and `-` for a refused one.
+    fn outcome(connections: &str) -> String {
+        let slots = ConnectionSlots::new(5);
+        let admit = |letter: char| slots.admit(letter.to_ascii_lowercase(), 3, move || letter.is_lowercase());
+        let admitted: Vec<_> = connections.chars().map(|letter| (letter, admit(letter))).collect();
+        let show = |(letter, slot): &(char, Option<Slot<char>>)| match slot {
+            Some(slot) if slot.evicted.is_cancelled() => 'x',
+            Some(_) => *letter,
+            None => '-',
+        };
+        let shown: String = admitted.iter().map(show).collect();
+        assert_eq!(slots.total(), shown.chars().filter(|letter| !"x-".contains(*letter)).count());
+        drop(admitted);
+        assert_eq!(slots.total(), 0);
+        shown
+    }
+
+    #[test]
+    fn a_client_at_its_limit_loses_its_own_oldest_idle_connection() {
+        assert_eq!(outcome("baaaa"), "bxaaa");
+        assert_eq!(outcome("bAaaa"), "bAxaa");
+        assert_eq!(outcome("bAAAa"), "bAAA-");
+    }
+
+    #[test]
+    fn a_full_port_evicts_from_the_client_with_the_most_connections() {
+        assert_eq!(outcome("bbaaac"), "bbxaac");
+        assert_eq!(outcome("bbAAAc"), "xbAAAc");
+        assert_eq!(outcome("abcdef"), "xbcdef");
+        assert_eq!(outcome("BBAAAc"), "BBAAA-");
+    }
+}
