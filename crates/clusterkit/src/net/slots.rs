@@ -2,13 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+/// Minimum time between two warnings about the limits of a port.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The connections of a port, by client. At a limit, a new connection takes the slot of an idle one.
 pub(crate) struct ConnectionSlots<K: Ord> {
+    /// Name of the port in warnings.
+    port: &'static str,
     total_max: usize,
+    /// Counts the connections that were evicted or refused.
+    shed: Arc<AtomicU64>,
     table: Mutex<Table<K>>,
 }
 
@@ -18,6 +28,7 @@ struct Table<K> {
     clients: BTreeMap<K, BTreeMap<u64, Occupant>>,
     total: usize,
     next_number: u64,
+    warned_at: Option<Instant>,
 }
 
 struct Occupant {
@@ -34,10 +45,10 @@ pub(crate) struct Slot<K: Ord> {
     pub(crate) evicted: CancellationToken,
 }
 
-impl<K: Ord + Clone> ConnectionSlots<K> {
-    pub(crate) fn new(total_max: usize) -> Arc<Self> {
-        let table = Table { clients: BTreeMap::new(), total: 0, next_number: 0 };
-        Arc::new(Self { total_max, table: Mutex::new(table) })
+impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
+    pub(crate) fn new(port: &'static str, total_max: usize, shed: Arc<AtomicU64>) -> Arc<Self> {
+        let table = Table { clients: BTreeMap::new(), total: 0, next_number: 0, warned_at: None };
+        Arc::new(Self { port, total_max, shed, table: Mutex::new(table) })
     }
 
     /// Returns a slot for a new connection of `client`, which may have `own_max` connections. `is_idle` tells later
@@ -54,6 +65,15 @@ impl<K: Ord + Clone> ConnectionSlots<K> {
         let mut table = self.table();
         let is_at_own_limit = table.clients.get(&client).is_some_and(|own| own.len() >= own_max);
         if is_at_own_limit || table.total >= self.total_max {
+            self.shed.fetch_add(1, Ordering::Relaxed);
+            if table.warned_at.is_none_or(|warned_at| warned_at.elapsed() >= WARNING_INTERVAL) {
+                table.warned_at = Some(Instant::now());
+                let limit = if is_at_own_limit { own_max } else { self.total_max };
+                tracing::warn!(
+                    target: "clusterkit::net", port = self.port, newest_client = %client, limit,
+                    "too many connections; idle ones are closed, or new ones refused if none is idle"
+                );
+            }
             let (loser, number) = table.oldest_idle(is_at_own_limit.then_some(&client))?;
             table.remove(&loser, number)?.evicted.cancel();
         }
@@ -122,7 +142,7 @@ mod tests {
     /// Admits a connection for each letter, with 5 slots and 3 for each client. Capital letters are busy connections.
     /// Returns the letters again, with `x` for an evicted connection and `-` for a refused one.
     fn outcome(connections: &str) -> String {
-        let slots = ConnectionSlots::new(5);
+        let slots = ConnectionSlots::new("test", 5, Arc::default());
         let admit = |letter: char| slots.admit(letter.to_ascii_lowercase(), 3, move || letter.is_lowercase());
         let admitted: Vec<_> = connections.chars().map(|letter| (letter, admit(letter))).collect();
         let show = |(letter, slot): &(char, Option<Slot<char>>)| match slot {
@@ -132,6 +152,7 @@ mod tests {
         };
         let shown: String = admitted.iter().map(show).collect();
         assert_eq!(slots.total(), shown.chars().filter(|letter| !"x-".contains(*letter)).count());
+        assert_eq!(slots.shed.load(Ordering::Relaxed), (admitted.len() - slots.total()) as u64);
         drop(admitted);
         assert_eq!(slots.total(), 0);
         shown

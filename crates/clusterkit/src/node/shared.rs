@@ -163,6 +163,9 @@ pub(crate) struct Counters {
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) forwarded: Mutex<BTreeMap<NodeId, u64>>,
     pub(crate) forward_errors: AtomicU64,
+    /// Connections to public ports that were evicted or refused at a limit.
+    #[cfg(feature = "http")]
+    pub(crate) connections_shed: Arc<AtomicU64>,
     /// Hooks that have passed their deadline, by stage.
     pub(crate) overruns: Mutex<BTreeMap<handoff::Stage, u64>>,
 }

@@ -30,6 +30,7 @@ mod stream;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -79,12 +80,14 @@ impl Transport {
     /// Starts listening and handling requests of other nodes.
     pub async fn start(options: Options) -> io::Result<Self> {
         let listener = options.net.listen(&options.listen_addr).await?;
+        let shed = Arc::new(AtomicU64::new(0));
         let shared = Arc::new(Shared {
             local_addr: listener.local_addr(),
             links: Links::default(),
             losses: broadcast::Sender::new(LOSSES_MAX),
             connection_permits: Arc::new(Semaphore::new(options.limits.connections_max)),
-            handshakes: ConnectionSlots::new(options.limits.handshakes_max),
+            handshakes: ConnectionSlots::new("node", options.limits.handshakes_max, Arc::clone(&shed)),
+            shed,
             heard: ConnectionCounts::new(),
             options,
         });
@@ -176,6 +179,12 @@ impl Transport {
         self.shared.heard.contains(&store)
     }
 
+    /// Returns how many incoming connections were closed before their handshake, because there were too many.
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "metrics are served over HTTP"))]
+    pub fn connections_shed(&self) -> u64 {
+        self.shared.shed.load(Ordering::Relaxed)
+    }
+
     /// Subscribes to the nodes at the other end of established connections that end unexpectedly and without
     /// a goodbye. This is only a hint that such a node may be dead. A slow subscriber misses the oldest ones.
     pub fn connection_losses(&self) -> broadcast::Receiver<NodeId> {
@@ -235,6 +244,8 @@ struct Shared {
     connection_permits: Arc<Semaphore>,
     /// Incoming connections that have not completed the handshake, by host.
     handshakes: Arc<ConnectionSlots<String>>,
+    /// Number of those that were evicted.
+    shed: Arc<AtomicU64>,
     /// Established incoming connections, by the store that opened them.
     heard: Arc<ConnectionCounts<StoreId>>,
 }

@@ -39,6 +39,10 @@ pub(super) fn write(text: &mut MetricsText, ck: &ClusterKit) {
     let help = "Forwarded requests that got no response.";
     let errors = counters.forward_errors.load(Ordering::Relaxed);
     text.value(COUNTER, "clusterkit_forward_errors_total", help, errors);
+    let public = counters.connections_shed.load(Ordering::Relaxed);
+    let rows = [("node", ck.shared().transport().connections_shed()), ("public", public)];
+    let help = "Connections that were closed or refused because there were too many.";
+    text.values(COUNTER, "clusterkit_connections_shed_total", help, "port", rows);
 }
 
 fn write_cluster(text: &mut MetricsText, ck: &ClusterKit, topology: &Topology) {

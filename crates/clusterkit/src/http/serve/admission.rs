@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use super::activity::Activity;
 use crate::http::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX};
@@ -11,8 +12,9 @@ use crate::net::{ConnectionSlots, Slot};
 pub(super) struct Connections(Arc<ConnectionSlots<IpAddr>>);
 
 impl Connections {
-    pub(super) fn new() -> Self {
-        Self(ConnectionSlots::new(CONNECTIONS_MAX))
+    /// `shed` counts the connections that are evicted or refused.
+    pub(super) fn new(shed: Arc<AtomicU64>) -> Self {
+        Self(ConnectionSlots::new("public", CONNECTIONS_MAX, shed))
     }
 
     /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
@@ -57,7 +59,7 @@ mod tests {
 
     #[test]
     fn connections_are_limited_per_address() {
-        let connections = Connections::new();
+        let connections = Connections::new(Arc::default());
         let mut open = fill(&connections, "192.0.2.1", CONNECTIONS_PER_ADDRESS_MAX + 1);
         assert_eq!(open.len(), CONNECTIONS_PER_ADDRESS_MAX);
         assert!(!is_admitted(&connections, "::ffff:192.0.2.1"), "the same address in IPv6 notation");
@@ -68,7 +70,7 @@ mod tests {
 
     #[test]
     fn one_ipv6_network_counts_as_one_address() {
-        let connections = Connections::new();
+        let connections = Connections::new(Arc::default());
         let _open = fill(&connections, "2001:db8::1", CONNECTIONS_PER_ADDRESS_MAX);
         assert!(!is_admitted(&connections, "2001:db8::ffff:1"));
         assert!(is_admitted(&connections, "2001:db8:0:1::1"));
@@ -76,7 +78,7 @@ mod tests {
 
     #[test]
     fn local_connections_count_only_towards_the_total() {
-        let connections = Connections::new();
+        let connections = Connections::new(Arc::default());
         let open = fill(&connections, "127.0.0.1", CONNECTIONS_MAX + 1);
         assert_eq!(open.len(), CONNECTIONS_MAX);
         assert!(!is_admitted(&connections, "192.0.2.1"));
@@ -84,7 +86,7 @@ mod tests {
 
     #[test]
     fn idle_connections_do_not_keep_a_client_out() {
-        let connections = Connections::new();
+        let connections = Connections::new(Arc::default());
         let open = |_| connections.admit(IpAddr::from([127, 0, 0, 1]), Activity::new()).expect("admitted");
         let idle: Vec<_> = (0..CONNECTIONS_MAX).map(open).collect();
         assert!(is_admitted(&connections, "192.0.2.1"));

@@ -59,7 +59,7 @@ pub fn serve(
     let router = router.layer(from_fn_with_state(ck.clone(), outer_edge));
     let port =
         Port { router, stop: stop.clone(), abort: CancellationToken::new(), tracker: TaskTracker::new() };
-    let connections = Connections::new();
+    let connections = Connections::new(ck.shared().counters.connections_shed.clone());
     Box::pin(async move {
         loop {
             tokio::select! {

@@ -585,6 +585,7 @@ async fn metrics_are_valid_and_have_the_expected_values() {
     check("clusterkit_leases", 8.0);
     assert!(series["clusterkit_lease_support_seconds"] > 0.0);
     check("clusterkit_forward_errors_total", 0.0);
+    check("clusterkit_connections_shed_total{port=\"public\"}", 0.0);
     check("clusterkit_topology_version", node.ck.topology().version.0 as f64);
     check("clusterkit_route_version", node.ck.topology().route_version.0 as f64);
     check(&format!("clusterkit_build_info{{version=\"{}\"}}", env!("CARGO_PKG_VERSION")), 1.0);
