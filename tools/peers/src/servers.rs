@@ -110,6 +110,15 @@ impl Servers {
         self.processes.iter().map(|(_, process)| cpu_time(&stat(process)?)).sum()
     }
 
+    /// Kills all processes. Their data stays.
+    pub(crate) fn kill(&mut self) {
+        for (_, mut process) in self.processes.drain(..) {
+            // Fails only if the process has already ended.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+
     fn log(&self, name: &str) -> PathBuf {
         self.path(&format!("{name}.log"))
     }
@@ -117,11 +126,7 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        for (_, process) in &mut self.processes {
-            // Fails only if the process has already ended.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.kill();
     }
 }
 

@@ -15,6 +15,9 @@ use crate::servers::{NODE_COUNT, Servers, free_ports};
 
 /// Maximum time to create a stream or a consumer. Until the cluster has a leader, requests get no response.
 const API_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time until a new cluster has its streams, and the number of clusters that are tried.
+const FORM_TIMEOUT: Duration = Duration::from_secs(30);
+const FORM_ATTEMPTS_MAX: usize = 4;
 /// Time that a client waits for a job, in nanoseconds.
 const TAKE_WAIT_NS: u64 = 1_000_000_000;
 /// Name of the consumer of each stream.
@@ -29,7 +32,28 @@ pub(crate) struct Nats {
 impl Peer for Nats {
     type Client = NatsClient;
 
+    /// Now and then, a new cluster of NATS 2.10 answers "no suitable peers for placement" for minutes. Such a cluster
+    /// is replaced.
     async fn start(servers: &mut Servers) -> Result<Self, Error> {
+        for attempt in 1..FORM_ATTEMPTS_MAX {
+            if let Ok(formed) = timeout(FORM_TIMEOUT, Self::form(servers, attempt)).await {
+                return formed;
+            }
+            eprintln!("nats: no streams after {FORM_TIMEOUT:?}; starting another cluster");
+            servers.kill();
+        }
+        Self::form(servers, FORM_ATTEMPTS_MAX).await
+    }
+
+    async fn connect(&self, index: usize) -> Result<NatsClient, Error> {
+        let queue = index % QUEUE_COUNT;
+        Ok(NatsClient { connection: Connection::open(self.leaders[queue]).await?, queue: queue_name(queue) })
+    }
+}
+
+impl Nats {
+    /// Starts a cluster with new data, and creates its streams.
+    async fn form(servers: &mut Servers, attempt: usize) -> Result<Self, Error> {
         let ports: [u16; 2 * NODE_COUNT] = free_ports()?;
         let (public, internal) = ports.split_at(NODE_COUNT);
         let routes: Vec<String> = internal.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
@@ -38,7 +62,7 @@ impl Peer for Nats {
             let config = json!({
                 "server_name": name,
                 "listen": format!("127.0.0.1:{}", public[index]),
-                "jetstream": {"store_dir": name, "sync_interval": "always"},
+                "jetstream": {"store_dir": format!("{name}-{attempt}"), "sync_interval": "always"},
                 "cluster": {"name": "peers", "listen": format!("127.0.0.1:{}", internal[index]), "routes": routes},
             });
             let file = servers.path(&format!("{name}.conf"));
@@ -51,11 +75,6 @@ impl Peer for Nats {
             *leader = *public.get(node).ok_or("the stream has an unknown leader")?;
         }
         Ok(Self { leaders })
-    }
-
-    async fn connect(&self, index: usize) -> Result<NatsClient, Error> {
-        let queue = index % QUEUE_COUNT;
-        Ok(NatsClient { connection: Connection::open(self.leaders[queue]).await?, queue: queue_name(queue) })
     }
 }
 
