@@ -18,7 +18,7 @@ impl Connections {
     }
 
     /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
-    /// evicted; if there is none, returns `None`.
+    /// evicted. Returns `None` if all connections that count towards the limit are busy.
     pub(super) fn admit(&self, address: IpAddr, activity: Activity) -> Option<Slot<IpAddr>> {
         let address = accountable(address);
         let own_max = if address.is_loopback() { CONNECTIONS_MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
