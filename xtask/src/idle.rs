@@ -131,7 +131,7 @@ fn open_files(pid: u32) -> io::Result<u64> {
 }
 
 /// Returns the number after `name` in a file that has one field per line.
-fn field(path: &str, name: &str) -> io::Result<u64> {
+pub(crate) fn field(path: &str, name: &str) -> io::Result<u64> {
     let text = fs::read_to_string(path)?;
     let value = text.lines().find_map(|line| line.strip_prefix(name)).and_then(number);
     value.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{path} has no field {name}")))

@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
+//! | [`abuse`] | attacks a node with hostile clients |
 //! | [`api`] | lists the public API of a crate from its sources |
 //! | [`checkout`] | the files and packages that the rules check |
 //! | [`diff`] | a line-by-line diff |
@@ -19,6 +20,7 @@
 //! To add a rule, write a function in [`tidy`] with a unit test that it fails, add it to [`tidy::RULES`], and
 //! name it in `tests/tidy.rs`.
 
+pub mod abuse;
 pub mod api;
 pub mod checkout;
 pub mod diff;

@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 use std::process::{Command, ExitCode, ExitStatus};
 
+use xtask::abuse;
 use xtask::checkout::{Checkout, repository_root};
 use xtask::idle;
 use xtask::instructions;
@@ -40,6 +41,8 @@ Commands:
   faults --all          Test all kinds of faults: pauses, partitions, full disks, power cuts, clocks, ...
                         (more options: cargo xtask faults --help)
   lin --self-test       Test the linearizability checker and the clients that record histories
+  authz                 Try every route, gRPC method and command with every kind of credential
+  abuse                 Attack a node with hostile clients for ten minutes (--seconds N; Linux)
   idle                  Measure CPU time and memory of an idle cluster with 1,024 partitions (Linux)
   bench --instructions  Count the instructions per request, and compare them with the last commit
                         (--against COMMIT: with another commit; needs valgrind)
@@ -72,7 +75,12 @@ fn main() -> ExitCode {
         ["sim", options @ ..] => optimised(root, ("clusterkit-proof", "sim"), options),
         ["faults", options @ ..] => return exit_code_of(run_faults(root, options)),
         ["lin", options @ ..] => return exit_code_of(run_fault_program(root, "lin", options)),
-        ["idle"] => measure_idle(root),
+        ["authz"] => check_permissions(root),
+        ["abuse"] => with_server(root, |server| abuse::run(server, abuse::SECONDS_DEFAULT)),
+        ["abuse", "--seconds", seconds] => {
+            with_server(root, |server| abuse::run(server, seconds.parse().map_err(io::Error::other)?))
+        }
+        ["idle"] => with_server(root, idle::measure),
         ["bench", "--instructions"] => compare_instructions(root, None),
         ["bench", "--instructions", "--against", commit] => compare_instructions(root, Some(commit)),
         ["peers", options @ ..] => return exit_code_of(compare_with_peers(root, options)),
@@ -215,10 +223,17 @@ fn run_fault_program(root: &Path, name: &str, options: &[&str]) -> ProgramStatus
     Ok(command.arg(name).args(options).status()?)
 }
 
-fn measure_idle(root: &Path) -> Outcome {
+fn check_permissions(root: &Path) -> Outcome {
+    let mut command =
+        cargo_command(root, "test --workspace --all-features --test process -- authz:: --nocapture");
+    Ok(command.env("CLUSTERKIT_AUTHZ_ALL", "1").status()?.success())
+}
+
+/// Builds the release binary, and passes its path to `measure`.
+fn with_server(root: &Path, measure: impl FnOnce(&Path) -> io::Result<bool>) -> Outcome {
     let metadata = Metadata::of_members(root)?;
     let built = cargo_command(root, "build --release --package clusterkit-server").status()?;
-    Ok(built.success() && idle::measure(&metadata.target_directory.join("release/clusterkit"))?)
+    Ok(built.success() && measure(&metadata.target_directory.join("release/clusterkit"))?)
 }
 
 fn compare_instructions(root: &Path, against: Option<&str>) -> Outcome {

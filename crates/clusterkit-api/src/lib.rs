@@ -10,12 +10,13 @@
 //! | [`queue`] | jobs that workers lease, with priorities, delays, retries and a dead-letter queue |
 //! | [`graph`] | nodes and edges with properties, found by property and along edges |
 //!
-//! The module [`cluster`] has the JSON bodies about the cluster itself, which every program that embeds a node serves, too.
+//! The modules [`cluster`] and [`access`] have the JSON bodies about the cluster itself, which every program that embeds a node serves, too.
 //!
 //! Each [`ServiceRequest`] is written to logs and sent between nodes. Within one version of the encoding,
 //! variants and fields keep their positions, and new ones are added at the end, so that existing log entries
 //! can still be decoded.
 
+pub mod access;
 pub mod cluster;
 pub mod codec;
 mod envelope;

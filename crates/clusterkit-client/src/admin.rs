@@ -1,6 +1,9 @@
 //! Status and administration of a cluster.
 
 use bytes::Bytes;
+use clusterkit_api::access::{
+    CertificateAuthority, CreatedToken, NewToken, RotateAuthority, TokenInfo, TokenList, UserRoles,
+};
 use clusterkit_api::cluster::{
     Changed, DataLoss, DrainPlan, Event, EventList, MinInSync, Node, PartitionDetail, PartitionMove,
     Partitions, Remove, ReplicationFactor, Route, Status, StopCheck, Topology,
@@ -15,6 +18,7 @@ use tokio::time::timeout;
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
 use crate::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_TIMEOUT};
 use crate::net::{EventStream, Http, PRODUCT, authority, collect, new_request_id, problem, refusal};
+use crate::options::Options;
 
 /// Header that every response of a node has. Without it, the server is not a ClusterKit node.
 const NODE_HEADER: &str = "ck-topology";
@@ -24,7 +28,8 @@ const NODE_HEADER: &str = "ck-topology";
 /// To ask a certain node, or one whose cluster hasn't formed yet, create it with [`new`](Self::new). Each request is
 /// sent once, to this node, and has 10 s.
 ///
-/// Every call can fail with [`Error::Unavailable`] if the node doesn't respond, and with [`Error::Protocol`]. Changes
+/// Every call can fail with [`Error::Unavailable`] if the node doesn't respond, and with [`Error::Denied`] and
+/// [`Error::Protocol`]. Changes
 /// can also fail with [`Error::OutcomeUnknown`]. [`Error::may_have_taken_effect`] tells whether a failed change may have
 /// taken effect, also after [`Error::Refused`].
 #[derive(Debug, Clone)]
@@ -41,10 +46,32 @@ impl Admin {
     ///
     /// [`Error::InvalidArgument`] if the URL is invalid.
     pub fn new(url: &str) -> Result<Self, Error> {
+        Self::with_options(url, &Options::default())
+    }
+
+    /// Like [`new`](Self::new), with the token and the certificate authorities of `options`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] if the URL, the token or the certificates are invalid.
+    pub fn with_options(url: &str, options: &Options) -> Result<Self, Error> {
         let invalid =
             || Error::invalid(format!("invalid node URL {url:?}; use a URL as in http://127.0.0.1:8080"));
         let addr = authority(url).ok_or_else(invalid)?.to_string();
-        Ok(Self { http: Http::new(ADMIN_CONNECT_TIMEOUT, 1), addr })
+        Ok(Self { http: Http::new(&[url.to_owned()], options, ADMIN_CONNECT_TIMEOUT)?, addr })
+    }
+
+    /// Returns the administration through another node of the same cluster, with the same credentials. `addr` is its public
+    /// address, as `host:port`.
+    #[must_use]
+    pub fn at(&self, addr: &str) -> Self {
+        Self { http: self.http.clone(), addr: addr.to_owned() }
+    }
+
+    /// Returns the URL of the node.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("{}://{}", self.http.scheme, self.addr)
     }
 
     /// Returns the address of the node, as `host:port`.
@@ -201,6 +228,52 @@ impl Admin {
         self.send(Method::POST, "/v1/data_loss/dismiss", &Partitions { partitions }).await
     }
 
+    /// Creates a user, or replaces the roles of a user.
+    ///
+    /// # Errors
+    ///
+    /// See [`Admin`]. Also [`Error::InvalidArgument`] if a role doesn't exist.
+    pub async fn set_user(&self, name: &str, roles: &[&str]) -> Result<Changed, Error> {
+        let body = UserRoles { roles: roles.iter().map(|role| (*role).to_owned()).collect() };
+        self.send(Method::PUT, &format!("/v1/users/{}", escaped(name)), &body).await
+    }
+
+    /// Creates a token. The cluster can't show it again.
+    ///
+    /// # Errors
+    ///
+    /// See [`Admin`]. Also [`Error::InvalidArgument`] if the user doesn't exist.
+    pub async fn create_token(&self, token: &NewToken) -> Result<CreatedToken, Error> {
+        self.send(Method::POST, "/v1/tokens", token).await
+    }
+
+    /// Returns the tokens that have not expired, without their secrets.
+    ///
+    /// # Errors
+    ///
+    /// See [`Admin`].
+    pub async fn tokens(&self) -> Result<Vec<TokenInfo>, Error> {
+        Ok(self.get::<TokenList>("/v1/tokens").await?.items)
+    }
+
+    /// Replaces the certificate authority, or completes an unfinished rotation. With `force`, also while nodes are down.
+    ///
+    /// # Errors
+    ///
+    /// See [`Admin`]. Also [`Error::Refused`] with the code `under_way` if a node doesn't use the new authority yet.
+    pub async fn rotate_authority(&self, force: bool) -> Result<CertificateAuthority, Error> {
+        self.send(Method::POST, "/v1/ca/rotate", &RotateAuthority { force }).await
+    }
+
+    /// Revokes the token with this id.
+    ///
+    /// # Errors
+    ///
+    /// See [`Admin`]. Also [`Error::InvalidArgument`] if the token doesn't exist.
+    pub async fn revoke_token(&self, id: &str) -> Result<Changed, Error> {
+        self.send(Method::DELETE, &format!("/v1/tokens/{}", escaped(id)), &Empty {}).await
+    }
+
     /// Returns the recent events that the node remembers, oldest first.
     ///
     /// # Errors
@@ -327,7 +400,7 @@ mod tests {
         check("node-1.example:80", Some("node-1.example:80"));
         check("http://node-1.example", Some("node-1.example"));
         check("[::1]:8080", Some("[::1]:8080"));
-        check("https://127.0.0.1:8080", None);
+        check("ftp://127.0.0.1:8080", None);
         check("http://127.0.0.1:8080/ui", None);
         check("http://user@127.0.0.1:8080", None);
         check("http://", None);

@@ -24,13 +24,14 @@ pub struct Client {
 impl Client {
     /// Connects to a cluster and loads its topology.
     ///
-    /// `seeds` are public addresses of any nodes, such as `10.0.0.1:8080` or `http://10.0.0.1:8080`. One
-    /// reachable node is enough. The client tries the seeds in turn until the deadline of `options`, also
+    /// `seeds` are public addresses of any nodes, such as `https://10.0.0.1:8080`. Without a scheme, the client
+    /// uses TLS if `options` have a token or a certificate authority. One reachable node is enough. The client tries the seeds in turn until the deadline of `options`, also
     /// while the cluster is still forming.
     ///
     /// # Errors
     ///
     /// - [`Error::InvalidArgument`]: no seed is given, or a seed isn't a valid address.
+    /// - [`Error::Denied`]: the token is missing or invalid.
     /// - [`Error::Unavailable`]: no seed returned a topology before the deadline.
     /// - [`Error::Protocol`]: a seed returned an unexpected response, so it is probably not a ClusterKit
     ///   node.
@@ -44,6 +45,16 @@ impl Client {
     ) -> Result<Self, Error> {
         let seeds = seeds.into_iter().map(Into::into).collect();
         Ok(Self { shared: Shared::connect(seeds, options).await? })
+    }
+
+    /// Replaces the token of this client and its clones, for all requests from now on. Use a token of the same user, and
+    /// revoke the old one afterwards.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] if the token has characters that no token has.
+    pub fn set_bearer_token(&self, token: &str) -> Result<(), Error> {
+        self.shared.http.set_token(token.trim().as_bytes())
     }
 
     /// Returns the key-value store, with the keys of the default namespace.

@@ -29,6 +29,13 @@ pub enum Error {
         /// The description from the node.
         problem: Box<Problem>,
     },
+    /// The token is missing, invalid or lacks a permission, or the connection needs TLS. Nothing has changed, and a
+    /// retry doesn't help.
+    #[error("{problem}")]
+    Denied {
+        /// The description from the node.
+        problem: Box<Problem>,
+    },
     /// An argument is invalid. Nothing has changed, and a retry doesn't help.
     #[error("{problem}")]
     InvalidArgument {
@@ -163,6 +170,7 @@ impl Error {
             | Self::Protocol { .. }
             | Self::Unavailable { .. } => None,
             Self::AlreadyExists { problem, .. }
+            | Self::Denied { problem }
             | Self::InvalidArgument { problem }
             | Self::LeaseLost { problem }
             | Self::NoSpace { problem }

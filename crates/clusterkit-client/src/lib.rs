@@ -42,13 +42,13 @@ mod wire;
 
 pub use admin::Admin;
 pub use client::Client;
-pub use clusterkit_api::cluster;
 pub use clusterkit_api::graph::json::{GraphCheck, GraphGroup, GraphResults, ReachedLimit};
 pub use clusterkit_api::graph::{
     ChangedElement, Cid, Edge, ElementId, GraphOperation, Node, Properties, PropertyValue, QueryLimit,
 };
 pub use clusterkit_api::queue::JobHandle;
 pub use clusterkit_api::queue::json::QueueStats;
+pub use clusterkit_api::{access, cluster};
 pub use clusterkit_core::id::PartitionId;
 pub use error::{AttemptError, Error, FailedAttempt, FailedAttempts, Problem, ProtocolFault};
 pub use graph::Graph;

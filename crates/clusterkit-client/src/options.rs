@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use clusterkit_core::access::Secret;
+
 use crate::limits::{DEADLINE_DEFAULT, REQUESTS_PER_NODE_DEFAULT};
 
 /// Options of a [`Client`](crate::Client). The defaults suit most programs.
@@ -18,6 +20,8 @@ pub struct Options {
     /// Maximum number of concurrent requests to one node, at least 1. Default: 64. Further requests wait, at
     /// most until their deadline.
     pub requests_per_node_max: usize,
+    pub(crate) bearer_token: Option<Secret>,
+    pub(crate) ca_certificates: Option<Vec<u8>>,
 }
 
 impl Options {
@@ -34,11 +38,32 @@ impl Options {
         self.requests_per_node_max = requests.max(1);
         self
     }
+
+    /// Sets the token that authenticates requests, as created by `clusterkit token create`. Without TLS, the token is sent
+    /// only to loopback addresses. [`Client::set_bearer_token`](crate::Client::set_bearer_token) replaces it later.
+    #[must_use]
+    pub fn bearer_token(mut self, token: impl AsRef<str>) -> Self {
+        self.bearer_token = Some(Secret(token.as_ref().trim().into()));
+        self
+    }
+
+    /// Sets the certificate authorities that nodes are verified with, in PEM format, as printed by `clusterkit ca show`.
+    /// Default: those of the operating system.
+    #[must_use]
+    pub fn ca_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
+        self.ca_certificates = Some(pem.into());
+        self
+    }
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { deadline: DEADLINE_DEFAULT, requests_per_node_max: REQUESTS_PER_NODE_DEFAULT }
+        Self {
+            deadline: DEADLINE_DEFAULT,
+            requests_per_node_max: REQUESTS_PER_NODE_DEFAULT,
+            bearer_token: None,
+            ca_certificates: None,
+        }
     }
 }
 

@@ -10,6 +10,7 @@
 //! | [`topology`] | what one version of the cluster looks like, and how two versions differ |
 //! | [`placement`] | which nodes hold which partitions, with the fewest moves |
 //! | [`control`] | what a control-plane command changes, and which commands the controller proposes next |
+//! | [`access`] | which users and nodes may use the cluster |
 //! | [`member`] | which nodes are alive, suspect or dead |
 //! | [`forming`] | which nodes form a cluster |
 //! | [`handoff`] | which hook of which partition a node calls next |
@@ -20,6 +21,7 @@
 
 extern crate alloc;
 
+pub mod access;
 pub mod control;
 pub mod forming;
 pub mod handoff;

@@ -22,6 +22,18 @@ pub const METADATA_ENTRIES_MAX: usize = 64;
 pub const TEXT_BYTES_MAX: usize = 256;
 /// Maximum weight of a node. The minimum is 1.
 pub const WEIGHT_MAX: u32 = 1_000;
+/// Maximum length of the name of a user or a role, in bytes.
+pub const ACCESS_NAME_BYTES_MAX: usize = 64;
+/// Maximum number of certificate authorities that a cluster remembers. Certificates lead to each of them.
+pub const AUTHORITIES_MAX: usize = 4;
+/// Maximum number of roles, in addition to the built-in ones.
+pub const ROLES_MAX: usize = 256;
+/// Maximum number of permissions of a role, and of roles of a user.
+pub const ROLE_ENTRIES_MAX: usize = 32;
+/// Maximum number of users.
+pub const USERS_MAX: usize = 1_024;
+/// Maximum number of tokens.
+pub const TOKENS_MAX: usize = 4_096;
 /// Maximum number of commands that the controller proposes in one round.
 pub const COMMANDS_PER_ROUND_MAX: usize = 256;
 /// Maximum number of commands in one entry of the control-plane log.

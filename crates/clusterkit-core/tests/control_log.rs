@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use clusterkit_core::access::{AccessChange, AccessRefusal, TokenHash};
 use clusterkit_core::control::{
     Applied, Command, ControlState, FirstTable, InSyncProposal, InvalidReason, LivenessChange, MemberIndex,
     MemberStatus, Registration, Rejected,
@@ -15,10 +16,10 @@ use clusterkit_core::topology::{Cluster, ClusterConfig, LateHook, Liveness, Part
 use sha2::{Digest, Sha256};
 
 /// Digest of the states after each command. It may be updated until the first release.
-const PINNED: &str = "2b4468310d5b944b4fedf827b2c14b4d8a26bc0ef52bb3d5e5dd34251004ff80";
+const PINNED: &str = "0f4ffcf0be50162c7a82de04978adf74b10664a09f24694bf0fba22420c09dd8";
 
 /// Number of command kinds.
-const KINDS: usize = 27;
+const KINDS: usize = 28;
 
 /// Log whose commands are applied at once.
 #[derive(Default)]
@@ -154,6 +155,7 @@ fn kind(command: &Command) -> usize {
         Command::LowerMinInSync { .. } => 24,
         Command::AcceptLoss { .. } => 25,
         Command::DismissLoss { .. } => 26,
+        Command::ChangeAccess { .. } => 27,
     }
 }
 
@@ -369,6 +371,11 @@ fn the_same_commands_always_lead_to_the_same_states() {
     the_number_of_copies_changes(&mut log);
     the_only_copy_is_lost(&mut log);
     nodes_leave(&mut log);
+    let permissions = vec!["kv:team-*:write".parse().expect("a permission")];
+    let change = AccessChange::SetRole { name: "team".to_owned(), permissions };
+    let by_revoked = Command::ChangeAccess { change: change.clone(), by: Some(TokenHash([1; 32])) };
+    log.changes(&Command::ChangeAccess { change, by: None });
+    assert_eq!(log.state.apply(&by_revoked), Err(AccessRefusal::NoAdministrator.into()));
     assert_eq!(log.accepted, (0..KINDS).collect(), "some kind of command is never accepted in this test");
     let digest = log.digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(

@@ -1,5 +1,6 @@
 //! The command line.
 
+mod access;
 mod bench;
 mod graph;
 mod key;
@@ -13,6 +14,7 @@ use clap::builder::PossibleValue;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+pub(crate) use self::access::*;
 pub(crate) use self::bench::*;
 pub(crate) use self::graph::*;
 pub(crate) use self::key::{KeyText, is_visible};
@@ -62,7 +64,7 @@ Ctrl-C stops all nodes.")]
     #[command(after_help = values::<Scenario>("--scenario") + "\n\n" + &values::<Service>("--service") + "
 
 Exit code: 0 if no acknowledged write was lost or applied twice and, for planned changes (add-remove, drain, move-hot, \
-replace, rolling-restart), clients saw no error; 1 otherwise.
+replace, rolling-restart, rotate-credentials), clients saw no error; 1 otherwise.
 
 Examples:
   clusterkit demo --scenario kill-leader --trials 20
@@ -82,7 +84,7 @@ Examples:
   clusterkit status
   clusterkit status --wait healthy --timeout 60s && ./deploy-next
   clusterkit status --watch
-  clusterkit status -o json --url http://10.0.0.2:8080")]
+  clusterkit status -o json --context prod")]
     Status(Status),
     /// Show nodes, drain them and remove them from the cluster
     #[command(subcommand)]
@@ -112,6 +114,21 @@ Examples:
     /// Add jobs to work queues, process them, and manage queues
     #[command(subcommand)]
     Queue(Sent<Queue>),
+    /// Define which permissions users can have
+    #[command(subcommand)]
+    Role(Sent<Role, Remote>),
+    /// Create users, and give them roles
+    #[command(subcommand)]
+    User(Sent<User, Remote>),
+    /// Create and revoke the tokens of users and of joining nodes
+    #[command(subcommand)]
+    Token(Sent<Token, Remote>),
+    /// Show and replace the certificate authority of the cluster
+    #[command(subcommand)]
+    Ca(Sent<Ca, Remote>),
+    /// Save the addresses and credentials of clusters, and switch between them
+    #[command(subcommand)]
+    Context(Context),
     /// Show recent events of the cluster
     #[command(after_help = "\
 Examples:
@@ -136,7 +153,7 @@ Examples:
   clusterkit serve --node-id node-2 --http-addr 127.0.0.1:8081 --listen 127.0.0.1:7001 \\
       --data-dir ./data-2 --seeds 127.0.0.1:8080
   clusterkit serve --node-id node-1 --expect 3 --seeds 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000 \\
-      --listen 10.0.0.1:7000 --http-addr 10.0.0.1:8080 --insecure
+      --listen :7000 --http-addr :8080 --join-token-file founding.token
   CK_NODE_ID=node-1 clusterkit serve --config node.yaml";
 
 #[derive(Debug, Args)]

@@ -28,8 +28,6 @@ pub(crate) const NOT_ENOUGH_REPLICAS: Code =
 pub(crate) const NOT_LEADER: Code = Code::retryable(421, "not_leader", "Another node leads the partition");
 /// The result is outside the range of 64-bit numbers.
 pub(crate) const NUMBER_OVERFLOW: Code = Code::new(409, "number_overflow", "The result is out of range");
-/// Too many requests are in progress.
-pub(crate) const OVERLOADED: Code = Code::retryable(429, "overloaded", "Too many requests in progress");
 /// The queue doesn't exist.
 pub(crate) const QUEUE_NOT_FOUND: Code = Code::new(404, "not_found_queue", "Queue not found");
 /// The request exceeds a rate limit.

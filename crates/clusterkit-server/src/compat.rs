@@ -8,8 +8,9 @@ use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use clusterkit::PartitionId;
-use clusterkit::http::{Endpoint, parse_json};
+use clusterkit::http::{Endpoint, Requirement, parse_json};
 use clusterkit::metrics::{Metric, MetricValue};
+use clusterkit::security::Verb;
 use clusterkit_api::kv::{CountKeys, Get, Write};
 use clusterkit_api::queue::{Enqueue, JobHandle, ListQueues, NewJob, Pop, QueueName};
 use clusterkit_data::LogSize;
@@ -83,7 +84,7 @@ fn of_keys() -> Vec<Endpoint<Server>> {
             .fails(WRITE_CODES)
             .fails(&[code::MALFORMED_JSON, code::MISSING_PARAMETER, code::NOT_ALL_REPLICAS])
             .call(set, |reply, request| {
-                let role = role(&request.server, reply.position.partition);
+                let role = role(&request.caller.server, reply.position.partition);
                 Json(CompatSet { status: "ok".into(), role })
             }),
         get("/kv/get")
@@ -109,14 +110,15 @@ fn of_keys() -> Vec<Endpoint<Server>> {
             .call(
                 |_| Ok(CountKeys),
                 |stats, request| {
-                    let node_id = request.server.ck.node_id().to_string();
+                    let node_id = request.caller.server.ck.node_id().to_string();
                     Json(CompatStats { node_id, keys: stats.keys, mode: MODE.into() })
                 },
             ),
         get("/kv/partitions")
             .summary("Lists the partitions of which this node has a replica.")
             .json::<CompatPartitions>("The partitions.")
-            .run(Box::new(|request| Box::pin(partitions(request)))),
+            .run(Box::new(|request| Box::pin(partitions(request))))
+            .requires(Requirement::Cluster(Verb::Read)),
     ]
 }
 
@@ -279,7 +281,8 @@ fn text_value(request: &HttpRequest, value: Bytes) -> Result<Json<CompatGet>> {
     Ok(Json(CompatGet { key: text(key(request)?)?, value: text(value)? }))
 }
 
-async fn partitions(HttpRequest { server, .. }: HttpRequest) -> Result<Response> {
+async fn partitions(request: HttpRequest) -> Result<Response> {
+    let server = request.caller.server;
     let count = u32::try_from(server.ck.topology().partitions.len()).unwrap_or(u32::MAX);
     let held = (0..count).map(PartitionId).filter(|partition| server.ck.protocol().holds(*partition));
     let replicas = held.map(|held| CompatReplica { id: held.to_string(), role: role(&server, held) });
@@ -309,7 +312,7 @@ async fn consume(request: HttpRequest) -> Result<Response> {
     }
     let (topic, options) = (topic(&request)?, request.options()?);
     let pop = Pop { queue: topic.clone(), wait: Duration::ZERO };
-    let popped = match request.server.call(pop, &options).await {
+    let popped = match request.caller.call(pop, &options).await {
         Err(error) if error.code() == code::QUEUE_NOT_FOUND => None,
         popped => popped?,
     };

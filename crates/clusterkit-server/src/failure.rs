@@ -43,7 +43,7 @@ pub(crate) enum Failure {
     Event(serde_json::Error),
     /// A stream of events has ended, because the node has stopped or was restarted.
     #[error(
-        "cannot reach http://{addr}: the stream of events has ended; check that a node is running there, or set --url or CK_URL to another node"
+        "cannot reach {addr}: the stream of events has ended; check that a node is running there, or set --url or CK_URL to another node"
     )]
     EventsEnded { addr: String },
     /// The directory for a test cluster contains other files. Nothing in it was changed.
@@ -54,6 +54,15 @@ pub(crate) enum Failure {
         "{} has the data of {present} nodes, not {wanted}; omit --nodes, or use another directory for --data", path.display()
     )]
     OtherCount { path: PathBuf, present: u32, wanted: u32 },
+    /// A founding token cannot be created.
+    #[error("cannot create the token: {0}")]
+    Founding(clusterkit::BoxError),
+    /// The user has no directory for contexts.
+    #[error("there is no directory for contexts; set HOME or XDG_CONFIG_HOME")]
+    NoHome,
+    /// There is no context with this name.
+    #[error("there is no context {name:?}; `clusterkit context list` shows all contexts")]
+    UnknownContext { name: String },
     /// There is no free port for a test cluster.
     #[error("no free port on 127.0.0.1: {0}; close unused connections and retry")]
     NoPort(io::Error),
@@ -156,7 +165,9 @@ pub(crate) enum Failure {
     )]
     TooFewNodes { least: u32 },
     /// `--raw-clients` was combined with another service than `kv`.
-    #[error("--raw-clients supports only keys; omit it, or use --service kv")]
+    #[error(
+        "--raw-clients supports only keys and no tokens; omit it, or use --service kv and another scenario"
+    )]
     RawClientsOfKeys,
     /// A benchmark combines batches with `--ack leader`, which the client does not support.
     #[error("--batch cannot be used with --ack leader; omit one of them")]
@@ -182,6 +193,7 @@ impl Failure {
             | Self::RawClientsOfKeys
             | Self::TooFewNodes { .. }
             | Self::UnconfirmedBatch
+            | Self::UnknownContext { .. }
             | Self::Start(StartError::Settings(_)) => EXIT_USAGE,
             Self::Resumable { source, .. } => source.exit_code(),
             // The argument was refused before a request was sent.
@@ -235,10 +247,14 @@ fn describe(error: &Error) -> String {
     };
     match attempt {
         Some(FailedAttempt { node, cause: AttemptError::NotClusterKit, .. }) => format!(
-            "the server at http://{node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
+            "the server at {node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
+        ),
+        Some(FailedAttempt { node, cause, .. }) if reason(cause).contains("certificate") => format!(
+            "cannot verify {node}: {}; pass the certificate of `clusterkit ca show` with --ca, and use a name or address that the node advertises",
+            reason(cause)
         ),
         Some(FailedAttempt { node, cause, .. }) => format!(
-            "cannot reach http://{node}: {}; check that a node is running there, or set --url or CK_URL to another node",
+            "cannot reach {node}: {}; check that a node is running there, or set --url or CK_URL to another node",
             reason(cause)
         ),
         None => error.to_string(),

@@ -6,8 +6,9 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use clusterkit::net::LinkFaults;
+use clusterkit_api::access::{CreatedToken, NewToken};
 use clusterkit_api::cluster::Topology;
-use clusterkit_client::{Admin, Error};
+use clusterkit_client::{Admin, Client, Error, Options};
 use futures_util::future::select_all;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
@@ -26,6 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum duration of an orderly stop. After that, the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
+/// The user of clients, if the cluster needs tokens.
+const USER: &str = "load";
 
 /// Runs `work` until it is done or Ctrl-C is pressed. On Ctrl-C, `work` is dropped, which stops a cluster and
 /// deletes its directory.
@@ -233,11 +236,41 @@ impl LocalCluster {
         self.ask(async |admin| admin.drain(self.name(index)).await).await.map(drop)
     }
 
+    /// Returns the seeds and the credentials for a client that reads and writes data.
+    pub(crate) async fn client_settings(&self) -> Result<(Vec<String>, Options)> {
+        let seeds = self.plans.iter().map(|plan| plan.public_addr.clone()).collect();
+        if self.options.founding.is_none() {
+            return Ok((seeds, Options::default()));
+        }
+        self.ask(async |admin| admin.set_user(USER, &["writer"]).await).await?;
+        Ok((seeds, self.options.credentials().bearer_token(self.create_token().await?.token)))
+    }
+
+    /// Replaces the CA and with it all certificates. Then gives `client` a new token, and revokes its earlier ones after
+    /// `overlap`.
+    pub(crate) async fn rotate_credentials(&self, client: &Client, overlap: Duration) -> Result {
+        self.ask(async |admin| admin.rotate_authority(false).await).await?;
+        let earlier = self.ask(async |admin| admin.tokens().await).await?;
+        client.set_bearer_token(&self.create_token().await?.token)?;
+        tokio::time::sleep(overlap).await;
+        for token in earlier.iter().filter(|token| token.user.as_deref() == Some(USER)) {
+            self.ask(async |admin| admin.revoke_token(&token.id).await).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_token(&self) -> Result<CreatedToken> {
+        let request = NewToken { user: Some(USER.to_owned()), ..NewToken::default() };
+        self.ask(async |admin| admin.create_token(&request).await).await
+    }
+
     /// Sends a request to one node after the other, and returns the first response.
     async fn ask<T>(&self, request: impl AsyncFn(Admin) -> Result<T, Error>) -> Result<T> {
         let mut failure = waited("a node that responds");
         for index in self.running() {
-            match request(Admin::new(&self.plans[index].url())?).await {
+            match request(Admin::with_options(&self.plans[index].public_addr, &self.options.credentials())?)
+                .await
+            {
                 Ok(response) => return Ok(response),
                 Err(error) => failure = error.into(),
             }

@@ -54,6 +54,8 @@ fn run(command: Command) -> Result {
     }
     match command {
         Command::Bench(command) => wait(Box::pin(bench::run(&command))),
+        Command::Ca(command) => wait(Box::pin(commands::access::ca(command))),
+        Command::Context(command) => commands::context::run(command),
         Command::DataLoss(command) => wait(Box::pin(commands::data_loss::run(command))),
         Command::Demo(options) => wait(Box::pin(demo::run(&options))),
         Command::Dev(options) => wait(Box::pin(dev::run(&options))),
@@ -64,8 +66,11 @@ fn run(command: Command) -> Result {
         Command::Partition(command) => wait(Box::pin(commands::partition::run(&command))),
         Command::Queue(command) => wait(Box::pin(commands::queue::run(command))),
         Command::Recover(options) => commands::recover::run(&options),
+        Command::Role(command) => wait(Box::pin(commands::access::role(command))),
         Command::Serve(options) => serve::run(*options),
         Command::Status(options) => wait(Box::pin(commands::status::run(&options))),
+        Command::Token(command) => wait(Box::pin(commands::access::token(command))),
+        Command::User(command) => wait(Box::pin(commands::access::user(command))),
         Command::Version(format) => commands::version(format),
     }
 }

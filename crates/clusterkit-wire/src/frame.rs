@@ -42,6 +42,8 @@ pub mod kind {
     /// The connecting node closes a connection that it no longer needs. A connection that ends without this
     /// frame is lost, which suggests that the node may be dead.
     pub const BYE: u8 = 0xf4;
+    /// The only frame in each direction of a TLS connection without a client certificate: a join token, and the response.
+    pub const ENROL: u8 = 0xf5;
 }
 
 /// A message between two nodes.

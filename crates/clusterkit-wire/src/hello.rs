@@ -245,6 +245,10 @@ pub enum Refusal {
     /// The hello exceeded its maximum size.
     #[error("the hello message is too large")]
     MessageTooLarge,
+    /// The connection comes from another machine without TLS, or its certificate is that of another node. The identity in
+    /// the refusal is a placeholder.
+    #[error("the node requires TLS with the certificate of this node; don't mix secure and insecure nodes")]
+    Unauthenticated,
 }
 
 impl Refusal {
@@ -252,7 +256,11 @@ impl Refusal {
         match self {
             Self::OtherCluster { name, .. } => check_text("name", name, CLUSTER_NAME_BYTES_MAX),
             Self::NodeIdClash { addr, .. } => check_text("addr", addr, TEXT_BYTES_MAX),
-            Self::Busy | Self::Malformed | Self::MessageTooLarge | Self::ProtocolUnknown { .. } => Ok(()),
+            Self::Busy
+            | Self::Malformed
+            | Self::MessageTooLarge
+            | Self::ProtocolUnknown { .. }
+            | Self::Unauthenticated => Ok(()),
         }
     }
 }

@@ -28,14 +28,18 @@ use crate::metrics::{Metric, MetricSource};
 use crate::net::{BoxFuture, Clock, Net, SystemClock, TcpNet};
 #[cfg(any(test, feature = "faults"))]
 use crate::net::{FaultNet, FaultSwitch};
+use crate::security::Security;
 
-/// Default address for connections from other nodes. Only reachable from this machine, because connections
-/// between nodes are not encrypted yet.
+/// Default address for connections from other nodes. Only reachable from this machine.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:7000";
 /// Default data directory.
 pub const DATA_DIR_DEFAULT: &str = "./clusterkit-data";
 /// Default cluster name.
 pub const CLUSTER_NAME_DEFAULT: &str = "clusterkit-cluster";
+/// Default memory for the requests and responses of the public port, in bytes.
+pub const REQUEST_MEMORY_BYTES_DEFAULT: usize = 256 << 20;
+/// Least memory for requests and responses, in bytes. One client gets half of it, which the largest response must fit into.
+pub const REQUEST_MEMORY_BYTES_MIN: usize = 192 << 20;
 /// Default time that a node searches for its cluster before [`Builder::start`] fails.
 pub const JOIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
 
@@ -81,8 +85,11 @@ pub(crate) struct Settings {
     pub(crate) public_addr: String,
     pub(crate) listen: String,
     pub(crate) advertise: Option<String>,
-    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "hosts are checked by the public port"))]
     pub(crate) allowed_hosts: Vec<String>,
+    /// `None` if the node is insecure.
+    pub(crate) security: Option<Security>,
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "requests arrive at the public port"))]
+    pub(crate) request_memory_bytes: usize,
     pub(crate) data_dir: PathBuf,
     pub(crate) cluster_name: String,
     pub(crate) cluster: Option<ClusterId>,
@@ -125,6 +132,8 @@ impl Builder {
                 listen: LISTEN_DEFAULT.to_owned(),
                 advertise: None,
                 allowed_hosts: Vec::new(),
+                security: Some(Security::default()),
+                request_memory_bytes: REQUEST_MEMORY_BYTES_DEFAULT,
                 data_dir: PathBuf::from(DATA_DIR_DEFAULT),
                 cluster_name: CLUSTER_NAME_DEFAULT.to_owned(),
                 cluster: None,
@@ -166,7 +175,8 @@ impl Builder {
     }
 
     /// Sets the address under which other nodes reach this node. Default: the listen address. If the host is
-    /// unspecified (`:7000`, `0.0.0.0:7000`), the node uses the local address of its connection to a seed.
+    /// unspecified (`:7000`, `0.0.0.0:7000`), the node uses the local address of its connection to a seed,
+    /// or else that of its default route.
     pub fn advertise(mut self, addr: &str) -> Self {
         self.settings.advertise = Some(addr.to_owned());
         self
@@ -176,9 +186,31 @@ impl Builder {
     /// `*.example.com` stands for all names below a domain, and `*` for all names.
     ///
     /// The node always answers to IP addresses, `localhost`, its id, and the hosts of its own addresses. It refuses other
-    /// names, because a web page could make its own name resolve to the node (DNS rebinding).
+    /// names, because a web page could make its own name resolve to the node (DNS rebinding). The certificate of the node is
+    /// valid for the same names.
     pub fn allowed_hosts<S: Into<String>>(mut self, hosts: impl IntoIterator<Item = S>) -> Self {
         self.settings.allowed_hosts = hosts.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets how connections are encrypted and authenticated; see [`security`](crate::security).
+    pub fn security(mut self, security: Security) -> Self {
+        self.settings.security = Some(security);
+        self
+    }
+
+    /// Turns off TLS, tokens and permissions: anyone who reaches a port of the node controls the cluster. Use it on all
+    /// nodes or on none, and only in a network in which you trust every machine.
+    pub fn insecure(mut self) -> Self {
+        self.settings.security = None;
+        self
+    }
+
+    /// Sets how much memory the requests and responses of the public port may hold together, in bytes. Default
+    /// [`REQUEST_MEMORY_BYTES_DEFAULT`], at least [`REQUEST_MEMORY_BYTES_MIN`]. One client gets at most half; its further
+    /// requests fail with status 429. Raise it if clients send many large values at a time.
+    pub fn request_memory_bytes(mut self, bytes: usize) -> Self {
+        self.settings.request_memory_bytes = bytes.max(REQUEST_MEMORY_BYTES_MIN);
         self
     }
 
@@ -426,14 +458,15 @@ impl Builder {
         self
     }
 
-    /// Replaces the clock, the network and the disk of the machine, for tests.
+    /// Replaces the clock, the network and the disk of the machine, for tests. Makes the node
+    /// [insecure](Self::insecure), unless [`security`](Self::security) is called afterwards.
     #[cfg(any(test, feature = "testing"))]
     pub fn environment(mut self, clock: Arc<dyn Clock>, net: Arc<dyn Net>, disk: Arc<dyn Disk>) -> Self {
         self.settings.clock = clock;
         self.settings.net = net;
         self.settings.disk = disk;
         self.settings.io = IoMode::tasks();
-        self
+        self.insecure()
     }
 
     /// Applies the faults of `switch` to all connections that this node opens to other nodes, for
@@ -472,7 +505,7 @@ impl Builder {
     /// # Errors
     ///
     /// The errors of [`start`](Self::start) that occur before the node listens:
-    /// [`Settings`](StartError::Settings), [`DataDir`](StartError::DataDir),
+    /// [`Settings`](StartError::Settings), [`Certificate`](StartError::Certificate), [`DataDir`](StartError::DataDir),
     /// [`Opening`](StartError::Opening), [`Randomness`](StartError::Randomness) and
     /// [`Listen`](StartError::Listen).
     ///

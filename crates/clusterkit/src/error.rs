@@ -25,6 +25,12 @@ pub use crate::node::message::JoinRefusal;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
+    /// A certificate cannot be read, created or used. Start the node again once the cause is fixed.
+    #[error("{source}")]
+    Certificate {
+        /// The failure.
+        source: Arc<dyn Error + Send + Sync>,
+    },
     /// The control plane of this node cannot start, or has failed. Acknowledged changes are on disk. Start
     /// the node again once the cause is fixed; check the disk first if it failed.
     #[error("the control plane of this node failed: {source}")]
@@ -35,6 +41,12 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] Arc<DataDirError>),
+    /// No seed has accepted the join token. Start the node again with a new token or other seeds.
+    #[error("cannot join with the token: {reason}")]
+    JoinToken {
+        /// What each seed has answered.
+        reason: String,
+    },
     /// The node was drained and has left its cluster. If it is started again with the same data directory, it
     /// stays idle until its drain is cancelled with
     /// [`Admin::cancel_drain`](crate::Admin::cancel_drain).
@@ -132,6 +144,12 @@ pub enum StartError {
 impl From<InvalidSettings> for StartError {
     fn from(error: InvalidSettings) -> Self {
         Self::Settings(Arc::new(error))
+    }
+}
+
+impl From<crate::security::CertificateError> for StartError {
+    fn from(error: crate::security::CertificateError) -> Self {
+        Self::Certificate { source: Arc::new(error) }
     }
 }
 

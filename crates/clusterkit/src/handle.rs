@@ -346,7 +346,7 @@ impl ClusterKit {
     #[must_use]
     pub fn http(&self) -> crate::http::HttpClient {
         let client = || {
-            let connector = crate::http::Connector::new(Arc::clone(&self.shared.settings.net));
+            let connector = crate::http::Connector::new(self.shared.public_net());
             crate::http::HttpClient::new(connector, self.shared.topology.subscribe())
         };
         self.shared.http.get_or_init(client).clone()
@@ -365,7 +365,7 @@ impl ClusterKit {
     /// If called outside of a tokio runtime, because the channel needs a background task.
     #[cfg(feature = "grpc")]
     pub fn channel(&self, node: &NodeId) -> Result<tonic::transport::Channel, crate::grpc::ChannelError> {
-        self.shared.channels.channel(&self.shared.settings.net, &self.topology(), node)
+        self.shared.channels.channel(&self.shared.public_net(), &self.topology(), node)
     }
 
     /// Returns access to the administrative changes of the cluster: draining and removing nodes, moving

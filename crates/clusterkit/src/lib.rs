@@ -19,6 +19,7 @@
 //! | `migration` | copying partitions of your own storage between nodes (feature `grpc`) |
 //! | [`net`] | the clock and the network that a node uses, as traits that tests can replace |
 //! | [`recovery`] | starting a new cluster from one data directory after a majority was lost |
+//! | [`security`] | TLS, join tokens and permissions |
 
 mod builder;
 mod changes;
@@ -41,6 +42,7 @@ pub mod migration;
 pub mod net;
 mod node;
 pub mod recovery;
+pub mod security;
 mod serving;
 mod status;
 mod stop_check;
@@ -61,6 +63,7 @@ pub use clusterkit_core::topology::{
 
 pub use self::builder::{
     Builder, CLUSTER_NAME_DEFAULT, DATA_DIR_DEFAULT, EarlierRun, JOIN_TIMEOUT_DEFAULT, LISTEN_DEFAULT,
+    REQUEST_MEMORY_BYTES_DEFAULT, REQUEST_MEMORY_BYTES_MIN,
 };
 pub use self::changes::Admin;
 pub use self::error::{

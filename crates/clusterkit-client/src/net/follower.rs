@@ -39,6 +39,8 @@ enum PollError {
     /// The response isn't a topology of this cluster.
     Foreign(Box<dyn std::error::Error + Send + Sync>),
     Failed(AttemptError),
+    /// The node doesn't accept the credentials.
+    Denied(Error),
 }
 
 impl Follower {
@@ -58,6 +60,7 @@ impl Follower {
                         self.addr = Some(seed.clone());
                         return Ok(());
                     }
+                    Err(PollError::Denied(error)) => return Err(error),
                     Err(PollError::Foreign(source)) => foreign = Some(source),
                     Err(PollError::Failed(cause)) => {
                         foreign = None;
@@ -95,7 +98,7 @@ impl Follower {
     /// The first newer topology counts. Both nodes may hold the request for a while, because a newer topology
     /// is often needed during an election.
     async fn refresh_now(&mut self) {
-        let addrs = self.cache.addrs();
+        let addrs = self.http.allowed(self.cache.addrs());
         let one = self.nodes.any(&addrs);
         let others: Vec<_> = addrs.into_iter().filter(|addr| *addr != one).collect();
         let at = random() % (others.len() as u64).max(1);
@@ -115,7 +118,7 @@ impl Follower {
     }
 
     async fn follow(&mut self) {
-        let addr = self.addr.take().unwrap_or_else(|| self.nodes.any(&self.cache.addrs()));
+        let addr = self.addr.take().unwrap_or_else(|| self.nodes.any(&self.http.allowed(self.cache.addrs())));
         match self.poll(&addr, Some(TOPOLOGY_WAIT)).await {
             Ok(_) => {
                 self.failures = 0;
@@ -150,6 +153,9 @@ impl Follower {
                 Ok(false)
             }
             StatusCode::OK => self.adopt(response.body()),
+            StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => {
+                Err(PollError::Denied(Error::Denied { problem: problem(&response, "") }))
+            }
             status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
                 Err(PollError::Failed(AttemptError::Refused(problem(&response, ""))))
             }

@@ -43,7 +43,7 @@ pub(crate) use running_call::PRODUCT;
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) cache: Arc<Cache>,
-    http: Http,
+    pub(crate) http: Http,
     nodes: Arc<Nodes>,
     retry_budget: SharedRetryBudget,
     token: Mutex<Token>,
@@ -53,10 +53,10 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) async fn connect(seeds: Vec<String>, options: Options) -> Result<Arc<Self>, Error> {
+        let http = Http::new(&seeds, &options, CONNECT_TIMEOUT)?;
         let seeds = http::addresses(&seeds)?;
         let started = Instant::now();
         let nodes = Arc::new(Nodes::new(options.requests_per_node_max, started));
-        let http = Http::new(CONNECT_TIMEOUT, options.requests_per_node_max);
         let cache = Arc::new(Cache::new(seeds));
         let mut follower = Follower::new(cache.clone(), http.clone(), nodes.clone());
         follower.first(options.deadline).await?;
@@ -73,7 +73,7 @@ impl Shared {
     }
 
     pub(crate) fn admin(&self) -> Admin {
-        Admin { http: self.http.clone(), addr: self.nodes.any(&self.cache.addrs()) }
+        Admin { http: self.http.clone(), addr: self.nodes.any(&self.http.allowed(self.cache.addrs())) }
     }
 
     pub(crate) fn token(&self) -> Token {

@@ -81,6 +81,7 @@ pub(crate) fn refusal(
 ) -> Error {
     match (status, problem.code()) {
         (_, "not_a_number") => Error::NotANumber { problem },
+        (_, "permission_denied" | "tls_required" | "unauthenticated") => Error::Denied { problem },
         (_, "no_space") => Error::NoSpace { problem },
         (_, "number_overflow") => Error::NumberOverflow { problem },
         (_, "invalid_value") => Error::InvalidArgument { problem },

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use clusterkit_api::kv::json::KvSession;
 use clusterkit_api::text::Query;
 use clusterkit_core::id::PartitionId;
-use clusterkit_core::replica::{SessionId, SessionRequest};
 use hyper::header::{IF_NONE_MATCH, USER_AGENT};
 use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -18,7 +17,10 @@ use super::{Shared, lock, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, Problem};
 use crate::limits::{NODE_TIMEOUT_MAX, SLOW_AFTER, SLOW_CHECK_INTERVAL};
 use crate::options::Read;
-use crate::plan::{AttemptResult, Choice, NextStep, RetryPolicy, choose, parse_session, request_text};
+use crate::plan::{
+    AttemptResult, Choice, NextStep, RetryPolicy, SessionId, SessionRequest, choose, parse_session,
+    request_text,
+};
 
 /// The value of the header `user-agent`.
 pub(crate) const PRODUCT: &str = concat!("clusterkit-client/", env!("CARGO_PKG_VERSION"));
@@ -90,7 +92,7 @@ impl Shared {
 
     /// Returns true if requests to `addr` may succeed.
     fn admits(&self, addr: &str) -> bool {
-        self.nodes.admits(addr) && !self.cache.routes().dead.contains(addr)
+        self.http.may_ask(addr) && self.nodes.admits(addr) && !self.cache.routes().dead.contains(addr)
     }
 
     /// Waits until the node at `addr` is declared dead or, if it was chosen as the leader of `led`, another
@@ -329,6 +331,10 @@ impl RunningCall<'_> {
             // This refusal is only about the latest copy of the request, or the rest of a deletion in several
             // steps. Earlier ones may have taken effect.
             AttemptOutcome::Final(Err(Error::NoSpace { problem })) if self.policy.is_unknown || is_sweep => {
+                self.note(addr, AttemptError::Refused(problem));
+                Err(AttemptResult::Unknown)
+            }
+            AttemptOutcome::Final(Err(Error::Denied { problem })) if self.policy.is_unknown => {
                 self.note(addr, AttemptError::Refused(problem));
                 Err(AttemptResult::Unknown)
             }

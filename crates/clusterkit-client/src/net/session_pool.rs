@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use clusterkit_core::replica::{SessionId, SessionRequest};
 use tokio::sync::Notify;
 
 use super::lock;
 use crate::error::Error;
-use crate::plan::{Claim, SessionNumbers};
+use crate::plan::{Claim, SessionId, SessionNumbers, SessionRequest};
 
 /// The sessions with one partition, which all writes share.
 #[derive(Debug, Default)]

@@ -3,20 +3,40 @@
 
 use std::collections::BTreeSet;
 
-use clusterkit_core::id::Epoch;
-use clusterkit_core::replica::{SessionId, SessionRequest};
-
 use crate::limits::{SESSION_WINDOW, SESSIONS_PER_PARTITION_MAX};
 
-/// Parses a session id, which has an epoch and an offset, as in `1.10`.
-pub(crate) fn parse_session(text: &str) -> Option<SessionId> {
-    let (epoch, offset) = text.split_once('.')?;
-    Some(SessionId { epoch: Epoch(epoch.parse().ok()?), offset: offset.parse().ok()? })
+/// The name of a session: two numbers, as in `1.10`, and for a user a third one that the node checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SessionId {
+    epoch: u64,
+    offset: u64,
+    signature: Option<u64>,
 }
 
-/// Returns the text of a request number: the session id and the number, as in `1.10.3`.
+/// A request number in a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SessionRequest {
+    pub(crate) session: SessionId,
+    sequence: u64,
+}
+
+/// Parses the name of a session.
+pub(crate) fn parse_session(text: &str) -> Option<SessionId> {
+    match text.split('.').map(|number| number.parse().ok()).collect::<Option<Vec<_>>>()?[..] {
+        [epoch, offset] => Some(SessionId { epoch, offset, signature: None }),
+        [epoch, offset, signature] => Some(SessionId { epoch, offset, signature: Some(signature) }),
+        _ => None,
+    }
+}
+
+/// Returns the text of a request number: the name of the session and the number, as in `1.10.3`.
 pub(crate) fn request_text(SessionRequest { session, sequence }: SessionRequest) -> String {
-    format!("{}.{}.{sequence}", session.epoch, session.offset)
+    match session {
+        SessionId { epoch, offset, signature: None } => format!("{epoch}.{offset}.{sequence}"),
+        SessionId { epoch, offset, signature: Some(signature) } => {
+            format!("{epoch}.{offset}.{signature}.{sequence}")
+        }
+    }
 }
 
 /// The result of [`SessionNumbers::claim`].
@@ -97,7 +117,7 @@ impl SessionNumbers {
 mod tests {
     use super::*;
 
-    const FIRST: SessionId = SessionId { epoch: Epoch(1), offset: 10 };
+    const FIRST: SessionId = SessionId { epoch: 1, offset: 10, signature: None };
 
     fn opened() -> SessionNumbers {
         let mut sessions = SessionNumbers::default();
@@ -143,7 +163,7 @@ mod tests {
         let mut sessions = SessionNumbers::default();
         for offset in 0..SESSIONS_PER_PARTITION_MAX as u64 {
             assert_eq!(claim(&mut sessions), "open");
-            sessions.opened(Some(SessionId { epoch: Epoch(1), offset }));
+            sessions.opened(Some(SessionId { offset, ..FIRST }));
             (0..SESSION_WINDOW).for_each(|_| drop(claim(&mut sessions)));
         }
         assert_eq!(claim(&mut sessions), "wait");
@@ -162,6 +182,7 @@ mod tests {
     fn session_ids_can_be_parsed() {
         assert_eq!(parse_session("1.10"), Some(FIRST));
         assert_eq!(parse_session("110"), None);
-        assert_eq!(parse_session("1.10.2"), None);
+        assert_eq!(parse_session("1.10.2"), Some(SessionId { signature: Some(2), ..FIRST }));
+        assert_eq!(parse_session("1.10.2.3"), None);
     }
 }

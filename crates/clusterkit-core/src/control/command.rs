@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::node_of;
 use super::form::FirstTable;
+use crate::access::{AccessChange, AccessRefusal, TokenHash};
 use crate::handoff::Position;
 use crate::id::{
     BootId, ClusterId, Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, ReplicaUid, StoreId,
@@ -244,6 +245,14 @@ pub enum Command {
     DismissLoss {
         /// The partitions.
         partitions: BTreeSet<PartitionId>,
+    },
+    /// Changes the certificate authorities, roles, users or tokens. The topology stays as it is.
+    ChangeAccess {
+        /// The change.
+        change: AccessChange,
+        /// The token that has requested the change. It is checked again, because the node that has accepted it may have
+        /// missed its revocation.
+        by: Option<TokenHash>,
     },
 }
 
@@ -517,6 +526,9 @@ pub enum Rejected {
         /// The node.
         node: NodeId,
     },
+    /// A change of roles, users, tokens or certificate authorities was refused.
+    #[error(transparent)]
+    Access(#[from] AccessRefusal),
 }
 
 impl From<InvalidReason> for Rejected {

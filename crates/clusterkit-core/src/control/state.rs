@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{cancel_transfer, record_late_hook, revoke};
 use super::command::{Applied, Command, CommandResult, Rejected};
+use crate::access::{Access, AccessChange, TokenHash};
 use crate::id::{Incarnation, NodeId, PartitionId, PartitionVersion, ReplicaUid};
 use crate::topology::{Node, Partition, Topology};
 
@@ -29,6 +30,8 @@ pub struct ControlState {
     /// Highest incarnation of any removed node. A removed node that registers again starts above it, so that
     /// messages about its earlier runs can't be mistaken for messages about the new run.
     pub(super) incarnation_removed: Incarnation,
+    /// Who may use the cluster.
+    pub access: Arc<Access>,
 }
 
 impl ControlState {
@@ -130,7 +133,17 @@ impl ControlState {
             Command::DismissLoss { partitions } => {
                 self.change_topology(|state| state.dismiss_loss(partitions))
             }
+            Command::ChangeAccess { change, by } => self.change_access(change, by.as_ref()),
         }
+    }
+
+    fn change_access(&mut self, change: &AccessChange, by: Option<&TokenHash>) -> CommandResult {
+        if self.topology.cluster.is_none() {
+            return Err(Rejected::NotFormed);
+        }
+        by.map_or(Ok(()), |token| self.access.check_administrator(token))?;
+        let is_changed = Arc::make_mut(&mut self.access).apply(change)?;
+        Ok(if is_changed { Applied::Changed } else { Applied::Unchanged })
     }
 
     /// Applies `change` to the record of `partition` if its version is `version`. After a rejection the record

@@ -1,16 +1,18 @@
 //! The benchmark of keys: writes and reads them.
 
+use std::future::Ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusterkit_client::{Ack, Error, Kv, Read};
+use clusterkit::security::JoinToken;
+use clusterkit_client::{Ack, Client, Error, Kv, Read};
 
 use super::keys::{Keys, mixed};
 use super::load;
 use super::pace::Bounds;
 use super::report::Report;
-use super::{NAMESPACE, WARM_UP, cluster, finish};
-use crate::cli::{AckMode, BenchKv, ReadMode};
+use super::{NAMESPACE, WARM_UP, cluster, cluster_with, finish};
+use crate::cli::{AckMode, BenchKv, ReadMode, TlsMode};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::unless_interrupted;
 use crate::terminal::Meter;
@@ -31,8 +33,38 @@ pub(super) async fn measure(options: &BenchKv) -> Result {
     if options.batch > 1 && options.ack == AckMode::Leader {
         return Err(Failure::UnconfirmedBatch);
     }
-    let keys = Keys::new(options);
+    if let Some(mode @ (TlsMode::On | TlsMode::Both)) = options.tls {
+        return finish(Box::pin(with_tls(options, mode)), options.format, None::<Ready<Result>>).await;
+    }
     let (fleet, client) = unless_interrupted(cluster(&options.target)).await?;
+    let load = load(options, &client)?;
+    let remove = unless_interrupted(remove(&load));
+    let finish = finish(parts(options, &load), options.format, fleet.is_none().then_some(remove));
+    Box::pin(finish).await
+}
+
+/// Measures a cluster with TLS and tokens. To compare it with a plain one, the two take turns, so that a change in the
+/// speed of the machine affects both.
+async fn with_tls(options: &BenchKv, mode: TlsMode) -> Result<Vec<Report>> {
+    let founding = JoinToken::founding().map_err(Failure::Founding)?;
+    let (_secure_nodes, client) = cluster_with(&options.target, Some(founding)).await?;
+    let secure = load(options, &client)?;
+    if mode == TlsMode::On {
+        return parts(options, &secure).await;
+    }
+    let (_plain_nodes, client) = cluster(&options.target).await?;
+    let plain = load(options, &client)?;
+    let (mut without, mut with) = (parts(options, &plain).await?, parts(options, &secure).await?);
+    for (sums, load) in [(&mut with, &secure), (&mut without, &plain)] {
+        sums.iter_mut().zip(parts(options, load).await?).for_each(|(sum, report)| sum.add(&report));
+    }
+    for (report, plain) in with.iter_mut().zip(&without) {
+        report.compare_with_plain(plain);
+    }
+    Ok(without.into_iter().chain(with).collect())
+}
+
+fn load(options: &BenchKv, client: &Client) -> Result<Arc<Load>> {
     let ack = if options.ack == AckMode::All { Ack::All } else { Ack::InSync };
     let read = match options.read {
         ReadMode::Any => Read::Any,
@@ -40,10 +72,7 @@ pub(super) async fn measure(options: &BenchKv) -> Result {
         ReadMode::Linearizable => Read::Linearizable,
     };
     let kv = client.kv().namespace(NAMESPACE).map_err(Failure::Load)?.ack(ack).read(read);
-    let load = Arc::new(Load { kv, keys });
-    let remove = unless_interrupted(remove(&load));
-    let finish = finish(parts(options, &load), options.format, fleet.is_none().then_some(remove));
-    Box::pin(finish).await
+    Ok(Arc::new(Load { kv, keys: Keys::new(options) }))
 }
 
 /// The state that all clients share.
@@ -119,7 +148,7 @@ async fn remove(Load { kv, keys }: &Load) -> Result {
     let removed = async {
         loop {
             match kv.delete_prefix(&prefix).await {
-                Ok(0) => return,
+                Ok(0) | Err(Error::Denied { .. }) => return,
                 Ok(_) => {}
                 Err(_) => tokio::time::sleep(REMOVAL_PAUSE).await,
             }

@@ -10,10 +10,12 @@ mod report;
 
 use std::time::Duration;
 
-use clusterkit_client::{Client, Options};
+use clusterkit::security::JoinToken;
+use clusterkit_client::Client;
 
 use self::report::Report;
 use crate::cli::{Bench, BenchAll, BenchGraph, BenchKv, BenchQueue, BenchTarget, Format, default_options};
+use crate::commands::context;
 use crate::dev::child::ClusterOptions;
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, unless_interrupted};
@@ -60,18 +62,32 @@ async fn finish(
 
 /// Returns a client for the measured cluster. Starts a temporary cluster first if `nodes` is set.
 async fn cluster(target: &BenchTarget) -> Result<(Option<LocalCluster>, Client)> {
-    let fleet = match target.nodes {
-        Some(nodes) => {
+    cluster_with(target, None).await
+}
+
+/// With a founding token, the temporary cluster uses TLS on all connections, and authorizes every request.
+async fn cluster_with(
+    target: &BenchTarget,
+    founding: Option<JoinToken>,
+) -> Result<(Option<LocalCluster>, Client)> {
+    let (fleet, seeds, credentials) = match target.nodes {
+        Some(count) => {
             let mut meter = Meter::default();
             meter.show("starting the cluster");
-            let partitions = target.partitions;
-            let options = ClusterOptions { count: nodes, partitions, ..ClusterOptions::default() };
-            Some(LocalCluster::start(&options).await?)
+            let options = ClusterOptions {
+                count,
+                partitions: target.partitions,
+                founding,
+                ..ClusterOptions::default()
+            };
+            let fleet = LocalCluster::start(&options).await?;
+            let (seeds, credentials) = fleet.client_settings().await?;
+            (Some(fleet), seeds, credentials)
         }
-        None => None,
+        None => {
+            context::resolve(&target.endpoint).map(|(url, credentials)| (None, vec![url], credentials))?
+        }
     };
-    let urls = fleet.as_ref().map_or_else(|| vec![target.url.clone()], LocalCluster::urls);
-    let settings =
-        Options::default().requests_per_node_max(target.clients as usize).deadline(REQUEST_TIMEOUT);
-    Ok((fleet, Client::connect(urls, settings).await.map_err(Failure::Load)?))
+    let settings = credentials.requests_per_node_max(target.clients as usize).deadline(REQUEST_TIMEOUT);
+    Ok((fleet, Client::connect(seeds, settings).await.map_err(Failure::Load)?))
 }

@@ -33,6 +33,8 @@ pub(super) struct Report {
     /// Latencies in microseconds, of all requests.
     pub(super) latencies: Histogram<u64>,
     pub(super) jobs: Option<Jobs>,
+    /// Throughput with TLS and tokens, as a share of that without.
+    share_of_plain: Option<f64>,
 }
 
 /// Additional results of queue benchmarks.
@@ -59,6 +61,7 @@ impl Report {
             missed: 0,
             latencies: latencies.expect("one hour in microseconds with three digits is supported"),
             jobs: None,
+            share_of_plain: None,
         }
     }
 
@@ -80,6 +83,21 @@ impl Report {
     pub(super) fn note_missed(&mut self, waited: Duration) {
         self.note_latency(waited);
         self.missed += 1;
+    }
+
+    /// Adds another measurement of the same kind.
+    pub(super) fn add(&mut self, other: &Self) {
+        self.duration += other.duration;
+        self.keys += other.keys;
+        self.errors += other.errors;
+        self.missed += other.missed;
+        self.latencies += &other.latencies;
+    }
+
+    /// Marks this measurement as one with TLS, and compares it with the same one without.
+    pub(super) fn compare_with_plain(&mut self, plain: &Self) {
+        self.op.push_str("-tls");
+        self.share_of_plain = Some(self.ops_per_s() as f64 / plain.ops_per_s().max(1) as f64);
     }
 
     fn note_latency(&mut self, latency: Duration) {
@@ -120,6 +138,9 @@ impl Report {
             report["cpu_us_per_job"] = self.cpu_us_per_job().into();
             report["node_memory_mib"] = self.node_memory_mib().into();
         }
+        if let Some(share) = self.share_of_plain {
+            report["share_of_plain"] = ((share * 100.0).round() / 100.0).into();
+        }
         report.to_string()
     }
 
@@ -149,7 +170,12 @@ pub(super) fn print(reports: &[Report], output: Output) -> Result {
         Output::Json => reports.iter().map(Report::json).collect::<Vec<_>>().join("\n"),
         Output::Table => {
             let has_jobs = reports.iter().any(|report| report.jobs.is_some());
-            columns(if has_jobs { HEAD_OF_JOBS } else { HEAD }, reports.iter().map(Report::row))
+            let share = |report: &Report| {
+                let percent = report.share_of_plain? * 100.0;
+                Some(format!("{}: {percent:.0} % of the throughput without TLS and tokens\n", report.op))
+            };
+            let table = columns(if has_jobs { HEAD_OF_JOBS } else { HEAD }, reports.iter().map(Report::row));
+            table + &reports.iter().filter_map(share).collect::<String>()
         }
     })?;
     if reports.iter().any(|report| report.keys > 0) {

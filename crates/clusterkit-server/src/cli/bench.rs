@@ -1,10 +1,9 @@
 //! The command line of `bench`.
 
-use clap::{Args, Command, Subcommand};
+use clap::{Args, Command, Subcommand, ValueEnum};
 use clusterkit::core::limits::PARTITIONS_MAX;
 
-use super::{AckMode, Format, ReadMode, URL_DEFAULT, url, values};
-use crate::config::URL_VARIABLE;
+use super::{AckMode, Endpoint, Format, ReadMode, values};
 
 /// Maximum number of nodes of a temporary cluster.
 const NODES_MAX: i64 = 16;
@@ -63,16 +62,16 @@ Examples:
 /// The cluster that a benchmark measures, and the number of its clients.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct BenchTarget {
-    /// Start a temporary cluster with this number of nodes, 1 to 16 [default: use the cluster at --url]
+    /// Start a temporary cluster with this number of nodes, 1 to 16 [default: use the namespace `bench` of the
+    /// cluster at --url]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
     pub(crate) nodes: Option<u32>,
     /// Number of partitions of the temporary cluster [default: 64]
     #[arg(long, value_name = "N", requires = "nodes")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
     pub(crate) partitions: Option<u32>,
-    /// Public address of any node of a running cluster; the benchmark uses its namespace `bench`
-    #[arg(long, env = URL_VARIABLE, hide_env_values = true, default_value = URL_DEFAULT, value_parser = url)]
-    pub(crate) url: String,
+    #[command(flatten)]
+    pub(crate) endpoint: Endpoint,
     /// Number of concurrent requests
     #[arg(long, value_name = "N", default_value = "64", value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub(crate) clients: u32,
@@ -93,6 +92,9 @@ pub(crate) struct BenchAll {
 pub(crate) struct BenchKv {
     #[command(flatten)]
     pub(crate) target: BenchTarget,
+    /// Whether the temporary cluster uses TLS and tokens: off, on, or both in turn, with their ratio [default: off]
+    #[arg(long, value_name = "MODE", requires = "nodes", hide_possible_values = true)]
+    pub(crate) tls: Option<TlsMode>,
     /// Number of keys [default: 10000, or fewer if the values would exceed 256 MiB]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub(crate) keys: Option<u32>,
@@ -122,6 +124,13 @@ pub(crate) struct BenchKv {
     pub(crate) rate: Option<u32>,
     #[command(flatten)]
     pub(crate) format: Format,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TlsMode {
+    Off,
+    On,
+    Both,
 }
 
 #[derive(Debug, Args)]

@@ -1,21 +1,38 @@
 //! The options of all commands that send requests to a node.
 
-use std::convert::Infallible;
+use std::path::PathBuf;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
 use super::{Format, Output};
-use crate::config::URL_VARIABLE;
+use crate::config::CONTEXT_VARIABLE;
 
 /// Default of `--url`.
 pub(crate) const URL_DEFAULT: &str = "http://127.0.0.1:8080";
 
+/// The node that a command sends its requests to, and the credentials.
+#[derive(Debug, Clone, Args)]
+#[allow(rustdoc::bare_urls, reason = "the comments are help texts")]
+pub(crate) struct Endpoint {
+    /// Public address of any node of the cluster [default: CK_URL, the current context, or http://127.0.0.1:8080]
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+    /// Saved address and credentials to use, instead of CK_URL, CK_CA and CK_TOKEN
+    #[arg(long, value_name = "NAME", env = CONTEXT_VARIABLE, hide_env_values = true)]
+    pub(crate) context: Option<String>,
+    /// Certificate of the cluster's certificate authority [default: CK_CA, or those of the system]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca: Option<String>,
+    /// File with the token, or - for standard input; the token can also be in CK_TOKEN
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+}
+
 /// The node that a command sends its requests to, and the output format.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Remote {
-    /// Public address of any node of the cluster
-    #[arg(long, env = URL_VARIABLE, hide_env_values = true, default_value = URL_DEFAULT, value_parser = url)]
-    pub(crate) url: String,
+    #[command(flatten)]
+    pub(crate) endpoint: Endpoint,
     #[command(flatten)]
     format: Format,
 }
@@ -24,11 +41,6 @@ impl Remote {
     pub(crate) fn output(&self) -> Output {
         self.format.output()
     }
-}
-
-/// Returns the URL of a node, or the default if it is empty: `CK_URL` may be set, but empty.
-pub(super) fn url(text: &str) -> Result<String, Infallible> {
-    Ok(if text.is_empty() { URL_DEFAULT } else { text }.to_owned())
 }
 
 /// The node that a command sends its requests to, and the namespace.

@@ -96,9 +96,8 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     other.status == "alive" && other.id != drained && other.id != status.node
                 });
                 witnesses.truncate(1);
-                witnesses.extend(
-                    others.filter_map(|other| Admin::new(&other.public_addr).ok()).take(WITNESSES_MAX),
-                );
+                let first = witnesses[0].clone();
+                witnesses.extend(others.map(|other| first.at(&other.public_addr)).take(WITNESSES_MAX));
                 let node = status.nodes.iter().find(|node| node.id == drained);
                 let waits_for = node.and_then(|node| node.waits_for.clone());
                 if obstacle.0 != waits_for {

@@ -1,5 +1,7 @@
 //! The commands that send requests to a node, and print the responses.
 
+pub(crate) mod access;
+pub(crate) mod context;
 pub(crate) mod data_loss;
 mod drain;
 pub(crate) mod events;
@@ -94,7 +96,8 @@ async fn show<T: DeserializeOwned + Serialize>(
 }
 
 fn admin(remote: &Remote) -> Result<Admin> {
-    Ok(Admin::new(&remote.url)?)
+    let (url, options) = context::resolve(&remote.endpoint)?;
+    Ok(Admin::with_options(&url, &options)?)
 }
 
 /// Returns the bytes of an argument, or of standard input if the argument is missing. Reads one more byte than `bytes_max`

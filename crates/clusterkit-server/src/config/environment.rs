@@ -16,6 +16,14 @@ const PREFIX: &str = "CK_";
 pub(crate) const CONFIG: &str = "CK_CONFIG";
 /// Variable with the URL of the node that commands send requests to, like `--url`.
 pub(crate) const URL: &str = "CK_URL";
+/// Variable with the name of the context that commands use, like `--context`.
+pub(crate) const CONTEXT: &str = "CK_CONTEXT";
+/// Variable with the path of the CA's certificate for commands, like `--ca`.
+pub(crate) const CA: &str = "CK_CA";
+/// Variable with the token that commands send.
+pub(crate) const TOKEN: &str = "CK_TOKEN";
+/// Variable with the token with which a node joins its cluster.
+pub(crate) const JOIN_TOKEN: &str = "CK_JOIN_TOKEN";
 /// Variable with the display name of the node, which is the metadata entry `name`.
 const DISPLAY_NAME: &str = "NODE_NAME";
 /// Older names of variables, and their options.
@@ -79,15 +87,21 @@ pub(super) fn read(lookup: impl Fn(&str) -> Option<String>) -> Result<(Layer, Ve
 /// Returns the names of all variables that a node reads. `dev` removes them from the environment of its child
 /// processes.
 pub(crate) fn names() -> Vec<String> {
-    let more = [CONFIG, DISPLAY_NAME].map(str::to_owned);
+    let more = [CONFIG, DISPLAY_NAME, JOIN_TOKEN].map(str::to_owned);
     variables(&command()).flat_map(|(_, names)| names).chain(more).collect()
 }
 
 /// Refuses variables that begin with `CK_` but are not settings, since they are probably misspelled. Empty
 /// variables are ignored.
 pub(crate) fn check(variables: impl IntoIterator<Item = (String, String)>) -> Result<(), ConfigError> {
-    let (names, url) = (names(), URL.to_owned());
-    let known = || names.iter().chain([&url]).filter_map(|name| name.strip_prefix(PREFIX));
+    let names = names();
+    let known = || {
+        names
+            .iter()
+            .map(String::as_str)
+            .chain([CA, CONTEXT, TOKEN, URL])
+            .filter_map(|name| name.strip_prefix(PREFIX))
+    };
     for (name, text) in variables {
         let Some(setting) = name.strip_prefix(PREFIX) else { continue };
         if text.is_empty() || known().any(|known| known == setting) || is_of_a_service(&name, &text) {

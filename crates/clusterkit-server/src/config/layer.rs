@@ -47,6 +47,9 @@ pub(crate) struct Layer {
     /// Size of the memory cache that all partitions share [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) cache_size: Option<Size>,
+    /// Memory for the requests and responses of all clients, at least 192MiB; one client gets at most half [default: 256MiB]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) request_memory: Option<Size>,
     /// Number of tasks that share the partitions of this node: 1, 2, 4, 8 or 16 [default: half of the cores]
     #[arg(long, value_name = "N")]
     pub(crate) shards: Option<usize>,
@@ -135,8 +138,32 @@ pub(crate) struct Layer {
     /// Log format [default: text on a terminal, otherwise json]
     #[arg(long, value_name = "FORMAT", ignore_case = true)]
     pub(crate) log_format: Option<LogFormat>,
-    /// Allow connections from other machines, although they are not encrypted or authenticated [default:
-    /// false]
+    /// File with the token of `token create --join` or `--founding`, or - for standard input; the token can also be
+    /// in CK_JOIN_TOKEN
+    #[arg(long, value_name = "FILE")]
+    pub(crate) join_token_file: Option<PathBuf>,
+    /// Accept connections from this machine without credentials, as those of an administrator [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = value::switch)]
+    pub(crate) trust_local: Option<bool>,
+    /// Lifetime of the certificates that this node issues for itself [default: 720h]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) cert_lifetime: Option<Span>,
+    /// Your own certificate for this node, in PEM format, instead of one of the cluster's CA
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_cert: Option<PathBuf>,
+    /// Private key of --tls-cert
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// Certificates of the CAs that have signed the --tls-cert of all nodes
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// Your own certificate for the public port, in PEM format [default: the certificate of the node]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) public_cert: Option<PathBuf>,
+    /// Private key of --public-cert
+    #[arg(long, value_name = "FILE")]
+    pub(crate) public_key: Option<PathBuf>,
+    /// Turn off TLS, tokens and permissions; anyone who reaches the node controls the cluster [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = value::switch)]
     pub(crate) insecure: Option<bool>,
 
@@ -197,10 +224,11 @@ impl Layer {
         }
         merged!(
             [
-                node_id http_addr grpc_addr listen advertise advertise_http data_dir cache_size shards disk_reserve
+                node_id http_addr grpc_addr listen advertise advertise_http data_dir cache_size request_memory shards disk_reserve
                 cluster_name cluster_id partitions replication_factor min_in_sync key_hash strategy zone weight role
                 no_data heartbeat dead_after gone_after rebalance_delay copy_rate join_timeout shutdown_delay grace
-                log_level log_format insecure
+                log_level log_format join_token_file trust_local cert_lifetime tls_cert tls_key tls_ca public_cert public_key
+                insecure
             ],
             allowed_hosts, expect, bootstrap, seeds, metadata, cluster: None, server: None, storage: None
         )

@@ -4,6 +4,7 @@
 mod environment;
 mod file;
 mod layer;
+mod security;
 mod value;
 
 use std::fmt;
@@ -16,9 +17,12 @@ use clusterkit::core::member;
 use clusterkit_data::SHARDS_MAX;
 
 pub(crate) use self::environment::{
-    CONFIG as CONFIG_VARIABLE, URL as URL_VARIABLE, check as check_variables, names as variables,
+    CA as CA_VARIABLE, CONFIG as CONFIG_VARIABLE, CONTEXT as CONTEXT_VARIABLE,
+    JOIN_TOKEN as JOIN_TOKEN_VARIABLE, TOKEN as TOKEN_VARIABLE, URL as URL_VARIABLE,
+    check as check_variables, names as variables,
 };
 pub(crate) use self::layer::Layer;
+pub(crate) use self::security::{read_secret, security, text_of_variable};
 pub(crate) use self::value::{Address, Cluster, LogFormat, Role, Size, Span};
 
 /// Default listen address for clients, reachable only from this machine.
@@ -111,7 +115,7 @@ impl Config {
     }
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
-        let Layer { advertise, advertise_http, grpc_addr, seeds, insecure, .. } = &self.settings;
+        let Layer { advertise, advertise_http, grpc_addr, seeds, .. } = &self.settings;
         let advertised = [("--advertise", advertise), ("--advertise-http", advertise_http)];
         let advertised = advertised.into_iter().filter_map(|(option, addr)| Some((option, addr.as_ref()?)));
         for (option, addr) in advertised.chain(seeds.iter().map(|seed| ("--seeds", seed))) {
@@ -119,10 +123,7 @@ impl Config {
         }
         let grpc = grpc_addr.iter().map(|addr| ("--grpc-addr", addr));
         for (option, addr) in grpc.chain([("--http-addr", &self.http_addr), ("--listen", &self.listen)]) {
-            let address = check_address(option, addr)?;
-            if *insecure != Some(true) && address.is_exposed() {
-                return Err(ConfigError::Exposed { option, addr: addr.clone() });
-            }
+            check_address(option, addr)?;
         }
         Ok(())
     }
@@ -180,11 +181,12 @@ pub(crate) enum ConfigError {
     /// The nested form disables the cluster.
     #[error("{}: cluster.enabled: false is not supported; for a single node, set bootstrap: true and no seeds", file.display())]
     ClusterDisabled { file: PathBuf },
-    /// Other machines could connect to a listener, and `insecure` is not set.
-    #[error(
-        "{option} {addr} can be reached from other machines, but connections are not encrypted or authenticated yet; use a loopback address, or allow it with --insecure"
-    )]
-    Exposed { option: &'static str, addr: String },
+    /// The join token is malformed.
+    #[error(transparent)]
+    JoinToken(#[from] clusterkit::security::InvalidJoinToken),
+    /// Security settings are incomplete or contradict each other.
+    #[error("{0}")]
+    Security(&'static str),
     /// The extension of the file is neither that of YAML nor that of TOML.
     #[error("{}: the name of a configuration file must end in .yaml, .yml or .toml", file.display())]
     FileKind { file: PathBuf },

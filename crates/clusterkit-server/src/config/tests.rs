@@ -93,23 +93,25 @@ fn addresses_need_a_port() {
 }
 
 #[test]
-fn a_listener_reachable_from_other_machines_requires_insecure() {
-    let exposed = |http_addr: &str, listen: &str, insecure: Option<bool>| {
-        let (http_addr, listen) = (Some(http_addr.to_owned()), Some(listen.to_owned()));
-        let layer = Layer { http_addr, listen, insecure, ..options("a") };
-        matches!(resolve(layer, None, nothing), Err(ConfigError::Exposed { .. }))
+fn incomplete_or_ignored_security_settings_are_refused() {
+    let check = |layer: Layer, expect: &str| {
+        let error = security(&layer).expect_err("refused").to_string();
+        assert!(error.starts_with(expect), "{error}");
     };
-    let here = "127.0.0.1:1";
-    assert!(!exposed(here, here, None));
-    assert!(exposed("0.0.0.0:1", here, None));
-    assert!(exposed(":1", here, None));
-    assert!(exposed(here, "10.0.0.1:1", None));
-    assert!(exposed(here, "node-1:1", Some(false)));
-    assert!(!exposed("0.0.0.0:1", "10.0.0.1:1", Some(true)));
-    assert!(
-        error(Layer { grpc_addr: Some(":9090".to_owned()), ..options("a") })
-            .starts_with("--grpc-addr :9090 can be")
+    let file = || Some("a.pem".into());
+    check(
+        Layer { tls_cert: file(), tls_key: file(), ..options("a") },
+        "--tls-cert, --tls-key and --tls-ca need",
     );
+    check(Layer { public_key: file(), ..options("a") }, "--public-cert and --public-key need");
+    check(
+        Layer { insecure: Some(true), trust_local: Some(false), ..options("a") },
+        "--insecure would ignore",
+    );
+    assert!(
+        security(&Layer { insecure: Some(true), ..options("a") }).is_ok_and(|security| security.is_none())
+    );
+    assert!(security(&options("a")).is_ok_and(|security| security.is_some()));
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::time::Duration;
@@ -147,16 +146,6 @@ impl<'a> Address<'a> {
         let port = port.parse().ok()?;
         (!is_ambiguous).then_some(Self { host: bare.unwrap_or(host), port })
     }
-
-    /// Returns whether other machines may be able to connect to a listener at this address. Connections are neither encrypted nor
-    /// authenticated yet, so a node refuses such listeners unless the operator sets `insecure`. A host name can resolve to any
-    /// address, so `localhost` is the only name that counts as this machine.
-    pub(crate) fn is_exposed(&self) -> bool {
-        match self.host.parse::<IpAddr>() {
-            Ok(ip) => !ip.to_canonical().is_loopback(),
-            Err(_) => !self.host.eq_ignore_ascii_case("localhost"),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -242,27 +231,5 @@ mod tests {
         assert_eq!(pair("query=a=b"), Ok(("query".to_owned(), "a=b".to_owned())));
         assert_eq!(pair("empty="), Ok(("empty".to_owned(), String::new())));
         assert!(pair("rack").is_err() && pair("=r12").is_err());
-    }
-
-    #[test]
-    fn only_loopback_addresses_are_not_exposed() {
-        let check = |text: &str, expect: bool| {
-            let addr = Address::parse(text).expect("an address");
-            assert_eq!(addr.is_exposed(), expect, "{text}");
-        };
-        check("127.0.0.1:1", false);
-        check("127.8.9.10:1", false);
-        check("localhost:1", false);
-        check("LocalHost:1", false);
-        check("[::1]:1", false);
-        check("[::ffff:127.0.0.1]:1", false);
-        check(":1", true);
-        check("0.0.0.0:1", true);
-        check("[::]:1", true);
-        check("10.0.0.1:1", true);
-        check("[fe80::1]:1", true);
-        check("[::ffff:10.0.0.1]:1", true);
-        check("localhost.example:1", true);
-        check("node-1:1", true);
     }
 }

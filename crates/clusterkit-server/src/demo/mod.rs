@@ -11,7 +11,8 @@ mod scenario;
 
 use std::time::{Duration, Instant};
 
-use clusterkit_client::{Client, Options};
+use clusterkit::security::JoinToken;
+use clusterkit_client::Client;
 
 use self::jobs::Workers;
 use self::report::{Report, Trial};
@@ -32,7 +33,9 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
 /// Fails if acknowledged writes were lost or applied twice, or if clients saw errors during a planned change.
 pub(crate) async fn run(options: &cli::Demo) -> Result {
     let nodes = options.scenario.nodes(options.nodes)?;
-    if options.raw_clients && options.service != Service::Kv {
+    if options.raw_clients
+        && (options.service != Service::Kv || options.scenario == Scenario::RotateCredentials)
+    {
         return Err(Failure::RawClientsOfKeys);
     }
     unless_interrupted(trials(options, nodes)).await
@@ -60,7 +63,9 @@ async fn trials(options: &cli::Demo, nodes: u32) -> Result {
 }
 
 async fn trial(options: &cli::Demo, nodes: u32, number: u32) -> Result<Trial> {
+    let founding = (options.scenario == Scenario::RotateCredentials).then(JoinToken::founding);
     let cluster = ClusterOptions {
+        founding: founding.transpose().map_err(Failure::Founding)?,
         count: nodes,
         partitions: Some(PARTITIONS),
         obeys_faults: options.scenario.cuts(),
@@ -68,8 +73,8 @@ async fn trial(options: &cli::Demo, nodes: u32, number: u32) -> Result<Trial> {
         ..ClusterOptions::default()
     };
     let mut fleet = LocalCluster::start(&cluster).await?;
-    let settings = Options::default().deadline(REQUEST_DEADLINE);
-    let client = Client::connect(fleet.urls(), settings).await.map_err(Failure::Load)?;
+    let (seeds, settings) = fleet.client_settings().await?;
+    let client = Client::connect(seeds, settings.deadline(REQUEST_DEADLINE)).await.map_err(Failure::Load)?;
     let partitions = if options.scenario == Scenario::MoveHot { 1 } else { PARTITIONS };
     let after = Duration::from_secs(options.seconds);
     let (scenario, service, rate) = (options.scenario, options.service, options.rate);
@@ -82,7 +87,7 @@ async fn trial(options: &cli::Demo, nodes: u32, number: u32) -> Result<Trial> {
         Service::Graph => graph::create_nodes(&client, rate, partitions),
         Service::Queue => workers.start(&client, rate, partitions)?,
     };
-    let fault = scenario::run(scenario, number, &mut fleet, after).await?;
+    let fault = scenario::run(scenario, number, &mut fleet, &client, after).await?;
     let ledger = load.stop().await;
     let verdict = match service {
         Service::Kv => ledger.check_keys(&client).await?,

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use clusterkit_api::cluster::Partition;
+use clusterkit_client::Client;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
@@ -23,6 +24,8 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// Duration for which a process is frozen: longer than the failure detector waits.
 const FREEZE: Duration = Duration::from_secs(3);
 
+/// Time for which the old token of the clients stays valid, for requests that are on their way.
+const TOKEN_OVERLAP: Duration = Duration::from_secs(2);
 /// Duration for which a node is disconnected: longer than the timeout of a silent connection.
 const CUT_OFF: Duration = Duration::from_secs(6);
 /// The kinds of network partition, used in turn by the trials.
@@ -55,12 +58,22 @@ pub(crate) enum Scenario {
     Replace,
     /// Each node in turn is stopped and started again
     RollingRestart,
+    /// With TLS: the CA, all certificates and the token of the clients are replaced
+    RotateCredentials,
 }
 
 impl Scenario {
     /// Returns whether this is a planned change by an operator, which must not cause errors for clients.
     pub(super) fn is_planned(self) -> bool {
-        matches!(self, Self::AddRemove | Self::Drain | Self::MoveHot | Self::Replace | Self::RollingRestart)
+        matches!(
+            self,
+            Self::AddRemove
+                | Self::Drain
+                | Self::MoveHot
+                | Self::Replace
+                | Self::RollingRestart
+                | Self::RotateCredentials
+        )
     }
 
     /// Returns the number of nodes of the cluster: `wanted` or the default.
@@ -91,6 +104,7 @@ pub(super) async fn run(
     scenario: Scenario,
     trial: u32,
     fleet: &mut LocalCluster,
+    client: &Client,
     after: Duration,
 ) -> Result<Fault> {
     sleep(WARM_UP).await;
@@ -157,6 +171,12 @@ pub(super) async fn run(
                 fleet.begin(index)?;
                 fleet.until_whole().await?;
             }
+        }
+        Scenario::RotateCredentials => {
+            for _ in 0..2 {
+                fleet.rotate_credentials(client, TOKEN_OVERLAP).await?;
+            }
+            sleep(after).await;
         }
     }
     fleet.until_whole().await?;

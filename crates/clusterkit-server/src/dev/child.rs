@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use clusterkit::security::JoinToken;
+use clusterkit_client::Options;
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::layout::NodePlan;
@@ -14,6 +16,8 @@ use crate::terminal::typed;
 
 /// Number of replicas of each partition, if there are enough nodes.
 const REPLICATION_FACTOR_MAX: u32 = 3;
+/// Lifetime of the certificates of nodes with TLS. It is short, so that they are renewed during every run.
+const CERTIFICATE_LIFETIME: &str = "9s";
 /// Size of the end of a log that is searched for an error, in bytes.
 const LOG_TAIL_BYTES_MAX: usize = 4 * 1024;
 
@@ -29,6 +33,18 @@ pub(crate) struct ClusterOptions {
     pub(crate) obeys_faults: bool,
     /// Value of `--shutdown-delay`.
     pub(crate) shutdown_delay: Duration,
+    /// With a founding token, the nodes use TLS and tokens although they are on one machine.
+    pub(crate) founding: Option<JoinToken>,
+}
+
+impl ClusterOptions {
+    /// Returns the options of a client that may do everything.
+    pub(crate) fn credentials(&self) -> Options {
+        let Some(token) = &self.founding else { return Options::default() };
+        Options::default()
+            .bearer_token(token.reveal())
+            .ca_certificates(token.authority_pem().unwrap_or_default())
+    }
 }
 
 /// A child process. It stops when its standard input is closed, which also happens if this process is killed.
@@ -55,6 +71,11 @@ impl NodeProcess {
         command.stdout(log.try_clone()?).stderr(log);
         for name in config::variables() {
             command.env_remove(name);
+        }
+        if let Some(token) = &options.founding {
+            command
+                .args(["--trust-local=false", "--cert-lifetime", CERTIFICATE_LIFETIME])
+                .env(config::JOIN_TOKEN_VARIABLE, token.reveal());
         }
         // Ctrl-C must reach only this process, which then stops the children in order.
         command.process_group(0).kill_on_drop(true);

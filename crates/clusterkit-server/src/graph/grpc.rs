@@ -135,12 +135,12 @@ grpc_service! {
 
     {}
 
-    |server|
+    |caller|
 
     execute(ExecuteRequest { operations, namespace, options }) -> ExecuteResponse {
         let options = grpc_write(&namespace, options)?;
         let operations = operations.into_iter().map(operation).collect::<Result<_>>()?;
-        let reply = server.call(Execute { operations }, &options).await?;
+        let reply = caller.call(Execute { operations }, &options).await?;
         let changed = |ChangedElement { id, cid }| v1::Changed { id: id.into(), cid: cid.to_string() };
         let changed = reply.value.into_iter().map(changed).collect();
         v1::ExecuteResponse { changed, place: Some(grpc_position(reply.position)) }
@@ -148,23 +148,23 @@ grpc_service! {
 
     get_node(GetRequest { id, namespace, options }) -> Node {
         let options = grpc_read(&namespace, options)?;
-        node(server.call(GetNode(parse(&id)?), &options).await?.value)
+        node(caller.call(GetNode(parse(&id)?), &options).await?.value)
     }
 
     get_edge(GetRequest { id, namespace, options }) -> Edge {
         let options = grpc_read(&namespace, options)?;
-        edge(server.call(GetEdge(parse(&id)?), &options).await?.value)
+        edge(caller.call(GetEdge(parse(&id)?), &options).await?.value)
     }
 
     get_history(GetHistoryRequest { id, edge, namespace, options }) -> GetHistoryResponse {
         let options = grpc_read(&namespace, options)?;
         let kind = if edge { ElementKind::Edge } else { ElementKind::Node };
-        let cids = server.call(GetHistory { kind, id: parse(&id)? }, &options).await?;
+        let cids = caller.call(GetHistory { kind, id: parse(&id)? }, &options).await?;
         v1::GetHistoryResponse { cids: cids.iter().map(ToString::to_string).collect() }
     }
 
     get_block(GetBlockRequest { cid, namespace }) -> GetBlockResponse {
-        v1::GetBlockResponse { block: server.call_in(&namespace, GetBlock(parse(&cid)?)).await? }
+        v1::GetBlockResponse { block: caller.call_in(&namespace, GetBlock(parse(&cid)?)).await? }
     }
 
     query(QueryRequest { query, namespace, near, options, seen }) -> QueryResponse {
@@ -172,20 +172,20 @@ grpc_service! {
         let query = GraphQuery::from_json(query.as_bytes()).map_err(CallError::from)?;
         let near = some(&near).map(parse).transpose()?;
         let seen = seen.into_iter().map(|place| (PartitionId(place.partition), place.index)).collect();
-        results(server.call(RunQuery { query, near, seen }, &options).await?)
+        results(caller.call(RunQuery { query, near, seen }, &options).await?)
     }
 
     explain(QueryRequest { query, namespace, options, .. }) -> ExplainResponse {
         let options = grpc_read_many(&namespace, options)?;
         let query = GraphQuery::from_json(query.as_bytes()).map_err(CallError::from)?;
-        let GraphExplained { partitions, indexes, scans } = server.call(ExplainQuery(query), &options).await?;
+        let GraphExplained { partitions, indexes, scans } = caller.call(ExplainQuery(query), &options).await?;
         v1::ExplainResponse { partitions, indexes, scans }
     }
 
     set_index(SetIndexRequest { index, delete, namespace }) -> SetIndexResponse {
         let v1::Index { label, property, .. } = index.ok_or_else(|| missing("`index` is missing; set it"))?;
         let index = PropertyIndex { label: some(&label).map(str::to_owned), property };
-        server.call_in(&namespace, SetIndex { index, exists: !delete }).await?;
+        caller.call_in(&namespace, SetIndex { index, exists: !delete }).await?;
         v1::SetIndexResponse {}
     }
 
@@ -195,12 +195,12 @@ grpc_service! {
             property,
             made,
         };
-        let indexes = server.call_in(&namespace, ListIndexes).await?.into_iter().map(index).collect();
+        let indexes = caller.call_in(&namespace, ListIndexes).await?.into_iter().map(index).collect();
         v1::ListIndexesResponse { indexes }
     }
 
     stats(StatsRequest { namespace }) -> StatsResponse {
-        let GraphCounts { nodes, edges, waiting } = server.call_in(&namespace, CountElements).await?;
+        let GraphCounts { nodes, edges, waiting } = caller.call_in(&namespace, CountElements).await?;
         v1::StatsResponse { nodes, edges, waiting }
     }
 }

@@ -14,6 +14,9 @@ use clusterkit_data::{Ack, ReadConsistency};
 use crate::code;
 use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, invalid, operations};
 
+/// Weight of a query: one client runs 16 at a time. Most queries are small and wait for other nodes.
+const QUERY_WEIGHT: u32 = 8;
+
 impl From<GraphRefusal> for CallError {
     fn from(refusal: GraphRefusal) -> Self {
         let (code, cid) = match refusal {
@@ -49,21 +52,21 @@ fn partition_of(server: &Server, id: &ElementId) -> Option<PartitionId> {
 }
 
 operations! {
-    Execute => Reply<Vec<ChangedElement>>: "graph.execute",
+    Execute => Reply<Vec<ChangedElement>>: "graph.execute", needs Write,
         SessionWrite (|execute, server| partition_of(server, execute.operations.first()?.id())),
         |Execute { operations }, call| execute(operations, call);
-    GetNode => Reply<Node>: "graph.get_node", Read [0], |GetNode(id), call| node(&id, call);
-    GetEdge => Reply<Edge>: "graph.get_edge", Read [0], |GetEdge(id), call| edge(&id, call);
-    GetHistory => Vec<Cid>: "graph.get_history", Read [id], |get, call| history(get, call);
-    GetBlock => Bytes: "graph.get_block", Read, |GetBlock(cid), call| block(cid, call);
-    RunQuery => GraphResults: "graph.query", Read, |run, call| query(run, call);
-    CheckEdges => GraphCheck: "graph.check", Read, |_, call| call.server.graph.compare_edges(call.options);
-    CountElements => GraphCounts: "graph.count", Read, |_, call| call.server.graph.stats(call.options);
-    ExplainQuery => GraphExplained: "graph.explain", Read,
+    GetNode => Reply<Node>: "graph.get_node", needs Read, Read [0], |GetNode(id), call| node(&id, call);
+    GetEdge => Reply<Edge>: "graph.get_edge", needs Read, Read [0], |GetEdge(id), call| edge(&id, call);
+    GetHistory => Vec<Cid>: "graph.get_history", needs Read, Read [id], |get, call| history(get, call);
+    GetBlock => Bytes: "graph.get_block", needs Read, Read, |GetBlock(cid), call| block(cid, call);
+    RunQuery => GraphResults: "graph.query", needs Read weighs (|_| QUERY_WEIGHT), Read, |run, call| query(run, call);
+    CheckEdges => GraphCheck: "graph.check", needs Read weighs (|_| QUERY_WEIGHT), Read, |_, call| call.server.graph.compare_edges(call.options);
+    CountElements => GraphCounts: "graph.count", needs Read, Read, |_, call| call.server.graph.stats(call.options);
+    ExplainQuery => GraphExplained: "graph.explain", needs Read, Read,
         |ExplainQuery(query), call| call.server.graph.explain(&query, call.options);
-    ListIndexes => Vec<GraphIndexState>: "graph.list_indexes", Read,
+    ListIndexes => Vec<GraphIndexState>: "graph.list_indexes", needs Read, Read,
         |_, call| call.server.graph.indexes(call.options);
-    SetIndex => (): "graph.set_index", Write,
+    SetIndex => (): "graph.set_index", needs Admin, Write,
         |set, call| call.server.graph.set_index(&set.index, set.exists, call.options);
 }
 

@@ -8,7 +8,6 @@
 //! complete position only at the beginning and from time to time.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
@@ -17,7 +16,6 @@ use clusterkit_api::{Namespace, ServiceRequest};
 use clusterkit_data::{EventsLost, Watch, WatchPosition};
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -63,13 +61,14 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     let partitions = partitions(call.server, &keys, partition)?;
     let is_lost = resume == LOST_POSITION;
     let resume = if is_lost { Positions::new() } else { parse_positions(&resume)? };
-    let busy = |_| {
-        let detail =
-            format!("too many watches of this node (limit {WATCHES_MAX}); close some, or use another node");
+    let busy = || {
+        let detail = format!(
+            "too many watches of this node (limit {WATCHES_MAX}, half of it for one client); close some, or use another node"
+        );
         CallError::new(code::TOO_BUSY, detail)
     };
-    let permits = partitions.len().div_ceil(SMALL_WATCH_PARTITIONS_MAX) as u32;
-    let permit = Arc::clone(&call.server.watches).try_acquire_many_owned(permits).map_err(busy)?;
+    let permits = partitions.len().div_ceil(SMALL_WATCH_PARTITIONS_MAX);
+    let permit = call.server.watches.take(call.client, permits).ok_or_else(busy)?;
     let data = call.server.kv.data();
     let watches = partitions.into_iter().map(|partition| match resume.get(&partition) {
         Some(next) => (partition, data.watch(partition, *next)),
@@ -192,7 +191,7 @@ pub(crate) struct KeyWatch {
     unreported: Unreported,
     reports: Interval,
     closing: CancellationToken,
-    _permit: OwnedSemaphorePermit,
+    _permit: clusterkit::http::Share,
 }
 
 impl KeyWatch {

@@ -218,11 +218,11 @@ async fn run_batch(request: HttpRequest) -> Result<Response> {
         return Ok(Json(KvResults::default()).into_response());
     }
     let results = if atomic {
-        let reply = request.server.call(WriteAtomic(batch::writes(operations)?), &options).await?;
+        let reply = request.caller.call(WriteAtomic(batch::writes(operations)?), &options).await?;
         headers = position_headers(reply.position);
         reply.value.into_iter().map(|outcome| Ok(BatchOutcome::Written(outcome))).collect()
     } else {
-        request.server.call(Batch(operations), &options).await?
+        request.caller.call(Batch(operations), &options).await?
     };
     let has_written = results.iter().any(|result| matches!(result, Ok(BatchOutcome::Written(_))));
     let result = |result: Result<BatchOutcome>| match result {

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use clusterkit::PartitionId;
+use clusterkit::security::Verb;
 use clusterkit_api::Reply;
-use clusterkit_api::kv::limits::READ_BYTES_MAX;
+use clusterkit_api::kv::limits::{GATHERED_BYTES_MAX, READ_BYTES_MAX, VALUE_BYTES_MAX};
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, Condition, CountKeys, DeletePrefix, EntryInfo, Get, GetInfo,
     KvRefusal, KvStats, ListKeys, OpenSession, RefusedWrite, Scan, StoredValue, Write, WriteAtomic,
@@ -69,24 +70,38 @@ fn partition_of(server: &Server, key: &[u8]) -> Option<PartitionId> {
 
 operations! {
     // Returns a result for each operation.
-    Batch => Vec<Result<BatchOutcome>>: "kv.batch", Write, |Batch(operations), call| batch(operations, call);
+    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_verb) weighs (batch_weight), Write, |Batch(operations), call| batch(operations, call);
     // Returns the number of deleted keys.
-    DeletePrefix => u64: "kv.delete_prefix", Write, |request, call| delete_prefix(request, call);
-    ListKeys => ScanPage: "kv.list", Read, |request, call| list(request, call);
+    DeletePrefix => u64: "kv.delete_prefix", needs Write, Write, |request, call| delete_prefix(request, call);
+    ListKeys => ScanPage: "kv.list", needs Read weighs (|list| u32::from(list.with_values) * mebibytes(READ_BYTES_MAX)), Read, |request, call| list(request, call);
     // Returns the name of the session.
-    OpenSession => Reply<String>: "kv.open_session", Read [0],
+    OpenSession => Reply<String>: "kv.open_session", needs AnyWrite, Read [0],
         |OpenSession(key), call| open_session(&key, call);
-    WatchKeys => KeyWatch: "kv.watch", Read, |request, call| watch(request, call);
-    Write => Reply<Option<WriteOutcome>>: "kv.write", SessionWrite [key],
+    WatchKeys => KeyWatch: "kv.watch", needs Read, Read, |request, call| watch(request, call);
+    Write => Reply<Option<WriteOutcome>>: "kv.write", needs Write, SessionWrite [key],
         |request, call| write(request, call);
-    WriteAtomic => Reply<Vec<WriteOutcome>>: "kv.write_atomic",
+    WriteAtomic => Reply<Vec<WriteOutcome>>: "kv.write_atomic", needs Write,
         SessionWrite (|WriteAtomic(writes), server| partition_of(server, &writes.first()?.key)),
         |WriteAtomic(writes), call| write_atomic(writes, call);
-    CountKeys => KvStats: "kv.count", Read, |_, call| call.server.kv.stats(call.options);
-    Get => Reply<Option<StoredValue>>: "kv.get", Read [0],
+    CountKeys => KvStats: "kv.count", needs Read, Read, |_, call| call.server.kv.stats(call.options);
+    Get => Reply<Option<StoredValue>>: "kv.get", needs Read, Read [0],
         |Get(key), call| call.server.kv.read(&key, call.options);
-    GetInfo => Reply<(Option<EntryInfo>, LogTime)>: "kv.get_info", Read [0],
+    GetInfo => Reply<(Option<EntryInfo>, LogTime)>: "kv.get_info", needs Read, Read [0],
         |GetInfo(key), call| call.server.kv.describe(&key, call.options);
+}
+
+fn batch_verb(Batch(operations): &Batch) -> Verb {
+    let only_reads = operations.iter().all(|operation| matches!(operation, BatchOperation::Get(_)));
+    if only_reads { Verb::Read } else { Verb::Write }
+}
+
+fn batch_weight(Batch(operations): &Batch) -> u32 {
+    let reads = operations.iter().filter(|operation| matches!(operation, BatchOperation::Get(_))).count();
+    mebibytes(reads.saturating_mul(VALUE_BYTES_MAX).min(GATHERED_BYTES_MAX))
+}
+
+const fn mebibytes(bytes: usize) -> u32 {
+    (bytes >> 20) as u32
 }
 
 async fn write(write: Write, call: Call<'_>) -> Result<Reply<Option<WriteOutcome>>> {
@@ -166,8 +181,9 @@ async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_
 }
 
 async fn open_session(key: &[u8], call: Call<'_>) -> Result<Reply<String>> {
+    call.server.session_openings.count(call.client, call.server.kv.partition(key)?)?;
     let (session, position) = call.server.kv.open_session(key, call.options).await?;
-    Ok(Reply::new(session_name(position.partition, session), position))
+    Ok(Reply::new(session_name(call.principal, position.partition, session), position))
 }
 
 #[cfg(test)]

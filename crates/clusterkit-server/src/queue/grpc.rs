@@ -13,11 +13,13 @@ use clusterkit_api::queue::{
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1;
 use clusterkit_wire::grpc::queue::v1::queue_service_server::{QueueService, QueueServiceServer};
-use tonic::{Request, Response};
+use tonic::Request;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT, WAIT_MAX};
 use super::{rate, settings};
-use crate::service::{CallOptions, GrpcResult, Result, Server, grpc_options, grpc_service, invalid, parse};
+use crate::service::{
+    CallOptions, Caller, GrpcResult, Result, Server, grpc_options, grpc_service, invalid, parse,
+};
 
 fn held(jobs: Vec<v1::HeldJob>) -> Result<Vec<HeldJob>> {
     let held = |job: v1::HeldJob| Ok(HeldJob { job: parse(&job.job_id)?, lease: LeaseId(job.lease_id) });
@@ -105,12 +107,12 @@ fn queue(server: &Server, name: &QueueName, status: &QueueStatus) -> v1::Queue {
 }
 
 async fn change(
-    server: &Server,
+    caller: &Caller,
     queue: &str,
     namespace: &str,
     action: QueueAction,
 ) -> Result<v1::CountResponse> {
-    let jobs = server.call_in(namespace, ChangeQueue { queue: parse(queue)?, action }).await?;
+    let jobs = caller.call_in(namespace, ChangeQueue { queue: parse(queue)?, action }).await?;
     Ok(v1::CountResponse { jobs })
 }
 
@@ -119,6 +121,7 @@ grpc_service! {
 
     {
         async fn lease(&self, request: Request<v1::LeaseRequest>) -> GrpcResult<v1::LeaseResponse> {
+            let caller = Caller::new(self.0.clone(), request.extensions());
             let closing = request.extensions().get::<PortClosing>().cloned().unwrap_or_default().0;
             let v1::LeaseRequest { queue, max_jobs, visibility_ms, wait_ms, namespace, timeout_ms } =
                 request.into_inner();
@@ -130,53 +133,53 @@ grpc_service! {
             }
             let visibility = visibility_ms.map(Duration::from_millis);
             let lease = Lease { queue: parse(&queue)?, jobs_max: max_jobs, visibility, wait };
-            let jobs = self.0.call(lease, &options).await?.into_iter().map(leased_job).collect();
-            Ok(Response::new(v1::LeaseResponse { jobs }))
+            let jobs = caller.call(lease, &options).await?.into_iter().map(leased_job).collect();
+            caller.respond(v1::LeaseResponse { jobs })
         }
     }
 
-    |server|
+    |caller|
 
     enqueue(EnqueueRequest { queue, jobs, namespace, timeout_ms }) -> EnqueueResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let jobs = jobs.into_iter().map(new_job).collect::<Result<_>>()?;
-        let jobs = server.call(Enqueue { queue: parse(&queue)?, jobs }, &options).await?.into_iter();
+        let jobs = caller.call(Enqueue { queue: parse(&queue)?, jobs }, &options).await?.into_iter();
         let jobs = jobs.map(|(job, duplicate)| v1::Enqueued { job_id: job.to_string(), duplicate }).collect();
         v1::EnqueueResponse { jobs }
     }
 
     ack(AckRequest { jobs, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
-        settled(server.call(Settle { jobs: held(jobs)?, action: SettleAction::Ack }, &options).await?)
+        settled(caller.call(Settle { jobs: held(jobs)?, action: SettleAction::Ack }, &options).await?)
     }
 
     nack(NackRequest { jobs, reason, delay_ms, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let action = SettleAction::Nack { reason, delay: delay_ms.map(Duration::from_millis) };
-        settled(server.call(Settle { jobs: held(jobs)?, action }, &options).await?)
+        settled(caller.call(Settle { jobs: held(jobs)?, action }, &options).await?)
     }
 
     extend(ExtendRequest { jobs, visibility_ms, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let action = SettleAction::Extend(Duration::from_millis(visibility_ms));
-        settled(server.call(Settle { jobs: held(jobs)?, action }, &options).await?)
+        settled(caller.call(Settle { jobs: held(jobs)?, action }, &options).await?)
     }
 
     cancel(CancelRequest { job_ids, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let jobs = job_ids.iter().map(|job| parse(job)).collect::<Result<_>>()?;
-        settled(server.call(CancelJobs(jobs), &options).await?)
+        settled(caller.call(CancelJobs(jobs), &options).await?)
     }
 
     stats(StatsRequest { queue: name, namespace }) -> StatsResponse {
         let name: QueueName = parse(&name)?;
-        let status = server.call_in(&namespace, GetQueue(name.clone())).await?;
-        v1::StatsResponse { queue: Some(queue(server, &name, &status)) }
+        let status = caller.call_in(&namespace, GetQueue(name.clone())).await?;
+        v1::StatsResponse { queue: Some(queue(&caller.server, &name, &status)) }
     }
 
     list_queues(ListQueuesRequest { namespace }) -> ListQueuesResponse {
-        let queues = server.call_in(&namespace, ListQueues).await?;
-        let queues = queues.iter().map(|(name, status)| queue(server, name, status)).collect();
+        let queues = caller.call_in(&namespace, ListQueues).await?;
+        let queues = queues.iter().map(|(name, status)| queue(&caller.server, name, status)).collect();
         v1::ListQueuesResponse { queues }
     }
 
@@ -189,7 +192,7 @@ grpc_service! {
         let jobs_max = if limit == 0 { PAGE_LIMIT_DEFAULT } else { limit };
         let cursor = Some(cursor).filter(|cursor| !cursor.is_empty());
         let page = PeekRequest { selection, jobs_max, cursor };
-        let page = server.call_in(&namespace, ListJobs { queue: parse(&queue)?, page }).await?;
+        let page = caller.call_in(&namespace, ListJobs { queue: parse(&queue)?, page }).await?;
         let jobs = page.jobs.into_iter().map(job).collect();
         v1::PeekResponse { jobs, next_cursor: page.cursor.unwrap_or_default() }
     }
@@ -198,37 +201,37 @@ grpc_service! {
         -> ConfigureResponse
     {
         let settings = settings(QueueSettings { lanes, max_retries, visibility_ms, paused });
-        server.call_in(&namespace, ConfigureQueue { queue: parse(&queue)?, settings }).await?;
+        caller.call_in(&namespace, ConfigureQueue { queue: parse(&queue)?, settings }).await?;
         v1::ConfigureResponse {}
     }
 
     set_rate_limit(SetRateLimitRequest { queue, rate_limit: limit, namespace }) -> SetRateLimitResponse {
         let limit = limit.map(|limit| rate(limit.capacity, limit.refill_rate)).transpose()?;
         let settings = vec![limit.unwrap_or(QueueSetting::Rate(None))];
-        server.call_in(&namespace, ConfigureQueue { queue: parse(&queue)?, settings }).await?;
+        caller.call_in(&namespace, ConfigureQueue { queue: parse(&queue)?, settings }).await?;
         v1::SetRateLimitResponse {}
     }
 
     get_rate_limit(GetRateLimitRequest { queue, namespace }) -> GetRateLimitResponse {
-        let status = server.call_in(&namespace, GetQueue(parse(&queue)?)).await?;
+        let status = caller.call_in(&namespace, GetQueue(parse(&queue)?)).await?;
         v1::GetRateLimitResponse { rate_limit: status.settings.rate.map(rate_limit) }
     }
 
     replay_dead(DeadRequest { queue, max_jobs, namespace }) -> CountResponse {
         let jobs_max = max_jobs.unwrap_or(u32::MAX);
-        change(server, &queue, &namespace, QueueAction::Replay { jobs_max }).await?
+        change(caller, &queue, &namespace, QueueAction::Replay { jobs_max }).await?
     }
 
     purge_dead(DeadRequest { queue, max_jobs, namespace }) -> CountResponse {
         let jobs_max = max_jobs.unwrap_or(u32::MAX);
-        change(server, &queue, &namespace, QueueAction::PurgeDead { jobs_max }).await?
+        change(caller, &queue, &namespace, QueueAction::PurgeDead { jobs_max }).await?
     }
 
     purge(QueueRequest { queue, namespace }) -> CountResponse {
-        change(server, &queue, &namespace, QueueAction::Purge).await?
+        change(caller, &queue, &namespace, QueueAction::Purge).await?
     }
 
     delete(QueueRequest { queue, namespace }) -> CountResponse {
-        change(server, &queue, &namespace, QueueAction::Delete).await?
+        change(caller, &queue, &namespace, QueueAction::Delete).await?
     }
 }

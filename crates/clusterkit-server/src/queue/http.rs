@@ -252,7 +252,7 @@ fn leases() -> Vec<Endpoint<Server>> {
 
 /// Describes a queue, with the partitions that it is in.
 fn queue_json(request: &HttpRequest, name: &QueueName, status: &QueueStatus) -> Queue {
-    Queue::new(name, status, &request.server.queue.partitions(name, status.settings.lanes))
+    Queue::new(name, status, &request.caller.server.queue.partitions(name, status.settings.lanes))
 }
 
 fn get_queue(request: &mut HttpRequest) -> Result<GetQueue> {

@@ -41,31 +41,31 @@ fn partition_of(server: &Server, queue: &QueueName) -> Option<PartitionId> {
 
 operations! {
     // Returns the id of each job, and whether a job with the same idempotency key existed.
-    Enqueue => Vec<(JobHandle, bool)>: "queue.enqueue", SessionWrite [queue],
+    Enqueue => Vec<(JobHandle, bool)>: "queue.enqueue", needs Write, SessionWrite [queue],
         |request, call| enqueue(request, call);
-    Lease => Vec<(JobHandle, LeasedJob)>: "queue.lease", Write [queue],
+    Lease => Vec<(JobHandle, LeasedJob)>: "queue.lease", needs Write, Write [queue],
         |Lease { queue, jobs_max, visibility, wait }, call|
             lease(call, &queue, LeaseRequest { jobs_max, visibility }, Instant::now() + wait);
-    Pop => Option<(JobHandle, LeasedJob)>: "queue.pop", Write [queue], |request, call| pop(request, call);
-    WaitForJob => bool: "queue.wait", Read [queue], |request, call| wait(request, call);
+    Pop => Option<(JobHandle, LeasedJob)>: "queue.pop", needs Write, Write [queue], |request, call| pop(request, call);
+    WaitForJob => bool: "queue.wait", needs Read, Read [queue], |request, call| wait(request, call);
     // Both return a result for each job.
-    Settle => Vec<Result<()>>: "queue.settle",
+    Settle => Vec<Result<()>>: "queue.settle", needs Write,
         SessionWrite (|settle, _| common_partition(settle.jobs.iter().map(|held| held.job))),
         |request, call| settle(request, call);
-    CancelJobs => Vec<Result<()>>: "queue.cancel",
+    CancelJobs => Vec<Result<()>>: "queue.cancel", needs Write,
         Write (|CancelJobs(jobs), _| common_partition(jobs.iter().copied())),
         |CancelJobs(jobs), call| cancel(jobs, call);
-    ConfigureQueue => (): "queue.configure", Write [queue], |request, call| configure(request, call);
+    ConfigureQueue => (): "queue.configure", needs Admin, Write [queue], |request, call| configure(request, call);
     // Returns the number of jobs.
-    ChangeQueue => u64: "queue.change", Write [queue],
+    ChangeQueue => u64: "queue.change", needs Admin, Write [queue],
         |change, call| call.server.queue.change(&change.queue, change.action, call.options);
-    GetJob => JobInfo: "queue.get_job", Read (|GetJob(job), _| Some(job.partition)),
+    GetJob => JobInfo: "queue.get_job", needs Read, Read (|GetJob(job), _| Some(job.partition)),
         |GetJob(handle), call| job(handle, call);
-    GetQueue => QueueStatus: "queue.get", Read [0],
+    GetQueue => QueueStatus: "queue.get", needs Read, Read [0],
         |GetQueue(queue), call| call.server.queue.status(&queue, call.options);
-    ListJobs => JobPage: "queue.list_jobs", Read [queue],
+    ListJobs => JobPage: "queue.list_jobs", needs Read, Read [queue],
         |list, call| call.server.queue.peek(&list.queue, list.page, call.options);
-    ListQueues => BTreeMap<QueueName, QueueStatus>: "queue.list", Read,
+    ListQueues => BTreeMap<QueueName, QueueStatus>: "queue.list", needs Read, Read,
         |_, call| call.server.queue.queues(call.options);
 }
 

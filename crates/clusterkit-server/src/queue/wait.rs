@@ -46,8 +46,8 @@ pub(super) async fn wait_for_job(
     until: Instant,
 ) -> Result<Option<LeasePermit>> {
     let busy =
-        |_| CallError::new(code::TOO_BUSY, "too many requests wait for jobs at this node; use another node");
-    let _permit = call.server.waits.try_acquire().map_err(busy)?;
+        || CallError::new(code::TOO_BUSY, "too many requests wait for jobs at this node; use another node");
+    let _permit = call.server.waits.take(call.client, 1).ok_or_else(busy)?;
     let waiting = until_ready(call.server, queue, reads, until);
     Ok(call.closing.run_until_cancelled(waiting).await.unwrap_or(Ok(None))?)
 }

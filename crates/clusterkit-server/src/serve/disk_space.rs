@@ -4,7 +4,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::fs::statvfs;
@@ -41,8 +41,13 @@ pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &P
     }
     tracing::info!("the disk has free space again; restarting the node");
     let program = std::env::current_exe().map_err(Failure::Runtime)?;
+    let mut command = Command::new(program);
+    // The token has been read, and the node no longer needs it.
+    if config.settings.join_token_file.as_deref() == Some(Path::new("-")) {
+        command.stdin(Stdio::null());
+    }
     // `exec` only returns if it has failed.
-    Err(Failure::Runtime(Command::new(program).args(std::env::args_os().skip(1)).exec()))
+    Err(Failure::Runtime(command.args(std::env::args_os().skip(1)).exec()))
 }
 
 async fn wait_for_room(data_dir: &Path) {

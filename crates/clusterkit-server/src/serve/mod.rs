@@ -9,6 +9,7 @@ mod summary;
 
 use std::time::{Duration, Instant};
 
+use clusterkit::security::Security;
 use clusterkit::{Builder, ClusterKit, RaftRole, ServerGuard, StartError};
 use clusterkit_data::{Data, Options};
 use clusterkit_services::Services;
@@ -37,10 +38,11 @@ const PARTITIONS_DIR: &str = "partitions";
 pub(crate) fn run(options: Serve) -> Result {
     let config =
         config::resolve(options.settings, options.config.as_deref(), |name| std::env::var(name).ok())?;
+    let security = config::security(&config.settings)?;
     let runtime = tokio::runtime::Runtime::new().map_err(Failure::Runtime)?;
     let parent = Parent::new(options.parent_pipe, options.parent_faults);
     let outcome = runtime.block_on(async {
-        let outcome = serve(&config, &parent).await;
+        let outcome = serve(&config, security, &parent).await;
         disk_space::restart_if_full(outcome, &config, &parent).await
     });
     // Tasks that are still running have exceeded their time limit.
@@ -48,7 +50,7 @@ pub(crate) fn run(options: Serve) -> Result {
     outcome
 }
 
-async fn serve(config: &Config, parent: &Parent) -> Result {
+async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> Result {
     let (begun, settings) = (Instant::now(), &config.settings);
     let format = logging::format(settings.log_format);
     logging::start(settings.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT), format)?;
@@ -69,6 +71,10 @@ async fn serve(config: &Config, parent: &Parent) -> Result {
     let data = Data::new(options, Services::new());
     let builder =
         option(builder(config, &public_addr(config, &http_local)), parent.faults.as_ref(), Builder::faults);
+    let builder = match security {
+        Some(security) => builder.security(security),
+        None => builder.insecure(),
+    };
     let (measures, calls) = (QueueMeasures::default(), CallCounts::default());
     let (of_queues, of_calls, of_data) = (measures.clone(), calls.clone(), data.clone());
     let metrics = move || {
@@ -190,6 +196,7 @@ fn builder(config: &Config, public_addr: &str) -> Builder {
         builder = builder.metadata(key, value);
     }
     builder = option(builder, settings.advertise.as_deref(), Builder::advertise);
+    builder = option(builder, settings.request_memory.map(Size::in_memory), Builder::request_memory_bytes);
     builder = option(builder, settings.zone.as_deref(), Builder::zone);
     builder = option(builder, settings.cluster_id.map(|Cluster(id)| id), Builder::cluster_id);
     builder = option(builder, config.expect, Builder::expect);

@@ -34,6 +34,7 @@ impl Started<'_> {
                     node_addr = self.node.protocol().node_addr(),
                     cluster_name = %self.config.cluster_name,
                     seeds = %self.config.settings.seeds.join(","),
+                    security = security_text(self.config),
                     "starting"
                 );
                 Ok(())
@@ -76,7 +77,16 @@ impl Started<'_> {
         row("clients", &address_text(self.http_local, &node.protocol().public_addr()));
         row("nodes", &address_text(&config.listen, &node.protocol().node_addr()));
         row("cluster", &format!("{:?}, {}", config.cluster_name, intent(config)));
+        row("security", security_text(config));
         block
+    }
+}
+
+fn security_text(config: &Config) -> &'static str {
+    match (config.settings.insecure, config.settings.trust_local) {
+        (Some(true), _) => "none: anyone who reaches this node controls the cluster",
+        (_, Some(false)) => "every connection needs a token or a certificate",
+        _ => "this machine is trusted; other machines need TLS and a token",
     }
 }
 

@@ -1,38 +1,78 @@
 //! The one entry point for requests of clients, whichever protocol they came by.
 //!
 //! HTTP and gRPC handlers translate a request into an [`Operation`] and [`CallOptions`], pass both to
-//! [`Services::call`], and translate the [`Reply`](clusterkit_api::Reply) or the
+//! [`Caller::call`], and translate the [`Reply`](clusterkit_api::Reply) or the
 //! [`CallError`](super::CallError) back.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use axum::http::Extensions;
 use clusterkit::PartitionId;
+use clusterkit::http::{ClientId, RequestMemory};
 use clusterkit::metrics::{Metric, MetricValue};
+use clusterkit::security::{Principal, Verb};
+use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
 use tokio_util::sync::CancellationToken;
 
-use super::error::{Result, invalid};
-use super::options::grpc_options;
-use super::{Server, Services};
+use super::error::{CallError, Result, invalid};
+use super::options::{grpc_options, session_signature};
+use super::{GrpcResult, Server};
+use crate::code;
 use crate::lock::lock;
 
 /// How a request is carried out.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CallOptions {
     pub(crate) request: RequestOptions,
-    /// The partition that the session of the request is with.
-    pub(crate) session_partition: Option<PartitionId>,
-    /// If another node leads: redirect the client to this path and query there.
-    pub(crate) redirect: Option<String>,
+    /// What the name of the request's session says about it.
+    pub(crate) session: Option<SessionName>,
+    /// If another node leads: redirect the client there.
+    pub(crate) redirect: Option<Redirect>,
     /// Cancelled when the port of the request closes. Calls that wait for something then end.
     pub(crate) closing: CancellationToken,
+}
+
+/// The name of a session, as a client has sent it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SessionName {
+    pub(crate) partition: PartitionId,
+    pub(crate) id: SessionId,
+    /// Proves which user has opened the session.
+    pub(crate) signature: Option<u64>,
+}
+
+/// The URL of a redirect, without its host.
+#[derive(Debug, Clone)]
+pub(crate) struct Redirect {
+    pub(crate) scheme: &'static str,
+    pub(crate) path_and_query: String,
+}
+
+/// The services, as the sender of a request may use them.
+pub(crate) struct Caller {
+    pub(crate) server: Server,
+    principal: Principal,
+    client: ClientId,
+    memory: Option<RequestMemory>,
+}
+
+/// The permission that an operation needs. The service is the start of the operation's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// This verb in the namespace of the request.
+    Verb(Verb),
+    /// The permission to write anywhere. Sessions serve all services and namespaces.
+    AnyWrite,
 }
 
 /// The context of an [`Operation`].
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) server: &'a Server,
+    pub(crate) principal: &'a Principal,
+    pub(crate) client: ClientId,
     pub(crate) options: &'a RequestOptions,
     pub(crate) closing: &'a CancellationToken,
 }
@@ -55,6 +95,15 @@ pub(crate) trait Operation: Send + Sized + 'static {
     const NAME: &'static str;
     const KIND: OperationKind = OperationKind::Read;
 
+    /// Returns the permission that the request needs, including all its parts.
+    fn needs(&self) -> Needs;
+
+    /// Returns the weight of a read that can gather much data: about the memory that it may take, in MiB, and at most 32.
+    /// 0 for other requests.
+    fn weight(&self) -> u32 {
+        0
+    }
+
     /// Returns the partition that the request is for; none if it is for several or for none.
     fn partition(&self, _server: &Server) -> Option<PartitionId> {
         None
@@ -64,12 +113,12 @@ pub(crate) trait Operation: Send + Sized + 'static {
     fn run(self, call: Call<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
 }
 
-/// Implements [`Operation`] for requests. Each row has the request and its result, its name in metrics, its kind, and
-/// the call that carries it out. A request for one partition also has the field that `partition_of` maps to the
+/// Implements [`Operation`] for requests. Each row has the request and its result, its name in metrics, its kind, the
+/// permission that it needs, maybe a function for its weight, and the call that carries it out. A request for one partition also has the field that `partition_of` maps to the
 /// partition, in brackets, or a function that returns the partition, in parentheses.
 macro_rules! operations {
     ($(
-        $request:ident => $output:ty: $name:literal,
+        $request:ident => $output:ty: $name:literal, needs $needs:tt $(weighs ($weight:expr))?,
         $kind:ident $([$key:tt])? $((|$located:pat_param, $server:pat_param| $partition:expr))?,
         |$operation:pat_param, $call:ident| $run:expr;
     )+) => {$(
@@ -77,6 +126,15 @@ macro_rules! operations {
             type Output = $output;
             const NAME: &'static str = $name;
             const KIND: OperationKind = OperationKind::$kind;
+
+            fn needs(&self) -> $crate::service::Needs {
+                $crate::service::needs!(self, $needs)
+            }
+
+            $(fn weight(&self) -> u32 {
+                let weight: fn(&Self) -> u32 = $weight;
+                weight(self)
+            })?
 
             $(fn partition(&self, server: &Server) -> Option<PartitionId> {
                 partition_of(server, &self.$key)
@@ -96,31 +154,99 @@ macro_rules! operations {
 }
 pub(crate) use operations;
 
-impl Services {
+/// Returns the permission of a row of [`operations`]: a verb, `AnyWrite`, or a function of the request in parentheses.
+macro_rules! needs {
+    ($request:ident, AnyWrite) => {
+        $crate::service::Needs::AnyWrite
+    };
+    ($request:ident, $verb:ident) => {
+        $crate::service::Needs::Verb(clusterkit::security::Verb::$verb)
+    };
+    ($request:ident, ($verb_of:path)) => {
+        $crate::service::Needs::Verb($verb_of($request))
+    };
+}
+pub(crate) use needs;
+
+impl Caller {
+    /// Returns the sender of a request with these extensions. Without a principal, the sender may do nothing.
+    pub(crate) fn new(server: Server, extensions: &Extensions) -> Self {
+        let (principal, client) = (extensions.get().cloned(), extensions.get().copied());
+        Self {
+            server,
+            principal: principal.unwrap_or_default(),
+            client: client.unwrap_or_default(),
+            memory: extensions.get().cloned(),
+        }
+    }
+
+    /// Returns a gRPC response, unless the client has no memory left for it.
+    pub(crate) fn respond<T: prost::Message>(&self, message: T) -> GrpcResult<T> {
+        if let Some(memory) = &self.memory {
+            memory.add_response(message.encoded_len()).map_err(CallError::from)?;
+        }
+        Ok(tonic::Response::new(message))
+    }
+
     /// Carries out a gRPC request that has no option except its namespace.
-    pub(crate) async fn call_in<O: Operation>(
-        self: &Arc<Self>,
-        namespace: &str,
-        operation: O,
-    ) -> Result<O::Output> {
+    pub(crate) async fn call_in<O: Operation>(&self, namespace: &str, operation: O) -> Result<O::Output> {
         self.call(operation, &grpc_options(namespace, None, 0)?).await
     }
 
-    /// Carries out a request of a client.
-    pub(crate) async fn call<O: Operation>(
-        self: &Arc<Self>,
+    /// Carries out a request of a client, if the client may send it. This is the only place that authorizes operations:
+    /// all parts of a request are in its namespace, and nodes forward only requests that have passed here.
+    pub(crate) async fn call<O: Operation>(&self, operation: O, options: &CallOptions) -> Result<O::Output> {
+        let (server, redirect) = (&self.server, &options.redirect);
+        let partition = operation.partition(server);
+        let result = self.run(operation, partition, options).await;
+        let result = result.map_err(|error| error.at(partition).explain(&server.ck, redirect.as_ref()));
+        server.calls.record(O::NAME, result.as_ref().err().map(|error| error.code().name()));
+        result
+    }
+
+    async fn run<O: Operation>(
+        &self,
         operation: O,
+        partition: Option<PartitionId>,
         options: &CallOptions,
     ) -> Result<O::Output> {
-        let CallOptions { request, session_partition, redirect, closing } = options;
-        let partition = operation.partition(self);
-        let result = match session_partition.map(|session| check_session::<O>(session, partition)) {
-            Some(Err(error)) => Err(error),
-            _ => operation.run(Call { server: self, options: request, closing }).await,
+        let (Self { server, principal, client, memory }, needs) = (self, operation.needs());
+        self.authorize(O::NAME, needs, options)?;
+        if let Some(session) = options.session {
+            check_session::<O>(session.partition, partition)?;
+        }
+        if let Some(memory) = memory {
+            memory.set_read_only(needs == Needs::Verb(Verb::Read));
+        }
+        let _turn = match operation.weight() {
+            0 => None,
+            weight => Some(server.large_reads.enter(*client, weight, options.request.deadline).await?),
         };
-        let result = result.map_err(|error| error.at(partition).explain(&self.ck, redirect.as_deref()));
-        self.calls.record(O::NAME, result.as_ref().err().map(|error| error.code().name()));
-        result
+        let (options, closing) = (&options.request, &options.closing);
+        operation.run(Call { server, principal, client: *client, options, closing }).await
+    }
+
+    fn authorize(&self, name: &'static str, needs: Needs, options: &CallOptions) -> Result<()> {
+        let (service, _) = name.split_once('.').expect("the name of an operation starts with its service");
+        let authorized = match needs {
+            Needs::Verb(verb) => {
+                self.principal.authorize(service, options.request.namespace.as_str(), verb, name)
+            }
+            Needs::AnyWrite => self.principal.authorize_any_write(name),
+        };
+        authorized.map_err(|denied| CallError::new(code::PERMISSION_DENIED, denied.to_string()))?;
+        // Otherwise a user could read the kept responses of another user's session, or use up its numbers.
+        let is_foreign = |session: SessionName| {
+            session_signature(&self.principal, session.partition, session.id)
+                .is_some_and(|own| session.signature != Some(own))
+        };
+        if options.session.is_some_and(is_foreign) {
+            return Err(CallError::new(
+                code::SESSION_EXPIRED,
+                "this user has no such session; open a new one",
+            ));
+        }
+        Ok(())
     }
 }
 

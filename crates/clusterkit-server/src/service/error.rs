@@ -18,6 +18,7 @@ use clusterkit_services::ServiceError;
 use clusterkit_wire::grpc::kv::v1;
 use tonic::Status;
 
+use super::call::Redirect;
 use crate::code::{self, Code};
 
 /// The result of a call, or of a step towards it.
@@ -142,7 +143,7 @@ impl CallError {
     }
 
     /// Adds what this node knows of the cluster: where the leader is, and why a partition has none.
-    pub(crate) fn explain(mut self, ck: &ClusterKit, redirect: Option<&str>) -> Self {
+    pub(crate) fn explain(mut self, ck: &ClusterKit, redirect: Option<&Redirect>) -> Self {
         let topology = ck.topology();
         if let Some(cluster) = &topology.cluster {
             self.correct_not_formed(cluster.config.partition_count);
@@ -152,7 +153,9 @@ impl CallError {
             let node = leader.node.as_ref().and_then(|node| topology.node(node));
             leader.public_addr = node.map(|node| node.public_addr.clone());
             details.location = match (&leader.public_addr, redirect) {
-                (Some(addr), Some(target)) => Some(format!("http://{addr}{target}")),
+                (Some(addr), Some(Redirect { scheme, path_and_query })) => {
+                    Some(format!("{scheme}://{addr}{path_and_query}"))
+                }
                 _ => None,
             };
         }
@@ -341,6 +344,7 @@ fn status_code(code: Code) -> tonic::Code {
         code::NO_SPACE | code::OVERLOADED | code::RATE_LIMITED | code::TOO_BUSY => {
             tonic::Code::ResourceExhausted
         }
+        code::PERMISSION_DENIED => tonic::Code::PermissionDenied,
         code::VERSION_MISMATCH => tonic::Code::Aborted,
         code::NODE_STOPPED
         | code::NOT_ALL_REPLICAS

@@ -3,7 +3,7 @@
 /// Defines the function `service`, which returns a gRPC service. The first line has the trait and the server that were
 /// generated from the schema, and the maximum sizes of a request and of a response.
 ///
-/// Each row has a method and the fields of its request, and returns the response. `$server` is the [`Server`](super::Server).
+/// Each row has a method and the fields of its request, and returns the response. `$server` is the [`Caller`](super::Caller).
 /// The braces before the rows have the methods that need more than the fields.
 macro_rules! grpc_service {
     (
@@ -19,6 +19,7 @@ macro_rules! grpc_service {
                 .max_decoding_message_size($request_bytes_max)
                 .max_encoding_message_size($response_bytes_max);
             clusterkit::grpc::Service::new(service, clusterkit_wire::grpc::FILE_DESCRIPTOR_SET)
+                .requires(clusterkit::http::Requirement::Credential)
         }
 
         struct Methods(Server);
@@ -31,9 +32,10 @@ macro_rules! grpc_service {
                 &self,
                 request: tonic::Request<v1::$request>,
             ) -> crate::service::GrpcResult<v1::$response> {
-                let $server = &self.0;
+                let $server = &crate::service::Caller::new(self.0.clone(), request.extensions());
                 let v1::$request { $($field)* } = request.into_inner();
-                Ok(tonic::Response::new({ $($body)* }))
+                let response = { $($body)* };
+                $server.respond(response)
             })+
         }
     };

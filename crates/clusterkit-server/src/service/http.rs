@@ -15,7 +15,8 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use clusterkit::http::{
-    Endpoint, HttpMethod, PortClosing, check_media_type, parse_json, parse_query, read_body,
+    ClientConnection, Endpoint, HttpMethod, PortClosing, Requirement, check_media_type, parse_json,
+    parse_query, read_body,
 };
 use clusterkit_api::Reply;
 use clusterkit_api::graph::{Direction, ElementId};
@@ -27,7 +28,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::IntoParams;
 
 use super::Server;
-use super::call::{CallOptions, Operation};
+use super::call::{CallOptions, Caller, Operation, Redirect};
 use super::error::{CallError, Result, invalid, parse};
 use super::options::{AckParam, ReadParam, consistency, duration, namespace, session_request};
 use super::position::position_headers;
@@ -147,13 +148,14 @@ fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
 
 /// A request with its whole body.
 pub(crate) struct HttpRequest {
-    pub(crate) server: Server,
+    pub(crate) caller: Caller,
     pub(crate) query: QueryParams,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     /// What the path has for the parameter in braces. It can have any bytes.
     pub(crate) name: Bytes,
     uri: Uri,
+    scheme: &'static str,
     closing: PortClosing,
 }
 
@@ -205,10 +207,12 @@ impl HttpRequest {
         }
         request.forward = !query.redirect && self.headers.get(CK_ROUTE).is_none_or(|route| route != "direct");
         if let Some(text) = self.headers.get(CK_REQUEST) {
-            let (partition, session) = session_request(text.to_str().unwrap_or_default())?;
-            (options.session_partition, request.session) = (Some(partition), Some(session));
+            let (name, session) = session_request(text.to_str().unwrap_or_default())?;
+            (options.session, request.session) = (Some(name), Some(session));
         }
-        options.redirect = query.redirect.then(|| path_and_query(&self.uri));
+        options.redirect = query
+            .redirect
+            .then(|| Redirect { scheme: self.scheme, path_and_query: path_and_query(&self.uri) });
         options.closing = self.closing.0.clone();
         Ok(options)
     }
@@ -270,7 +274,8 @@ impl Handler {
             None => Bytes::new(),
         };
         let request = HttpRequest {
-            server,
+            caller: Caller::new(server, &extensions),
+            scheme: extensions.get().map_or("http", ClientConnection::scheme),
             query,
             name,
             closing: extensions.remove().unwrap_or_default(),
@@ -327,7 +332,7 @@ pub(crate) trait Route: Sized {
     /// Carries out an operation for each request.
     fn call<O: Operation, R: IntoResponse + 'static>(self, read: Read<O>, respond: Respond<O, R>) -> Self;
 
-    /// Handles requests that aren't one operation each.
+    /// Handles requests that aren't one operation each. Any user can send them, so `run` must use [`Caller::call`].
     fn run(self, run: Run) -> Self;
 }
 
@@ -353,7 +358,7 @@ impl Route for Endpoint<Server> {
             Box::pin(async move {
                 let operation = read(&mut request)?;
                 let options = request.options()?;
-                let output = request.server.call(operation, &options).await;
+                let output = request.caller.call(operation, &options).await;
                 let output = output.map_err(|error| match error.code() {
                     // A missing key is a condition that doesn't hold, and no missing resource (RFC 9110, 13.1.1).
                     code::KEY_NOT_FOUND if request.headers.contains_key(header::IF_MATCH) => error
@@ -372,9 +377,11 @@ impl Route for Endpoint<Server> {
         let is_compat = !self.path().starts_with("/v1/");
         let (parameters, body_limit) = (self.parameter_names(), self.body_limit());
         let handler = Arc::new(Handler { parameters, segment, is_compat, body_limit, run });
-        self.handler(move |State(server): State<Server>, request: Request| async move {
-            handler.handle(server, request).await
-        })
+        self.requires(Requirement::Credential).handler(
+            move |State(server): State<Server>, request: Request| async move {
+                handler.handle(server, request).await
+            },
+        )
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the interfaces of all services share: the entry point for requests, its options, and errors.
 
+mod admission;
 mod call;
 mod error;
 mod grpc;
@@ -10,13 +11,16 @@ mod position;
 use std::sync::Arc;
 
 use clusterkit::ClusterKit;
+use clusterkit::http::FairShares;
 use clusterkit_data::Data;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::kv::KvStore;
 use clusterkit_services::queue::QueueStore;
-use tokio::sync::Semaphore;
 
-pub(crate) use self::call::{Call, CallCounts, CallOptions, Operation, OperationKind, operations};
+use self::admission::{LargeReads, SessionOpenings};
+pub(crate) use self::call::{
+    Call, CallCounts, CallOptions, Caller, Needs, Operation, OperationKind, needs, operations,
+};
 pub(crate) use self::error::{CallError, Result, invalid, missing, parse};
 pub(crate) use self::grpc::grpc_service;
 pub(crate) use self::options::{
@@ -40,11 +44,13 @@ pub(crate) struct Services {
     pub(crate) measures: QueueMeasures,
     pub(crate) calls: CallCounts,
     /// Permits for watches.
-    pub(crate) watches: Arc<Semaphore>,
+    pub(crate) watches: Arc<FairShares>,
     /// Permits for requests that wait for jobs.
-    pub(crate) waits: Semaphore,
+    pub(crate) waits: Arc<FairShares>,
     /// Permits for those of them that look for a job at the same time.
     pub(crate) lease_permits: LeasePermits,
+    pub(crate) large_reads: LargeReads,
+    pub(crate) session_openings: SessionOpenings,
 }
 
 impl Services {
@@ -56,9 +62,11 @@ impl Services {
             queue: QueueStore::new(data.clone()),
             measures: measures.clone(),
             calls: calls.clone(),
-            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
-            waits: Semaphore::new(WAITS_MAX),
+            watches: FairShares::new("watches", WATCHES_MAX),
+            waits: FairShares::new("waiting leases", WAITS_MAX),
             lease_permits: LeasePermits::default(),
+            large_reads: LargeReads::default(),
+            session_openings: SessionOpenings::default(),
         })
     }
 }

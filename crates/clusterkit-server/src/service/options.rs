@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clusterkit::core::hash::SLOT_COUNT;
+use clusterkit::security::Principal;
 use clusterkit::{Epoch, PartitionId};
 use clusterkit_api::Namespace;
 use clusterkit_api::time::parse_duration;
@@ -11,7 +12,7 @@ use clusterkit_wire::grpc::kv::v1;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::call::CallOptions;
+use super::call::{CallOptions, SessionName};
 use super::error::{Result, invalid, missing};
 
 /// Maximum duration that a client may set for a request.
@@ -74,13 +75,27 @@ pub(crate) fn namespace(name: Option<&str>) -> Result<Namespace> {
     name.map_or_else(|| Ok(Namespace::default()), |name| name.parse().map_err(wrong))
 }
 
-/// Returns the name of a session for clients. It contains the partition, so that a session can't be used with another one.
-pub(crate) fn session_name(partition: PartitionId, session: SessionId) -> String {
-    format!("{}.{}", session.epoch.0 * PARTITIONS + u64::from(partition.0), session.offset)
+/// Returns the name of a session for clients. It contains the partition, so that a session can't be used with another one,
+/// and for a user a signature, so that no other user can use it.
+pub(crate) fn session_name(principal: &Principal, partition: PartitionId, session: SessionId) -> String {
+    let name = format!("{}.{}", session.epoch.0 * PARTITIONS + u64::from(partition.0), session.offset);
+    match session_signature(principal, partition, session) {
+        Some(signature) => format!("{name}.{signature}"),
+        None => name,
+    }
 }
 
-/// Parses the name of a session, a dot and the number of a request. Also returns the partition of the session.
-pub(super) fn session_request(text: &str) -> Result<(PartitionId, SessionRequest)> {
+pub(super) fn session_signature(
+    principal: &Principal,
+    partition: PartitionId,
+    session: SessionId,
+) -> Option<u64> {
+    principal
+        .signature([partition.0.into(), session.epoch.0, session.offset].map(u64::to_le_bytes).as_flattened())
+}
+
+/// Parses the name of a session, a dot and the number of a request.
+pub(super) fn session_request(text: &str) -> Result<(SessionName, SessionRequest)> {
     let request =
         text.rsplit_once('.').and_then(|(name, number)| numbered_request(name, number.parse().ok()?));
     request.ok_or_else(|| {
@@ -90,14 +105,18 @@ pub(super) fn session_request(text: &str) -> Result<(PartitionId, SessionRequest
     })
 }
 
-/// Returns the request with this number in a session, and the partition of the session. `None` if the name is
-/// invalid or the number is 0.
-fn numbered_request(name: &str, sequence: u64) -> Option<(PartitionId, SessionRequest)> {
-    let (epoch_and_partition, offset) = name.split_once('.')?;
+/// Returns the request with this number in a session. `None` if the name is invalid or the number is 0.
+fn numbered_request(name: &str, sequence: u64) -> Option<(SessionName, SessionRequest)> {
+    let (epoch_and_partition, rest) = name.split_once('.')?;
+    let (offset, signature) = match rest.split_once('.') {
+        Some((offset, signature)) => (offset, Some(signature.parse().ok()?)),
+        None => (rest, None),
+    };
     let epoch_and_partition: u64 = epoch_and_partition.parse().ok()?;
     let partition = PartitionId(u32::try_from(epoch_and_partition % PARTITIONS).ok()?);
     let session = SessionId { epoch: Epoch(epoch_and_partition / PARTITIONS), offset: offset.parse().ok()? };
-    (sequence > 0).then_some((partition, SessionRequest { session, sequence }))
+    (sequence > 0)
+        .then_some((SessionName { partition, id: session, signature }, SessionRequest { session, sequence }))
 }
 
 /// Options of a read over gRPC.
@@ -138,12 +157,12 @@ pub(crate) fn grpc_write(namespace: &str, options: Option<v1::WriteOptions>) -> 
         Err(_) => return Err(invalid(format!("unknown `ack` value {ack}; use LEADER, QUORUM or ALL"))),
     };
     if let Some(v1::SessionRequest { session, number }) = request {
-        let (partition, request) = numbered_request(&session, number).ok_or_else(|| {
+        let (name, request) = numbered_request(&session, number).ok_or_else(|| {
             invalid(format!(
                 "invalid session request {number} in \"{session}\"; use the name of an open session and a number from 1"
             ))
         })?;
-        (options.session_partition, options.request.session) = (Some(partition), Some(request));
+        (options.session, options.request.session) = (Some(name), Some(request));
     }
     Ok(options)
 }
@@ -197,10 +216,13 @@ mod tests {
     #[test]
     fn a_request_of_a_session_names_the_session_and_a_number() {
         let session = SessionId { epoch: Epoch(3), offset: 17 };
-        let name = session_name(PartitionId(5), session);
-        let expect = (PartitionId(5), SessionRequest { session, sequence: 1 });
+        let name = session_name(&Principal::default(), PartitionId(5), session);
+        let expect = (
+            SessionName { partition: PartitionId(5), id: session, signature: None },
+            SessionRequest { session, sequence: 1 },
+        );
         assert_eq!(session_request(&format!("{name}.1")).ok(), Some(expect));
-        for text in ["5.17", "5.17.1.2", "5.-1.1", "", &format!("{name}.0")] {
+        for text in ["5.17", "5.17.1.2.3", "5.-1.1", "", &format!("{name}.0")] {
             assert!(session_request(text).is_err(), "{text}");
         }
     }

@@ -39,6 +39,11 @@ fn a_killed_leader_loses_no_job_and_repeats_no_finished_job() {
 }
 
 #[test]
+fn rotating_certificates_and_tokens_causes_no_error() {
+    assert_eq!(check("rotate-credentials")["errors"], 0);
+}
+
+#[test]
 fn a_frozen_leader_loses_no_acknowledged_write() {
     check("freeze-leader");
 }

@@ -60,6 +60,8 @@ pub(crate) fn clusterkit(args: &[&str]) -> Command {
     for (name, _) in inherited {
         command.env_remove(name);
     }
+    // Hides the contexts of the user.
+    command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
     command.args(args).env("NO_COLOR", "1").stdin(Stdio::null());
     command
 }

@@ -1,5 +1,6 @@
 //! Tests of the built binary, with real processes, sockets and disks.
 
+mod authz;
 mod bench;
 mod cluster;
 mod damage;
@@ -13,9 +14,11 @@ mod http;
 mod keys;
 mod kv;
 mod lanes;
+mod machines;
 mod queue;
 mod refusals;
 mod requests;
+mod secure;
 mod security;
 mod serve;
 mod stop;

@@ -76,8 +76,9 @@ fn invalid_settings_are_refused_before_the_data_directory_is_created() {
     check(&["--config", "no-such-file.yaml"], "cannot read no-such-file.yaml: ");
     check(&["--listen", "127.0.0.1"], "--listen must be host:port, as in 127.0.0.1:7000, not \"127.0.0.1\"");
     check(&["--seeds", "10.0.0.1"], "--seeds must be host:port");
-    check(&["--listen", "0.0.0.0:0"], "allow it with --insecure");
-    check(&["--listen", ":0"], "--listen :0 can be reached from other machines");
+    check(&["--tls-cert", "node.pem"], "--tls-cert, --tls-key and --tls-ca need each other");
+    check(&["--join-token-file", &unknown], "invalid join token");
+    check(&["--join-token", "ckj_secret"], "unexpected argument '--join-token'");
     check(&["--cluster-name", ""], "a cluster name has 1 to 64 bytes");
     check(&["--partitions", "0"], "partitions must be between 1 and 16384, not 0");
     check(&["--heartbeat", "2s"], "--heartbeat and --dead-after contradict each other");
@@ -195,7 +196,7 @@ fn a_seed_that_is_not_a_clusterkit_node_is_reported() {
     let plan = NodePlan::new(home.path(), "node-1", &["--seeds", &stranger, "--join-timeout", "2s"]);
     let part = format!("found no cluster within 2 s: {stranger}: not a ClusterKit node");
     finish(plan.command()).assert_refused(1, &part);
-    let part = format!("the server at http://{stranger} is not a ClusterKit node");
+    let part = format!("the server at {stranger} is not a ClusterKit node");
     run(&["status", "--url", &stranger]).assert_refused(3, &part);
 }
 

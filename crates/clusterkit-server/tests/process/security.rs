@@ -1,4 +1,4 @@
-//! Web pages and other users of the machine can't get at the data of a node.
+//! Web pages, other users of the machine and holders of revoked tokens can't get at the data of a node.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -6,8 +6,9 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::harness::{DEADLINE, NodePlan};
+use crate::harness::{DEADLINE, NodePlan, clusterkit, finish};
 use crate::http::{ask, serves, single};
+use crate::secure::{Credential, SecureCluster};
 
 /// A gRPC call that deletes the key `k`: not compressed, 3 bytes, field 1 with one byte.
 const GRPC_DELETE: &str = "\0\0\0\0\x03\x0a\x01k";
@@ -77,4 +78,113 @@ fn only_the_owner_has_access_to_the_data_directory() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     assert!(check_private(&plan.dir) >= 4, "identity, control plane, log and state");
+}
+
+#[test]
+fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
+    let cluster = SecureCluster::start(1);
+    let check = |name: &str, revoke: &[&str]| {
+        let user = cluster.user(name, "*:default:write");
+        let mut watch = cluster.send(0, &user, "GET /v1/kv/watch?key=k", &[], b"");
+        assert_eq!(watch.status(), 200);
+        std::thread::scope(|scope| {
+            let lease =
+                scope.spawn(|| cluster.send(0, &user, "POST /v1/queues/q/lease?wait=60s", &[], b"").status());
+            cluster.admin(revoke);
+            // The response isn't `200`, whether the request has arrived before the change or after it.
+            assert!(matches!(lease.join().expect("no panic"), 401 | 403 | 504));
+        });
+        // Without the change, the stream would never end.
+        drop(std::io::copy(&mut watch.body, &mut std::io::sink()));
+    };
+    check("ann", &["user", "delete", "ann"]);
+    check("bob", &["role", "set", "of-bob", "--allow", "*:other:write"]);
+
+    cluster.user("eve", "kv:*:read");
+    let brief = Credential::Token(
+        cluster.admin(&["token", "create", "--user", "eve", "--ttl", "1s"]).stdout.trim().to_owned(),
+    );
+    drop(std::io::copy(
+        &mut cluster.send(0, &brief, "GET /v1/kv/watch?key=k", &[], b"").body,
+        &mut std::io::sink(),
+    ));
+    assert_eq!(cluster.send(0, &brief, "GET /v1/kv/k", &[], b"").status(), 401);
+
+    let log = cluster.nodes[0].stdout();
+    let audit: Vec<_> = log.lines().filter(|line| line.contains("clusterkit::audit")).collect();
+    for parts in
+        [["user founder", "DELETE /v1/users/ann"], ["changed", "*:other:write"], ["denied", "GET /v1/kv/k"]]
+    {
+        assert!(
+            audit.iter().any(|line| parts.iter().all(|part| line.contains(part))),
+            "{parts:?} in {audit:#?}"
+        );
+    }
+    assert!(!log.contains("ck_") && !log.contains("ckf_"), "the log has no token");
+}
+
+#[test]
+fn a_request_through_a_proxy_on_the_same_machine_is_not_trusted() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    assert_eq!(ask(&plan.http, "GET", "/v1/users", &[], "").status(), 200);
+    for header in ["forwarded: for=192.0.2.1", "x-forwarded-for: 192.0.2.1", "authorization: Basic YTpi"] {
+        let refused = ask(&plan.http, "GET", "/v1/users", &[header], "");
+        assert_eq!((refused.status(), refused.header("www-authenticate")), (401, Some("Bearer")), "{header}");
+    }
+}
+
+#[test]
+fn the_token_of_the_current_context_is_private_and_not_sent_to_another_url() {
+    let cluster = SecureCluster::start(1);
+    let (home, url) = (cluster.home.path(), format!("https://{}", cluster.plans[0].http));
+    let Credential::Token(token) = cluster.user("ann", "*:*:read") else { unreachable!("users have tokens") };
+    fs::write(home.join("ann.token"), token).expect("a file");
+    fs::write(home.join("ca.pem"), cluster.admin(&["ca", "show"]).stdout).expect("a file");
+    let run = |args: &[&str]| {
+        let mut command = clusterkit(args);
+        command.current_dir(home).env("XDG_CONFIG_HOME", home);
+        finish(command)
+    };
+    assert_eq!(
+        run(&["context", "add", "prod", "--url", &url, "--ca", "ca.pem", "--token-file", "ann.token"]).code,
+        Some(0)
+    );
+    assert_eq!(check_private(&home.join("clusterkit")), 1);
+    assert!(!run(&["context", "list", "--json"]).stdout.contains("ck_"));
+    // The client has only the certificate of the first CA.
+    cluster.admin(&["ca", "rotate"]);
+    assert_eq!(run(&["kv", "scan"]).code, Some(0));
+    let mut named = clusterkit(&["kv", "scan", "--context", "prod"]);
+    named.env("XDG_CONFIG_HOME", home).env("CK_URL", "http://127.0.0.1:1").env("CK_TOKEN", "ck_other");
+    assert_eq!(finish(named).code, Some(0), "a named context hides the environment");
+    run(&["kv", "scan", "--url", &url, "--ca", "ca.pem"]).assert_refused(1, "no token");
+    assert!(run(&["kv", "scan", "--url", &url, "--token-file", "ann.token"]).stderr.contains("ca show"));
+    run(&["kv", "scan", "--context", "test"]).assert_refused(2, "there is no context \"test\"");
+}
+
+#[test]
+fn unread_responses_use_up_only_the_share_of_their_client() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    assert_eq!(ask(&plan.http, "PUT", "/v1/kv/large", &[], &"x".repeat(4 << 20)).status(), 200);
+    // The response is larger than the buffers of a socket.
+    let body = format!(r#"{{"operations":[{}]}}"#, [r#"{"op":"get","key":"large"}"#; 7].join(","));
+    let request = format!(
+        "POST /v1/kv/batch HTTP/1.0\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let begin = || {
+        let (mut stream, mut status) = (TcpStream::connect(&plan.http).expect("a connection"), [0; 12]);
+        stream
+            .write_all(request.as_bytes())
+            .and_then(|()| stream.read_exact(&mut status))
+            .expect("a response");
+        status.ends_with(b"200").then_some(stream)
+    };
+    let unread: Vec<_> = std::iter::from_fn(begin).take(8).collect();
+    assert!((1..=4).contains(&unread.len()), "{} responses of at least 28 MiB", unread.len());
+    assert_eq!(ask(&plan.http, "GET", "/livez", &[], "").status(), 200);
+    drop(unread);
+    crate::harness::eventually("the memory is free", begin);
 }

@@ -106,7 +106,7 @@ fn settings_come_from_a_file_and_from_older_variables() {
 fn an_unreachable_node_is_reported_with_its_url() {
     let addr = free_addr();
     let expect = format!(
-        "cannot reach http://{addr}: connection refused; check that a node is running there, or set --url or CK_URL to another node"
+        "cannot reach {addr}: connection refused; check that a node is running there, or set --url or CK_URL to another node"
     );
     run(&["status", "--url", &addr]).assert_refused(3, &expect);
     run(&["node", "list", "--url", &addr]).assert_refused(3, &expect);

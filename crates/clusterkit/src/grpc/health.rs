@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
@@ -13,12 +12,13 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::limits::HEALTH_INTERVAL;
 use super::{RpcResult, open_stream};
 use crate::handle::ClusterKit;
+use crate::http::FairShares;
 use crate::node::Shared;
 
 /// Health service of a node.
 pub(super) struct HealthApi {
     pub(super) node: ClusterKit,
-    pub(super) streams: Arc<Semaphore>,
+    pub(super) streams: Arc<FairShares>,
     /// Names of the served services. All of them have the same status as the node. The empty name stands
     /// for the node itself.
     pub(super) services: BTreeSet<&'static str>,
@@ -37,7 +37,7 @@ impl Health for HealthApi {
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
-        let open = open_stream(&self.streams)?;
+        let open = open_stream(&self.streams, &request)?;
         let (shared, is_known) = (Arc::clone(self.node.shared()), self.is_known(&request));
         let changes = stream::unfold((shared, None, open), move |(shared, sent, open)| async move {
             let status = other_status(&shared, is_known, sent).await?;

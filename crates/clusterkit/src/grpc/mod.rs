@@ -15,10 +15,9 @@ mod watch;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::middleware::map_request_with_state;
+use axum::middleware::{Next, from_fn_with_state};
 use clusterkit_wire::grpc::FILE_DESCRIPTOR_SET;
 use clusterkit_wire::grpc::cluster::v1::cluster_service_server::ClusterServiceServer;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Response, Status};
 use tonic_health::pb::health_server::HealthServer;
 
@@ -32,7 +31,8 @@ pub use self::limits::{
 pub use self::program::Service;
 use self::service::ClusterApi;
 use crate::handle::ClusterKit;
-use crate::http::browser;
+use crate::http::{FairShares, Requirement, Share, auth, browser, code};
+use crate::security::Verb;
 
 /// Returns the gRPC services of `node`, to be served over HTTP/2 or merged into another router.
 ///
@@ -50,45 +50,69 @@ pub fn routes(node: &ClusterKit) -> axum::Router {
 ///
 /// Panics if a service is listed twice or its schema is invalid.
 pub fn routes_with(node: &ClusterKit, program: Vec<Service>) -> axum::Router {
-    let streams = Arc::new(Semaphore::new(STREAMS_MAX));
+    let streams = FairShares::new("gRPC streams", STREAMS_MAX);
     let cluster = ClusterServiceServer::new(ClusterApi { node: node.clone(), streams: Arc::clone(&streams) })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(TOPOLOGY_BYTES_MAX);
-    let mut services = vec![Service::new(cluster, FILE_DESCRIPTOR_SET)];
+    let mut services =
+        vec![Service::new(cluster, FILE_DESCRIPTOR_SET).requires(Requirement::Cluster(Verb::Read))];
     services.extend(program);
     let names = services.iter().map(|service| service.name).collect();
     let health = HealthServer::new(HealthApi { node: node.clone(), streams, services: names })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(REQUEST_BYTES_MAX);
-    services.push(Service::new(health, tonic_health::pb::FILE_DESCRIPTOR_SET));
-    let reflection = program::reflection(&services);
-    let router = services.into_iter().fold(reflection, |router, service| router.merge(service.routes));
-    guarded(node, router)
+    services.push(Service::new(health, tonic_health::pb::FILE_DESCRIPTOR_SET).requires(Requirement::Nothing));
+    let reflection = guarded(node, Requirement::Credential, program::reflection(&services));
+    let merge = |router: axum::Router, service: Service| {
+        router.merge(guarded(node, service.requirement, service.routes))
+    };
+    services.into_iter().fold(reflection, merge)
 }
 
-/// Adds the checks against web pages to gRPC services.
-pub(crate) fn guarded(node: &ClusterKit, services: axum::Router) -> axum::Router {
-    services.route_layer(map_request_with_state(node.clone(), refuse_web_pages))
+/// Adds the checks of credentials, and those against web pages, to gRPC services.
+pub(crate) fn guarded(node: &ClusterKit, requirement: Requirement, services: axum::Router) -> axum::Router {
+    services.route_layer(from_fn_with_state((node.clone(), requirement), guard))
 }
 
-/// Browsers have no gRPC client, but a page can send the bytes of a call in a `POST` over HTTP/1.1.
-async fn refuse_web_pages(
-    State(node): State<ClusterKit>,
+async fn guard(
+    State((node, requirement)): State<(ClusterKit, Requirement)>,
     request: Request,
-) -> Result<Request, axum::response::Response> {
-    match browser::check(&node.shared().settings, &request) {
-        Ok(()) => Ok(request),
-        Err(problem) => Err(Status::permission_denied(problem.detail()).into_http()),
-    }
+    next: Next,
+) -> axum::response::Response {
+    // Every client needs the topology to route its requests, and health streams must not be used up by strangers.
+    let requirement = match request.uri().path() {
+        "/clusterkit.cluster.v1.ClusterService/GetRoute"
+        | "/clusterkit.cluster.v1.ClusterService/GetTopology"
+        | "/clusterkit.cluster.v1.ClusterService/WatchTopology"
+        | "/grpc.health.v1.Health/Watch" => Requirement::Credential,
+        _ => requirement,
+    };
+    // Browsers have no gRPC client, but a page can send the bytes of a call in a `POST` over HTTP/1.1.
+    let response = match browser::check(&node.shared().settings, &request) {
+        Ok(()) => auth::guard(node.shared(), requirement, request, |request| next.run(request)).await,
+        Err(problem) => Err(problem),
+    };
+    response.unwrap_or_else(|problem| {
+        let code = match problem.code() {
+            code::UNAUTHENTICATED => tonic::Code::Unauthenticated,
+            code::OVERLOADED => tonic::Code::ResourceExhausted,
+            code::OUTCOME_UNKNOWN => tonic::Code::DeadlineExceeded,
+            code if code.is_retryable() => tonic::Code::Unavailable,
+            _ => tonic::Code::PermissionDenied,
+        };
+        Status::new(code, problem.detail()).into_http()
+    })
 }
 
 /// Outcome of a call.
 type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Reserves a slot for a new stream. Dropping it frees the slot.
-fn open_stream(streams: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Status> {
-    let full = format!("too many open streams (limit {STREAMS_MAX}); use another node");
-    Arc::clone(streams).try_acquire_owned().map_err(|_| Status::resource_exhausted(full))
+fn open_stream<T>(streams: &Arc<FairShares>, request: &tonic::Request<T>) -> Result<Share, Status> {
+    let full =
+        format!("too many open streams (limit {STREAMS_MAX}, half of it for one client); use another node");
+    let client = request.extensions().get().copied().unwrap_or_default();
+    streams.take(client, 1).ok_or_else(|| Status::resource_exhausted(full))
 }
 
 fn stopping() -> Status {

@@ -8,12 +8,15 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 
+use crate::http::Requirement;
+
 /// gRPC service of the program that embeds a node. [`routes_with`](super::routes_with) serves it together
 /// with the services of the node, including reflection and health checks.
 pub struct Service {
     pub(super) name: &'static str,
     pub(super) schema: &'static [u8],
     pub(super) routes: axum::Router,
+    pub(super) requirement: Requirement,
 }
 
 impl fmt::Debug for Service {
@@ -37,7 +40,14 @@ impl Service {
         S::Future: Send + 'static,
     {
         let routes = Routes::from(axum::Router::new()).add_service(server);
-        Self { name: S::NAME, schema, routes: routes.into_axum_router() }
+        Self { name: S::NAME, schema, routes: routes.into_axum_router(), requirement: Requirement::Node }
+    }
+
+    /// Sets what the service requires of callers. Default [`Requirement::Node`].
+    #[must_use]
+    pub fn requires(mut self, requirement: Requirement) -> Self {
+        self.requirement = requirement;
+        self
     }
 }
 

@@ -14,18 +14,18 @@ use clusterkit_wire::grpc::cluster::v1::{
     GetTopologyRequest, GetTopologyResponse, ListNodesRequest, ListNodesResponse, WatchTopologyRequest,
 };
 use futures_util::stream::BoxStream;
-use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::watch::TopologyStream;
 use super::{RpcResult, open_stream, stopping};
 use crate::handle::ClusterKit;
+use crate::http::FairShares;
 use crate::status::{ControlPlaneStatus, Stats};
 
 /// Cluster service of a node. Answers from the topology that the node has applied.
 pub(super) struct ClusterApi {
     pub(super) node: ClusterKit,
-    pub(super) streams: Arc<Semaphore>,
+    pub(super) streams: Arc<FairShares>,
 }
 
 impl ClusterApi {
@@ -94,6 +94,7 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<WatchTopologyRequest>,
     ) -> RpcResult<Self::WatchTopologyStream> {
+        let open = open_stream(&self.streams, &request)?;
         let (topology, request) = (self.topology()?, request.get_ref());
         let known = request.from_version.filter(|_| is_of(&topology, request.cluster_id.as_deref()));
         let stream = TopologyStream {
@@ -101,7 +102,7 @@ impl ClusterService for ClusterApi {
             stop: self.node.shared().stop.clone(),
             known: known.map(TopologyVersion),
             sent: None,
-            _open: open_stream(&self.streams)?,
+            _open: open,
         };
         Ok(Response::new(stream.updates()))
     }

@@ -12,7 +12,6 @@ use clusterkit_wire::grpc::cluster::v1;
 use clusterkit_wire::grpc::cluster::v1::topology_update::Update;
 use futures_util::future::ready;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -30,7 +29,7 @@ pub(super) struct TopologyStream {
     /// Topology that was sent last.
     pub(super) sent: Option<Arc<Topology>>,
     /// Slot of the stream.
-    pub(super) _open: OwnedSemaphorePermit,
+    pub(super) _open: crate::http::Share,
 }
 
 impl TopologyStream {
@@ -74,10 +73,11 @@ mod tests {
     use clusterkit_core::id::{ClusterId, RouteVersion};
     use clusterkit_core::topology::{Cluster, ClusterConfig};
     use futures_util::FutureExt;
-    use tokio::sync::{Semaphore, watch};
+    use tokio::sync::watch;
     use tonic::Code;
 
     use super::*;
+    use crate::http::{ClientId, FairShares};
 
     /// Returns version `version` of a cluster. The replication factor is `version`, too, so that every
     /// delta contains a change.
@@ -106,7 +106,7 @@ mod tests {
                 stop: stop.clone(),
                 known: known.map(TopologyVersion),
                 sent: None,
-                _open: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
+                _open: FairShares::new("streams", 2).take(ClientId::default(), 1).unwrap(),
             };
             Self { topology, stop, updates: follower.updates() }
         }

@@ -14,6 +14,7 @@ use axum::http::{HeaderName, Method};
 
 use super::{Problem, code};
 use crate::builder::Settings;
+use crate::net::host_of;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -40,16 +41,6 @@ pub(crate) fn check(settings: &Settings, request: &Request) -> Result<(), Proble
 fn authority(request: &Request) -> Option<&str> {
     let header = || request.headers().get(HOST).map(|host| host.to_str().unwrap_or("?"));
     request.uri().authority().map(Authority::as_str).or_else(header).filter(|authority| !authority.is_empty())
-}
-
-/// Returns the host of `host` or `host:port`, without the brackets of an IPv6 address and the final dot of a name.
-fn host_of(authority: &str) -> &str {
-    let host = match authority.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-        _ => authority,
-    };
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    bare.or_else(|| host.strip_suffix('.')).unwrap_or(host)
 }
 
 /// Returns true if no foreign page can have this host, or the operator has allowed it.

@@ -82,10 +82,18 @@ pub const NOT_FOUND: Code = Code::new(404, "not_found", "Route not found");
 /// The response was lost, so the change may or may not have been made.
 pub const OUTCOME_UNKNOWN: Code =
     Code::retryable(504, "outcome_unknown", "The outcome of the change is unknown");
+/// Too many requests are in progress. Nothing was done.
+pub const OVERLOADED: Code = Code::retryable(429, "overloaded", "Too many requests in progress");
+/// The sender lacks a permission.
+pub const PERMISSION_DENIED: Code = Code::new(403, "permission_denied", "A permission is missing");
 /// The control plane refused the change.
 pub const REFUSED: Code = Code::new(409, "refused", "The control plane refused the change");
+/// The request came from another machine without TLS.
+pub const TLS_REQUIRED: Code = Code::new(403, "tls_required", "The request needs TLS");
 /// Too many operations of this kind are in progress.
 pub const TOO_BUSY: Code = Code::retryable(429, "too_busy", "Too many operations of this kind");
+/// The request has no valid token.
+pub const UNAUTHENTICATED: Code = Code::new(401, "unauthenticated", "The request has no valid token");
 /// The change was accepted and is still in progress.
 pub const UNDER_WAY: Code = Code::retryable(504, "under_way", "The change is still in progress");
 /// The request has an unknown field or parameter.

@@ -20,6 +20,8 @@ use crate::node::StartWait;
 pub(super) const CK_TOPOLOGY: HeaderName = HeaderName::from_static("ck-topology");
 /// Set if the answering node can't reach a majority of its cluster, so that its topology may be outdated.
 const CK_STALE: HeaderName = HeaderName::from_static("ck-stale");
+/// Set unless the node is insecure, so that a client without TLS sends nothing to nodes on other machines.
+const CK_SECURE: HeaderName = HeaderName::from_static("ck-secure");
 /// Id of the request, sent by the client or assigned by the node.
 pub(super) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// Route label in metrics for requests that match no route.
@@ -98,5 +100,8 @@ fn finish(mut response: Response, ck: &ClusterKit, uri: &Uri, request_id: &Heade
     let headers = response.headers_mut();
     headers.insert(CK_TOPOLOGY, HeaderValue::from(version));
     headers.insert(X_REQUEST_ID, request_id.clone());
+    if ck.shared().tls.is_some() {
+        headers.insert(CK_SECURE, HeaderValue::from_static("true"));
+    }
     response
 }

@@ -8,7 +8,7 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::handler::Handler;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 pub use utoipa::openapi::path::HttpMethod;
 use utoipa::openapi::path::{Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn};
@@ -18,10 +18,12 @@ use utoipa::openapi::{Content, Ref, RefOr, Required, Response as ResponseDoc};
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 use super::Api;
+use super::auth::{Requirement, guard};
 use super::code::{self, Code};
 use super::limits::BODY_BYTES_MAX;
 use super::problem::{PROBLEM_JSON, ProblemBody};
 use crate::net::BoxFuture;
+use crate::security::Verb;
 
 /// Media type of JSON.
 pub(super) const JSON: &str = "application/json";
@@ -44,6 +46,7 @@ pub struct Endpoint<S> {
     pub(super) path: &'static str,
     pub(super) operation: Operation,
     pub(super) schemas: Schemas,
+    pub(super) requirement: Requirement,
     body_bytes_max: usize,
     handler: AnyHandler<S>,
 }
@@ -93,19 +96,36 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         let operation = OperationBuilder::new().operation_id(Some(id)).tag(tag(path));
         let operation = operation.parameters(Some(names.map(Parameter::new))).build();
         let handler = boxed(|| async { StatusCode::NOT_IMPLEMENTED });
-        Self { method, path, operation, schemas: Schemas::new(), body_bytes_max: BODY_BYTES_MAX, handler }
-            .path_parameter("node", "Id of a node.", "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")
-            .path_parameter(
-                "partition",
-                "Number or name of a partition: `5` or `partition-5`.",
-                "^(partition-)?[0-9]{1,9}$",
-            )
+        let requirement =
+            Requirement::Cluster(if method == HttpMethod::Get { Verb::Read } else { Verb::Admin });
+        Self {
+            method,
+            path,
+            operation,
+            schemas: Schemas::new(),
+            requirement,
+            body_bytes_max: BODY_BYTES_MAX,
+            handler,
+        }
+        .path_parameter("node", "Id of a node.", "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")
+        .path_parameter(
+            "partition",
+            "Number or name of a partition: `5` or `partition-5`.",
+            "^(partition-)?[0-9]{1,9}$",
+        )
     }
 
     /// Returns the path, with parameters in braces.
     #[must_use]
     pub fn path(&self) -> &'static str {
         self.path
+    }
+
+    /// Sets what the route requires of the sender. Default: the permission to read the cluster for `GET`, and to
+    /// administer it for other methods.
+    pub fn requires(mut self, requirement: Requirement) -> Self {
+        self.requirement = requirement;
+        self
     }
 
     /// Sets the handler.
@@ -132,9 +152,9 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
     /// Binds the state of the handler, so that the endpoint can be used in a router with another state
     /// type.
     pub(super) fn with_state<Other>(self, state: S) -> Endpoint<Other> {
-        let Self { method, path, operation, schemas, body_bytes_max, handler } = self;
+        let Self { method, path, operation, schemas, requirement, body_bytes_max, handler } = self;
         let handler: AnyHandler<Other> = Arc::new(move |request, _| handler(request, state.clone()));
-        Endpoint { method, path, operation, schemas, body_bytes_max, handler }
+        Endpoint { method, path, operation, schemas, requirement, body_bytes_max, handler }
     }
 
     /// Sets the summary in the OpenAPI document: one sentence with a full stop.
@@ -249,13 +269,14 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self.header("if-none-match", "`ETag` of the version that the client already has.")
     }
 
-    /// Declares that status 503 has the same body format as status 200, which must be declared before.
+    /// Declares a probe, which needs no credentials. Status 503 has the same body format as status 200, which must be
+    /// declared before.
     pub(super) fn probe(mut self) -> Self {
         let mut failed = self.response("200").clone();
         "The check failed. The body has the same format as for status 200."
             .clone_into(&mut failed.description);
         *self.response("503") = failed;
-        self
+        self.requires(Requirement::Nothing)
     }
 
     /// Declares error codes of the route.
@@ -339,7 +360,11 @@ fn tag(path: &str) -> &'static str {
 pub(super) fn router(endpoints: Vec<Endpoint<Api>>) -> Router<Api> {
     endpoints.into_iter().fold(Router::new(), |router, endpoint| {
         let (_, filter) = method_parts(&endpoint.method);
-        let handler = move |State(api): State<Api>, request: Request| (endpoint.handler)(request, api);
-        router.route(endpoint.path, on(filter, handler))
+        let Endpoint { path, requirement, handler, .. } = endpoint;
+        let guarded = move |State(api): State<Api>, request: Request| async move {
+            let handle = |request| handler(request, Arc::clone(&api));
+            guard(api.ck.shared(), requirement, request, handle).await.into_response()
+        };
+        router.route(path, on(filter, guarded))
     })
 }

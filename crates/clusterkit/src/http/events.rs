@@ -1,7 +1,6 @@
 //! Events of the cluster, as a stream or as a list.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
@@ -14,7 +13,6 @@ use clusterkit_core::topology::TopologyEvent;
 use futures_util::future::ready;
 use futures_util::stream::{self, Stream, StreamExt};
 use serde::{Deserialize, Serialize};
-use tokio::sync::OwnedSemaphorePermit;
 use utoipa::IntoParams;
 
 use super::endpoint::EVENT_STREAM;
@@ -59,6 +57,7 @@ struct EventsQuery {
 async fn events(
     State(api): State<Api>,
     headers: HeaderMap,
+    axum::Extension(client): axum::Extension<super::ClientId>,
     Query(query): Query<EventsQuery>,
     closing: PortClosing,
 ) -> Result<Response, Problem> {
@@ -69,9 +68,10 @@ async fn events(
         let items = unseen.map(|event| event_body(&event)).collect();
         return Ok(Json(EventList { items }).into_response());
     }
-    let busy = format!("too many event streams (limit {EVENT_STREAMS_MAX}); poll with `follow=false`");
-    let permit = Arc::clone(&api.event_streams).try_acquire_owned();
-    let permit = permit.map_err(|_| Problem::new(code::TOO_BUSY, busy))?;
+    let busy = format!(
+        "too many event streams (limit {EVENT_STREAMS_MAX}, half of it for one client); poll with `follow=false`"
+    );
+    let permit = api.event_streams.take(client, 1).ok_or_else(|| Problem::new(code::TOO_BUSY, busy))?;
     let feed = Sse::new(feed(&api.ck, last, closing, permit));
     Ok(feed.keep_alive(KeepAlive::new().interval(EVENT_KEEP_ALIVE).text("")).into_response())
 }
@@ -89,7 +89,7 @@ fn feed(
     ck: &ClusterKit,
     last: Option<EventId>,
     closing: PortClosing,
-    permit: OwnedSemaphorePermit,
+    permit: super::Share,
 ) -> impl Stream<Item = Result<SseEvent, Infallible>> + Send + use<> {
     // Sent first, so that the client knows immediately that the stream is open.
     let open = SseEvent::default().comment("events").retry(EVENT_RETRY);

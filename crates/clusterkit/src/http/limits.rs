@@ -41,7 +41,7 @@ pub const DRAIN_PLANS_MAX: usize = 2;
 pub const EVENT_KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// How long a client should wait before it reconnects to a broken event stream.
 pub const EVENT_RETRY: Duration = Duration::from_secs(1);
-/// Maximum number of open event streams.
+/// Maximum number of open event streams. One client gets at most half.
 pub const EVENT_STREAMS_MAX: usize = 1_024;
 /// How long a new connection may stay open without sending the first byte of a request.
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,6 +51,16 @@ pub const HEADER_BYTES_MAX: usize = 16 * 1024;
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may stay open without a request after the previous response.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Default lifetime of a join token.
+pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_hours(1);
+/// How long a request with an unknown token waits, because another node may just have created the token.
+pub const NEW_TOKEN_WAIT: Duration = Duration::from_millis(500);
+/// How long a request may continue after its token was revoked. Streams end at once.
+pub const REVOCATION_GRACE: Duration = Duration::from_secs(2);
+/// How long a rotation of the CA waits until all nodes use the new one.
+pub const ROTATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time in which a client has to complete the TLS handshake, counted from its first byte.
+pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a key in a query, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
 /// Default number of items on a page.
@@ -59,6 +69,10 @@ pub const PAGE_LIMIT_DEFAULT: usize = 1_000;
 pub const PAGE_LIMIT_MAX: usize = 1_000;
 /// Default number of nodes on a page of `/nodes`.
 pub const NODES_PAGE_LIMIT_DEFAULT: usize = 50;
+/// Memory that is counted for every request in addition to a large body and response, in bytes.
+pub const REQUEST_BASE_BYTES: usize = 8 * 1024;
+/// Shortest time between two warnings about clients that have used up their share of a resource.
+pub(crate) const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum length of a request id that a client sends, in bytes. A longer id is replaced by a new one.
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Size of the chunks in which a response is sent, in bytes.

@@ -20,6 +20,8 @@
 //! | [`code`] | error codes of the node's own routes |
 //! | [`limits`] | sizes, counts and timeouts of the port |
 
+mod access;
+pub(crate) mod auth;
 pub(crate) mod browser;
 #[cfg(feature = "http-client")]
 mod client;
@@ -36,6 +38,7 @@ mod events;
 mod explain;
 mod health;
 pub mod limits;
+mod memory;
 mod metrics;
 mod nodes;
 mod openapi;
@@ -44,6 +47,7 @@ mod partitions;
 mod problem;
 mod request;
 mod serve;
+mod shares;
 mod stages;
 mod status;
 mod text;
@@ -59,6 +63,7 @@ use clusterkit_core::time::Instant;
 use tokio::sync::Semaphore;
 use tower_http::catch_panic::CatchPanicLayer;
 
+pub use self::auth::{ClientConnection, Requirement};
 #[cfg(feature = "http-client")]
 pub use self::client::{HttpClient, RequestError};
 pub use self::code::Code;
@@ -67,12 +72,14 @@ pub use self::connector::Connector;
 pub use self::endpoint::{Endpoint, HttpMethod};
 #[cfg(feature = "grpc")]
 pub(crate) use self::health::is_ready;
+pub use self::memory::RequestMemory;
 pub use self::openapi::openapi;
 pub use self::problem::Problem;
 pub use self::request::{
     Body as JsonBody, PortClosing, Query, check_media_type, parse_json, parse_query, read_body,
 };
 pub use self::serve::serve;
+pub use self::shares::{ClientId, FairShares, Share};
 pub use self::text::nearest;
 
 use self::limits::{DRAIN_PLANS_MAX, EVENT_STREAMS_MAX};
@@ -86,7 +93,11 @@ use crate::handle::ClusterKit;
 /// metrics, which count from the time of the call.
 ///
 /// The routes refuse requests for unknown host names (see [`Builder::allowed_hosts`](crate::Builder::allowed_hosts)),
-/// and changes that a page of another web site sends. Routes that are merged into the router are not checked.
+/// changes that a page of another web site sends, and requests without the [required](Requirement) credentials. Routes
+/// that are merged into the router are not checked.
+///
+/// If the program serves the router without [`serve()`], it must provide TLS itself, and clients on the same machine
+/// need a token unless axum's `ConnectInfo<SocketAddr>` shows a loopback address.
 ///
 /// # Panics
 ///
@@ -118,7 +129,7 @@ fn routes(ck: &ClusterKit, endpoints: Vec<Endpoint<Api>>, openapi: Bytes) -> Rou
     let api = Arc::new(ApiState {
         metrics: Metrics::new(ck),
         start: ck.shared().now(),
-        event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
+        event_streams: FairShares::new("event streams", EVENT_STREAMS_MAX),
         drain_plans: Arc::new(Semaphore::new(DRAIN_PLANS_MAX)),
         openapi,
         ck: ck.clone(),
@@ -137,6 +148,7 @@ fn endpoints() -> Vec<Endpoint<Api>> {
         nodes::endpoints(),
         partitions::endpoints(),
         cluster::endpoints(),
+        access::endpoints(),
         compat::endpoints(),
         health::endpoints(),
         metrics::endpoints(),
@@ -160,7 +172,7 @@ struct ApiState {
     ck: ClusterKit,
     metrics: Metrics,
     start: Instant,
-    event_streams: Arc<Semaphore>,
+    event_streams: Arc<FairShares>,
     drain_plans: Arc<Semaphore>,
     openapi: Bytes,
 }

@@ -4,16 +4,21 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use utoipa::openapi::schema::ComponentsBuilder;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{InfoBuilder, License, OpenApiBuilder, Paths};
 use utoipa::{PartialSchema, ToSchema};
 
 use super::endpoint::{JSON, Schemas};
 use super::problem::ProblemBody;
-use super::{Api, Endpoint};
+use super::{Api, Endpoint, Requirement};
 
 const DESCRIPTION: &str = "HTTP interface of a ClusterKit node: nodes, partitions, leaders, and the \
     partition of a key. Every response has the headers `ck-topology` (the version of the routes that the \
-    node knows) and `x-request-id`. Errors are `application/problem+json` (RFC 9457).";
+    node knows) and `x-request-id`. Errors are `application/problem+json` (RFC 9457). Every route can fail with \
+    `unknown_host` (421), and every route that needs a token with `unauthenticated` (401), `permission_denied` and \
+    `tls_required` (403). Clients on the machine of a node need no token by default.";
+/// Name of the security scheme.
+const BEARER: &str = "bearer";
 
 /// Returns the OpenAPI document of all routes of [`router_with`](super::router_with) with these endpoints,
 /// as JSON.
@@ -28,14 +33,20 @@ pub fn openapi<S>(endpoints: &[Endpoint<S>]) -> String {
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some(DESCRIPTION))
         .license(Some(License::new(env!("CARGO_PKG_LICENSE"))));
-    let components = ComponentsBuilder::new().schemas_from_iter(schemas).build();
+    let components = ComponentsBuilder::new().schemas_from_iter(schemas);
+    let components =
+        components.security_scheme(BEARER, SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer))).build();
     let document = OpenApiBuilder::new().info(info.build()).paths(paths).components(Some(components)).build();
     document.to_pretty_json().expect("a document of strings, numbers and maps can be written as JSON") + "\n"
 }
 
 fn add<S>(endpoints: &[Endpoint<S>], paths: &mut Paths, schemas: &mut Schemas) {
     for endpoint in endpoints {
-        paths.add_path_operation(endpoint.path, vec![endpoint.method.clone()], endpoint.operation.clone());
+        let mut operation = endpoint.operation.clone();
+        if endpoint.requirement != Requirement::Nothing {
+            operation.security = Some(vec![SecurityRequirement::new(BEARER, [""; 0])]);
+        }
+        paths.add_path_operation(endpoint.path, vec![endpoint.method.clone()], operation);
         schemas.extend(endpoint.schemas.clone());
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use clusterkit_core::access::AccessRefusal;
 use clusterkit_core::control::Rejected;
 use clusterkit_core::id::{Epoch, PartitionId};
 use serde::Serialize;
@@ -143,6 +144,9 @@ impl IntoResponse for Problem {
         if self.code.is_retryable() && is_soon {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER.as_secs()));
         }
+        if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
         response.extensions_mut().insert(self);
         response
     }
@@ -190,7 +194,8 @@ impl From<ChangeError> for Problem {
             ChangeError::Stopped => code::NODE_STOPPED,
             ChangeError::Rejected(rejected) => match rejected {
                 Rejected::HoldsReplicas { .. } => code::HOLDS_REPLICAS,
-                Rejected::Invalid { .. } => code::INVALID_VALUE,
+                Rejected::Access(AccessRefusal::NoAdministrator) => code::PERMISSION_DENIED,
+                Rejected::Access(_) | Rejected::Invalid { .. } => code::INVALID_VALUE,
                 Rejected::NotFormed => code::NOT_FORMED,
                 Rejected::UnknownNode { .. } => code::UNKNOWN_NODE,
                 Rejected::UnknownPartition { .. } => code::UNKNOWN_PARTITION,

@@ -12,14 +12,14 @@ use clusterkit_api::time::parse_duration;
 use clusterkit_core::hash::{KeyHash, slot_of};
 use clusterkit_core::id::{NodeId, RouteVersion};
 use clusterkit_core::topology::Partition;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use utoipa::IntoParams;
+use utoipa::{IntoParams, ToSchema};
 
 use super::conditional::{IfNoneMatch, unless_known};
 use super::limits::WAIT_MAX;
 use super::request::{Key, find_partition};
-use super::{Api, Code, Endpoint, JsonResult, PortClosing, Problem, Query, code};
+use super::{Api, Code, Endpoint, JsonResult, PortClosing, Problem, Query, Requirement, code};
 
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     vec![
@@ -28,13 +28,30 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .query::<TopologyQuery>()
             .conditional()
             .json::<cluster::Topology>("Topology of the cluster.")
-            .fails(&[code::INVALID_VALUE, code::UNKNOWN_FIELD]),
+            .fails(&[code::INVALID_VALUE, code::UNKNOWN_FIELD])
+            .requires(Requirement::Credential),
         Endpoint::get("/v1/route", route)
             .summary("Returns the partition of a key and the nodes that hold it.")
             .query::<KeyQuery>()
             .json::<Route>("Partition of the key, its leader and its replicas.")
-            .fails(KEY_ERRORS),
+            .fails(KEY_ERRORS)
+            .requires(Requirement::Credential),
+        Endpoint::get("/v1/discovery", discovery)
+            .summary("Returns the node address, for nodes that have the public address as a seed.")
+            .json::<Discovery>("The address for other nodes.")
+            .requires(Requirement::Nothing),
     ]
+}
+
+/// How other nodes reach this node.
+#[derive(Debug, Serialize, ToSchema)]
+struct Discovery {
+    /// The address for other nodes, as `host:port`.
+    node_addr: String,
+}
+
+async fn discovery(State(api): State<Api>) -> Json<Discovery> {
+    Json(Discovery { node_addr: api.ck.shared().node_addr() })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -56,11 +56,12 @@ impl Migration {
     /// See [`CopyError`]. Temporary errors are returned only after several attempts, each of which continues
     /// after the last stored key.
     pub async fn copy(&self, stage: &CatchUp, source: &Node) -> Result<Size, CopyError> {
-        let (topology, settings) = (stage.context.topology(), &stage.context.ck().shared().settings);
+        let (topology, shared) = (stage.context.topology(), stage.context.ck().shared());
+        let settings = &shared.settings;
         let mut fence = Fence::of(topology, stage.partition, &source.id, &stage.context.node.id)?;
         // Use the record that the hook was called with: the source may not know a newer one yet.
         (fence.epoch, fence.version, fence.uid) = (stage.epoch, stage.version, stage.uid);
-        let mut client = self.client(&settings.net, topology, &source.id)?;
+        let mut client = self.client(&shared.public_net(), topology, &source.id)?;
         let size =
             client.get_partition_size(v1::GetPartitionSizeRequest { partition: stage.partition.0 }).await;
         // Only needed for the progress display. If the request fails, the copy reports the error.
@@ -103,7 +104,7 @@ impl Migration {
         target: &NodeId,
     ) -> Result<(), CopyError> {
         let fence = Fence::of(&node.topology(), partition, node.node_id(), target)?;
-        let mut client = self.client(&node.shared().settings.net, &node.topology(), target)?;
+        let mut client = self.client(&node.shared().public_net(), &node.topology(), target)?;
         let mut attempts = Attempts { clock: Arc::clone(&node.shared().settings.clock), count: 0, keys: 0 };
         let (mut after, mut keys) = (None, 0);
         loop {

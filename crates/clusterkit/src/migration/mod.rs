@@ -115,13 +115,17 @@ impl Migration {
     }
 
     /// Returns the gRPC service as a router. Merge it with the other routes at the public address of `node`.
-    /// It has no fallback route. Layers around it must not limit the duration of requests or responses.
+    /// Only nodes and administrators may use it. It has no fallback route. Layers around it must not limit the duration of requests or responses.
     pub fn routes(&self, node: &ClusterKit) -> axum::Router {
         let api = MigrationApi { migration: Arc::clone(&self.0), node: node.clone() };
         let service = MigrationServiceServer::new(api)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        guarded(node, Routes::from(axum::Router::new()).add_service(service).into_axum_router())
+        guarded(
+            node,
+            crate::http::Requirement::Node,
+            Routes::from(axum::Router::new()).add_service(service).into_axum_router(),
+        )
     }
 }
 

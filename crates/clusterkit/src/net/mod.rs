@@ -15,10 +15,11 @@ mod tcp;
 
 use std::fmt;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 #[cfg(test)]
 pub(crate) use self::clock::SuspendClock;
@@ -109,11 +110,46 @@ impl Connection {
         self.peer.rsplit_once(':').map_or(&self.peer, |(host, _)| host)
     }
 
+    /// Returns the addresses of this end and of the other end.
+    pub(crate) fn addrs(&self) -> (String, String) {
+        (self.local.clone(), self.peer.clone())
+    }
+
+    /// Returns true if both ends are on this machine.
+    pub(crate) fn is_local(&self) -> bool {
+        let ip = |addr: &str| addr.parse().ok().map(|addr: SocketAddr| addr.ip());
+        ip(&self.local).zip(ip(&self.peer)).is_some_and(|(local, peer)| is_same_machine(local, peer))
+    }
+
+    /// Waits for the next byte, and leaves it to be read. Dropping the future loses no data.
+    pub(crate) async fn peek(&mut self) -> io::Result<u8> {
+        let byte = self.reader.read_u8().await?;
+        let rest = std::mem::replace(&mut self.reader, Box::new(tokio::io::empty()));
+        self.reader = Box::new(io::Cursor::new([byte]).chain(rest));
+        Ok(byte)
+    }
+
     /// Splits the connection into its halves, which can be used by different tasks.
     #[must_use]
     pub fn into_halves(self) -> (ReadHalf, WriteHalf) {
         (self.reader, self.writer)
     }
+}
+
+/// Returns true if a TCP connection between these addresses doesn't leave the machine. Another machine can't complete a
+/// TCP handshake with such a source address, because the responses would stay here.
+pub(crate) fn is_same_machine(local: IpAddr, peer: IpAddr) -> bool {
+    peer.to_canonical().is_loopback() || peer.to_canonical() == local.to_canonical()
+}
+
+/// Returns the host of `host` or `host:port`, without the brackets of an IPv6 address and the final dot of a name.
+pub(crate) fn host_of(authority: &str) -> &str {
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    };
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    bare.or_else(|| host.strip_suffix('.')).unwrap_or(host)
 }
 
 impl fmt::Debug for Connection {

@@ -1,5 +1,6 @@
 //! Decides whether a node may join the cluster or register again after a restart. Runs on the controller.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use clusterkit_core::control::{Applied, Command, Registration, Rejected};
@@ -10,6 +11,7 @@ use super::controller::timed_propose;
 use super::message::{Join, JoinRefusal, JoinResponse};
 use super::shared::Shared;
 use crate::coordinator::raft::RaftGroup;
+use crate::net::host_of;
 use crate::transport::ProbeOutcome;
 
 /// Registers a node, or returns why it was refused.
@@ -44,6 +46,9 @@ pub(super) fn refusal(cluster: &Cluster, join: &Join) -> Option<JoinRefusal> {
     if let Err(reason) = join.registration.check() {
         return Some(JoinRefusal::Rejected(Rejected::Invalid { reason }));
     }
+    if !is_dialable(&join.registration.node_addr) {
+        return Some(JoinRefusal::Address { addr: join.registration.node_addr.clone() });
+    }
     if cluster.name != join.cluster_name {
         let (found, wanted) = (cluster.name.clone(), join.cluster_name.clone());
         return Some(JoinRefusal::OtherName { found, wanted });
@@ -55,6 +60,17 @@ pub(super) fn refusal(cluster: &Cluster, join: &Join) -> Option<JoinRefusal> {
     let found = cluster.config.key_hash;
     let wanted = join.key_hash.filter(|wanted| *wanted != found)?;
     Some(JoinRefusal::OtherKeyHash { found, wanted })
+}
+
+/// Returns false for addresses that no node can have. Members would connect to them again and again, for example to the
+/// metadata service of a cloud at 169.254.169.254.
+fn is_dialable(addr: &str) -> bool {
+    match host_of(addr).parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => false,
+        Ok(IpAddr::V4(ip)) => !ip.is_link_local() && !ip.is_broadcast(),
+        Ok(IpAddr::V6(ip)) => !ip.is_unicast_link_local(),
+        Err(_) => true,
+    }
 }
 
 /// Checks the existing record under the id of a node that registers. Returns whether the registration `new`
@@ -116,6 +132,19 @@ mod tests {
     use super::super::cluster::join_request;
     use super::*;
     use crate::testing::Cluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_cannot_make_the_members_connect_to_a_link_local_address() {
+        let cluster = Cluster::start(1).await;
+        let mut join = join_request(cluster.node(1).shared());
+        for addr in
+            ["169.254.169.254:80", "[::ffff:169.254.0.1]:80", "[fe80::1]:80", "0.0.0.0:80", "224.0.0.1:80"]
+        {
+            join.registration.node_addr = addr.to_owned();
+            let expect = JoinResponse::Refused(JoinRefusal::Address { addr: addr.to_owned() });
+            assert_eq!(cluster.node(1).shared().join(join.clone()).await, expect);
+        }
+    }
 
     /// Sends the registration to the controller and to the other nodes, which forward it.
     #[tokio::test(start_paused = true)]

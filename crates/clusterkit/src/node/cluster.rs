@@ -270,6 +270,9 @@ fn unreachable(error: CallError) -> Result<Unreachable, JoinRefusal> {
         CallError::NotSent { reason: NotSent::Refused { reason } } => {
             Unreachable::Declined { reason: reason.to_string() }
         }
+        CallError::NotSent { reason: NotSent::Tls(error) } => {
+            Unreachable::Declined { reason: error.to_string() }
+        }
         CallError::NotSent { reason: NotSent::Unreachable(_) } => Unreachable::Refused,
         _ => Unreachable::TimedOut,
     })

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
+use super::access::AccessTask;
 use super::cluster;
 use super::controller::{self, ControllerInput, INBOX_MAX};
 use super::identity::{DataDir, Membership};
@@ -29,6 +30,7 @@ use crate::error::{DataDirError, StartError};
 use crate::events::{ClusterEvent, EventLog};
 use crate::handle::ClusterKit;
 use crate::lease::{ControllerSupport, Leases};
+use crate::security::Tls;
 use crate::transport::{Limits, Options, Transport};
 
 /// Target of the log lines about the node as a whole.
@@ -39,6 +41,8 @@ const CLUSTER_INBOX_MAX: usize = 256;
 const INITIALIZE_DELAY: Duration = Duration::from_millis(2 * ELECTION_TIMEOUT_MAX.as_millis() as u64);
 /// How long a seed may take to show which local address can reach it.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// An address that only the default route leads to (RFC 5737). Nothing is sent there.
+const DEFAULT_ROUTE_ADDR: &str = "192.0.2.1:9";
 /// How long a node that was claimed by an older cluster waits after a restart before it serves its own
 /// cluster. In this time the members of the older cluster greet it several times and can claim it again.
 const SUPERSEDED_DELAY: Duration = Duration::from_secs(2);
@@ -60,6 +64,9 @@ pub(crate) async fn launch(
     open_storage: Option<OpenStorage>,
 ) -> Result<ClusterKit, StartError> {
     let node = settings.check()?;
+    let secure =
+        |options| Tls::new(options, &settings.cluster_name, node.as_str(), Arc::clone(&settings.clock));
+    let tls = settings.security.clone().map(secure).transpose()?.map(Arc::new);
     let store = StoreId(random_u64()?);
     let data_dir = DataDir::open(Arc::clone(&settings.disk), &settings.data_dir, &node, store)?;
     data_dir.check_cluster(settings.cluster)?;
@@ -83,9 +90,10 @@ pub(crate) async fn launch(
         settings.replicas_damaged.extend(damaged);
     }
     let public_addr = reachable(&settings, &settings.public_addr).await;
-    let (shared, inboxes) = share(settings, node, &data_dir, public_addr)?;
+    let (shared, inboxes) = share(settings, node, tls, &data_dir, public_addr)?;
     let options = Options {
         net: Arc::clone(&shared.settings.net),
+        tls: shared.tls.clone(),
         listen_addr: shared.settings.listen.clone(),
         identity: shared.identity.subscribe(),
         service: Arc::new(NodeService { shared: Arc::downgrade(&shared) }),
@@ -102,14 +110,16 @@ pub(crate) async fn launch(
     let advertised = shared.settings.advertise.clone().unwrap_or_else(|| local_addr.clone());
     let node_addr = reachable(&shared.settings, &with_port_of(&advertised, &local_addr)).await;
     shared.identity.send_modify(|identity| identity.node_addr = node_addr);
+    let access = AccessTask::open(&shared, &data_dir).inspect_err(|_| shared.stop.cancel())?;
     // Not tracked, because it waits for the tracked tasks.
-    tokio::spawn(run(Arc::clone(&shared), data_dir, inboxes));
+    tokio::spawn(run(Arc::clone(&shared), data_dir, inboxes, access));
     Ok(ClusterKit::new(shared))
 }
 
 fn share(
     settings: Settings,
     node: NodeId,
+    tls: Option<Arc<Tls>>,
     data_dir: &DataDir,
     public_addr: String,
 ) -> Result<(Arc<Shared>, Inboxes), StartError> {
@@ -137,6 +147,12 @@ fn share(
         node,
         store,
         boot: BootId(random_u64()?),
+        tls,
+        directory: watch::Sender::default(),
+        logged_access: OnceLock::new(),
+        authority_in_use: AtomicU64::new(0),
+        #[cfg(feature = "http")]
+        request_memory: crate::http::FairShares::new("memory for requests", settings.request_memory_bytes),
         transport: OnceLock::new(),
         raft: OnceLock::new(),
         book: AddressBook::default(),
@@ -183,10 +199,10 @@ pub(crate) fn random_u64() -> Result<u64, StartError> {
 }
 
 /// Runs the node until it is told to stop or fails.
-async fn run(shared: Arc<Shared>, mut data_dir: DataDir, inboxes: Inboxes) {
+async fn run(shared: Arc<Shared>, mut data_dir: DataDir, inboxes: Inboxes, access: Option<AccessTask>) {
     // The end of `live` closes the inboxes, so that nothing waits for tasks that weren't started.
     let reason = tokio::select! {
-        error = live(&shared, &mut data_dir, inboxes) => error,
+        error = live(&shared, &mut data_dir, inboxes, access) => error,
         () = shared.asked_to_stop.cancelled() => StopReason::Asked,
         () = shared.stop.cancelled() => StopReason::Asked,
     };
@@ -204,10 +220,15 @@ async fn run(shared: Arc<Shared>, mut data_dir: DataDir, inboxes: Inboxes) {
 }
 
 /// Runs the node as a member. Returns only if the node can't continue.
-async fn live(shared: &Arc<Shared>, data_dir: &mut DataDir, inboxes: Inboxes) -> StopReason {
+async fn live(
+    shared: &Arc<Shared>,
+    data_dir: &mut DataDir,
+    inboxes: Inboxes,
+    access: Option<AccessTask>,
+) -> StopReason {
     let mut unwanted = shared.stop_reason.subscribe();
     let member = async {
-        match become_member(shared, data_dir, inboxes).await {
+        match become_member(shared, data_dir, inboxes, access).await {
             Ok(raft) => StopReason::Failed(raft.failed().await.into()),
             Err(StartError::Left) => StopReason::Left,
             Err(error) => StopReason::Failed(error),
@@ -223,7 +244,12 @@ async fn become_member(
     shared: &Arc<Shared>,
     data_dir: &mut DataDir,
     mut inboxes: Inboxes,
+    access: Option<AccessTask>,
 ) -> Result<RaftGroup, StartError> {
+    if let Some(mut access) = access {
+        access.enrol(data_dir.identity().membership.is_some()).await?;
+        spawn_vital(shared, access.run());
+    }
     let membership = match data_dir.identity().membership.clone() {
         Some(membership) => membership,
         None => cluster::find(shared, data_dir, &mut inboxes.cluster).await?,
@@ -342,6 +368,7 @@ async fn start_raft(
     membership: &Membership,
 ) -> Result<RaftGroup, StartError> {
     let files = data_dir.open_raft()?;
+    shared.logged_access.get_or_init(|| Arc::clone(&files.state().access));
     let last_known = files.state().topology.clone();
     if last_known.cluster.is_some() {
         shared.last_known.get_or_init(|| (Arc::new(last_known), shared.now()));
@@ -453,19 +480,16 @@ fn with_port_of(addr: &str, local: &str) -> String {
 }
 
 /// Replaces an unspecified host in `addr` by one that other nodes can connect to: the local address that
-/// reaches the first reachable seed, or loopback if there is none.
+/// reaches the first reachable seed, or else that of the default route, or else loopback.
 async fn reachable(settings: &Settings, addr: &str) -> String {
     let Some((host, port)) = addr.rsplit_once(':') else { return addr.to_owned() };
     if !matches!(host, "" | "0.0.0.0" | "[::]" | "::" | "*") {
         return addr.to_owned();
     }
-    for seed in &settings.seeds {
+    for seed in settings.seeds.iter().map(String::as_str).chain([DEFAULT_ROUTE_ADDR]) {
         let route = tokio::time::timeout(ROUTE_TIMEOUT, settings.net.local_host_towards(seed)).await;
         if let Ok(Ok(host)) = route {
-            warn!(
-                target: LOG, %addr, %host,
-                "the advertised address has no host; using the local address that reaches {seed}"
-            );
+            info!(target: LOG, %addr, %host, "the advertised address has no host; using a local address");
             return format!("{host}:{port}");
         }
     }

@@ -4,13 +4,17 @@
 //! of openraft, encoded in the same way. Messages between programs are passed on unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clusterkit_core::access::{Access, AccessChange, TokenHash};
 use clusterkit_core::control::{Applied, Command, InSyncProposal, Registration, Rejected};
 use clusterkit_core::handoff::Position;
 use clusterkit_core::hash::KeyHash;
-use clusterkit_core::id::{Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, TopologyVersion};
+use clusterkit_core::id::{
+    Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion,
+};
 use clusterkit_core::topology::{Cluster, ReplicaMove};
 use clusterkit_wire::versioned::{self, DecodeError};
 use serde::de::DeserializeOwned;
@@ -62,6 +66,8 @@ pub(crate) mod kind {
     /// Tells the leader of a partition that the sender begins to copy it, or has copied it. The response says
     /// whether the copy counts.
     pub(crate) const COPY: u8 = 14;
+    /// Asks for the generation of the CA that the receiver uses, without a body. Sent during a rotation.
+    pub(crate) const AUTHORITY: u8 = 15;
     /// Raft: AppendEntries.
     pub(crate) const RAFT_APPEND: u8 = 16;
     /// Raft: RequestVote.
@@ -153,6 +159,32 @@ pub enum JoinRefusal {
         /// Key hash in the node's settings.
         wanted: KeyHash,
     },
+    /// The address of the node is link-local, unspecified or for multicast.
+    #[error("other nodes can't use the address {addr}; advertise another one")]
+    Address {
+        /// The address for other nodes.
+        addr: String,
+    },
+}
+
+/// Request of a node without a certificate for the CA of the cluster.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Enrol {
+    /// The text of a join token.
+    pub(crate) token: String,
+    pub(crate) node: NodeId,
+    pub(crate) store: StoreId,
+}
+
+/// Response to [`Enrol`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum EnrolResponse {
+    /// The token is valid.
+    Accepted(Arc<Access>),
+    /// The token is unknown, has expired, or was used by another node.
+    Refused,
+    /// There is no controller. Try again.
+    TryAgain,
 }
 
 /// Response to [`Heartbeat`].
@@ -219,6 +251,7 @@ enum ChangeRequest {
     SetMinInSync { min_in_sync: Option<u32> },
     AcceptLoss { partitions: BTreeMap<PartitionId, PartitionVersion> },
     DismissLoss { partitions: BTreeSet<PartitionId> },
+    ChangeAccess { change: AccessChange, by: Option<TokenHash> },
 }
 
 /// Log positions of a node's replicas, reported during an election.
@@ -274,7 +307,7 @@ mod tests {
     use clusterkit_core::control::InvalidReason;
     use clusterkit_core::forming::{Candidate, Greeting, MembershipClaim, Vote};
     use clusterkit_core::handoff::{Report, ReportKind, Stage};
-    use clusterkit_core::id::{BootId, ClusterId, ReplicaUid, StoreId};
+    use clusterkit_core::id::{BootId, ClusterId, ReplicaUid};
     use clusterkit_core::topology::{ClusterConfig, RaftRole};
 
     use super::*;

@@ -1,5 +1,6 @@
 //! A running node: its tasks and the state that they share.
 
+mod access;
 mod admission;
 mod agent;
 mod campaign;

@@ -1,6 +1,7 @@
 //! Handles the messages of other nodes: one dispatch over the message kinds.
 
 use std::future::ready;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -48,6 +49,16 @@ impl Service for NodeService {
             response.map_err(|error| ServiceError { code: REFUSED, body: reason_of(&*error).into() })
         })
     }
+
+    fn enrol(&self, body: Bytes) -> BoxFuture<'static, Bytes> {
+        let request = self.shared.upgrade().zip(message::decode(&body).ok());
+        Box::pin(async move {
+            message::encode(&match request {
+                Some((shared, request)) => shared.enrol(request).await,
+                None => message::EnrolResponse::Refused,
+            })
+        })
+    }
 }
 
 /// Returns the program's message handler. Fails unless both nodes belong to the same cluster, this node is
@@ -77,6 +88,7 @@ async fn serve(shared: &Arc<Shared>, peer: &Peer, message_kind: u8, body: &[u8])
         kind::JOIN => Ok(message::encode(&shared.join(decode(body)?).await)),
         kind::HEARTBEAT => heartbeat(shared, decode(body)?).await,
         kind::RUN_STATUS => Ok(message::encode(&authoritative_run_status(shared, &decode(body)?))),
+        kind::AUTHORITY => Ok(message::encode(&shared.authority_in_use.load(Ordering::Relaxed))),
         kind::REPORTS => to_controller(shared, ControllerInput::Reports(decode_some(body)?)),
         kind::ADOPTED => adopted(shared, decode(body)?).await,
         kind::COPY => Ok(message::encode(&copy_counts(shared, peer, decode(body)?))),
@@ -200,8 +212,6 @@ fn not_ready() -> ServiceError {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use clusterkit_core::control::Command;
     use clusterkit_core::id::{ClusterId, Incarnation, NodeId, StoreId};
     use clusterkit_wire::hello::Identity;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use clusterkit_core::access::Access;
 use clusterkit_core::control::{Applied, Command, DrainBlocker, Registration, drain_blocker};
 use clusterkit_core::forming::{Candidate, Greeting};
 use clusterkit_core::handoff::{self, StageStatus};
@@ -31,6 +32,7 @@ use crate::error::{ChangeError, StartError};
 use crate::events::EventLog;
 use crate::lease::Leases;
 use crate::metrics::DurationHistogram;
+use crate::security::{Directory, Tls};
 use crate::transport::{CallError, Target, Transport};
 
 /// Timeout of a request to the controller, including forwarding.
@@ -60,6 +62,17 @@ pub(crate) struct Shared {
     pub(crate) node: NodeId,
     pub(crate) store: StoreId,
     pub(crate) boot: BootId,
+    /// `None` if the node is insecure.
+    pub(crate) tls: Option<Arc<Tls>>,
+    /// The CAs, users and tokens that this node has adopted.
+    pub(crate) directory: watch::Sender<Arc<Directory>>,
+    /// The [`Access`] in the control plane's files at the start of this run.
+    pub(crate) logged_access: OnceLock<Arc<Access>>,
+    /// Generation of the CA that this node uses, and will still have after a restart.
+    pub(crate) authority_in_use: AtomicU64,
+    /// Memory for the requests and responses of the public port, in bytes.
+    #[cfg(feature = "http")]
+    pub(crate) request_memory: Arc<crate::http::FairShares>,
     pub(crate) transport: OnceLock<Transport>,
     pub(crate) raft: OnceLock<RaftGroup>,
     pub(crate) book: AddressBook,
@@ -196,6 +209,20 @@ impl Shared {
 
     pub(crate) fn topology(&self) -> Arc<Topology> {
         Arc::clone(&self.topology.borrow())
+    }
+
+    pub(crate) fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.directory.borrow())
+    }
+
+    /// Returns the network for requests to the public ports of other nodes.
+    #[cfg(any(feature = "http-client", feature = "grpc"))]
+    pub(crate) fn public_net(&self) -> Arc<dyn crate::net::Net> {
+        let net = Arc::clone(&self.settings.net);
+        match self.tls.clone() {
+            Some(tls) => Arc::new(crate::security::NodeNet { net, tls }),
+            None => net,
+        }
     }
 
     pub(crate) fn incarnation(&self) -> Incarnation {

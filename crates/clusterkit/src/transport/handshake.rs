@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use clusterkit_core::id::ClusterId;
+use clusterkit_core::id::{ClusterId, Incarnation, NodeId, StoreId};
 use clusterkit_wire::frame::{Frame, FrameError, MessageType, kind};
 use clusterkit_wire::hello::{
     Hello, HelloError, Identity, PROTOCOLS, Refusal, Refused, TrafficClass, Welcome, common_protocol,
@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::limits::{CONNECT_TIMEOUT, HELLO_TIMEOUT};
 use super::link::ConnectionError;
+use super::secure::{self, PeerTrust};
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use crate::net::Connection;
 
@@ -26,6 +27,8 @@ pub(super) struct EstablishedConnection {
     pub(super) writer: FrameWriter,
     pub(super) peer: Arc<Identity>,
     pub(super) class: TrafficClass,
+    /// Cancelled when the certificate of the other node has to be checked again, on a new connection.
+    pub(super) distrusted: CancellationToken,
 }
 
 /// A connection could not be established. Nothing but a hello was sent.
@@ -35,6 +38,7 @@ pub(super) enum DialError {
     NotClusterKit,
     Refused(Box<Refused>),
     TimedOut,
+    Tls(Arc<io::Error>),
 }
 
 pub(super) type DialResult = Result<EstablishedConnection, DialError>;
@@ -43,8 +47,28 @@ pub(super) type DialResult = Result<EstablishedConnection, DialError>;
 pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: Identity) -> DialResult {
     let connecting = timeout(CONNECT_TIMEOUT, shared.options.net.connect(addr));
     let connection = connecting.await.map_err(|_| DialError::TimedOut)??;
-    let introducing = timeout(HELLO_TIMEOUT, introduce(connection, class, own));
-    introducing.await.map_err(|_| DialError::TimedOut)?
+    let introducing = async {
+        let Some(tls) = shared.options.tls.as_ref().filter(|tls| !tls.trusts(&connection)) else {
+            return introduce(connection, class, own).await;
+        };
+        let introduced = async {
+            let (connection, certified) = tls.connect(connection).await?;
+            let established = introduce(connection, class, own).await?;
+            if established.peer.node.as_str() != certified.node {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the certificate is that of another node",
+                )
+                .into());
+            }
+            Ok(EstablishedConnection { distrusted: certified.distrusted, ..established })
+        };
+        match introduced.await {
+            Err(error) => Err(secure::explain(shared, addr, error).await),
+            established => established,
+        }
+    };
+    timeout(HELLO_TIMEOUT, Box::pin(introducing)).await.map_err(|_| DialError::TimedOut)?
 }
 
 async fn introduce(connection: Connection, class: TrafficClass, own: Identity) -> DialResult {
@@ -64,7 +88,13 @@ async fn introduce(connection: Connection, class: TrafficClass, own: Identity) -
         return Err(DialError::Refused(Box::new(Refused { reason, identity: peer })));
     }
     reader.bytes_max = class.frame_bytes_max();
-    Ok(EstablishedConnection { reader, writer, peer: Arc::new(peer), class })
+    Ok(EstablishedConnection {
+        reader,
+        writer,
+        peer: Arc::new(peer),
+        class,
+        distrusted: CancellationToken::new(),
+    })
 }
 
 async fn send(writer: &mut FrameWriter, frame: Frame) -> io::Result<()> {
@@ -109,6 +139,12 @@ pub(super) async fn answer(
     connection: Connection,
     evicted: &CancellationToken,
 ) -> Result<(EstablishedConnection, OwnedSemaphorePermit), ConnectionError> {
+    let (connection, trust) = secure::accept(shared, connection, evicted).await?;
+    if let PeerTrust::Enrolling = trust {
+        let answered =
+            evicted.run_until_cancelled(secure::answer_enrolment(shared, connection, HELLO_TIMEOUT));
+        return Err(answered.await.and_then(Result::err).unwrap_or(ConnectionError::Enrolment));
+    }
     let (read_half, write_half) = connection.into_halves();
     let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
     let mut writer = FrameWriter::new(write_half, HELLO_BYTES_MAX);
@@ -118,7 +154,12 @@ pub(super) async fn answer(
         // Without a refusal, a node that checks whether this node is alive would take the reset for a dead node.
         () = evicted.cancelled() => Err(Refusal::Busy),
     };
-    let own = shared.own();
+    let is_authentic = match (&trust, &heard) {
+        (PeerTrust::Certified(certified), Ok(hello)) => hello.identity.node.as_str() == certified.node,
+        (trust, _) => !matches!(trust, PeerTrust::Untrusted),
+    };
+    let (own, heard) =
+        if is_authentic { (shared.own(), heard) } else { (placeholder(), Err(Refusal::Unauthenticated)) };
     let (protocol, hello, seat) = match heard.and_then(|hello| check_hello(shared, &own, hello)) {
         Ok(accepted) => accepted,
         Err(reason) => {
@@ -134,7 +175,26 @@ pub(super) async fn answer(
     send(&mut writer, own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
     reader.bytes_max = hello.class.frame_bytes_max();
     writer.bytes_max = reader.bytes_max;
-    Ok((EstablishedConnection { reader, writer, peer: Arc::new(hello.identity), class: hello.class }, seat))
+    let distrusted = match trust {
+        PeerTrust::Certified(certified) => certified.distrusted,
+        _ => CancellationToken::new(),
+    };
+    let (peer, class) = (Arc::new(hello.identity), hello.class);
+    Ok((EstablishedConnection { reader, writer, peer, class, distrusted }, seat))
+}
+
+/// Returns an identity that tells a stranger nothing about this node.
+fn placeholder() -> Identity {
+    Identity {
+        cluster: None,
+        cluster_name: String::new(),
+        node: NodeId::new("unknown").expect("a valid node id"),
+        store: StoreId(0),
+        incarnation: Incarnation(0),
+        node_addr: String::new(),
+        public_addr: String::new(),
+        software: String::new(),
+    }
 }
 
 /// Reads the hello. Returns the inner error if the hello must be refused, and the outer error if the

@@ -18,7 +18,7 @@ use tracing::{debug, error, warn};
 
 use super::call::permits;
 use super::handshake::{EstablishedConnection, answer, differ};
-use super::limits::{ACCEPT_RETRY, BATCH_MAX, BODY_BYTES_MAX, HELLO_TIMEOUT, SILENCE_MAX};
+use super::limits::{ACCEPT_RETRY, BATCH_MAX, BODY_BYTES_MAX, DISTRUST_GRACE, HELLO_TIMEOUT, SILENCE_MAX};
 use super::link::ConnectionError;
 use super::stream::{FrameReader, FrameWriter, own_frame};
 use super::{Peer, ServiceError, ServiceResult, Shared};
@@ -49,7 +49,7 @@ fn admit(shared: &Arc<Shared>, connection: Connection) {
 
 async fn serve(shared: Arc<Shared>, connection: Connection, slot: Slot<String>) {
     let peer_addr = connection.peer_addr().to_owned();
-    let answering = timeout(HELLO_TIMEOUT, answer(&shared, connection, &slot.evicted));
+    let answering = timeout(HELLO_TIMEOUT, Box::pin(answer(&shared, connection, &slot.evicted)));
     let Some(answered) = shared.options.stop.run_until_cancelled(answering).await else { return };
     drop(slot);
     match answered {
@@ -61,7 +61,7 @@ async fn serve(shared: Arc<Shared>, connection: Connection, slot: Slot<String>) 
 
 /// Handles the requests of a connection until it ends.
 async fn run_connection(shared: Arc<Shared>, greeted: EstablishedConnection, _seat: OwnedSemaphorePermit) {
-    let EstablishedConnection { reader, writer, peer, class } = greeted;
+    let EstablishedConnection { reader, writer, peer, class, distrusted } = greeted;
     let closed = shared.options.stop.child_token();
     let (queue, answers) = mpsc::channel(shared.options.limits.in_flight_max);
     shared.options.tracker.spawn(write_answers(shared.clone(), writer, answers, closed.clone()));
@@ -72,14 +72,18 @@ async fn run_connection(shared: Arc<Shared>, greeted: EstablishedConnection, _se
         RequestReader { shared: shared.clone(), reader, peer: peer.clone(), in_flight, bodies, answers };
     let hearing = shared.heard.begin(peer.store);
     shared.links.note_heard(&peer.node_addr);
-    let heard = closed.run_until_cancelled(request_reader.read_requests()).await;
+    let heard = tokio::select! {
+        biased;
+        heard = closed.run_until_cancelled(request_reader.read_requests()) => heard,
+        () = async { distrusted.cancelled().await; sleep(2 * DISTRUST_GRACE).await } => None,
+    };
     closed.cancel();
     // Must happen first: when the loss is reported, `heard` must already ignore this connection.
     drop(hearing);
     if let Some(Err(error)) = &heard {
         debug!(node = %peer.node, %error, "incoming connection ended");
     }
-    if !matches!(heard, Some(Ok(()))) {
+    if !matches!(heard, Some(Ok(()))) && !distrusted.is_cancelled() {
         shared.report_loss(&peer.node);
     }
 }

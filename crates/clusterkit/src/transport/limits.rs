@@ -17,6 +17,9 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Longest time in which a frame has to arrive, counted from its first bytes. Without it, a peer that sends a byte
 /// now and then could hold the memory of a frame forever.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(120);
+/// After a CA was retired, calls in flight have this long to complete on their old connection. The accepting node closes
+/// the connection after twice this time.
+pub(super) const DISTRUST_GRACE: Duration = Duration::from_secs(2);
 /// A link without calls is closed after this time. The next call connects again.
 pub(super) const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Pause after the first failed attempt to connect. Doubles with each further failure.
@@ -61,6 +64,7 @@ const _: () = assert!(BODY_BYTES_MAX <= u32::MAX as usize);
 const _: () = assert!(BATCH_MAX <= CALL_QUEUE_MAX);
 const _: () = assert!(DIAL_BACKOFF_MIN.as_millis() <= DIAL_BACKOFF_MAX.as_millis());
 const _: () = assert!(2 * PING_EVERY.as_millis() < SILENCE_MAX.as_millis());
+const _: () = assert!(PING_EVERY.as_millis() + DISTRUST_GRACE.as_millis() < SILENCE_MAX.as_millis());
 const _: () = assert!(SILENCE_MAX.as_millis() < LINK_IDLE_MAX.as_millis());
 
 /// Limits of incoming connections and requests.

@@ -18,8 +18,8 @@ use tracing::debug;
 use super::call::{Call, Claim, OutgoingMessage, PendingCalls, permits};
 use super::handshake::{DialError, EstablishedConnection, dial, differ};
 use super::limits::{
-    BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN, LINK_ADDRS_MAX,
-    LINK_IDLE_MAX, SILENCE_MAX,
+    BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN, DISTRUST_GRACE,
+    LINK_ADDRS_MAX, LINK_IDLE_MAX, SILENCE_MAX,
 };
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use super::{CallError, CallResult, NotSent, Shared};
@@ -193,12 +193,12 @@ impl Link {
     /// lost.
     async fn run_connection(&mut self, greeted: EstablishedConnection) -> bool {
         self.failures = 0;
-        let EstablishedConnection { reader, writer, peer, .. } = greeted;
+        let EstablishedConnection { reader, writer, peer, distrusted, .. } = greeted;
         let closed = self.shared.options.stop.child_token();
         let waiting = Arc::new(PendingCalls::default());
         let responses = ResponseReader { shared: self.shared.clone(), reader, waiting: waiting.clone() };
         self.shared.options.tracker.spawn(responses.run(closed.clone(), self.addr.clone()));
-        let sender = RequestWriter {
+        let mut sender = RequestWriter {
             shared: self.shared.clone(),
             writer,
             waiting: waiting.clone(),
@@ -207,7 +207,17 @@ impl Link {
             call_next: CallId::default().next(),
             called_at: Instant::now(),
         };
-        let written = closed.run_until_cancelled(self.write_calls(sender)).await;
+        let written = closed.run_until_cancelled(self.write_calls(&mut sender, &distrusted)).await;
+        if matches!(written, Some(Ok(()))) && distrusted.is_cancelled() {
+            // New calls use a new connection at once, while those in flight complete on this one.
+            self.shared.options.tracker.spawn(async move {
+                closed.run_until_cancelled(tokio::time::sleep(DISTRUST_GRACE)).await;
+                drop(timeout(DISTRUST_GRACE, closed.run_until_cancelled(sender.send(kind::BYE))).await);
+                closed.cancel();
+                waiting.lose_all();
+            });
+            return false;
+        }
         closed.cancel();
         waiting.lose_all();
         let is_idle = matches!(written, Some(Ok(())));
@@ -217,9 +227,13 @@ impl Link {
         is_idle
     }
 
-    /// Sends calls and pings until the link is idle.
-    async fn write_calls(&mut self, mut sender: RequestWriter) -> io::Result<()> {
-        loop {
+    /// Sends calls and pings until the link is idle, or `distrusted` is cancelled.
+    async fn write_calls(
+        &mut self,
+        sender: &mut RequestWriter,
+        distrusted: &CancellationToken,
+    ) -> io::Result<()> {
+        while !distrusted.is_cancelled() {
             match timeout_at(sender.writer.ping_due(), self.next_call(&sender.in_flight)).await {
                 Ok(Some((call, in_flight))) => {
                     sender.write_call(call, in_flight).await?;
@@ -241,6 +255,7 @@ impl Link {
                 }
             }
         }
+        Ok(())
     }
 
     /// Waits for the next call, and for a permit to have one more in flight. Dropping the future loses no
@@ -339,6 +354,8 @@ pub(super) fn remote(body: &Bytes) -> Result<CallError, ConnectionError> {
 /// The reason why a connection was refused or ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
+    #[error("the other end has no certificate, and may only present a join token")]
+    Enrolment,
     #[error("an error response has no code")]
     NoCode,
     #[error("the other node joined another cluster")]
@@ -358,6 +375,7 @@ impl From<DialError> for CallError {
             DialError::NotClusterKit => NotSent::NotClusterKit,
             DialError::Refused(refused) => NotSent::Refused { reason: refused.reason },
             DialError::TimedOut => NotSent::TimedOut,
+            DialError::Tls(error) => NotSent::Tls(error),
         };
         reason.into()
     }

@@ -15,7 +15,8 @@
 //! | [`Transport::connection_losses`] | a hint that a node may be dead, as soon as the network reports it |
 //! | memory | every queue is limited in messages and bytes; a slow node delays only its own callers |
 //!
-//! Nothing is authenticated here. Use a [`Net`] that provides TLS if you need it.
+//! With [`Options::tls`], connections to other machines use mutual TLS, and the node id in a hello is that of the
+//! certificate.
 
 mod call;
 mod error;
@@ -25,12 +26,13 @@ mod limits;
 mod link;
 mod probe;
 mod public;
+mod secure;
 mod stream;
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,11 +52,14 @@ use self::link::Links;
 pub use self::probe::ProbeOutcome;
 pub use self::public::fetch_node_addr;
 use crate::net::{BoxFuture, ConnectionCounts, ConnectionSlots, Net};
+use crate::security::Tls;
 
 /// Parameters of a transport.
 pub struct Options {
     /// The network.
     pub net: Arc<dyn Net>,
+    /// The certificates of this node. `None` if it is insecure.
+    pub tls: Option<Arc<Tls>>,
     /// The address to listen at, as `host:port`. Port 0 chooses a free port.
     pub listen_addr: String,
     /// Identity of this node, read for every new connection. Its texts must pass [`Identity::check`].
@@ -89,6 +94,7 @@ impl Transport {
             handshakes: ConnectionSlots::new("node", options.limits.handshakes_max, Arc::clone(&shed)),
             shed,
             heard: ConnectionCounts::new(),
+            other_authority_warning: Once::new(),
             options,
         });
         shared.options.tracker.spawn(inbound::accept(shared.clone(), listener));
@@ -173,6 +179,12 @@ impl Transport {
         tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::TimedOut))
     }
 
+    /// Sends `body` to [`Service::enrol`] of the node at `addr`, without a certificate of this node. The certificate of
+    /// that node must be of the CA whose key has the hash `pin`.
+    pub async fn enrol(&self, addr: &str, pin: [u8; 32], body: Bytes, timeout: Duration) -> CallResult {
+        secure::enrol(&self.shared, addr, pin, body, timeout).await
+    }
+
     /// Returns true if there is an established connection that the process of `store` opened, so that the
     /// process is probably alive. Becomes false before the loss of the last connection is reported.
     pub fn has_connection_from(&self, store: StoreId) -> bool {
@@ -232,6 +244,11 @@ pub trait Service: Send + Sync + 'static {
     /// panic, here or in the future, becomes the error [`PANICKED`](ServiceError::PANICKED). The future keeps
     /// running if the sender disconnects, and is dropped when the transport stops.
     fn call(&self, peer: Peer, kind: u8, body: Bytes) -> BoxFuture<'static, ServiceResult>;
+
+    /// Handles the only request of a stranger without a certificate, which has at most 4 KiB.
+    fn enrol(&self, _body: Bytes) -> BoxFuture<'static, Bytes> {
+        Box::pin(std::future::ready(Bytes::new()))
+    }
 }
 
 /// State that all tasks of the transport share.
@@ -248,6 +265,7 @@ struct Shared {
     shed: Arc<AtomicU64>,
     /// Established incoming connections, by the store that opened them.
     heard: Arc<ConnectionCounts<StoreId>>,
+    other_authority_warning: Once,
 }
 
 impl Shared {

@@ -87,9 +87,11 @@ impl From<DialError> for ProbeOutcome {
             DialError::NotClusterKit => Self::NotClusterKit,
             DialError::Refused(refused) => match refused.reason {
                 Refusal::OtherCluster { .. } => Self::OtherCluster(refused.identity),
+                Refusal::Unauthenticated => Self::Unreachable(io::ErrorKind::PermissionDenied),
                 _ => Self::Answered(refused.identity),
             },
             DialError::TimedOut => Self::TimedOut,
+            DialError::Tls(_) => Self::Unreachable(io::ErrorKind::PermissionDenied),
         }
     }
 }

@@ -15,7 +15,7 @@ use super::limits::{PUBLIC_HEAD_BYTES_MAX, PUBLIC_RESPONSE_BYTES_MAX};
 use crate::error::BoxError;
 use crate::net::Net;
 
-const PATH: &str = "/v1/cluster/info";
+const PATH: &str = "/v1/discovery";
 
 /// The part of the response that is needed.
 #[derive(Deserialize)]

@@ -151,7 +151,8 @@ async fn serve_with_window(node: &ClusterKit, window_bytes: u32) -> Channel {
     let addr = listener.local_addr().unwrap();
     // Merged into a router with a fallback, as a program would do.
     let router = axum::Router::new().fallback(|| async { "not gRPC" }).merge(clusterkit::grpc::routes(node));
-    tokio::spawn(async move { axum::serve(listener, router).await });
+    let service = router.into_make_service_with_connect_info::<std::net::SocketAddr>();
+    tokio::spawn(async move { axum::serve(listener, service).await });
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).unwrap();
     within(endpoint.initial_stream_window_size(window_bytes).connect()).await.unwrap()
 }
@@ -465,7 +466,7 @@ async fn a_program_calls_other_nodes_over_one_channel_each() {
         counted.fetch_add(1, Ordering::SeqCst);
     });
     let dir = tempfile::tempdir().unwrap();
-    let builder = ClusterKit::builder(NODE, &addr).listen("127.0.0.1:0").data_dir(dir.path());
+    let builder = ClusterKit::builder(NODE, &addr).listen("127.0.0.1:0").data_dir(dir.path()).insecure();
     let node = within(builder.start()).await.unwrap();
     let router = clusterkit::grpc::routes(&node);
     tokio::spawn(async move { axum::serve(listener, router).await });

@@ -12,4 +12,5 @@ mod identity;
 mod messages;
 mod migration;
 mod rejoin;
+mod security;
 mod slow_disk;

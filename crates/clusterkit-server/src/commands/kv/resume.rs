@@ -1,6 +1,6 @@
 //! Commands that continue interrupted exports, imports and watches.
 
-use crate::cli::{KvRemote, URL_DEFAULT};
+use crate::cli::{Endpoint, KvRemote, URL_DEFAULT};
 use crate::failure::Failure;
 use crate::terminal::typed;
 
@@ -15,8 +15,14 @@ pub(super) fn resumable(failure: Failure, resume: impl FnOnce(&Failure) -> Optio
 /// Returns a `clusterkit kv` command as it is typed in a shell, with `options` and the argument `what`, for
 /// the same node and namespace.
 pub(super) fn command(verb: &str, what: &str, options: &[&str], to: &KvRemote) -> String {
-    let url = Some(to.remote.url.as_str()).filter(|url| *url != URL_DEFAULT);
-    let named = [("--ns", to.ns.as_deref()), ("--url", url)];
+    let Endpoint { url, context, ca, token_file } = &to.remote.endpoint;
+    let named = [
+        ("--ns", to.ns.as_deref()),
+        ("--url", url.as_deref().filter(|url| *url != URL_DEFAULT || context.is_some())),
+        ("--context", context.as_deref()),
+        ("--ca", ca.as_deref()),
+        ("--token-file", token_file.as_deref().and_then(std::path::Path::to_str)),
+    ];
     let named = named.into_iter().filter_map(|(name, value)| Some([name, value?])).flatten();
     let is_like_option = what.starts_with('-') && what != "-";
     let what = is_like_option.then_some("--").into_iter().chain((!what.is_empty()).then_some(what));

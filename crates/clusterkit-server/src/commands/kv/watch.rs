@@ -77,7 +77,7 @@ impl<'a> Watch<'a> {
                 self.positions.update(&position.unwrap_or_default());
             }
             stream = self.reopen().await?;
-            eprintln!("the watch continues at http://{}", self.nodes[0].addr());
+            eprintln!("the watch continues at {}", self.nodes[0].url());
         }
     }
 
@@ -104,7 +104,8 @@ impl<'a> Watch<'a> {
         let Ok(topology) = self.nodes[0].topology().await else { return };
         for node in topology.nodes {
             let is_known = self.nodes.iter().any(|known| known.addr() == node.public_addr);
-            self.nodes.extend(Admin::new(&node.public_addr).ok().filter(|_| !is_known));
+            let other = self.nodes[0].at(&node.public_addr);
+            self.nodes.extend((!is_known).then_some(other));
         }
     }
 
@@ -120,7 +121,7 @@ impl<'a> Watch<'a> {
             words.push("--json");
         }
         let mut to = self.to.clone();
-        to.remote.url = format!("http://{}", self.nodes[0].addr());
+        to.remote.endpoint = to.remote.endpoint.at(self.nodes[0].url());
         Some(format!("`{}`", command("watch", "", &words, &to)))
     }
 }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::time::Duration;
 
-use clusterkit_client::{Client, Job, Options, WorkerOptions};
+use clusterkit_client::{Client, Job, WorkerOptions};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, Command};
@@ -17,7 +17,8 @@ use crate::terminal::Signals;
 pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     let stops = [SignalKind::interrupt(), SignalKind::terminate()];
     let mut signals = Signals::listen(stops).map_err(Failure::Runtime)?;
-    let client = Client::connect([&to.remote.url], Options::default()).await.map_err(Failure::Load)?;
+    let (url, credentials) = crate::commands::context::resolve(&to.remote.endpoint)?;
+    let client = Client::connect([url], credentials).await.map_err(Failure::Load)?;
     let queue = client.queue(options.queue.as_str()).map_err(Failure::Load)?;
     let queue = match &to.ns {
         Some(ns) => queue.namespace(ns).map_err(Failure::Load)?,

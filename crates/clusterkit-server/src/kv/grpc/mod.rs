@@ -16,18 +16,18 @@ use super::cursor;
 use super::follow::{Keys, WatchKeys};
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT};
 use crate::service::{
-    CallError, CallOptions, GrpcResult, Result, Server, grpc_options, grpc_position, grpc_read,
+    CallError, CallOptions, Caller, GrpcResult, Result, Server, grpc_options, grpc_position, grpc_read,
     grpc_read_many, grpc_service, grpc_write, invalid,
 };
 
 /// Carries out a write of one key.
 async fn write(
-    server: &Server,
+    caller: &Caller,
     write: Write,
     condition: Option<v1::Condition>,
     options: &CallOptions,
 ) -> Result<v1::WriteResponse> {
-    let reply = server.call(write.only_if(convert::condition(condition)?), options).await?;
+    let reply = caller.call(write.only_if(convert::condition(condition)?), options).await?;
     Ok(v1::WriteResponse {
         written: Some(reply.value.as_ref().map(convert::outcome).unwrap_or_default()),
         place: Some(grpc_position(reply.position)),
@@ -42,6 +42,7 @@ grpc_service! {
         type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
 
         async fn watch(&self, request: Request<v1::WatchRequest>) -> GrpcResult<Self::WatchStream> {
+            let caller = Caller::new(self.0.clone(), request.extensions());
             let closing = request.extensions().get::<PortClosing>().cloned().unwrap_or_default().0;
             let v1::WatchRequest { target, partition, namespace, resume } = request.into_inner();
             let keys = match target {
@@ -50,7 +51,7 @@ grpc_service! {
                 None => return Err(invalid("give `key` or `prefix`").into()),
             };
             let options = CallOptions { closing, ..grpc_options(&namespace, None, 0)? };
-            let watch = self.0.call(WatchKeys { keys, partition, resume }, &options).await?;
+            let watch = caller.call(WatchKeys { keys, partition, resume }, &options).await?;
             // The first message tells the client that the watch has begun, and where to resume it.
             let first = v1::WatchResponse { resume: watch.position(), ..v1::WatchResponse::default() };
             let rest = stream::unfold(watch, |mut watch| async move {
@@ -64,50 +65,50 @@ grpc_service! {
         }
     }
 
-    |server|
+    |caller|
 
     get(ReadRequest { key, namespace, options }) -> GetResponse {
-        let reply = server.call(Get(key), &grpc_read(&namespace, options)?).await?;
+        let reply = caller.call(Get(key), &grpc_read(&namespace, options)?).await?;
         v1::GetResponse { value: reply.value.map(convert::value), place: Some(grpc_position(reply.position)) }
     }
 
     exists(ReadRequest { key, namespace, options }) -> ExistsResponse {
-        let reply = server.call(GetInfo(key), &grpc_read(&namespace, options)?).await?;
+        let reply = caller.call(GetInfo(key), &grpc_read(&namespace, options)?).await?;
         let (description, place) = (reply.value.0.map(convert::info), Some(grpc_position(reply.position)));
         v1::ExistsResponse { exists: description.is_some(), description, place }
     }
 
     put(PutRequest { key, value, expiry, condition, namespace, options }) -> WriteResponse {
         let change = Change::Put { value, expiry: convert::expiry(expiry)? };
-        write(server, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
     get_set(PutRequest { key, value, expiry, condition, namespace, options }) -> WriteResponse {
         let change = Change::GetSet { value, expiry: convert::expiry(expiry)? };
-        write(server, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
     delete(DeleteRequest { key, condition, namespace, options }) -> WriteResponse {
-        write(server, Write::delete(key), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::delete(key), condition, &grpc_write(&namespace, options)?).await?
     }
 
     increment(IncrementRequest { key, by, condition, namespace, options }) -> WriteResponse {
         let change = Change::Increment { by: by.unwrap_or(1) };
-        write(server, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
     decrement(IncrementRequest { key, by, condition, namespace, options }) -> WriteResponse {
         let change = Change::Decrement { by: by.unwrap_or(1) };
-        write(server, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
     append(AppendRequest { key, suffix, condition, namespace, options }) -> WriteResponse {
         let change = Change::Append(suffix);
-        write(server, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
     get_ttl(ReadRequest { key, namespace, options }) -> GetTtlResponse {
-        let reply = server.call(GetInfo(key), &grpc_read(&namespace, options)?).await?;
+        let reply = caller.call(GetInfo(key), &grpc_read(&namespace, options)?).await?;
         let (info, now) = reply.value;
         let ttl = info.and_then(|info| info.ttl(now));
         v1::GetTtlResponse {
@@ -119,16 +120,16 @@ grpc_service! {
 
     set_ttl(SetTtlRequest { key, expiry, condition, namespace, options }) -> WriteResponse {
         let change = convert::expire(expiry)?;
-        write(server, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
     remove_ttl(RemoveTtlRequest { key, condition, namespace, options }) -> WriteResponse {
-        write(server, Write::new(key, Change::Persist), condition, &grpc_write(&namespace, options)?).await?
+        write(caller, Write::new(key, Change::Persist), condition, &grpc_write(&namespace, options)?).await?
     }
 
     batch_get(BatchGetRequest { keys, namespace, options }) -> BatchGetResponse {
         let operations = keys.into_iter().map(BatchOperation::Get).collect();
-        let results = server.call(Batch(operations), &grpc_read_many(&namespace, options)?).await?;
+        let results = caller.call(Batch(operations), &grpc_read_many(&namespace, options)?).await?;
         let results = results.into_iter().map(|result| match result {
             Ok(BatchOutcome::Read(value)) => v1::Found { value: value.map(convert::value), failure: None },
             Ok(BatchOutcome::Written(_)) => v1::Found::default(),
@@ -140,7 +141,7 @@ grpc_service! {
     batch_write(BatchWriteRequest { writes, namespace, options }) -> BatchWriteResponse {
         let options = grpc_write(&namespace, options)?;
         let operations = convert::writes(writes)?.into_iter().map(BatchOperation::Write).collect();
-        let results = server.call(Batch(operations), &options).await?.into_iter().map(|result| match result {
+        let results = caller.call(Batch(operations), &options).await?.into_iter().map(|result| match result {
             Ok(BatchOutcome::Written(outcome)) => {
                 v1::write_result::Result::Written(convert::outcome(&outcome))
             }
@@ -157,7 +158,7 @@ grpc_service! {
         if writes.is_empty() {
             return Ok(Response::new(v1::AtomicWriteResponse::default()));
         }
-        let reply = server.call(WriteAtomic(writes), &options).await?;
+        let reply = caller.call(WriteAtomic(writes), &options).await?;
         v1::AtomicWriteResponse {
             written: reply.value.iter().map(convert::outcome).collect(),
             place: Some(grpc_position(reply.position)),
@@ -168,7 +169,7 @@ grpc_service! {
     scan(ScanRequest { prefix, limit, cursor, values, namespace, options }) -> ScanResponse {
         let options = grpc_read_many(&namespace, options)?;
         let (cursor, limit) = (cursor::decode(&cursor)?, limit.unwrap_or(PAGE_LIMIT_DEFAULT));
-        let page = server.call(ListKeys { prefix, cursor, limit, with_values: values }, &options).await?;
+        let page = caller.call(ListKeys { prefix, cursor, limit, with_values: values }, &options).await?;
         v1::ScanResponse {
             entries: page.entries.into_iter().map(convert::entry).collect(),
             next_cursor: page.cursor.as_ref().map(cursor::encode).unwrap_or_default(),
@@ -176,12 +177,12 @@ grpc_service! {
     }
 
     delete_prefix(DeletePrefixRequest { prefix, all, namespace, options }) -> DeletePrefixResponse {
-        let deleted = server.call(DeletePrefix { prefix, all }, &grpc_write(&namespace, options)?).await?;
+        let deleted = caller.call(DeletePrefix { prefix, all }, &grpc_write(&namespace, options)?).await?;
         v1::DeletePrefixResponse { deleted }
     }
 
     open_session(OpenSessionRequest { key, options }) -> OpenSessionResponse {
-        let reply = server.call(OpenSession(key), &grpc_write("", options)?).await?;
+        let reply = caller.call(OpenSession(key), &grpc_write("", options)?).await?;
         v1::OpenSessionResponse { session: reply.value, place: Some(grpc_position(reply.position)) }
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use clusterkit_core::access::Access;
 use clusterkit_core::control::{ControlState, InvalidState};
 use clusterkit_core::id::StoreId;
 use clusterkit_wire::versioned;
@@ -21,8 +22,8 @@ use super::types::{BatchOutcome, Entry, LogId, RaftNode, SnapshotMeta, StoredMem
 use crate::error::DataDirError;
 use crate::events::EventLog;
 
-/// Format version of snapshots.
-const SNAPSHOT_VERSION: u8 = 1;
+/// Format version of snapshots. Version 2 added [`Access`] at the end.
+const SNAPSHOT_VERSION: u8 = 2;
 
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Bytes>;
 
@@ -175,7 +176,12 @@ pub(super) fn snapshot_of_one(state: ControlState, last: LogId, store: StoreId, 
 
 /// Decodes a snapshot, and checks that its state is valid.
 fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
-    let record: SnapshotRecord = versioned::decode(bytes, SNAPSHOT_VERSION..=SNAPSHOT_VERSION)?;
+    let record: SnapshotRecord = match bytes {
+        [1, ..] => {
+            versioned::decode(&[bytes, &versioned::encode(1, &Access::default())[1..]].concat(), 1..=1)?
+        }
+        _ => versioned::decode(bytes, 1..=SNAPSHOT_VERSION)?,
+    };
     record.state.check()?;
     Ok(record)
 }

@@ -97,6 +97,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::fmt::Write as _;
 
+    use clusterkit_core::access::{AccessChange, Authority, Secret, Token, TokenHash, TokenPurpose, User};
     use clusterkit_core::control::{
         FirstTable, InSyncProposal, LivenessChange, MemberIndex, MemberStatus, Registration,
     };
@@ -182,6 +183,44 @@ mod tests {
             Command::AcceptLoss { partitions: BTreeMap::from([(partition, version)]) },
             Command::DismissLoss { partitions: BTreeSet::from([partition]) },
         ]
+        .into_iter()
+        .chain(
+            every_access_change()
+                .map(|change| Command::ChangeAccess { change, by: Some(TokenHash([8; 32])) }),
+        )
+        .collect()
+    }
+
+    fn every_access_change() -> [AccessChange; 11] {
+        let (name, hash, key) = (|| "a".to_owned(), TokenHash([7; 32]), || Secret(vec![9]));
+        let token = |purpose| Token { purpose, created_at: 5, expires_at: Some(6) };
+        let authority = Authority {
+            generation: 1,
+            name: name(),
+            certificate: vec![1],
+            cross_certificate: vec![2],
+            key: key(),
+            is_retired: false,
+        };
+        [
+            AccessChange::AddAuthority {
+                authority,
+                founder: Some((hash, token(TokenPurpose::User(name())), key())),
+            },
+            AccessChange::RetireAuthorities { before: 2 },
+            AccessChange::SetRole { name: name(), permissions: vec!["kv:a*:write".parse().unwrap()] },
+            AccessChange::DeleteRole { name: name() },
+            AccessChange::SetUser {
+                name: name(),
+                user: User { roles: BTreeSet::from([name()]), key: key() },
+            },
+            AccessChange::DeleteUser { name: name() },
+            AccessChange::AddToken { hash, token: token(TokenPurpose::Join) },
+            AccessChange::AddToken { hash, token: token(TokenPurpose::JoinOnce(None)) },
+            AccessChange::AddToken { hash, token: token(TokenPurpose::JoinOnce(Some(StoreId(3)))) },
+            AccessChange::RevokeToken { hash },
+            AccessChange::UseJoinToken { hash, store: StoreId(3), now: 4 },
+        ]
     }
 
     fn hex(bytes: &[u8]) -> String {
@@ -201,6 +240,9 @@ mod tests {
             writeln!(text, "{}", hex(&batch.0)).unwrap();
             text
         });
+        if std::env::var_os("BLESS").is_some() {
+            std::fs::write("src/coordinator/raft/commands.hex", &lines).unwrap();
+        }
         assert_eq!(lines, include_str!("commands.hex"));
     }
 

@@ -1,5 +1,4 @@
-//! Compatible routes under `/v1/cluster/`. Nodes also call `/v1/cluster/info` themselves, to find the node
-//! address that belongs to a public address.
+//! Compatible routes under `/v1/cluster/`.
 
 use std::collections::BTreeMap;
 

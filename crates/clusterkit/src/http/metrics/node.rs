@@ -43,6 +43,12 @@ pub(super) fn write(text: &mut MetricsText, ck: &ClusterKit) {
     let rows = [("node", ck.shared().transport().connections_shed()), ("public", public)];
     let help = "Connections that were closed or refused because there were too many.";
     text.values(COUNTER, "clusterkit_connections_shed_total", help, "port", rows);
+    let memory = &ck.shared().request_memory;
+    let help = "Memory that requests and responses of the public port hold.";
+    text.value(GAUGE, "clusterkit_request_memory_bytes", help, memory.used() as u64);
+    let help =
+        "Requests that were refused because their client had used up its share of the memory for requests.";
+    text.value(COUNTER, "clusterkit_request_memory_refusals_total", help, memory.refused_count());
 }
 
 fn write_cluster(text: &mut MetricsText, ck: &ClusterKit, topology: &Topology) {

@@ -1,15 +1,16 @@
 //! Limits the number of connections, in total and per client address.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use super::activity::Activity;
+use crate::http::ClientId;
 use crate::http::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX};
 use crate::net::{ConnectionSlots, Slot};
 
 /// The connections of a port.
-pub(super) struct Connections(Arc<ConnectionSlots<IpAddr>>);
+pub(super) struct Connections(Arc<ConnectionSlots<ClientId>>);
 
 impl Connections {
     /// `shed` counts the connections that are evicted or refused.
@@ -19,21 +20,10 @@ impl Connections {
 
     /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
     /// evicted. Returns `None` if all connections that count towards the limit are busy.
-    pub(super) fn admit(&self, address: IpAddr, activity: Activity) -> Option<Slot<IpAddr>> {
-        let address = accountable(address);
+    pub(super) fn admit(&self, address: IpAddr, activity: Activity) -> Option<Slot<ClientId>> {
+        let address = ClientId::from(address);
         let own_max = if address.is_loopback() { CONNECTIONS_MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
         self.0.admit(address, own_max, move || activity.is_idle())
-    }
-}
-
-/// Returns the address that a connection is counted for. IPv6 addresses are counted per /64 network,
-/// because one machine usually has a whole /64.
-fn accountable(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) if !address.is_loopback() => {
-            IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64))
-        }
-        other => other,
     }
 }
 

@@ -6,8 +6,9 @@ mod admission;
 mod response_body;
 
 use std::convert::Infallible;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
@@ -21,8 +22,10 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -31,17 +34,20 @@ use tower::Service;
 use self::activity::Activity;
 use self::admission::Connections;
 use self::response_body::ResponseBody;
+use super::auth::ClientConnection;
 use super::edge::outer_edge;
 use super::limits::{
     ACCEPT_PAUSE, CLOSE_TIMEOUT, HEADER_BYTES_MAX, SHUTDOWN_GRACE, STREAMS_PER_CONNECTION_MAX,
+    TLS_HANDSHAKE_TIMEOUT,
 };
 use super::request::PortClosing;
 use crate::handle::ClusterKit;
-use crate::net::{BoxFuture, Slot};
+use crate::net::{BoxFuture, Slot, is_same_machine};
+use crate::security::{TLS_FIRST_BYTE, Tls};
 
 /// Serves `router` on `listener` until `stop` is cancelled.
 ///
-/// The port accepts HTTP/1.1 and HTTP/2 without TLS, including gRPC if the router has gRPC services. Every
+/// The port accepts HTTP/1.1 and HTTP/2, with and without TLS, including gRPC if the router has gRPC services. Every
 /// response has the headers `ck-topology` and `x-request-id`. Error responses without a body get a problem
 /// document (RFC 9457). [`limits`](super::limits) lists the limits of the port.
 ///
@@ -57,8 +63,13 @@ pub fn serve(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let router = router.layer(from_fn_with_state(ck.clone(), outer_edge));
-    let port =
-        Port { router, stop: stop.clone(), abort: CancellationToken::new(), tracker: TaskTracker::new() };
+    let port = Port {
+        router,
+        tls: ck.shared().tls.clone(),
+        stop: stop.clone(),
+        abort: CancellationToken::new(),
+        tracker: TaskTracker::new(),
+    };
     let connections = Connections::new(ck.shared().counters.connections_shed.clone());
     Box::pin(async move {
         loop {
@@ -86,6 +97,8 @@ pub fn serve(
 #[derive(Clone)]
 struct Port {
     router: Router,
+    /// `None` if the node is insecure.
+    tls: Option<Arc<Tls>>,
     /// Cancelled when the port stops accepting requests.
     stop: CancellationToken,
     /// Cancelled when the grace period for running requests is over.
@@ -108,8 +121,44 @@ impl Port {
         self.tracker.spawn(port.serve(stream, peer, activity, slot));
     }
 
+    /// Performs the TLS handshake if the client begins one.
+    async fn accept(
+        &self,
+        stream: TcpStream,
+        peer: SocketAddr,
+    ) -> std::io::Result<(impl AsyncRead + AsyncWrite + Unpin + Send + use<>, ClientConnection)> {
+        let is_local = is_same_machine(stream.local_addr()?.ip(), peer.ip());
+        let client = ClientConnection { peer: Some(peer), is_local, is_tls: false, node: None };
+        let mut first = [0];
+        match &self.tls {
+            Some(tls) if stream.peek(&mut first).await? == 1 && first == [TLS_FIRST_BYTE] => {
+                let (stream, node) =
+                    timeout(TLS_HANDSHAKE_TIMEOUT, Box::pin(tls.accept_public(stream))).await??;
+                Ok((Either::Left(Box::new(stream)), ClientConnection { is_tls: true, node, ..client }))
+            }
+            _ => Ok((Either::Right(stream), client)),
+        }
+    }
+
     /// Serves one connection until it ends.
-    async fn serve(self, stream: TcpStream, peer: SocketAddr, activity: Activity, slot: Slot<IpAddr>) {
+    async fn serve(
+        self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        activity: Activity,
+        slot: Slot<super::ClientId>,
+    ) {
+        let (stream, client) = tokio::select! {
+            biased;
+            accepted = self.accept(stream, peer) => match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => return note(Err(error.into()), peer),
+            },
+            () = activity.silence() => return,
+            () = slot.evicted.cancelled() => return,
+            () = self.stop.cancelled() => return,
+        };
+        let distrusted = client.node.as_ref().map(|node| node.distrusted.clone()).unwrap_or_default();
         let heard = activity.clone();
         let io = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
             if !bytes.is_empty() {
@@ -124,7 +173,7 @@ impl Port {
             .timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
             .max_header_list_size(u32::try_from(HEADER_BYTES_MAX).unwrap_or(u32::MAX));
-        let served = service_fn(|request| self.answer(request, peer, &activity));
+        let served = service_fn(|request| self.answer(request, peer, client.clone(), &activity));
         let mut connection = pin!(builder.serve_connection(io, served));
         let end = async {
             tokio::select! {
@@ -132,6 +181,7 @@ impl Port {
                 // A request may have begun since the eviction.
                 () = slot.evicted.cancelled() => (!activity.is_idle()).then_some(SHUTDOWN_GRACE),
                 () = self.stop.cancelled() => Some(SHUTDOWN_GRACE),
+                () = distrusted.cancelled() => Some(CLOSE_TIMEOUT),
                 () = self.abort.cancelled() => None,
             }
         };
@@ -153,16 +203,19 @@ impl Port {
         &self,
         request: Request<Incoming>,
         peer: SocketAddr,
+        client: ClientConnection,
         activity: &Activity,
     ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send + use<> {
         let running = activity.begin(request.version());
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(peer));
+        request.extensions_mut().insert(client);
         request.extensions_mut().insert(PortClosing(self.stop.clone()));
         let mut router = self.router.clone();
         async move {
-            let response = router.call(request).await?;
-            Ok(response.map(|body| ResponseBody::new(body, running)))
+            let mut response = router.call(request).await?;
+            let memory = response.extensions_mut().remove();
+            Ok(response.map(|body| ResponseBody::new(body, running, memory)))
         }
     }
 }

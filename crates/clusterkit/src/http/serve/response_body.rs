@@ -8,6 +8,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 
 use super::activity::RunningRequest;
+use crate::http::RequestMemory;
 use crate::http::limits::SEND_CHUNK_BYTES;
 
 /// Passes a body to hyper in chunks. Hyper asks for the next chunk only when the client has made room for it, in the
@@ -17,6 +18,7 @@ pub(super) struct ResponseBody {
     /// Data of the last frame of `body` that hyper hasn't taken yet.
     rest: Bytes,
     request: Arc<RunningRequest>,
+    memory: Option<RequestMemory>,
 }
 
 /// Data that hyper has taken. Hyper drops the body when it has queued the last chunk, and the chunk when it has
@@ -24,6 +26,7 @@ pub(super) struct ResponseBody {
 struct Chunk {
     data: Bytes,
     _request: Arc<RunningRequest>,
+    _memory: Option<RequestMemory>,
 }
 
 impl AsRef<[u8]> for Chunk {
@@ -33,14 +36,22 @@ impl AsRef<[u8]> for Chunk {
 }
 
 impl ResponseBody {
-    pub(super) fn new(body: axum::body::Body, request: RunningRequest) -> Self {
+    pub(super) fn new(
+        body: axum::body::Body,
+        request: RunningRequest,
+        memory: Option<RequestMemory>,
+    ) -> Self {
         request.set_waits_for_client(true);
-        Self { body, rest: Bytes::new(), request: Arc::new(request) }
+        Self { body, rest: Bytes::new(), request: Arc::new(request), memory }
     }
 
     fn next_chunk(&mut self) -> Frame<Bytes> {
         let data = self.rest.split_to(self.rest.len().min(SEND_CHUNK_BYTES));
-        Frame::data(Bytes::from_owner(Chunk { data, _request: Arc::clone(&self.request) }))
+        Frame::data(Bytes::from_owner(Chunk {
+            data,
+            _request: Arc::clone(&self.request),
+            _memory: self.memory.clone(),
+        }))
     }
 }
 
@@ -96,7 +107,7 @@ mod tests {
 
     fn respond(body: impl Into<axum::body::Body>) -> (Activity, ResponseBody) {
         let activity = Activity::new();
-        let body = ResponseBody::new(body.into(), activity.begin(Version::HTTP_2));
+        let body = ResponseBody::new(body.into(), activity.begin(Version::HTTP_2), None);
         (activity, body)
     }
 

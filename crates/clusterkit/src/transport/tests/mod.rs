@@ -5,6 +5,7 @@ mod faults;
 mod refusals;
 mod strangers;
 mod tcp;
+mod tls;
 
 use std::time::Duration;
 
@@ -108,12 +109,23 @@ fn identity(node: &str) -> Identity {
 }
 
 async fn start(net: Arc<dyn Net>, listen_addr: &str, identity: Identity, limits: Limits) -> Node {
+    start_with(net, listen_addr, identity, limits, None).await
+}
+
+async fn start_with(
+    net: Arc<dyn Net>,
+    listen_addr: &str,
+    identity: Identity,
+    limits: Limits,
+    tls: Option<Arc<Tls>>,
+) -> Node {
     let (identity, identity_seen) = watch::channel(identity);
     let (gate, gate_seen) = watch::channel(false);
     let (tell, told) = mpsc::channel(4_096);
     let stop = CancellationToken::new();
     let options = Options {
         net,
+        tls,
         listen_addr: listen_addr.to_owned(),
         identity: identity_seen,
         service: Arc::new(Double { gate: gate_seen, told: tell }),

@@ -114,6 +114,7 @@ async fn address_in_use_is_an_error() {
     let a = node(&net, "a").await;
     let options = Options {
         net: Arc::new(net.host("a")),
+        tls: None,
         listen_addr: "a:7000".into(),
         identity: a.identity.subscribe(),
         service: a.transport.shared.options.service.clone(),

@@ -295,7 +295,7 @@ async fn ask_one(answer: impl Into<String>) -> Option<String> {
         let mut request = vec![0; 4_096];
         let count = connection.read(&mut request).await.unwrap();
         let request = String::from_utf8_lossy(&request[..count]).into_owned();
-        assert!(request.starts_with("GET /v1/cluster/info HTTP/1.1\r\nhost: public:8080\r\n"), "{request}");
+        assert!(request.starts_with("GET /v1/discovery HTTP/1.1\r\nhost: public:8080\r\n"), "{request}");
         connection.write_all(answer.as_bytes()).await.unwrap();
         let _ = connection.read(&mut [0; 1]).await;
     });

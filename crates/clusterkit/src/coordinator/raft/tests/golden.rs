@@ -115,15 +115,17 @@ async fn snapshot_encoding_is_stable() {
     let (worker, _) = LogWorkerHandle::on_disk(&SimDisk::new());
     let mut state = ControlState::default();
     state.apply(&forming()).expect("cluster can be formed");
-    let written = versioned::encode(1, &(Some(log_id(6)), stored(), &state));
+    let written = versioned::encode(2, &(Some(log_id(6)), stored(), &state));
+    // Version 1 lacks the five fields of an empty `Access`.
+    let first = [&[1], &written[1..written.len() - 5]].concat();
     let (views, seen) = watch::channel(Arc::new(View::default()));
     let clock = Arc::new(TokioClock::new(WallTime(0)));
     let events = Arc::new(EventLog::new(clock));
     let mut machine =
-        StateMachine::open(worker, Some(&written), views, events).expect("snapshot can be decoded");
+        StateMachine::open(worker, Some(&first), views, events).expect("snapshot can be decoded");
     assert_eq!(seen.borrow().state, state);
     let snapshot =
         machine.get_snapshot_builder().await.build_snapshot().await.expect("snapshot can be written");
     assert_eq!(snapshot.snapshot, Bytes::from(written.clone()));
-    golden::check("coordinator/raft/snapshot.hex", &[("snapshot", written)]);
+    golden::check("coordinator/raft/snapshot.hex", &[("snapshot", first), ("snapshot", written)]);
 }

@@ -1,0 +1,149 @@
+//! `clusterkit role`, `user`, `token` and `ca`.
+
+use axum::http::Method;
+use bytes::Bytes;
+use clusterkit::security::JoinToken;
+use clusterkit_api::access::{
+    CertificateAuthority, NewToken, RoleList, RolePermissions, TokenInfo, TokenKind, TokenList, UserList,
+    UserRoles,
+};
+use clusterkit_api::cluster::{Changed, Topology};
+use clusterkit_api::text::escaped;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::{EMPTY, admin, body, context, print, table};
+use crate::cli::{self, Remote, Sent};
+use crate::config::{Address, JOIN_TOKEN_VARIABLE};
+use crate::failure::{Failure, Result};
+use crate::terminal::typed;
+
+/// Maximum number of seeds in the command for a joining node.
+const SEEDS_MAX: usize = 3;
+
+pub(crate) async fn role(Sent { command, to }: Sent<cli::Role, Remote>) -> Result {
+    match command {
+        cli::Role::List => {
+            let text = |list: &RoleList| {
+                let rows = list.items.iter().map(|role| [role.name.clone(), role.permissions.join(" ")]);
+                table::columns(["ROLE", "PERMISSIONS"], rows)
+            };
+            show(&to, Method::GET, "/v1/roles", EMPTY, text).await
+        }
+        cli::Role::Set { name, allow } => {
+            let permissions =
+                RolePermissions { permissions: allow.iter().map(ToString::to_string).collect() };
+            change(&to, ("role", &name), Method::PUT, body(&permissions), "set").await
+        }
+        cli::Role::Delete { name } => change(&to, ("role", &name), Method::DELETE, EMPTY, "deleted").await,
+    }
+}
+
+pub(crate) async fn user(Sent { command, to }: Sent<cli::User, Remote>) -> Result {
+    match command {
+        cli::User::List => {
+            let text = |list: &UserList| {
+                let rows = list.items.iter().map(|user| [user.name.clone(), user.roles.join(" ")]);
+                table::columns(["USER", "ROLES"], rows)
+            };
+            show(&to, Method::GET, "/v1/users", EMPTY, text).await
+        }
+        cli::User::Set { name, role } => {
+            change(&to, ("user", &name), Method::PUT, body(&UserRoles { roles: role }), "set").await
+        }
+        cli::User::Delete { name } => change(&to, ("user", &name), Method::DELETE, EMPTY, "deleted").await,
+    }
+}
+
+pub(crate) async fn token(Sent { command, to }: Sent<cli::Token, Remote>) -> Result {
+    match command {
+        cli::Token::List => show(&to, Method::GET, "/v1/tokens", EMPTY, tokens_text).await,
+        cli::Token::Create(options) => create_token(options, &to).await,
+        cli::Token::Revoke { id } => change(&to, ("token", &id), Method::DELETE, EMPTY, "revoked").await,
+    }
+}
+
+pub(crate) async fn ca(Sent { command, to }: Sent<cli::Ca, Remote>) -> Result {
+    let text = |authority: &CertificateAuthority| authority.certificate.clone();
+    match command {
+        cli::Ca::Show => show(&to, Method::GET, "/v1/ca", EMPTY, text).await,
+        cli::Ca::Rotate { force } => {
+            let authority = admin(&to)?.rotate_authority(force).await?;
+            print(to.output(), &authority, text)?;
+            if let Some(name) = context::replace_ca(&to.endpoint, &authority.certificate)? {
+                eprintln!("context {name} has the new certificate");
+            }
+            eprintln!("give the new certificate to all clients: until then, they also trust the retired key");
+            Ok(())
+        }
+    }
+}
+
+async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
+    if options.founding {
+        let token = JoinToken::founding().map_err(Failure::Founding)?;
+        return print(to.output(), &json!({ "token": token.reveal() }), |_| token.reveal().to_owned());
+    }
+    let kind = match (options.join, options.single_use) {
+        (false, _) => TokenKind::User,
+        (true, false) => TokenKind::Join,
+        (true, true) => TokenKind::JoinOnce,
+    };
+    let request = NewToken { kind, user: options.user, ttl: options.ttl.map(|ttl| ttl.to_string()) };
+    let admin = admin(to)?;
+    let created = admin.create_token(&request).await?;
+    if kind == TokenKind::User {
+        return print(to.output(), &created, |created| created.token.clone());
+    }
+    let command = join_command(&created.token, &admin.topology().await?);
+    print(to.output(), &json!({ "token": created.token, "info": created.info, "command": command }), |_| {
+        command.clone()
+    })
+}
+
+/// Returns the shell command that starts a further node, with the same ports as an existing one.
+fn join_command(token: &str, topology: &Topology) -> String {
+    let alive: Vec<_> = topology.nodes.iter().filter(|node| node.status == "alive").take(SEEDS_MAX).collect();
+    let seeds = alive.iter().map(|node| node.node_addr.as_str()).collect::<Vec<_>>().join(",");
+    let any_host = |addr: &str| format!(":{}", Address::parse(addr).map_or(0, |addr| addr.port));
+    let mut options = vec!["--seeds".to_owned(), seeds];
+    if let Some(node) = alive.first() {
+        let (listen, public) = (any_host(&node.node_addr), any_host(&node.public_addr));
+        options.extend(["--listen".to_owned(), listen, "--http-addr".to_owned(), public]);
+    }
+    if let Some(cluster) = topology.cluster.as_ref().filter(|it| it.name != clusterkit::CLUSTER_NAME_DEFAULT)
+    {
+        options.extend(["--cluster-name".to_owned(), cluster.name.clone()]);
+    }
+    let options = typed(options.iter().map(String::as_str));
+    format!("{JOIN_TOKEN_VARIABLE}={token} clusterkit serve --node-id \"$(uname -n)\" {options}")
+}
+
+fn tokens_text(list: &TokenList) -> String {
+    let row = |token: &TokenInfo| {
+        let purpose = match token.kind {
+            TokenKind::User => format!("user {}", token.user.as_deref().unwrap_or_default()),
+            TokenKind::Join => "join".to_owned(),
+            TokenKind::JoinOnce => "join, single use".to_owned(),
+        };
+        table::row([&token.id, &purpose, &token.created_at, &table::or_dash(token.expires_at.as_ref())])
+    };
+    table::columns(["ID", "FOR", "CREATED", "EXPIRES"], list.items.iter().map(row))
+}
+
+/// Changes the role, user or token with a name. `done` describes the result.
+async fn change(to: &Remote, (noun, name): (&str, &str), method: Method, body: Bytes, done: &str) -> Result {
+    let path = format!("/v1/{noun}s/{}", escaped(name));
+    show(to, method, &path, body, |_: &Changed| format!("{noun} {name} is {done}")).await
+}
+
+async fn show<T: DeserializeOwned + Serialize>(
+    to: &Remote,
+    method: Method,
+    path: &str,
+    body: Bytes,
+    text: impl FnOnce(&T) -> String,
+) -> Result {
+    super::show(&cli::KvRemote { ns: None, remote: to.clone() }, method, path, body, text).await
+}

@@ -1,0 +1,192 @@
+//! `clusterkit context`, and which node and credentials a command uses.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clusterkit::security::JoinToken;
+use clusterkit_client::{Admin, Options};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{print, table};
+use crate::cli::{self, Endpoint, URL_DEFAULT};
+use crate::config::{CA_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE, read_secret, text_of_variable};
+use crate::failure::{Failure, Result};
+use crate::terminal;
+
+/// The file of contexts, in the user's configuration directory.
+const FILE: &str = "clusterkit/contexts.toml";
+
+#[derive(Default, Serialize, Deserialize)]
+struct Contexts {
+    current: Option<String>,
+    #[serde(default)]
+    contexts: BTreeMap<String, Context>,
+}
+
+/// How to reach a cluster.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Context {
+    url: String,
+    /// Certificates in PEM format.
+    ca: Option<String>,
+    token: Option<String>,
+}
+
+pub(crate) fn run(command: cli::Context) -> Result {
+    let mut all = Contexts::load()?;
+    let done = match command {
+        cli::Context::List(format) => {
+            let is_current = |name| all.current.as_ref() == Some(name);
+            let item = |(name, context): (_, &Context)| json!({ "name": name, "url": context.url, "current": is_current(name) });
+            let row = |(name, context): (_, &Context)| {
+                table::row([&if is_current(name) { "*" } else { "" }, name, &context.url])
+            };
+            let items: Vec<_> = all.contexts.iter().map(item).collect();
+            let text = table::columns(["CURRENT", "NAME", "URL"], all.contexts.iter().map(row));
+            return print(format.output(), &json!({ "items": items }), |_| text);
+        }
+        cli::Context::Add { name, url, ca, token_file } => {
+            let context = Context { url, ..Context::default() }
+                .with(ca.as_deref(), read_secret(token_file.as_deref(), Some(TOKEN_VARIABLE))?)?;
+            Admin::with_options(&context.url, &context.options())?;
+            all.contexts.insert(name.clone(), context);
+            let current = all.current.get_or_insert_with(|| name.clone());
+            format!("context {name} is saved; the current context is {current}")
+        }
+        cli::Context::Select { name } => {
+            all.find(&name)?;
+            format!("the current context is {}", all.current.insert(name))
+        }
+        cli::Context::Remove { name } => {
+            all.find(&name)?;
+            all.contexts.remove(&name);
+            all.current.take_if(|current| *current == name);
+            format!("context {name} is removed")
+        }
+    };
+    all.save()?;
+    Ok(terminal::print(&done)?)
+}
+
+/// Returns the URL of the node that a command asks, and the options with its credentials.
+///
+/// Credentials are never sent to another cluster by accident: a named context hides the environment, and the current
+/// context applies only without a URL.
+pub(crate) fn resolve(endpoint: &Endpoint) -> Result<(String, Options)> {
+    let variable = |name| endpoint.named_context().is_none().then_some(name);
+    let text = |name| variable(name).and_then(text_of_variable);
+    let saved = match endpoint.context_in_use()? {
+        Some(name) => Contexts::load()?.find(&name)?.clone(),
+        None => Context {
+            url: text(URL_VARIABLE).unwrap_or_else(|| URL_DEFAULT.to_owned()),
+            ..Context::default()
+        },
+    };
+    let ca = endpoint.ca.clone().or_else(|| text(CA_VARIABLE));
+    let token = read_secret(endpoint.token_file.as_deref(), variable(TOKEN_VARIABLE))?;
+    let context = saved.with(ca.as_deref().map(Path::new), token)?;
+    Ok((endpoint.url.as_ref().unwrap_or(&context.url).clone(), context.options()))
+}
+
+/// Replaces the CA of the context that a command uses, if the context has one. Returns the name of that context.
+pub(crate) fn replace_ca(endpoint: &Endpoint, certificate: &str) -> Result<Option<String>> {
+    let Some(name) = endpoint.context_in_use()? else { return Ok(None) };
+    let mut all = Contexts::load()?;
+    let Some(context) = all.contexts.get_mut(&name) else { return Ok(None) };
+    // The public port may have a certificate of another CA, which the context has to keep.
+    if !context.trusted().is_some_and(|pem| is_cluster_ca(&pem)) {
+        return Ok(None);
+    }
+    context.ca = Some(certificate.to_owned());
+    all.save().map(|()| Some(name))
+}
+
+/// Returns true if a certificate has the name that clusters give their CAs.
+fn is_cluster_ca(pem: &str) -> bool {
+    let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    STANDARD.decode(base64).is_ok_and(|der| String::from_utf8_lossy(&der).contains("ClusterKit CA "))
+}
+
+impl Endpoint {
+    /// Returns the options that reach another node of the same cluster with the same credentials.
+    pub(crate) fn at(self, url: String) -> Self {
+        Self { url: Some(url), context: self.context_in_use().ok().flatten(), ..self }
+    }
+
+    fn named_context(&self) -> Option<&String> {
+        self.context.as_ref().filter(|name| !name.is_empty())
+    }
+
+    fn context_in_use(&self) -> Result<Option<String>> {
+        match self.named_context() {
+            None if self.url.is_none() && text_of_variable(URL_VARIABLE).is_none() => {
+                Ok(Contexts::load()?.current)
+            }
+            named => Ok(named.cloned()),
+        }
+    }
+}
+
+impl Context {
+    /// Replaces the credentials by those that are given.
+    fn with(self, ca: Option<&Path>, token: Option<String>) -> Result<Self> {
+        let read = |file: &Path| fs::read_to_string(file).map_err(|source| failed("read", file, source));
+        Ok(Self { url: self.url, ca: ca.map(read).transpose()?.or(self.ca), token: token.or(self.token) })
+    }
+
+    /// Returns the certificates that nodes are verified with. A founding token contains one.
+    fn trusted(&self) -> Option<String> {
+        self.ca.clone().or_else(|| self.token.as_ref()?.parse::<JoinToken>().ok()?.authority_pem())
+    }
+
+    fn options(&self) -> Options {
+        let options = self.token.iter().fold(Options::default(), Options::bearer_token);
+        self.trusted().into_iter().fold(options, Options::ca_certificates)
+    }
+}
+
+impl Contexts {
+    fn load() -> Result<Self> {
+        let Some(file) = file() else { return Ok(Self::default()) };
+        match fs::read_to_string(&file) {
+            // The whole error would quote a line, which may have a token.
+            Ok(text) => toml::from_str(&text)
+                .map_err(|error| failed("read", &file, io::Error::other(error.message()))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(failed("read", &file, error)),
+        }
+    }
+
+    fn save(&self) -> Result {
+        let file = file().ok_or(Failure::NoHome)?;
+        let write = || {
+            let directory = file.parent().expect("the file is in a directory");
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            // Only the owner can read a temporary file.
+            let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
+            temporary.write_all(toml::to_string(self).map_err(io::Error::other)?.as_bytes())?;
+            temporary.as_file().sync_all()?;
+            temporary.persist(&file).map(drop).map_err(io::Error::from)
+        };
+        write().map_err(|source| failed("write", &file, source))
+    }
+
+    fn find(&self, name: &str) -> Result<&Context> {
+        self.contexts.get(name).ok_or_else(|| Failure::UnknownContext { name: name.to_owned() })
+    }
+}
+
+fn file() -> Option<PathBuf> {
+    let variable = |name| env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
+    Some(variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?.join(FILE))
+}
+
+fn failed(verb: &'static str, file: &Path, source: io::Error) -> Failure {
+    Failure::File { verb, file: file.to_owned(), source }
+}

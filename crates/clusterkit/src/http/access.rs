@@ -1,0 +1,278 @@
+//! Routes for roles, users, tokens and the certificate authority.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::{Extension, Json};
+use clusterkit_api::access::{
+    CertificateAuthority, CreatedToken, NewToken, Role, RoleList, RolePermissions, RotateAuthority,
+    TokenInfo, TokenKind, TokenList, UserInfo, UserList, UserRoles,
+};
+use clusterkit_api::cluster::Changed;
+use clusterkit_api::time::{parse_duration, rfc3339};
+use clusterkit_core::access::{
+    Access, AccessChange, Authority, BUILT_IN_ROLES, Permission, Token, TokenHash, TokenPurpose, User, Verb,
+};
+use clusterkit_core::replica::LogTime;
+use tokio::time::Instant;
+
+use super::limits::{JOIN_TOKEN_LIFETIME, ROTATION_TIMEOUT};
+use super::request::Body;
+use super::{Api, Endpoint, JsonResult, Problem, Requirement, code};
+use crate::net::millis;
+use crate::security::{
+    AUDIT_LOG, CertificateError, Principal, create_authority, hash_token, new_token, pem, random_secret,
+};
+
+pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
+    let endpoints = [
+        Endpoint::get("/v1/roles", roles).summary("Lists the roles.").json::<RoleList>("All roles."),
+        Endpoint::put("/v1/roles/{name}", set_role)
+            .summary("Creates a role, or replaces its permissions.")
+            .body::<RolePermissions>()
+            .json::<Changed>("The role has these permissions.")
+            .changes(&[code::INVALID_VALUE]),
+        Endpoint::delete("/v1/roles/{name}", delete_role)
+            .summary("Deletes a role that no user has.")
+            .json::<Changed>("The role is deleted.")
+            .changes(&[code::INVALID_VALUE]),
+        Endpoint::get("/v1/users", users).summary("Lists the users.").json::<UserList>("All users."),
+        Endpoint::put("/v1/users/{name}", set_user)
+            .summary("Creates a user, or replaces the roles of a user.")
+            .body::<UserRoles>()
+            .json::<Changed>("The user has these roles.")
+            .changes(&[code::INVALID_VALUE]),
+        Endpoint::delete("/v1/users/{name}", delete_user)
+            .summary("Deletes a user, and revokes the user's tokens.")
+            .json::<Changed>("The user is deleted.")
+            .changes(&[code::INVALID_VALUE]),
+        Endpoint::get("/v1/tokens", tokens)
+            .summary("Lists the tokens, without their secrets.")
+            .json::<TokenList>("All tokens that have not expired."),
+        Endpoint::post("/v1/tokens", create_token)
+            .summary("Creates a token for a user, or for nodes that join.")
+            .body::<NewToken>()
+            .json::<CreatedToken>("The token. The cluster stores only its hash, and can't show it again.")
+            .changes(&[code::INVALID_VALUE]),
+        Endpoint::delete("/v1/tokens/{name}", revoke_token)
+            .summary("Revokes the token with this id, and ends its open requests.")
+            .json::<Changed>("The token is revoked.")
+            .changes(&[code::INVALID_VALUE]),
+        Endpoint::post("/v1/ca/rotate", rotate)
+            .summary("Replaces the certificate authority, and retires earlier ones once all nodes use the new one.")
+            .body::<RotateAuthority>()
+            .json::<CertificateAuthority>("The new certificate authority.")
+            .changes(&[code::UNDER_WAY]),
+    ];
+    let authority = Endpoint::get("/v1/ca", authority)
+        .summary("Returns the certificate of the cluster's certificate authority.")
+        .json::<CertificateAuthority>("The certificate authority.")
+        .fails(&[code::NOT_FORMED, code::REFUSED])
+        .requires(Requirement::Credential);
+    let restrict = |endpoint: Endpoint<Api>| {
+        let endpoint = endpoint.path_parameter(
+            "name",
+            "Name of a role or user, or id of a token.",
+            "^[A-Za-z0-9._-]{1,64}$",
+        );
+        endpoint.fails(&[code::REFUSED]).requires(Requirement::Cluster(Verb::Admin))
+    };
+    endpoints.into_iter().map(restrict).chain([authority]).collect()
+}
+
+async fn roles(State(api): State<Api>) -> JsonResult<RoleList> {
+    let role = |name: &str, permissions: &[Permission], built_in| Role {
+        name: name.to_owned(),
+        permissions: permissions.iter().map(ToString::to_string).collect(),
+        built_in,
+    };
+    let built_in = BUILT_IN_ROLES.map(|(name, verb)| role(name, &[Permission::everywhere("*", verb)], true));
+    let access = access(&api)?;
+    let own = access.roles.iter().map(|(name, permissions)| role(name, permissions, false));
+    Ok(Json(RoleList { items: built_in.into_iter().chain(own).collect() }))
+}
+
+async fn set_role(
+    State(api): State<Api>,
+    Extension(by): Extension<Principal>,
+    Path(name): Path<String>,
+    Body(body): Body<RolePermissions>,
+) -> JsonResult<Changed> {
+    let parse = |text: &String| text.parse().map_err(|error| invalid(format!("{error}, not {text:?}")));
+    let permissions = body.permissions.iter().map(parse).collect::<Result<_, _>>()?;
+    let summary = format!("role {name:?} has the permissions {:?}", body.permissions);
+    change(&api, &by, AccessChange::SetRole { name, permissions }, &summary).await
+}
+
+async fn delete_role(
+    State(api): State<Api>,
+    Extension(by): Extension<Principal>,
+    Path(name): Path<String>,
+) -> JsonResult<Changed> {
+    let summary = format!("role {name:?} is deleted");
+    change(&api, &by, AccessChange::DeleteRole { name }, &summary).await
+}
+
+async fn users(State(api): State<Api>) -> JsonResult<UserList> {
+    let info = |(name, user): (&String, &User)| UserInfo {
+        name: name.clone(),
+        roles: user.roles.iter().cloned().collect(),
+    };
+    Ok(Json(UserList { items: access(&api)?.users.iter().map(info).collect() }))
+}
+
+async fn set_user(
+    State(api): State<Api>,
+    Extension(by): Extension<Principal>,
+    Path(name): Path<String>,
+    Body(body): Body<UserRoles>,
+) -> JsonResult<Changed> {
+    let summary = format!("user {name:?} has the roles {:?}", body.roles);
+    let user = User { roles: body.roles.into_iter().collect(), key: random_secret()? };
+    change(&api, &by, AccessChange::SetUser { name, user }, &summary).await
+}
+
+async fn delete_user(
+    State(api): State<Api>,
+    Extension(by): Extension<Principal>,
+    Path(name): Path<String>,
+) -> JsonResult<Changed> {
+    let summary = format!("user {name:?} is deleted");
+    change(&api, &by, AccessChange::DeleteUser { name }, &summary).await
+}
+
+async fn tokens(State(api): State<Api>) -> JsonResult<TokenList> {
+    let (access, now) = (access(&api)?, api.ck.shared().settings.clock.wall().0);
+    let mut valid: Vec<_> = access.tokens.iter().filter(|(_, token)| !token.is_expired(now)).collect();
+    valid.sort_by_key(|(_, token)| token.created_at);
+    Ok(Json(TokenList { items: valid.into_iter().map(|(hash, token)| token_info(hash, token)).collect() }))
+}
+
+async fn create_token(
+    State(api): State<Api>,
+    Extension(by): Extension<Principal>,
+    Body(body): Body<NewToken>,
+) -> JsonResult<CreatedToken> {
+    let purpose = match (body.kind, body.user) {
+        (TokenKind::User, Some(user)) => TokenPurpose::User(user),
+        (TokenKind::Join, None) => TokenPurpose::Join,
+        (TokenKind::JoinOnce, None) => TokenPurpose::JoinOnce(None),
+        _ => return Err(invalid("the token of a user needs `user`, and a join token has no `user`")),
+    };
+    let joins = if body.kind == TokenKind::User { None } else { Some(current_authority(&api).await?) };
+    let lifetime = match body.ttl {
+        Some(text) => {
+            let lifetime = parse_duration(&text).filter(|lifetime| !lifetime.is_zero());
+            Some(lifetime.ok_or_else(|| {
+                invalid(format!("invalid `ttl` {text:?}; use a duration as in 30m or 720h"))
+            })?)
+        }
+        None => joins.as_ref().map(|_| JOIN_TOKEN_LIFETIME),
+    };
+    let (text, created_at) = (new_token(joins.as_ref())?, api.ck.shared().settings.clock.wall().0);
+    let expires_at = lifetime.map(|lifetime| created_at.saturating_add(millis(lifetime)));
+    let (hash, token) = (hash_token(text.as_bytes()), Token { purpose, created_at, expires_at });
+    let (info, summary) =
+        (token_info(&hash, &token), format!("token {hash} is created: {:?}", token.purpose));
+    drop(change(&api, &by, AccessChange::AddToken { hash, token }, &summary).await?);
+    Ok(Json(CreatedToken { token: text, info }))
+}
+
+async fn revoke_token(
+    State(api): State<Api>,
+    Extension(by): Extension<Principal>,
+    Path(id): Path<String>,
+) -> JsonResult<Changed> {
+    let hash = access(&api)?.tokens.keys().find(|hash| hash.to_string() == id).copied();
+    let hash =
+        hash.ok_or_else(|| invalid("there is no token with this id; `clusterkit token list` shows the ids"))?;
+    change(&api, &by, AccessChange::RevokeToken { hash }, &format!("token {hash} is revoked")).await
+}
+
+fn token_info(hash: &TokenHash, token: &Token) -> TokenInfo {
+    let (kind, user) = match &token.purpose {
+        TokenPurpose::User(user) => (TokenKind::User, Some(user.clone())),
+        TokenPurpose::Join => (TokenKind::Join, None),
+        TokenPurpose::JoinOnce(_) => (TokenKind::JoinOnce, None),
+    };
+    let time = |at| rfc3339(LogTime(at));
+    TokenInfo {
+        id: hash.to_string(),
+        kind,
+        user,
+        created_at: time(token.created_at),
+        expires_at: token.expires_at.map(time),
+    }
+}
+
+async fn authority(State(api): State<Api>) -> JsonResult<CertificateAuthority> {
+    Ok(Json(describe(&current_authority(&api).await?)))
+}
+
+async fn rotate(
+    State(api): State<Api>,
+    Extension(by): Extension<Principal>,
+    Body(body): Body<RotateAuthority>,
+) -> JsonResult<CertificateAuthority> {
+    let (shared, mut authority) = (api.ck.shared(), current_authority(&api).await?);
+    // An unfinished rotation is completed, so that the request can be repeated.
+    if access(&api)?.authorities.iter().rev().skip(1).all(|earlier| earlier.is_retired) {
+        authority = create_authority(Some(&authority), shared.settings.clock.wall())?;
+        let add = AccessChange::AddAuthority { authority: authority.clone(), founder: None };
+        drop(change(&api, &by, add, &format!("{} signs certificates", authority.name)).await?);
+    }
+    let lagging =
+        shared.until_authority_is_used(authority.generation, Instant::now() + ROTATION_TIMEOUT).await;
+    if !lagging.is_empty() && !body.force {
+        let detail = "the previous CA is still trusted, because not all nodes use the new one; start or remove them and \
+                      repeat the request, or force it, after which they need a join token";
+        let reasons = lagging.iter().map(|node| format!("{node} has not confirmed the new CA"));
+        return Err(Problem::new(code::UNDER_WAY, detail).reasons(reasons));
+    }
+    let retire = AccessChange::RetireAuthorities { before: authority.generation };
+    drop(change(&api, &by, retire, &format!("the CAs before {} are retired", authority.name)).await?);
+    Ok(Json(describe(&authority)))
+}
+
+fn describe(authority: &Authority) -> CertificateAuthority {
+    CertificateAuthority { generation: authority.generation, certificate: pem(&authority.certificate) }
+}
+
+/// Returns the CA. The controller creates it a moment after the cluster has formed.
+async fn current_authority(api: &Api) -> Result<Authority, Problem> {
+    access(api)?;
+    let shared = api.ck.shared();
+    if shared.tls.as_ref().is_some_and(|tls| tls.options.node_files.is_some()) {
+        let detail = "the nodes have your own certificates, so the cluster has no CA and no join tokens";
+        return Err(Problem::new(code::REFUSED, detail));
+    }
+    let mut directories = shared.directory.subscribe();
+    let created = directories.wait_for(|directory| directory.access.authority().is_some());
+    let directory = tokio::time::timeout(ROTATION_TIMEOUT, created).await.ok().and_then(Result::ok);
+    directory.and_then(|directory| directory.access.authority().cloned()).ok_or_else(Problem::not_formed)
+}
+
+fn access(api: &Api) -> Result<Arc<Access>, Problem> {
+    let shared = api.ck.shared();
+    let insecure =
+        || Problem::new(code::REFUSED, "this node is insecure, so it has no users, tokens or certificates");
+    shared.tls.as_ref().map(|_| Arc::clone(&shared.directory().access)).ok_or_else(insecure)
+}
+
+/// Makes a change, and writes `summary` to the audit log.
+async fn change(api: &Api, by: &Principal, change: AccessChange, summary: &str) -> JsonResult<Changed> {
+    access(api)?;
+    let applied = api.ck.shared().change_access(change, by.token()).await?;
+    tracing::info!(target: AUDIT_LOG, principal = %by, change = summary, "changed");
+    Ok(Json(applied.into()))
+}
+
+fn invalid(detail: impl Into<String>) -> Problem {
+    Problem::new(code::INVALID_VALUE, detail)
+}
+
+impl From<CertificateError> for Problem {
+    fn from(error: CertificateError) -> Self {
+        Self::new(code::INTERNAL, error.to_string())
+    }
+}

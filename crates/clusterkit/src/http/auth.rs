@@ -1,0 +1,236 @@
+//! Authenticates the requests of HTTP routes and gRPC services, and ends them when their token is revoked.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request};
+use axum::http::header::{AUTHORIZATION, FORWARDED};
+use axum::http::{HeaderName, HeaderValue, Method};
+use axum::response::Response;
+use bytes::Bytes;
+use hyper::body::{Body as _, Frame};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use super::limits::{NEW_TOKEN_WAIT, REVOCATION_GRACE};
+use super::{ClientId, Problem, code, memory};
+use crate::node::Shared;
+use crate::security::{
+    Authenticated, CLUSTER_SERVICE, Denied, Kind, Principal, Verb, hash_token, log_denial,
+};
+
+/// Headers by which a proxy says that it has forwarded a request.
+const PROXY_HEADERS: [HeaderName; 3] =
+    [FORWARDED, HeaderName::from_static("x-forwarded-for"), HeaderName::from_static("x-real-ip")];
+
+/// Number of frames in the response of a gRPC call that is not a stream: the message and the trailers.
+const UNARY_FRAMES: u8 = 2;
+
+/// What a route or a gRPC service requires of the sender of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Requirement {
+    /// Nothing, not even TLS. For health probes.
+    Nothing,
+    /// Any valid credential. The handler checks the permissions of the [`Principal`] in the extensions of the request.
+    Credential,
+    /// This permission for the cluster itself.
+    Cluster(Verb),
+    /// The certificate of a node, or the permission to administer the cluster.
+    Node,
+}
+
+/// The connection on which a request has arrived. [`serve`](super::serve()) adds it to the extensions of each request.
+#[derive(Debug, Clone, Default)]
+pub struct ClientConnection {
+    pub(super) peer: Option<SocketAddr>,
+    pub(super) is_local: bool,
+    pub(super) is_tls: bool,
+    pub(super) node: Option<Authenticated>,
+}
+
+impl ClientConnection {
+    /// Returns the scheme of URLs that the client uses: `https` or `http`.
+    #[must_use]
+    pub fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
+    }
+
+    /// Returns the connection of a request. If the program serves the routes itself, it is responsible for encryption, and
+    /// only axum's `ConnectInfo` can show that a client is on this machine.
+    fn of(request: &Request) -> Self {
+        request.extensions().get().cloned().unwrap_or_else(|| {
+            let peer = request.extensions().get().map(|ConnectInfo::<SocketAddr>(peer)| *peer);
+            let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
+            Self { peer, is_local, is_tls: true, node: None }
+        })
+    }
+}
+
+impl From<Denied> for Problem {
+    fn from(denied: Denied) -> Self {
+        Self::new(code::PERMISSION_DENIED, denied.to_string())
+    }
+}
+
+/// Passes a request to `handler`, if the sender meets the requirement and has memory left. Adds the
+/// [`Principal`], the [`ClientId`] and the [`RequestMemory`](super::RequestMemory) to its extensions.
+pub(crate) async fn guard<F: Future<Output = Response>>(
+    shared: &Shared,
+    requirement: Requirement,
+    mut request: Request,
+    handler: impl FnOnce(Request) -> F,
+) -> Result<Response, Problem> {
+    if requirement == Requirement::Nothing {
+        return Ok(handler(request).await);
+    }
+    let connection = ClientConnection::of(&request);
+    let client = connection.peer.map(|peer| ClientId::from(peer.ip())).unwrap_or_default();
+    request.extensions_mut().insert(client);
+    // Nodes stream whole partitions in one request.
+    let counted = (requirement != Requirement::Node)
+        .then(|| memory::begin(&shared.request_memory, client, &mut request));
+    let counted = counted.transpose()?;
+    let finish = |response| match counted {
+        Some(counted) => memory::end(counted, response),
+        None => Ok(response),
+    };
+    let is_forwarded = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(name));
+    let token = request.headers().get(AUTHORIZATION);
+    let authenticated = authenticate(shared, &connection, token, is_forwarded).await;
+    let action = Action { method: request.method(), path: request.uri().path(), peer: connection.peer };
+    let (principal, revoked) = authenticated.inspect_err(|problem| {
+        log_denial(Principal::default(), &action, problem.code().name());
+    })?;
+    match (requirement, &principal.0) {
+        (Requirement::Node, Kind::Node(_) | Kind::Trusted)
+        | (Requirement::Credential | Requirement::Nothing, _) => {}
+        (Requirement::Node, _) => principal.authorize(CLUSTER_SERVICE, "", Verb::Admin, action)?,
+        (Requirement::Cluster(verb), _) => principal.authorize(CLUSTER_SERVICE, "", verb, action)?,
+    }
+    request.extensions_mut().insert(principal);
+    let Some(revoked) = revoked else { return finish(handler(request).await) };
+    let response = tokio::select! {
+        biased;
+        response = handler(request) => finish(response)?,
+        // Most requests end within the grace period, with a known outcome.
+        () = async { revoked.cancelled().await; sleep(REVOCATION_GRACE).await } => {
+            let detail = "the credential was revoked or lost a permission during the request, which may have taken effect";
+            return Err(Problem::new(code::OUTCOME_UNKNOWN, detail));
+        }
+    };
+    if response.body().size_hint().exact().is_some() {
+        return Ok(response);
+    }
+    Ok(response
+        .map(|body| Body::new(RevocableBody { body, revoked, frames_left: UNARY_FRAMES, waiting: None })))
+}
+
+/// Returns the sender of a request, and a token that is cancelled when its credential is no longer valid.
+async fn authenticate(
+    shared: &Shared,
+    connection: &ClientConnection,
+    header: Option<&HeaderValue>,
+    is_forwarded: bool,
+) -> Result<(Principal, Option<CancellationToken>), Problem> {
+    let Some(tls) = &shared.tls else { return Ok((Principal(Kind::Trusted), None)) };
+    if !connection.is_tls && !connection.is_local {
+        let detail =
+            "requests from other machines need TLS; use https://, with the CA of `clusterkit ca show`";
+        return Err(Problem::new(code::TLS_REQUIRED, detail));
+    }
+    let Some(header) = header else {
+        return match &connection.node {
+            Some(Authenticated { distrusted, .. }) if distrusted.is_cancelled() => Err(Problem::new(
+                code::NODE_STARTING,
+                "a CA was retired since this connection began; connect again",
+            )),
+            Some(Authenticated { node, distrusted }) => {
+                Ok((Principal(Kind::Node(node.as_str().into())), Some(distrusted.clone())))
+            }
+            None if connection.is_local && tls.options.trusts_local && !is_forwarded => {
+                Ok((Principal(Kind::Trusted), None))
+            }
+            None => Err(unauthenticated("the request has no token")),
+        };
+    };
+    let (scheme, token) = header.as_bytes().split_at_checked("bearer ".len()).unwrap_or_default();
+    if !scheme.eq_ignore_ascii_case(b"bearer ") {
+        return Err(unauthenticated("the header `authorization` has no bearer token"));
+    }
+    let hash = hash_token(token.trim_ascii());
+    let mut user = shared.directory.borrow().users.get(&hash).cloned();
+    if user.is_none() {
+        let mut directories = shared.directory.subscribe();
+        let known =
+            timeout(NEW_TOKEN_WAIT, directories.wait_for(|it| it.access.tokens.contains_key(&hash))).await;
+        user = known.ok().and_then(Result::ok).and_then(|directory| directory.users.get(&hash).cloned());
+    }
+    match user.filter(|user| user.expires_at.is_none_or(|at| shared.settings.clock.wall().0 < at)) {
+        Some(user) => Ok((Principal(Kind::User(user.clone())), Some(user.revoked.clone()))),
+        None if shared.is_registered() && shared.has_controller() => {
+            Err(unauthenticated("the token is unknown, expired or revoked"))
+        }
+        None => {
+            let detail =
+                "this node doesn't know the token, and has no contact with the controller; use another node";
+            Err(Problem::new(code::NO_CONTROLLER, detail))
+        }
+    }
+}
+
+fn unauthenticated(reason: &str) -> Problem {
+    let detail =
+        format!("{reason}; send `authorization: Bearer <token>` with a token of `clusterkit token create`");
+    Problem::new(code::UNAUTHENTICATED, detail)
+}
+
+/// A request as the audit log shows it. The query is left out, because it can have keys and values.
+struct Action<'a> {
+    method: &'a Method,
+    path: &'a str,
+    peer: Option<SocketAddr>,
+}
+
+impl fmt::Display for Action<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:.200}", self.method, self.path)?;
+        self.peer.map_or(Ok(()), |peer| write!(f, " from {peer}"))
+    }
+}
+
+/// A stream that breaks off when the credential of its request is revoked.
+struct RevocableBody {
+    body: Body,
+    revoked: CancellationToken,
+    /// Number of frames that are sent in any case, if they are ready.
+    frames_left: u8,
+    waiting: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+}
+
+impl hyper::body::Body for RevocableBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self { body, revoked, frames_left, waiting } = &mut *self;
+        if (*frames_left > 0 || !revoked.is_cancelled())
+            && let Poll::Ready(frame) = Pin::new(body).poll_frame(context)
+        {
+            *frames_left = frames_left.saturating_sub(1);
+            return Poll::Ready(frame);
+        }
+        let waiting = waiting.get_or_insert_with(|| Box::pin(revoked.clone().cancelled_owned()));
+        waiting.as_mut().poll(context).map(|()| Some(Err(axum::Error::new("the credential was revoked"))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

@@ -1,0 +1,99 @@
+//! Counts the memory of requests and responses against the node's budget.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::Method;
+use axum::response::Response;
+use hyper::body::Body as _;
+
+use super::limits::REQUEST_BASE_BYTES;
+use super::shares::{ClientId, FairShares, Share};
+use super::{Problem, code};
+
+/// The memory of one request, from its arrival until its response is sent. Handlers find it in the extensions of the
+/// request. Request bodies and responses of a known size are counted without the help of the handler.
+#[derive(Debug, Clone)]
+pub struct RequestMemory(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    share: Share,
+    is_read_only: bool,
+    is_refused: bool,
+}
+
+impl RequestMemory {
+    /// Says whether the request changes nothing, so that its response may be dropped. Default: true for `GET`.
+    pub fn set_read_only(&self, is_read_only: bool) {
+        self.state().is_read_only = is_read_only;
+    }
+
+    /// Counts a response whose size the port can't see, such as a gRPC message.
+    ///
+    /// # Errors
+    ///
+    /// The client has used up its share. Drop the response, and return the error. Never fails unless the request is
+    /// [read-only](Self::set_read_only): the response of a change is always sent.
+    pub fn add_response(&self, bytes: usize) -> Result<(), Problem> {
+        let mut state = self.state();
+        let is_forced = !state.is_read_only;
+        // Small responses are part of the base.
+        if bytes <= REQUEST_BASE_BYTES / 2 || state.share.grow(bytes, is_forced) {
+            Ok(())
+        } else {
+            Err(overloaded())
+        }
+    }
+
+    fn add_request(&self, bytes: usize) -> bool {
+        let mut state = self.state();
+        state.is_refused = state.is_refused || !state.share.grow(bytes, false);
+        !state.is_refused
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Starts to count a request. Fails if the client has used up its share of `budget`.
+pub(super) fn begin(
+    budget: &Arc<FairShares>,
+    client: ClientId,
+    request: &mut Request,
+) -> Result<RequestMemory, Problem> {
+    let share = budget.take(client, REQUEST_BASE_BYTES).ok_or_else(overloaded)?;
+    let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD);
+    let memory = RequestMemory(Arc::new(Mutex::new(State { share, is_read_only, is_refused: false })));
+    if request.body().size_hint().upper().is_none_or(|bytes| bytes > REQUEST_BASE_BYTES as u64 / 2) {
+        let (body, counter) = (std::mem::take(request.body_mut()), memory.clone());
+        let frames = futures_util::StreamExt::map(body.into_data_stream(), move |data| match data {
+            Ok(data) if !counter.add_request(data.len()) => {
+                Err(axum::Error::new("the memory budget is used up"))
+            }
+            other => other,
+        });
+        *request.body_mut() = Body::from_stream(frames);
+    }
+    request.extensions_mut().insert(memory.clone());
+    Ok(memory)
+}
+
+/// Counts the response, and keeps the memory of the request until [`serve`](super::serve()) has sent it.
+pub(super) fn end(memory: RequestMemory, mut response: Response) -> Result<Response, Problem> {
+    // The handler has seen a broken body, and has done nothing.
+    if memory.state().is_refused {
+        return Err(overloaded());
+    }
+    memory.add_response(response.body().size_hint().exact().unwrap_or_default() as usize)?;
+    response.extensions_mut().insert(memory);
+    Ok(response)
+}
+
+fn overloaded() -> Problem {
+    let detail = "this client has used up its share of the node's memory for requests; send fewer or smaller requests at \
+                  a time, and read all responses";
+    Problem::new(code::OVERLOADED, detail)
+}

@@ -1,0 +1,364 @@
+//! Keeps the certificates and tokens of this node up to date, creates the CA of a new cluster, and lets nodes join with a
+//! token.
+//!
+//! The file `access` is a copy of the last [`Access`] that the node has adopted. With it, a restarted node can connect to
+//! other nodes and authenticate clients before the control plane runs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clusterkit_core::access::{Access, AccessChange, AccessRefusal, FOUNDER, Token, TokenHash, TokenPurpose};
+use clusterkit_core::control::{Applied, Command};
+use clusterkit_core::id::NodeId;
+use clusterkit_core::topology::MembershipStage;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use super::identity::DataDir;
+use super::message::{self, Enrol, EnrolResponse, kind};
+use super::notes::StoredRecord;
+use super::shared::{CONTROLLER_TIMEOUT, Phase, Shared, node_of_store};
+use crate::coordinator::raft::RaftGroup;
+use crate::error::{BoxError, ChangeError, StartError};
+use crate::security::{
+    AUDIT_LOG, CertificateError, JoinSecret, JoinToken, RELOAD_INTERVAL, Tls, create_authority, hash_token,
+    log_denial, random_secret,
+};
+use crate::transport::{self, CallError, NotSent, Target};
+
+const LOG: &str = "clusterkit::security";
+const ACCESS_FILE: &str = "access";
+/// Pause between two attempts to enrol, to create the CA, or to find out whether all nodes use a new CA.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Timeout of a request to another node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a refusal of a join token is tolerated. The node that was asked may not know a new token yet.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time between two looks at the wall clock, which can jump.
+const WALL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The task that follows the cluster's [`Access`].
+pub(super) struct AccessTask {
+    shared: Arc<Shared>,
+    tls: Arc<Tls>,
+    file: StoredRecord<Arc<Access>>,
+    /// When the certificate of this node was issued, in milliseconds since 1970.
+    issued_at: u64,
+    /// The last problem that was logged.
+    problem: Option<String>,
+    /// True if the file lacks the adopted version.
+    unsaved: bool,
+}
+
+impl AccessTask {
+    /// Adopts what the data directory has, or else the CA of a founding token. Returns `None` if the node is insecure.
+    pub(super) fn open(shared: &Arc<Shared>, data_dir: &DataDir) -> Result<Option<Self>, StartError> {
+        let Some(tls) = shared.tls.clone() else { return Ok(None) };
+        let file = StoredRecord::<Arc<Access>>::new(&shared.settings, data_dir, ACCESS_FILE);
+        let mut access = file.load().unwrap_or_else(|error| {
+            warn!(target: LOG, %error, "taking certificates and tokens from the log of the control plane");
+            Arc::default()
+        });
+        if let Some(JoinSecret::Authority(authority)) =
+            tls.options.join_token.as_ref().map(|token| &token.secret)
+            && access.authorities.is_empty()
+        {
+            Arc::make_mut(&mut access).authorities.push(authority.clone());
+        }
+        let mut task =
+            Self { shared: Arc::clone(shared), tls, file, issued_at: 0, problem: None, unsaved: false };
+        task.adopt(access)?;
+        Ok(Some(task))
+    }
+
+    /// Gets the CA from a seed, if the node has a join token for a CA that it doesn't know.
+    pub(super) async fn enrol(&mut self, is_member: bool) -> Result<(), StartError> {
+        let Some(token) = self.tls.options.join_token.clone() else { return Ok(()) };
+        let known = self.access();
+        if known.authorities.iter().any(|authority| token.is_for(authority)) {
+            return Ok(());
+        }
+        // A member may have an outdated token in its settings, which must not keep it from starting.
+        let is_needed = known.authorities.is_empty() && !is_member;
+        let patience = if is_needed { self.shared.settings.join_timeout } else { Duration::ZERO };
+        match ask_seeds(&self.shared, &token, patience).await {
+            Ok(access) => {
+                self.file.save(Arc::clone(&access)).await?;
+                Ok(self.adopt(access)?)
+            }
+            Err(reason) if is_needed => Err(StartError::JoinToken { reason }),
+            Err(reason) => {
+                warn!(target: LOG, reason, "ignoring the join token, which no seed has accepted");
+                Ok(())
+            }
+        }
+    }
+
+    /// Follows the control plane once the node has one, renews certificates, and ends the requests of expired tokens.
+    pub(super) async fn run(mut self) {
+        let shared = Arc::clone(&self.shared);
+        let mut phase = shared.phase.subscribe();
+        let work = async {
+            loop {
+                let latest = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
+                let problem = self.update(latest.clone()).await.err().map(|error| error.to_string());
+                if let Some(error) = problem.as_ref().filter(|_| problem != self.problem) {
+                    warn!(target: LOG, error, "cannot update certificates and tokens; trying again");
+                }
+                let pause = match &problem {
+                    Some(_) => RELOAD_INTERVAL,
+                    None if latest.is_none() || self.lacks_authority() => RETRY_PAUSE,
+                    None => self.until_due(),
+                };
+                self.problem = problem;
+                tokio::select! {
+                    Some(()) = replaced(&shared, latest) => {}
+                    Ok(()) = phase.changed() => {}
+                    () = sleep(pause) => {}
+                }
+            }
+        };
+        shared.stop.run_until_cancelled(work).await;
+    }
+
+    async fn update(&mut self, latest: Option<Arc<Access>>) -> Result<(), BoxError> {
+        // If the file was lost, the log has the CA. Nothing of the log is applied until the node reaches a leader.
+        let logged = self.shared.logged_access.get().filter(|_| self.access().version == 0).cloned();
+        if let Some(access) =
+            logged.filter(|access| access.version > 0).or(latest).filter(|access| !self.is_followed(access))
+        {
+            // Adopted even if the disk fails, so that revocations take effect.
+            self.unsaved = self.file.save(Arc::clone(&access)).await.is_err();
+            self.adopt(access)?;
+        }
+        self.maintain().await?;
+        if self.unsaved {
+            self.file.save(self.access()).await?;
+            self.unsaved = false;
+        }
+        let generation = self.access().authority().map_or(0, |authority| authority.generation);
+        self.shared.authority_in_use.store(generation, Ordering::Relaxed);
+        if self.lacks_authority() && self.shared.is_active_controller() {
+            self.create_first_authority().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns true unless `access` of the control plane should replace the adopted one. The control plane of a starting
+    /// node replays older versions first.
+    fn is_followed(&self, access: &Access) -> bool {
+        let (own, is_ready) = (self.access(), matches!(*self.shared.phase.borrow(), Phase::Ready));
+        // Until the CA of a founding token is in the control plane, the nodes need it to reach each other.
+        let awaits_founding = access.authorities.is_empty() && !own.authorities.is_empty();
+        awaits_founding || *access == *own || (access.version <= own.version && !is_ready)
+    }
+
+    fn adopt(&mut self, access: Arc<Access>) -> Result<(), CertificateError> {
+        let known = self.shared.directory();
+        let renewed =
+            if access.authorities == known.access.authorities { Ok(()) } else { self.renew(&access) };
+        self.shared.directory.send_replace(Arc::new(known.succeed(access, self.now())));
+        renewed
+    }
+
+    fn renew(&mut self, access: &Access) -> Result<(), CertificateError> {
+        let settings = &self.shared.settings;
+        let addrs = [self.shared.public_addr(), self.shared.node_addr()];
+        let hosts = addrs.iter().chain(&settings.allowed_hosts).map(|addr| crate::net::host_of(addr));
+        let hosts: BTreeSet<_> = hosts.chain([&settings.node, "localhost", "127.0.0.1", "::1"]).collect();
+        self.issued_at = 0;
+        self.tls.renew(&access.authorities, hosts.into_iter().map(str::to_owned).collect())?;
+        self.issued_at = self.now();
+        Ok(())
+    }
+
+    /// Does what depends on the time and on the operator's files.
+    async fn maintain(&mut self) -> Result<(), BoxError> {
+        let (directory, now) = (self.shared.directory(), self.now());
+        if directory.next_expiry().is_some_and(|expires_at| expires_at <= now) {
+            self.adopt(Arc::clone(&directory.access))?;
+        }
+        // The clock may also have been set back.
+        if !(self.issued_at..self.renewal_at()).contains(&now) {
+            self.renew(&directory.access)?;
+        }
+        if self.has_files() {
+            let tls = Arc::clone(&self.tls);
+            if self.shared.settings.io.run(1, move || tls.reload()).await? {
+                info!(target: LOG, "loaded the changed certificate files");
+            }
+        }
+        Ok(())
+    }
+
+    fn until_due(&self) -> Duration {
+        let due = self.shared.directory().next_expiry().unwrap_or(u64::MAX).min(self.renewal_at());
+        let pause_max = if self.has_files() { RELOAD_INTERVAL } else { WALL_CHECK_INTERVAL };
+        Duration::from_millis(due.saturating_sub(self.now())).min(pause_max)
+    }
+
+    fn renewal_at(&self) -> u64 {
+        self.issued_at.saturating_add(crate::net::millis(self.tls.options.certificate_lifetime / 3))
+    }
+
+    fn has_files(&self) -> bool {
+        self.tls.options.node_files.is_some() || self.tls.options.public_files.is_some()
+    }
+
+    /// Returns true if the cluster has formed and needs a CA.
+    fn lacks_authority(&self) -> bool {
+        let lacks = |raft: &RaftGroup| {
+            let state = &raft.view().state;
+            state.topology.cluster.is_some() && state.access.authorities.is_empty()
+        };
+        self.tls.options.node_files.is_none() && self.shared.raft.get().is_some_and(lacks)
+    }
+
+    async fn create_first_authority(&self) -> Result<(), BoxError> {
+        let (authority, founder) = match &self.tls.options.join_token {
+            Some(token @ JoinToken { secret: JoinSecret::Authority(authority), .. }) => {
+                let purpose = TokenPurpose::User(FOUNDER.to_owned());
+                let record = Token { purpose, created_at: self.now(), expires_at: None };
+                (authority.clone(), Some((hash_token(token.reveal().as_bytes()), record, random_secret()?)))
+            }
+            _ => (create_authority(None, self.shared.settings.clock.wall())?, None),
+        };
+        let change = AccessChange::AddAuthority { authority, founder };
+        self.shared.change(Command::ChangeAccess { change, by: None }).await?;
+        Ok(())
+    }
+
+    fn access(&self) -> Arc<Access> {
+        Arc::clone(&self.shared.directory().access)
+    }
+
+    fn now(&self) -> u64 {
+        self.shared.settings.clock.wall().0
+    }
+}
+
+/// Waits until the control plane has another [`Access`] than `known`. Returns `None` if the control plane doesn't run.
+async fn replaced(shared: &Shared, known: Option<Arc<Access>>) -> Option<()> {
+    let (mut views, known) = (shared.raft.get()?.views.clone(), known?);
+    views.wait_for(|view| !Arc::ptr_eq(&view.state.access, &known)).await.ok().map(drop)
+}
+
+/// Sends the join token to the seeds in turn, until one accepts it. Returns what each seed has answered otherwise.
+async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Result<Arc<Access>, String> {
+    let JoinSecret::Pin(pin) = token.secret else { return Err("the CA has been rotated".to_owned()) };
+    let request = Enrol { token: token.reveal().to_owned(), node: shared.node.clone(), store: shared.store };
+    let (request, mut deadline) = (message::encode(&request), Instant::now() + patience);
+    let ask = async |addr: &str| shared.transport().enrol(addr, pin, request.clone(), REQUEST_TIMEOUT).await;
+    let mut logged = Vec::new();
+    loop {
+        let mut problems = Vec::new();
+        for seed in &shared.settings.seeds {
+            let mut response = ask(seed).await;
+            if let Err(CallError::NotSent { reason: NotSent::NotClusterKit }) = response
+                && let Some(addr) =
+                    transport::fetch_node_addr(&*shared.settings.net, seed, REQUEST_TIMEOUT).await
+            {
+                response = ask(&addr).await;
+            }
+            let response = response.map(|body| message::decode(&body));
+            if let Ok(Ok(EnrolResponse::Refused)) | Err(CallError::NotSent { reason: NotSent::Tls(_) }) =
+                response
+            {
+                deadline = deadline.min(Instant::now() + REFUSAL_TIMEOUT);
+            }
+            let problem = match response {
+                Ok(Ok(EnrolResponse::Accepted(access))) => return Ok(access),
+                Ok(Ok(EnrolResponse::Refused)) => AccessRefusal::JoinToken.to_string(),
+                Ok(_) => "the node has no controller".to_owned(),
+                Err(error) => crate::error::reason_of(&error),
+            };
+            problems.push(format!("{seed}: {problem}"));
+        }
+        if problems.is_empty() {
+            return Err("there are no seeds; add the address of a member".to_owned());
+        }
+        if Instant::now() >= deadline {
+            return Err(problems.join("; "));
+        }
+        if problems != logged {
+            warn!(target: LOG, problems = problems.join("; "), "no seed has accepted the join token yet");
+            logged = problems;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+impl Shared {
+    /// Answers a node that presents a join token.
+    pub(super) async fn enrol(&self, Enrol { token, node, store }: Enrol) -> EnrolResponse {
+        let (hash, now) = (hash_token(token.as_bytes()), self.settings.clock.wall().0);
+        let principal = format!("node {node} (token {hash})");
+        // Checked here first, so that strangers can't write to the log.
+        let mut checked = self.directory().access.check_join_token(&hash, store, now);
+        // Any user can read the store of a member, and could present it with a token that the member has used up.
+        let is_used = |token: &Token| matches!(token.purpose, TokenPurpose::JoinOnce(Some(_)));
+        if self.directory().access.tokens.get(&hash).is_some_and(is_used)
+            && node_of_store(&self.topology(), store).is_some()
+        {
+            checked = Err(AccessRefusal::JoinToken);
+        }
+        let used = match checked {
+            Ok(()) => self.change_access(AccessChange::UseJoinToken { hash, store, now }, None).await,
+            Err(refusal) => Err(ChangeError::Rejected(refusal.into())),
+        };
+        match used {
+            Ok(_) => {
+                info!(target: AUDIT_LOG, principal, action = "join", "allowed");
+                EnrolResponse::Accepted(Arc::clone(&self.directory().access))
+            }
+            Err(ChangeError::Rejected(reason)) => {
+                log_denial(principal, "join", reason);
+                EnrolResponse::Refused
+            }
+            Err(_) => EnrolResponse::TryAgain,
+        }
+    }
+
+    /// Requests a change, and waits a moment until this node has adopted it.
+    pub(crate) async fn change_access(
+        &self,
+        change: AccessChange,
+        by: Option<TokenHash>,
+    ) -> Result<Applied, ChangeError> {
+        let applied = self.change(Command::ChangeAccess { change: change.clone(), by }).await?;
+        let mut directories = self.directory.subscribe();
+        // Applied a second time, every change does nothing or is refused.
+        let is_adopted = |access: &Access| access.clone().apply(&change) != Ok(true);
+        drop(timeout(CONTROLLER_TIMEOUT, directories.wait_for(|it| is_adopted(&it.access))).await);
+        Ok(applied)
+    }
+
+    /// Waits until all members use the CA of this generation, at most until `deadline`. Returns the members that don't.
+    #[cfg_attr(
+        not(feature = "http"),
+        allow(dead_code, reason = "rotations are requested at the public port")
+    )]
+    pub(crate) async fn until_authority_is_used(&self, generation: u64, deadline: Instant) -> Vec<NodeId> {
+        let topology = self.topology();
+        let members = topology.nodes.values().filter(|node| node.stage != MembershipStage::Left);
+        let lags = members.map(async |node| {
+            loop {
+                let patience = deadline.saturating_duration_since(Instant::now());
+                let used =
+                    self.ask::<u64>(&Target::from(&**node), kind::AUTHORITY, Bytes::new(), patience).await;
+                if used.is_ok_and(|used| used >= generation) {
+                    return None;
+                }
+                if Instant::now() + RETRY_PAUSE >= deadline {
+                    return Some(node.id.clone());
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+        });
+        join_all(lags).await.into_iter().flatten().collect()
+    }
+}

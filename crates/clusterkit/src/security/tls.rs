@@ -1,0 +1,338 @@
+//! The TLS settings of a node, which change while it runs, and the handshakes that use them.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+
+use clusterkit_core::access::Authority;
+use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::time_provider::TimeProvider;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, CommonState, ConfigBuilder, RootCertStore, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_util::sync::CancellationToken;
+
+use super::certificates::{CertificateError, Credentials, Subject, issue, node_uri_prefix};
+use super::verifier::{KeyPin, NodeVerifier, Trust, node_of};
+use super::{CertificateFiles, Security};
+use crate::net::{Clock, Connection};
+
+/// First byte that a TLS client sends: the type of a handshake record (RFC 8446, 5.1).
+pub(crate) const TLS_FIRST_BYTE: u8 = 0x16;
+/// The server name that nodes ask for. On the public port, it selects the settings for nodes.
+const NODE_SERVER_NAME: &str = "node.clusterkit.invalid";
+
+const NO_CERTIFICATE: &str =
+    "this node has no certificate; start it with a token of `clusterkit token create --join`";
+
+type Result<T, E = CertificateError> = std::result::Result<T, E>;
+
+/// The certificates of a node and the CAs that it trusts.
+#[derive(Debug)]
+pub(crate) struct Tls {
+    pub(crate) options: Security,
+    node: String,
+    uri_prefix: String,
+    provider: Arc<CryptoProvider>,
+    time: Arc<NodeTime>,
+    current: Mutex<Current>,
+}
+
+#[derive(Debug, Default)]
+struct Current {
+    node: Option<Arc<NodeConfig>>,
+    public: Option<Arc<ServerConfig>>,
+    /// Content of the operator's files when they were last used.
+    files: Vec<Vec<u8>>,
+}
+
+/// Settings for connections between nodes.
+#[derive(Debug)]
+struct NodeConfig {
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+    roots: Vec<CertificateDer<'static>>,
+    /// Cancelled when one of `roots` is no longer trusted.
+    distrusted: CancellationToken,
+}
+
+/// Proof that the other end of a connection is a node of this cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Authenticated {
+    /// The node id in its certificate.
+    pub(crate) node: String,
+    /// Cancelled when a CA is retired. The connection must then be closed, because that CA may have signed the certificate.
+    pub(crate) distrusted: CancellationToken,
+}
+
+impl Tls {
+    /// Fails if the operator's certificates can't be used.
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; ARCHITECTURE.md says why it is used"
+    )]
+    pub(crate) fn new(
+        options: Security,
+        cluster_name: &str,
+        node: &str,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self> {
+        let tls = Self {
+            options,
+            node: node.to_owned(),
+            uri_prefix: node_uri_prefix(cluster_name),
+            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            time: Arc::new(NodeTime(clock)),
+            current: Mutex::default(),
+        };
+        tls.reload()?;
+        Ok(tls)
+    }
+
+    /// Returns true if a connection needs neither TLS nor credentials.
+    pub(crate) fn trusts(&self, connection: &Connection) -> bool {
+        self.options.trusts_local && connection.is_local()
+    }
+
+    /// Issues a new certificate for this node, and trusts the `authorities` that aren't retired. `hosts` are the names and
+    /// addresses of the node. Does nothing if the node has the operator's certificate.
+    pub(crate) fn renew(&self, authorities: &[Authority], hosts: Vec<String>) -> Result<()> {
+        if self.options.node_files.is_some() || authorities.is_empty() {
+            return Ok(());
+        }
+        let subject = Subject { node: self.node.clone(), uri: self.uri(), hosts };
+        let credentials =
+            issue(authorities, &subject, self.time.0.wall(), self.options.certificate_lifetime)?;
+        let trusted = authorities.iter().filter(|authority| !authority.is_retired);
+        self.use_for_node(
+            credentials,
+            trusted.map(|authority| authority.certificate.clone().into()).collect(),
+        )
+    }
+
+    /// Reads the operator's certificates again. Returns true if they have changed. Blocks.
+    pub(crate) fn reload(&self) -> Result<bool> {
+        let Security { node_files, public_files, .. } = &self.options;
+        let pairs = node_files.iter().map(|(files, _)| files).chain(public_files);
+        let paths = pairs.flat_map(|files| [&files.certificate, &files.key]);
+        let paths = paths.chain(node_files.iter().map(|(_, authorities)| authorities));
+        let contents = paths.map(|path| read(path)).collect::<Result<Vec<_>>>()?;
+        if contents == self.current().files {
+            return Ok(false);
+        }
+        if let Some((files, authorities)) = node_files {
+            let credentials = read_credentials(files)?;
+            if node_of(&credentials.chain[0], &self.uri_prefix).as_ref() != Some(&self.node) {
+                return Err(CertificateError::Role { file: files.certificate.clone(), uri: self.uri() });
+            }
+            self.use_for_node(credentials, read_certificates(authorities)?)?;
+        }
+        if let Some(files) = public_files {
+            self.use_for_public(read_credentials(files)?)?;
+        }
+        self.current().files = contents;
+        Ok(true)
+    }
+
+    /// Performs the handshake on a connection to another node.
+    pub(crate) async fn connect(&self, connection: Connection) -> io::Result<(Connection, Authenticated)> {
+        let config = self.node_config()?;
+        let addrs = connection.addrs();
+        let stream =
+            TlsConnector::from(Arc::clone(&config.client)).connect(server_name(), connection).await?;
+        let authenticated =
+            self.authenticate(stream.get_ref().1, &config)?.ok_or(io::ErrorKind::InvalidData)?;
+        Ok((encrypted(stream, addrs), authenticated))
+    }
+
+    /// Performs the handshake without a certificate, with a node of the CA whose key has the hash `pin`.
+    pub(crate) async fn connect_pinned(&self, connection: Connection, pin: KeyPin) -> io::Result<Connection> {
+        // The CA is that of one cluster. If the cluster has another name, the later error says so.
+        let config = self.client_builder(Trust::Pinned(pin), String::new()).map_err(io::Error::other)?;
+        let (connector, addrs) =
+            (TlsConnector::from(Arc::new(config.with_no_client_auth())), connection.addrs());
+        Ok(encrypted(connector.connect(server_name(), connection).await?, addrs))
+    }
+
+    /// Performs the handshake on an incoming connection to the node port. A node that wants to join has no certificate.
+    pub(crate) async fn accept(
+        &self,
+        connection: Connection,
+    ) -> io::Result<(Connection, Option<Authenticated>)> {
+        let (config, addrs) = (self.node_config()?, connection.addrs());
+        let stream = TlsAcceptor::from(Arc::clone(&config.server)).accept(connection).await?;
+        let authenticated = self.authenticate(stream.get_ref().1, &config)?;
+        Ok((encrypted(stream, addrs), authenticated))
+    }
+
+    /// Performs the handshake on an incoming connection to the public port. Only nodes are asked for a certificate, because
+    /// browsers would ask their users for one.
+    #[cfg(feature = "http")]
+    pub(crate) async fn accept_public<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> io::Result<(tokio_rustls::server::TlsStream<S>, Option<Authenticated>)> {
+        let start =
+            tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        if start.client_hello().server_name() != Some(NODE_SERVER_NAME) {
+            let config = self.current().public.clone().ok_or_else(no_certificate)?;
+            return Ok((start.into_stream(config).await?, None));
+        }
+        let config = self.node_config()?;
+        let stream = start.into_stream(Arc::clone(&config.server)).await?;
+        let authenticated = self.authenticate(stream.get_ref().1, &config)?;
+        Ok((stream, authenticated))
+    }
+
+    /// Returns the node in the verified certificate of the other end, or `None` if there is no certificate.
+    fn authenticate(&self, session: &CommonState, config: &NodeConfig) -> io::Result<Option<Authenticated>> {
+        let Some([certificate, ..]) = session.peer_certificates() else { return Ok(None) };
+        let node = node_of(certificate, &self.uri_prefix).ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidData, "the certificate names no node of this cluster")
+        })?;
+        Ok(Some(Authenticated { node, distrusted: config.distrusted.clone() }))
+    }
+
+    fn use_for_node(&self, credentials: Credentials, roots: Vec<CertificateDer<'static>>) -> Result<()> {
+        let mut store = RootCertStore::empty();
+        roots.iter().try_for_each(|root| store.add(root.clone()))?;
+        let store = Arc::new(store);
+        let (chain, key) = (&credentials.chain, &credentials.key);
+        let client = self.client_builder(Trust::Roots(Arc::clone(&store)), self.uri_prefix.clone())?;
+        let mut client = client.with_client_auth_cert(chain.clone(), key.clone_key())?;
+        // A resumed session would skip the check of the certificate.
+        client.resumption = Resumption::disabled();
+        let verifier = WebPkiClientVerifier::builder_with_provider(store, Arc::clone(&self.provider));
+        let verifier = verifier.allow_unauthenticated().build();
+        let verifier = verifier.map_err(|error| rustls::Error::General(error.to_string()))?;
+        let server = ServerConfig::builder_with_details(Arc::clone(&self.provider), self.time.clone());
+        let server = server.with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(verifier);
+        let mut server = server.with_single_cert(chain.clone(), key.clone_key())?;
+        server.send_tls13_tickets = 0;
+        if self.options.public_files.is_none() {
+            self.use_for_public(credentials)?;
+        }
+        let mut current = self.current();
+        let distrusted = match current.node.take() {
+            Some(old) if old.roots.iter().all(|root| roots.contains(root)) => old.distrusted.clone(),
+            old => {
+                old.inspect(|old| old.distrusted.cancel());
+                CancellationToken::new()
+            }
+        };
+        let (client, server) = (Arc::new(client), Arc::new(server));
+        current.node = Some(Arc::new(NodeConfig { client, server, roots, distrusted }));
+        Ok(())
+    }
+
+    fn use_for_public(&self, Credentials { chain, key }: Credentials) -> Result<()> {
+        let server = ServerConfig::builder_with_details(Arc::clone(&self.provider), self.time.clone());
+        let server = server.with_safe_default_protocol_versions()?.with_no_client_auth();
+        let mut server = server.with_single_cert(chain, key)?;
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        self.current().public = Some(Arc::new(server));
+        Ok(())
+    }
+
+    fn client_builder(
+        &self,
+        trust: Trust,
+        uri_prefix: String,
+    ) -> Result<ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>> {
+        let algorithms = self.provider.signature_verification_algorithms;
+        let builder = ClientConfig::builder_with_details(Arc::clone(&self.provider), self.time.clone());
+        let builder = builder.with_protocol_versions(&[&TLS13])?.dangerous();
+        Ok(builder.with_custom_certificate_verifier(Arc::new(NodeVerifier { trust, uri_prefix, algorithms })))
+    }
+
+    fn uri(&self) -> String {
+        format!("{}{}", self.uri_prefix, self.node)
+    }
+
+    fn node_config(&self) -> io::Result<Arc<NodeConfig>> {
+        self.current().node.clone().ok_or_else(no_certificate)
+    }
+
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn no_certificate() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, NO_CERTIFICATE)
+}
+
+fn server_name() -> ServerName<'static> {
+    ServerName::try_from(NODE_SERVER_NAME).expect("a valid host name")
+}
+
+fn encrypted(
+    stream: impl AsyncRead + AsyncWrite + Send + Sync + 'static,
+    (local, peer): (String, String),
+) -> Connection {
+    let (reader, writer) = tokio::io::split(stream);
+    Connection::new(Box::new(reader), Box::new(writer), local, peer)
+}
+
+fn read(file: &Path) -> Result<Vec<u8>> {
+    fs::read(file).map_err(|source| CertificateError::File { file: file.to_owned(), source })
+}
+
+/// Returns at least one certificate.
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let certificates: Option<Vec<_>> = CertificateDer::pem_slice_iter(&read(file)?).map(Result::ok).collect();
+    let missing = || CertificateError::Pem { file: file.to_owned(), what: "certificate" };
+    certificates.filter(|certificates| !certificates.is_empty()).ok_or_else(missing)
+}
+
+fn read_credentials(files: &CertificateFiles) -> Result<Credentials> {
+    let missing = |_| CertificateError::Pem { file: files.key.clone(), what: "private key" };
+    let key = PrivateKeyDer::from_pem_slice(&read(&files.key)?).map_err(missing)?;
+    Ok(Credentials { chain: read_certificates(&files.certificate)?, key })
+}
+
+/// Checks the validity of certificates by the clock of the node.
+#[derive(Debug)]
+struct NodeTime(Arc<dyn Clock>);
+
+impl TimeProvider for NodeTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0.wall().0)))
+    }
+}
+
+/// A network whose outgoing connections are authenticated as those of a node, for requests to the public ports of other
+/// nodes.
+#[cfg(any(feature = "http-client", feature = "grpc"))]
+#[derive(Debug)]
+pub(crate) struct NodeNet {
+    pub(crate) net: Arc<dyn crate::net::Net>,
+    pub(crate) tls: Arc<Tls>,
+}
+
+#[cfg(any(feature = "http-client", feature = "grpc"))]
+impl crate::net::Net for NodeNet {
+    fn listen<'a>(
+        &'a self,
+        addr: &'a str,
+    ) -> crate::net::BoxFuture<'a, io::Result<Box<dyn crate::net::Listener>>> {
+        self.net.listen(addr)
+    }
+
+    fn connect<'a>(&'a self, addr: &'a str) -> crate::net::BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(async move {
+            let connection = self.net.connect(addr).await?;
+            if self.tls.trusts(&connection) {
+                Ok(connection)
+            } else {
+                Ok(self.tls.connect(connection).await?.0)
+            }
+        })
+    }
+}

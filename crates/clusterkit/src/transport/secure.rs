@@ -1,0 +1,162 @@
+//! TLS below the handshake of a connection, and the enrolment of nodes that have no certificate yet.
+//!
+//! The node port accepts TLS and plain connections, and tells them apart by their first byte. A secure node serves plain
+//! connections only from its own machine.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clusterkit_wire::frame::{MessageType, kind};
+use clusterkit_wire::limits::{FRAME_BYTES_MAX_CONTROL, HELLO_BYTES_MAX};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::handshake::DialError;
+use super::link::ConnectionError;
+use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
+use super::{CallError, CallResult, Shared};
+use crate::net::Connection;
+use crate::security::{Authenticated, TLS_FIRST_BYTE};
+
+/// What is known about the other end of a connection before its hello.
+#[derive(Debug)]
+pub(super) enum PeerTrust {
+    /// It runs on this machine, or this node is insecure.
+    Trusted,
+    /// It has the certificate of a node.
+    Certified(Authenticated),
+    /// It uses TLS without a certificate, and may only present a join token.
+    Enrolling,
+    /// It uses no TLS, although it must.
+    Untrusted,
+}
+
+/// Performs the TLS handshake if the other end begins one.
+pub(super) async fn accept(
+    shared: &Shared,
+    mut connection: Connection,
+    evicted: &CancellationToken,
+) -> Result<(Connection, PeerTrust), ConnectionError> {
+    let Some(tls) = &shared.options.tls else { return Ok((connection, PeerTrust::Trusted)) };
+    let first = evicted.run_until_cancelled(connection.peek()).await.transpose().map_err(ReadError::Io)?;
+    // A node that is about to begin TLS would take a plain refusal for the response of another program.
+    if first.is_none() && !tls.trusts(&connection) {
+        return Err(ReadError::Silent.into());
+    }
+    if first != Some(TLS_FIRST_BYTE) {
+        let trust = if tls.trusts(&connection) { PeerTrust::Trusted } else { PeerTrust::Untrusted };
+        return Ok((connection, trust));
+    }
+    let accepted = evicted.run_until_cancelled(tls.accept(connection)).await.ok_or(ReadError::Silent)?;
+    let (connection, authenticated) =
+        accepted.inspect_err(|error| warn_of_other_authority(shared, error)).map_err(ReadError::Io)?;
+    Ok((connection, authenticated.map_or(PeerTrust::Enrolling, PeerTrust::Certified)))
+}
+
+/// Warns once that a node of another CA connects. The members of a cluster do so if this node has lost its disk and formed a
+/// new cluster. They can't prove that, so this node continues.
+fn warn_of_other_authority(shared: &Shared, error: &io::Error) {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    if matches!(cause, Some(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA))) {
+        shared.other_authority_warning.call_once(|| {
+            tracing::warn!(
+                target: "clusterkit::security",
+                "a node of another cluster is looking for a member at this address; if this node has lost its data \
+                 directory, stop it, and start it with an empty one, the seeds of that cluster and a join token"
+            );
+        });
+    }
+}
+
+/// Converts the error of a connection that should have used TLS.
+///
+/// A reset usually proves that a process has died. But a node also resets a connection that it can't authenticate or
+/// has no room for, and can't send a refusal before the TLS handshake. So only a second connection that fails counts.
+pub(super) async fn explain(shared: &Shared, addr: &str, error: DialError) -> DialError {
+    let DialError::Io(cause) = &error else { return error };
+    if cause.kind() == io::ErrorKind::InvalidData {
+        return classify(error);
+    }
+    let closed =
+        "the TLS handshake was broken off; the node may be busy, have no certificate yet, or be insecure";
+    match shared.options.net.connect(addr).await {
+        Ok(_) => DialError::Tls(Arc::new(io::Error::other(closed))),
+        Err(error) => error.into(),
+    }
+}
+
+/// Tells failures of TLS from those of the network.
+fn classify(error: DialError) -> DialError {
+    let DialError::Io(cause) = error else { return error };
+    match cause.get_ref().and_then(|cause| cause.downcast_ref()) {
+        // The other end has answered with something other than TLS.
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            DialError::NotClusterKit
+        }
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+            let text = "its certificate is of another CA; check the seeds, or use a new join token";
+            DialError::Tls(Arc::new(io::Error::other(text)))
+        }
+        Some(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA)) => {
+            let text = "the CA of this node's certificate is retired; start this node with a new join token";
+            DialError::Tls(Arc::new(io::Error::other(text)))
+        }
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidForName)) => {
+            let text = "its certificate names no node of this cluster; check the cluster name";
+            DialError::Tls(Arc::new(io::Error::other(text)))
+        }
+        _ if cause.kind() == io::ErrorKind::InvalidData => DialError::Tls(cause),
+        _ => DialError::Io(cause),
+    }
+}
+
+/// Sends a join token to the node at `addr`, if its certificate is of the CA with the key `pin`.
+pub(super) async fn enrol(
+    shared: &Shared,
+    addr: &str,
+    pin: [u8; 32],
+    body: Bytes,
+    patience: Duration,
+) -> CallResult {
+    let exchange = async {
+        let tls = shared.options.tls.as_ref().ok_or(DialError::NotClusterKit)?;
+        let connection = tls.connect_pinned(shared.options.net.connect(addr).await?, pin).await?;
+        let (read_half, write_half) = connection.into_halves();
+        let mut writer = FrameWriter::new(write_half, HELLO_BYTES_MAX);
+        writer.preface().await?;
+        writer.send(&own_frame(kind::ENROL, None, body.into())).await?;
+        let mut reader = FrameReader::new(read_half, FRAME_BYTES_MAX_CONTROL);
+        reader.preface(patience).await?;
+        Ok::<_, DialError>(reader.next(patience).await?.body)
+    };
+    timeout(patience, exchange)
+        .await
+        .unwrap_or(Err(DialError::TimedOut))
+        .map_err(classify)
+        .map_err(CallError::from)
+}
+
+/// Answers the only request of a node without a certificate.
+pub(super) async fn answer_enrolment(
+    shared: &Shared,
+    connection: Connection,
+    patience: Duration,
+) -> Result<(), ConnectionError> {
+    let (read_half, write_half) = connection.into_halves();
+    let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
+    reader.preface(patience).await?;
+    let request = reader.next(patience).await?;
+    if (request.kind, request.exchange) != (kind::ENROL, MessageType::OneWay) {
+        return Err(ConnectionError::Unexpected { kind: request.kind });
+    }
+    let response = shared.options.service.enrol(request.body).await;
+    let mut writer = FrameWriter::new(write_half, FRAME_BYTES_MAX_CONTROL);
+    let sent = async {
+        writer.preface().await?;
+        writer.send(&own_frame(kind::ENROL, None, response.into())).await?;
+        writer.shutdown().await
+    };
+    Ok(sent.await.map_err(ReadError::Io)?)
+}

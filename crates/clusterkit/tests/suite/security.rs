@@ -1,0 +1,203 @@
+//! Certificates, join tokens and the rotation of the CA, on a simulated network.
+
+#![allow(clippy::unwrap_used, reason = "a failed step of the setup fails the test")]
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{Request, StatusCode};
+use clusterkit::security::{CertificateFiles, JoinToken, Security};
+use clusterkit::testing::Cluster;
+use clusterkit::{Builder, StartError};
+use http_body_util::BodyExt as _;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tower::ServiceExt as _;
+
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(9);
+
+fn secure(builder: Builder, token: Option<&JoinToken>) -> Builder {
+    let security = Security::default().certificate_lifetime(CERTIFICATE_LIFETIME);
+    let security = token.cloned().into_iter().fold(security, Security::join_token);
+    builder.partitions(2).join_timeout(Duration::from_secs(5)).security(security)
+}
+
+/// A cluster of three nodes, and its founding token.
+struct Secure(Cluster, JoinToken);
+
+impl Secure {
+    async fn found() -> Self {
+        let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
+        cluster.launch(1..=3, |builder| secure(builder, Some(&founding)).expect(3)).await;
+        cluster
+            .until(1, "healthy", |topology| topology.nodes.len() == 3 && topology.health(true).is_healthy())
+            .await;
+        Self(cluster, founding)
+    }
+
+    /// Starts a node, and waits until it is a member.
+    async fn start(&mut self, number: u32, token: Option<&JoinToken>) -> Result<(), StartError> {
+        self.0.launch([number], |builder| secure(builder, token)).await;
+        self.0.ready(number).await
+    }
+
+    async fn check_refused(&mut self, number: u32, token: Option<&JoinToken>, expect: &str) {
+        let error = self.start(number, token).await.unwrap_err().to_string();
+        assert!(error.contains(expect), "{error}");
+        self.0.kill(number).await;
+    }
+
+    async fn post(&self, path: &str, body: Value) -> (StatusCode, Value) {
+        let request = Request::post(path).header("authorization", format!("Bearer {}", self.1.reveal()));
+        let request = request.header("content-type", "application/json").body(Body::from(body.to_string()));
+        let response = clusterkit::http::router(self.0.node(1)).oneshot(request.unwrap()).await.unwrap();
+        (
+            response.status(),
+            serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap(),
+        )
+    }
+
+    async fn join_token(&self, kind: &str) -> JoinToken {
+        let (_, created) = self.post("/v1/tokens", json!({ "kind": kind, "ttl": "20s" })).await;
+        created["token"].as_str().unwrap_or_else(|| panic!("{created}")).parse().unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_needs_a_token_of_this_cluster_to_join() {
+    let mut cluster = Secure::found().await;
+    cluster.check_refused(4, None, "token create --join").await;
+    cluster.check_refused(5, Some(&JoinToken::founding().unwrap()), "of another CA").await;
+    cluster.0.launch([6], |builder| builder.join_timeout(Duration::from_secs(2))).await;
+    assert!(cluster.0.ready(6).await.unwrap_err().to_string().contains("requires TLS"));
+
+    let token = cluster.join_token("join").await;
+    let altered = |at: usize| {
+        let mut text = token.reveal().to_owned();
+        text.replace_range(at..=at, if &text[at..=at] == "A" { "B" } else { "A" });
+        text.parse::<JoinToken>().unwrap()
+    };
+    cluster.check_refused(7, Some(&altered(10)), "unknown, expired or used up").await;
+    cluster.check_refused(7, Some(&altered(70)), "of another CA").await;
+    cluster.start(7, Some(&token)).await.unwrap();
+    cluster.start(8, Some(&token)).await.unwrap();
+    assert_eq!(cluster.0.node(8).topology().nodes.len(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tokens_are_used_up_or_expire_and_members_renew_their_certificates() {
+    let mut cluster = Secure::found().await;
+    let (once, expiring) = (cluster.join_token("join_once").await, cluster.join_token("join").await);
+    cluster.start(4, Some(&once)).await.unwrap();
+    cluster.check_refused(5, Some(&once), "used up").await;
+    sleep(2 * CERTIFICATE_LIFETIME).await; // tidy: the clock is paused
+    cluster.check_refused(5, Some(&expiring), "expired").await;
+    for token in [Some(&once), None] {
+        cluster.0.kill(4).await;
+        cluster.start(4, token).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotation_waits_for_a_node_that_is_down_and_causes_no_failover() {
+    let mut cluster = Secure::found().await;
+    let founding = cluster.1.clone();
+    let before = cluster.0.node(1).topology().version;
+    assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.1["generation"], 2);
+    sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+    assert_eq!(cluster.0.node(1).topology().version, before);
+    cluster.check_refused(4, Some(&founding), "retired").await;
+
+    cluster.0.kill(3).await;
+    cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
+    let (status, problem) = cluster.post("/v1/ca/rotate", json!({})).await;
+    assert_eq!(
+        (status.as_u16(), &problem["reasons"]),
+        (504, &json!(["node-3 has not confirmed the new CA"]))
+    );
+    cluster.start(3, Some(&founding)).await.unwrap();
+    assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.1["generation"], 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_rotation_shuts_out_a_node_until_it_has_a_new_token() {
+    let mut cluster = Secure::found().await;
+    cluster.0.kill(3).await;
+    cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
+    assert_eq!(cluster.post("/v1/ca/rotate", json!({ "force": true })).await.0, StatusCode::OK);
+    assert!(tokio::time::timeout(Duration::from_secs(5), cluster.start(3, None)).await.is_err());
+    cluster.0.kill(3).await;
+    let token = cluster.join_token("join").await;
+    cluster.start(3, Some(&token)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_lost_its_copy_of_the_authority_takes_it_from_the_log() {
+    let mut cluster = Secure::found().await;
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    cluster.0.kill(3).await;
+    cluster.0.disk(3).flip_bit(Path::new("/data/access"), 30, 0).unwrap();
+    cluster.start(3, None).await.unwrap();
+}
+
+type Authority = CertifiedIssuer<'static, KeyPair>;
+
+fn authority(name: &str) -> Authority {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+/// Writes the files of a node, and returns its settings.
+fn own_certificate(
+    dir: &Path,
+    number: u32,
+    uri: &str,
+    signer: &Authority,
+    trusted: &[&Authority],
+) -> Security {
+    let write = |name: &str, label: &str, blocks: &[&[u8]]| {
+        let base64 = |der: &[u8]| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der);
+        let block =
+            |der: &&[u8]| format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", base64(der));
+        let file = dir.join(format!("{name}-{number}.pem"));
+        fs::write(&file, blocks.iter().map(block).collect::<String>()).unwrap();
+        file
+    };
+    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    params.subject_alt_names.push(SanType::URI(uri.try_into().unwrap()));
+    let certificate = write("node", "CERTIFICATE", &[params.signed_by(&key, signer).unwrap().der()]);
+    let files = CertificateFiles { certificate, key: write("key", "PRIVATE KEY", &[key.serialized_der()]) };
+    let trusted: Vec<&[u8]> = trusted.iter().map(|authority| &**authority.der()).collect();
+    Security::default().node_certificate(files, write("ca", "CERTIFICATE", &trusted))
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_certificates_must_name_a_node_of_the_cluster_and_are_reloaded() {
+    let (dir, old, new) = (tempfile::tempdir().unwrap(), authority("old"), authority("new"));
+    let uri = |number| format!("spiffe://clusterkit-cluster/node/node-{number}");
+    let mut cluster = Cluster::new();
+    let security = own_certificate(dir.path(), 1, &uri(1), &old, &[&old]);
+    cluster.launch([1], |builder| builder.expect(1).partitions(2).security(security.clone())).await;
+    cluster.ready(1).await.unwrap();
+    let mut start = async |number, name: &str, security: Security| {
+        let builder = cluster.builder(number).cluster_name(name).security(security);
+        builder.join_timeout(Duration::from_secs(2)).start().await.map_err(|error| error.to_string())
+    };
+
+    let of_a_client =
+        own_certificate(dir.path(), 3, "spiffe://clusterkit-cluster/client/node-3", &old, &[&old]);
+    assert!(start(3, "clusterkit-cluster", of_a_client).await.unwrap_err().contains(&uri(3)));
+    let of_another_cluster = own_certificate(dir.path(), 4, "spiffe://test/node/node-4", &old, &[&old]);
+    assert!(start(4, "test", of_another_cluster).await.unwrap_err().contains("check the cluster name"));
+
+    drop(own_certificate(dir.path(), 1, &uri(1), &new, &[&new]));
+    sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
+    let of_the_old = own_certificate(dir.path(), 5, &uri(5), &old, &[&old, &new]);
+    assert!(start(5, "clusterkit-cluster", of_the_old).await.unwrap_err().contains("retired"));
+    start(6, "clusterkit-cluster", own_certificate(dir.path(), 6, &uri(6), &new, &[&new])).await.unwrap();
+}

@@ -1,0 +1,207 @@
+//! Attacks one node of a cluster with hostile clients, one kind after the other and then all together, while an honest
+//! client measures its latency.
+//!
+//! The attackers may read and write all data, and each kind has its own loopback address.
+
+mod attacks;
+mod http2;
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::Value;
+
+use self::attacks::{ATTACKS, Attack, Attacker, LARGE_KEYS};
+use crate::idle::field;
+
+/// Default duration of all attacks together, in seconds.
+pub const SECONDS_DEFAULT: u64 = 600;
+/// Maximum resident memory of each node, in bytes.
+const MEMORY_BYTES_MAX: u64 = 1 << 30;
+/// Maximum 99th percentile of the honest client's latency.
+const LATENCY_MAX: Duration = Duration::from_millis(100);
+/// Interval between two requests of the honest client.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// Timeout of the requests that set up and check the cluster, and of those of the honest client.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A node, which is killed when this is dropped.
+struct Node {
+    process: Child,
+    public: SocketAddr,
+    node: SocketAddr,
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
+
+/// Attacks a cluster of `program` for `seconds`, and prints the results. Returns true if they are within the limits.
+///
+/// Fails if the cluster does not start, or if `/proc` cannot be read.
+pub fn run(program: &Path, seconds: u64) -> io::Result<bool> {
+    let allowed = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: allowed, maximum: allowed })?;
+    let home = env::temp_dir().join(format!("clusterkit-abuse-{}", std::process::id()));
+    let outcome = start(program, &home).and_then(|nodes| attack(&nodes, Duration::from_secs(seconds)));
+    fs::remove_dir_all(&home).and(outcome)
+}
+
+fn start(program: &Path, home: &Path) -> io::Result<Vec<Node>> {
+    let mut nodes: Vec<Node> = Vec::new();
+    for id in ["node-1", "node-2", "node-3"] {
+        let mut command = Command::new(program);
+        command.args(["serve", "--node-id", id, "--listen", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"]);
+        command
+            .args(["--partitions", "16", "--rebalance-delay", "1s", "--parent-pipe", "--data-dir"])
+            .arg(home.join(id));
+        command.args(nodes.first().map(|first| format!("--seeds={}", first.node)));
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut log = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
+        let mut lines =
+            log.by_ref().map_while(Result::ok).filter_map(|line| serde_json::from_str::<Value>(&line).ok());
+        let starting = lines.find(|line| line["message"] == "starting").unwrap_or_default();
+        let addr = |name| {
+            starting[name].as_str().and_then(|addr| addr.parse().ok()).ok_or(io::ErrorKind::InvalidData)
+        };
+        nodes.push(Node { process, public: addr("http_local")?, node: addr("node_addr")? });
+        thread::spawn(move || log.for_each(drop));
+    }
+    let is_balanced =
+        |topology: &str| (1..=3).all(|number| topology.contains(&format!(r#""leader":"node-{number}""#)));
+    let (deadline, mut client) = (Instant::now() + 2 * TIMEOUT, Client::new(nodes[0].public));
+    while !client.request("GET /v1/topology", b"").is_ok_and(|topology| is_balanced(&topology)) {
+        if Instant::now() > deadline {
+            return Err(io::Error::other("the cluster did not form"));
+        }
+        sleep(INTERVAL);
+    }
+    for key in 0..LARGE_KEYS {
+        client.request(&format!("PUT /v1/kv/large-{key}"), &vec![b'x'; 4 << 20])?;
+    }
+    for batch in 0..40 {
+        let create = |number| {
+            format!(r#"{{"create_node":{{"id":"{{{batch}}}{number}","properties":{{"kind":{number}}}}}}}"#)
+        };
+        let operations = (0..500).map(create).collect::<Vec<_>>().join(",");
+        client
+            .request("POST /v1/graph/operations", format!(r#"{{"operations":[{operations}]}}"#).as_bytes())?;
+    }
+    Ok(nodes)
+}
+
+fn attack(nodes: &[Node], duration: Duration) -> io::Result<bool> {
+    let each = duration / (ATTACKS.len() as u32 + 2);
+    let alone = ATTACKS.iter().map(|attack| (attack.0, std::slice::from_ref(attack), each));
+    println!(
+        "{:<28}{:>10}{:>10}{:>10}{:>10}{:>16}",
+        "attack", "requests", "failed", "p50 ms", "p99 ms", "peak MiB"
+    );
+    let mut is_within_limits = true;
+    for (name, attacks, duration) in alone.chain([("all together", ATTACKS, 2 * each)]) {
+        let (latencies, failed) = measure(&nodes[0], attacks, Instant::now() + duration);
+        let percentile =
+            |percent: usize| latencies.get(latencies.len() * percent / 100).copied().unwrap_or(TIMEOUT);
+        let peaks = nodes
+            .iter()
+            .map(|node| Ok(field(&format!("/proc/{}/status", node.process.id()), "VmHWM:")? << 10));
+        let peaks = peaks.collect::<io::Result<Vec<_>>>()?;
+        let shown = peaks.iter().map(|bytes| (bytes >> 20).to_string()).collect::<Vec<_>>().join("/");
+        let (p50, p99) = (percentile(50).as_millis(), percentile(99).as_millis());
+        println!("{name:<28}{:>10}{failed:>10}{p50:>10}{p99:>10}{shown:>16}", latencies.len());
+        is_within_limits &= failed == 0
+            && percentile(99) < LATENCY_MAX
+            && peaks.iter().all(|bytes| *bytes < MEMORY_BYTES_MAX);
+    }
+    let events = Client::new(nodes[1].public).request("GET /v1/events?follow=false", b"")?;
+    let deaths = events.matches(r#""node_failed""#).count();
+    println!("nodes declared dead: {deaths}");
+    println!(
+        "allowed: no failed request, no death, a p99 of {} ms, {} MiB",
+        LATENCY_MAX.as_millis(),
+        MEMORY_BYTES_MAX >> 20
+    );
+    Ok(is_within_limits && deaths == 0)
+}
+
+/// Runs attacks until `end`. Returns the sorted latencies of the honest client, and the number of its failed requests.
+///
+/// A latency counts from the time at which the request was due, so that a stall counts for all requests that it delays.
+fn measure(node: &Node, attacks: &[Attack], end: Instant) -> (Vec<Duration>, usize) {
+    thread::scope(|scope| {
+        for (number, (_, attack)) in (1..).zip(attacks) {
+            let attacker = Attacker {
+                source: Ipv4Addr::new(127, 0, 1, number),
+                public: node.public,
+                node: node.node,
+                end,
+            };
+            scope.spawn(move || attack(&attacker));
+        }
+        let (mut client, mut latencies, mut failed, mut due) =
+            (Client::new(node.public), Vec::new(), 0, Instant::now());
+        while due < end {
+            sleep(due.saturating_duration_since(Instant::now()));
+            let (key, is_write) = (latencies.len() / 2 % 64, latencies.len() % 2 == 0);
+            let (method, body) = if is_write { ("PUT", &b"value"[..]) } else { ("GET", &b""[..]) };
+            failed += usize::from(client.request(&format!("{method} /v1/kv/honest-{key}"), body).is_err());
+            latencies.push(due.elapsed());
+            due += INTERVAL;
+        }
+        latencies.sort_unstable();
+        (latencies, failed)
+    })
+}
+
+/// An HTTP client with one connection.
+struct Client {
+    addr: SocketAddr,
+    connection: Option<BufReader<TcpStream>>,
+}
+
+impl Client {
+    fn new(addr: SocketAddr) -> Self {
+        Self { addr, connection: None }
+    }
+
+    /// Sends a request, given as a method and a target. Returns the body of a response with status 200.
+    fn request(&mut self, request: &str, body: &[u8]) -> io::Result<String> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => BufReader::new(TcpStream::connect_timeout(&self.addr, TIMEOUT)?),
+        };
+        connection.get_ref().set_read_timeout(Some(TIMEOUT))?;
+        connection.get_mut().write_all(&[head(request, body.len()).as_bytes(), body].concat())?;
+        let (status, body) = read_response(&mut connection)?;
+        self.connection = Some(connection);
+        if status.contains(" 200 ") {
+            Ok(body)
+        } else {
+            Err(io::Error::other(format!("{request}: {status}: {body}")))
+        }
+    }
+}
+
+fn head(request: &str, body_bytes: usize) -> String {
+    format!(
+        "{request} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {body_bytes}\r\n\r\n"
+    )
+}
+
+/// Returns the status line and the body of a response that has a length.
+fn read_response(connection: &mut impl BufRead) -> io::Result<(String, String)> {
+    let lines = connection.lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+    let head = lines.collect::<io::Result<Vec<_>>>()?;
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let body = io::read_to_string(connection.take(length.ok_or(io::ErrorKind::UnexpectedEof)?))?;
+    Ok((head[0].clone(), body))
+}
