@@ -5,17 +5,21 @@ use clusterkit::PartitionId;
 use clusterkit_api::Reply;
 use clusterkit_api::graph::json::{GraphCheck, GraphCounts, GraphExplained, GraphIndexState, GraphResults};
 use clusterkit_api::graph::{
-    ChangedElement, CheckEdges, Cid, CountElements, Edge, ElementId, Execute, ExplainQuery, GetBlock,
+    ChangedElement, CheckEdges, Cid, CountElements, Edge, ElementId, Execute, ExplainQuery, Find, GetBlock,
     GetEdge, GetHistory, GetNode, GraphOperation, GraphRefusal, InvalidQuery, ListIndexes, Node, RunQuery,
     SetIndex,
 };
 use clusterkit_data::{Ack, ReadConsistency};
 
 use crate::code;
-use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, invalid, operations};
+use crate::service::{
+    Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations,
+};
 
-/// Weight of a query: one client runs 16 at a time. Most queries are small and wait for other nodes.
-const QUERY_WEIGHT: u32 = 8;
+/// A query that reads all nodes or edges, in all partitions at once. One client runs one of them at a time.
+const WHOLE_GRAPH: ReadSize = ReadSize::Large { weight: 96 };
+/// Any other query. Most are small and wait for other nodes, so one client runs 16 at a time.
+const PART_OF_GRAPH: ReadSize = ReadSize::Large { weight: 8 };
 
 impl From<GraphRefusal> for CallError {
     fn from(refusal: GraphRefusal) -> Self {
@@ -59,8 +63,10 @@ operations! {
     GetEdge => Reply<Edge>: "graph.get_edge", needs Read, Read [0], |GetEdge(id), call| edge(&id, call);
     GetHistory => Vec<Cid>: "graph.get_history", needs Read, Read [id], |get, call| history(get, call);
     GetBlock => Bytes: "graph.get_block", needs Read, Read, |GetBlock(cid), call| block(cid, call);
-    RunQuery => GraphResults: "graph.query", needs Read weighs (|_| QUERY_WEIGHT), Read, |run, call| query(run, call);
-    CheckEdges => GraphCheck: "graph.check", needs Read weighs (|_| QUERY_WEIGHT), Read, |_, call| call.server.graph.compare_edges(call.options);
+    RunQuery => GraphResults: "graph.query", needs Read reads (query_size),
+        Read, |run, call| query(run, call);
+    CheckEdges => GraphCheck: "graph.check", needs Read reads (|_| WHOLE_GRAPH),
+        Read, |_, call| call.server.graph.compare_edges(call.options);
     CountElements => GraphCounts: "graph.count", needs Read, Read, |_, call| call.server.graph.stats(call.options);
     ExplainQuery => GraphExplained: "graph.explain", needs Read, Read,
         |ExplainQuery(query), call| call.server.graph.explain(&query, call.options);
@@ -68,6 +74,10 @@ operations! {
         |_, call| call.server.graph.indexes(call.options);
     SetIndex => (): "graph.set_index", needs Admin, Write,
         |set, call| call.server.graph.set_index(&set.index, set.exists, call.options);
+}
+
+fn query_size(run: &RunQuery) -> ReadSize {
+    if matches!(run.query.find, Find::Count(_)) && run.near.is_none() { WHOLE_GRAPH } else { PART_OF_GRAPH }
 }
 
 async fn execute(operations: Vec<GraphOperation>, call: Call<'_>) -> Result<Reply<Vec<ChangedElement>>> {

@@ -18,7 +18,7 @@ use super::follow::{KeyWatch, WatchKeys, watch};
 use super::limits::{OPERATIONS_MAX, PAGE_LIMIT_MAX};
 use crate::code;
 use crate::service::{
-    Call, CallError, Operation, OperationKind, Result, Server, invalid, operations, session_name,
+    Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations, session_name,
 };
 
 impl From<KvRefusal> for CallError {
@@ -70,10 +70,12 @@ fn partition_of(server: &Server, key: &[u8]) -> Option<PartitionId> {
 
 operations! {
     // Returns a result for each operation.
-    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_verb) weighs (batch_weight), Write, |Batch(operations), call| batch(operations, call);
+    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_verb) reads (batch_read_size),
+        Write, |Batch(operations), call| batch(operations, call);
     // Returns the number of deleted keys.
     DeletePrefix => u64: "kv.delete_prefix", needs Write, Write, |request, call| delete_prefix(request, call);
-    ListKeys => ScanPage: "kv.list", needs Read weighs (|list| u32::from(list.with_values) * mebibytes(READ_BYTES_MAX)), Read, |request, call| list(request, call);
+    ListKeys => ScanPage: "kv.list", needs Read reads (|list| ReadSize::up_to(usize::from(list.with_values) * READ_BYTES_MAX)),
+        Read, |request, call| list(request, call);
     // Returns the name of the session.
     OpenSession => Reply<String>: "kv.open_session", needs AnyWrite, Read [0],
         |OpenSession(key), call| open_session(&key, call);
@@ -84,7 +86,8 @@ operations! {
         SessionWrite (|WriteAtomic(writes), server| partition_of(server, &writes.first()?.key)),
         |WriteAtomic(writes), call| write_atomic(writes, call);
     CountKeys => KvStats: "kv.count", needs Read, Read, |_, call| call.server.kv.stats(call.options);
-    Get => Reply<Option<StoredValue>>: "kv.get", needs Read, Read [0],
+    Get => Reply<Option<StoredValue>>: "kv.get", needs Read reads (|_| ReadSize::Value),
+        Read [0],
         |Get(key), call| call.server.kv.read(&key, call.options);
     GetInfo => Reply<(Option<EntryInfo>, LogTime)>: "kv.get_info", needs Read, Read [0],
         |GetInfo(key), call| call.server.kv.describe(&key, call.options);
@@ -95,13 +98,9 @@ fn batch_verb(Batch(operations): &Batch) -> Verb {
     if only_reads { Verb::Read } else { Verb::Write }
 }
 
-fn batch_weight(Batch(operations): &Batch) -> u32 {
+fn batch_read_size(Batch(operations): &Batch) -> ReadSize {
     let reads = operations.iter().filter(|operation| matches!(operation, BatchOperation::Get(_))).count();
-    mebibytes(reads.saturating_mul(VALUE_BYTES_MAX).min(GATHERED_BYTES_MAX))
-}
-
-const fn mebibytes(bytes: usize) -> u32 {
-    (bytes >> 20) as u32
+    ReadSize::up_to(reads.saturating_mul(VALUE_BYTES_MAX).min(GATHERED_BYTES_MAX))
 }
 
 async fn write(write: Write, call: Call<'_>) -> Result<Reply<Option<WriteOutcome>>> {

@@ -5,6 +5,7 @@
 //! [`CallError`](super::CallError) back.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
 use axum::http::Extensions;
@@ -14,8 +15,10 @@ use clusterkit::metrics::{Metric, MetricValue};
 use clusterkit::security::{Principal, Verb};
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::admission::{ReadSize, VALUE_TURN};
 use super::error::{CallError, Result, invalid};
 use super::options::{grpc_options, session_signature};
 use super::{GrpcResult, Server};
@@ -98,10 +101,9 @@ pub(crate) trait Operation: Send + Sized + 'static {
     /// Returns the permission that the request needs, including all its parts.
     fn needs(&self) -> Needs;
 
-    /// Returns the weight of a read that can gather much data: about the memory that it may take, in MiB, and at most 32.
-    /// 0 for other requests.
-    fn weight(&self) -> u32 {
-        0
+    /// Returns how much the request can read.
+    fn read_size(&self) -> ReadSize {
+        ReadSize::Small
     }
 
     /// Returns the partition that the request is for; none if it is for several or for none.
@@ -114,11 +116,11 @@ pub(crate) trait Operation: Send + Sized + 'static {
 }
 
 /// Implements [`Operation`] for requests. Each row has the request and its result, its name in metrics, its kind, the
-/// permission that it needs, maybe a function for its weight, and the call that carries it out. A request for one partition also has the field that `partition_of` maps to the
+/// permission that it needs, maybe a function that says how much it reads, and the call that carries it out. A request for one partition also has the field that `partition_of` maps to the
 /// partition, in brackets, or a function that returns the partition, in parentheses.
 macro_rules! operations {
     ($(
-        $request:ident => $output:ty: $name:literal, needs $needs:tt $(weighs ($weight:expr))?,
+        $request:ident => $output:ty: $name:literal, needs $needs:tt $(reads ($size:expr))?,
         $kind:ident $([$key:tt])? $((|$located:pat_param, $server:pat_param| $partition:expr))?,
         |$operation:pat_param, $call:ident| $run:expr;
     )+) => {$(
@@ -131,9 +133,9 @@ macro_rules! operations {
                 $crate::service::needs!(self, $needs)
             }
 
-            $(fn weight(&self) -> u32 {
-                let weight: fn(&Self) -> u32 = $weight;
-                weight(self)
+            $(fn read_size(&self) -> ReadSize {
+                let size: fn(&Self) -> ReadSize = $size;
+                size(self)
             })?
 
             $(fn partition(&self, server: &Server) -> Option<PartitionId> {
@@ -218,12 +220,23 @@ impl Caller {
         if let Some(memory) = memory {
             memory.set_read_only(needs == Needs::Verb(Verb::Read));
         }
-        let _turn = match operation.weight() {
-            0 => None,
-            weight => Some(server.large_reads.enter(*client, weight, options.request.deadline).await?),
-        };
-        let (options, closing) = (&options.request, &options.closing);
-        operation.run(Call { server, principal, client: *client, options, closing }).await
+        let (size, request, closing) = (operation.read_size(), &options.request, &options.closing);
+        let mut running =
+            pin!(operation.run(Call { server, principal, client: *client, options: request, closing }));
+        if size == ReadSize::Small {
+            return running.await;
+        }
+        let turn = server.read_turns.enter(*client, size, request.deadline).await?;
+        if let Some(memory) = memory {
+            memory.check_room(size.response_bytes())?;
+        }
+        if size == ReadSize::Value {
+            if let Ok(result) = timeout(VALUE_TURN, &mut running).await {
+                return result;
+            }
+            drop(turn);
+        }
+        running.await
     }
 
     fn authorize(&self, name: &'static str, needs: Needs, options: &CallOptions) -> Result<()> {

@@ -17,7 +17,8 @@ use clusterkit_services::graph::GraphStore;
 use clusterkit_services::kv::KvStore;
 use clusterkit_services::queue::QueueStore;
 
-use self::admission::{LargeReads, SessionOpenings};
+pub(crate) use self::admission::ReadSize;
+use self::admission::{ReadTurns, SessionOpenings};
 pub(crate) use self::call::{
     Call, CallCounts, CallOptions, Caller, Needs, Operation, OperationKind, needs, operations,
 };
@@ -49,7 +50,7 @@ pub(crate) struct Services {
     pub(crate) waits: Arc<FairShares>,
     /// Permits for those of them that look for a job at the same time.
     pub(crate) lease_permits: LeasePermits,
-    pub(crate) large_reads: LargeReads,
+    pub(crate) read_turns: ReadTurns,
     pub(crate) session_openings: SessionOpenings,
 }
 
@@ -65,7 +66,7 @@ impl Services {
             watches: FairShares::new("watches", WATCHES_MAX),
             waits: FairShares::new("waiting leases", WAITS_MAX),
             lease_permits: LeasePermits::default(),
-            large_reads: LargeReads::default(),
+            read_turns: ReadTurns::default(),
             session_openings: SessionOpenings::default(),
         })
     }

@@ -133,8 +133,9 @@ fn three_machines_form_a_cluster_and_send_no_plain_data() {
         .run(3, "clusterkit kv get k --url https://10.9.0.1:8080 --ca ../ca.pem")
         .assert_refused(1, "no token");
     machines.run(3, "clusterkit kv get plainkey --url http://10.9.0.1:8080").assert_refused(1, "need TLS");
-    eventually("the plain request in the capture", || has_captured("plainkey").then_some(()));
-    for secret in ["confidential", "bench", "CKNODE", "ckj_", &token] {
+    // A path has the first letter of a key as an escape.
+    eventually("the plain request in the capture", || has_captured("lainkey").then_some(()));
+    for secret in ["onfidential", "bench", "CKNODE", "ckj_", &token] {
         assert!(!has_captured(secret), "{secret}");
     }
 

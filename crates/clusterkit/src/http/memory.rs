@@ -47,6 +47,15 @@ impl RequestMemory {
         }
     }
 
+    /// Checks that the client has room for a response of `bytes`, before the work for it is done. Counts nothing.
+    ///
+    /// # Errors
+    ///
+    /// The client has used up its share. Return the error.
+    pub fn check_room(&self, bytes: usize) -> Result<(), Problem> {
+        if self.state().share.has_room_for(bytes) { Ok(()) } else { Err(overloaded()) }
+    }
+
     fn add_request(&self, bytes: usize) -> bool {
         let mut state = self.state();
         state.is_refused = state.is_refused || !state.share.grow(bytes, false);

@@ -97,6 +97,10 @@ impl FairShares {
 }
 
 impl Share {
+    pub(super) fn has_room_for(&self, amount: usize) -> bool {
+        self.shares.take(self.client, amount).is_some()
+    }
+
     /// Adds `amount`. Returns false, and adds nothing, if the client has reached its limit and `is_forced` is false.
     pub(super) fn grow(&mut self, amount: usize, is_forced: bool) -> bool {
         let (FairShares { name, capacity, .. }, mut usage) = (&*self.shares, self.shares.usage());
