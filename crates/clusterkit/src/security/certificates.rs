@@ -11,7 +11,7 @@ use clusterkit_core::access::{Authority, Secret};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 
@@ -76,7 +76,7 @@ pub(crate) fn create_authority(
     previous: Option<&Authority>,
     now: WallTime,
 ) -> Result<Authority, CertificateError> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let generation = previous.map_or(1, |previous| previous.generation + 1);
     // A client that trusts several clusters finds a CA by its name.
     let name = format!("ClusterKit CA {generation} {:016x}", getrandom::u64()?);
@@ -113,7 +113,7 @@ pub(super) fn issue(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     set_validity(&mut params, now, lifetime.min(AUTHORITY_LIFETIME));
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let leaf = params.signed_by(&key, &issuer(signer)?)?.der().clone();
     // The first CA is in the chain, too, because a joining node knows only a hash of it.
     let link = |authority: &Authority| match authority.cross_certificate.is_empty() {
@@ -128,6 +128,11 @@ pub(super) fn issue(
 pub(crate) fn pem(certificate: &[u8]) -> String {
     let lines: Vec<_> = certificate.chunks(48).map(|chunk| STANDARD.encode(chunk)).collect();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}
+
+/// Generates a P-256 key. The library's default is P-384, with which a handshake takes many times as long.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn issuer(authority: &Authority) -> Result<Issuer<'static, KeyPair>, CertificateError> {
@@ -153,4 +158,21 @@ fn set_validity(params: &mut CertificateParams, now: WallTime, lifetime: Duratio
     let (epoch, now) = (rcgen::date_time_ymd(1970, 1, 1), Duration::from_millis(now.0));
     params.not_before = epoch + now.saturating_sub(BACKDATE);
     params.not_after = epoch + now + lifetime;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::{Clock as _, SystemClock};
+
+    #[test]
+    fn authorities_and_nodes_have_p256_keys() {
+        let now = SystemClock.wall();
+        let authority = create_authority(None, now).unwrap();
+        let subject = Subject { node: "a".into(), uri: node_uri_prefix("demo") + "a", hosts: Vec::new() };
+        let node = issue(std::slice::from_ref(&authority), &subject, now, AUTHORITY_LIFETIME).unwrap();
+        for key in [authority.key.0.as_slice(), node.key.secret_der()] {
+            assert_eq!(KeyPair::try_from(key).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+        }
+    }
 }
