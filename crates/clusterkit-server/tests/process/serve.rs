@@ -110,5 +110,5 @@ fn an_unreachable_node_is_reported_with_its_url() {
     );
     run(&["status", "--url", &addr]).assert_refused(3, &expect);
     run(&["node", "list", "--url", &addr]).assert_refused(3, &expect);
-    run(&["status", "--url", "https://127.0.0.1:1"]).assert_refused(2, "invalid node URL");
+    run(&["status", "--url", "ftp://127.0.0.1:1"]).assert_refused(2, "invalid node URL");
 }
