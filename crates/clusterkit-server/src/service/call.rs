@@ -2,7 +2,7 @@
 //!
 //! HTTP and gRPC handlers translate a request into an [`Operation`] and [`CallOptions`], pass both to
 //! [`Caller::call`], and translate the [`Reply`](clusterkit_api::Reply) or the
-//! [`CallError`](super::CallError) back.
+//! [`CallError`] back.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
