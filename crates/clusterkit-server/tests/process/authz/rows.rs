@@ -296,9 +296,9 @@ pub(super) const COMMANDS: &[(Needs, &str)] = &[
     ),
     (
         graph(Write),
-        "graph create {}, graph link n L m, graph set n {}, graph delete n, graph import graph.ndjson",
+        "graph create {}, graph link n L m, graph set n {}, graph delete n, graph import graph.ndjson, graph sample",
     ),
-    (graph(Admin), "graph index create p, graph index delete p, graph sample"),
+    (graph(Admin), "graph index create p, graph index delete p"),
     (
         Needs::Permission("bench", Write),
         "bench all --seconds 1, bench kv --seconds 1, bench queue --seconds 1, bench graph --seconds 1",
