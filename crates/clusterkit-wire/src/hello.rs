@@ -246,7 +246,7 @@ pub enum Refusal {
     #[error("the hello message is too large")]
     MessageTooLarge,
     /// The connection comes from another machine without TLS, or its certificate is that of another node. The identity in
-    /// the refusal is a placeholder.
+    /// the refusal says nothing about the refusing node.
     #[error("the node requires TLS with the certificate of this node; don't mix secure and insecure nodes")]
     Unauthenticated,
 }

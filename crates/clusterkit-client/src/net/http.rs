@@ -79,7 +79,7 @@ impl Http {
         self.scheme == Scheme::HTTPS || !self.is_confidential.load(Ordering::Relaxed) || is_loopback(addr)
     }
 
-    /// Returns the addresses that [may be asked](Self::may_ask), or all if there is none.
+    /// Returns the addresses that [may be asked](Self::may_ask), or all addresses if no address may be asked.
     pub(crate) fn allowed(&self, addrs: Vec<String>) -> Vec<String> {
         let (allowed, others): (Vec<_>, Vec<_>) = addrs.into_iter().partition(|addr| self.may_ask(addr));
         if allowed.is_empty() { others } else { allowed }
@@ -144,8 +144,10 @@ fn tls_config(is_tls: bool, ca_certificates: Option<&[u8]>) -> Result<ClientConf
             }
             builder.with_root_certificates(roots)
         }
-        None if is_tls => builder.with_native_roots().map_err(|_| {
-            Error::invalid("the system has no CA certificates; pass the certificate of `clusterkit ca show`")
+        None if is_tls => builder.with_native_roots().map_err(|cause| {
+            Error::invalid(format!(
+                "the system has no CA certificates ({cause}); pass the certificate of `clusterkit ca show`"
+            ))
         })?,
         None => builder.with_root_certificates(roots),
     };

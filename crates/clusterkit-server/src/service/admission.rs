@@ -33,7 +33,7 @@ const SESSION_WINDOW: Duration = Duration::from_secs(10);
 pub(crate) enum ReadSize {
     /// Little or nothing.
     Small,
-    /// One value.
+    /// The value of a single key.
     Value,
     /// Much data. The weight is about the memory that the read can take while it runs, in MiB, and at most 128.
     Large { weight: u32 },

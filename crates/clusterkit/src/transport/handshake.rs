@@ -159,7 +159,7 @@ pub(super) async fn answer(
         (trust, _) => !matches!(trust, PeerTrust::Untrusted),
     };
     let (own, heard) =
-        if is_authentic { (shared.own(), heard) } else { (placeholder(), Err(Refusal::Unauthenticated)) };
+        if is_authentic { (shared.own(), heard) } else { (anonymous(), Err(Refusal::Unauthenticated)) };
     let (protocol, hello, seat) = match heard.and_then(|hello| check_hello(shared, &own, hello)) {
         Ok(accepted) => accepted,
         Err(reason) => {
@@ -184,7 +184,7 @@ pub(super) async fn answer(
 }
 
 /// Returns an identity that tells a stranger nothing about this node.
-fn placeholder() -> Identity {
+fn anonymous() -> Identity {
     Identity {
         cluster: None,
         cluster_name: String::new(),
