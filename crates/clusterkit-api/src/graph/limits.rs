@@ -47,6 +47,8 @@ pub const DEPTH_MAX: u32 = WALK_MAX;
 pub const PATH_NODES_MAX: usize = 100_000;
 /// Default number of nodes and edges that a query may examine.
 pub const BUDGET_DEFAULT: u64 = 1_000_000;
+/// Maximum `budget` of a query.
+pub const BUDGET_MAX: u64 = 10_000_000;
 /// Maximum size of all nodes and edges that a query reads, in bytes.
 pub const GATHERED_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of a query as JSON, in bytes.

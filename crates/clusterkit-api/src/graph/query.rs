@@ -5,7 +5,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::json::ReachedLimit;
-use super::limits::{ASKED_MAX, BUDGET_DEFAULT, DEPTH_MAX, LABELS_MAX, PAGE_MAX, QUERY_BYTES_MAX, WALK_MAX};
+use super::limits::{
+    ASKED_MAX, BUDGET_DEFAULT, BUDGET_MAX, DEPTH_MAX, LABELS_MAX, PAGE_MAX, QUERY_BYTES_MAX, WALK_MAX,
+};
 use super::{ElementId, Filter, Label, check_label};
 
 /// The current version of queries.
@@ -20,7 +22,7 @@ pub struct GraphQuery {
     pub version: u32,
     /// The search.
     pub find: Find,
-    /// Maximum number of nodes and edges to examine. Default: [`BUDGET_DEFAULT`].
+    /// Maximum number of nodes and edges to examine, at most [`BUDGET_MAX`]. Default: [`BUDGET_DEFAULT`].
     pub budget: Option<u64>,
     /// True to accept an incomplete result if partitions don't respond or a limit is reached. Otherwise the
     /// query fails.
@@ -261,6 +263,9 @@ impl GraphQuery {
         if self.version != VERSION {
             return Err(InvalidQuery::new("/version", format!("the version must be {VERSION}")));
         }
+        if self.budget() > BUDGET_MAX {
+            return Err(InvalidQuery::new("/budget", format!("the budget is at most {BUDGET_MAX}")));
+        }
         match &self.find {
             Find::Nodes(FindNodes { filter, limit, .. }) => {
                 check_filter("/find/nodes/filter", filter.as_ref())?;
@@ -351,6 +356,7 @@ mod tests {
         };
         check(r#"{"find":{"nodes":{}}}"#, None);
         check(r#"{"version":1,"find":{"count":{"of":{"edges":{}}}},"partial":true,"budget":5}"#, None);
+        check(r#"{"version":1,"find":{"nodes":{}},"budget":10000001}"#, Some("/budget"));
         check(r#"{"find":{"walk":{"start":["a"],"direction":"both","depth":3}}}"#, None);
         check(r#"{"version":2,"find":{"nodes":{}}}"#, Some("/version"));
         check(r#"{"find":{"nodes":{"limit":5000}}}"#, Some("/find/nodes/limit"));
