@@ -131,7 +131,7 @@ pub enum ServiceError {
          nodes"
     )]
     Response(#[from] ResponseError),
-    /// The requested values have more than [`GATHERED_BYTES_MAX`] bytes together, and this value was left out. Request fewer keys
+    /// The requested values have more than [`GATHERED_BYTES_MAX`] bytes together, or exceed the limit of the call, and this value was left out. Request fewer keys
     /// at a time.
     #[error("the values exceed {} MiB together; request fewer keys at a time", GATHERED_BYTES_MAX >> 20)]
     ResponseTooLarge,

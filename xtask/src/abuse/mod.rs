@@ -28,6 +28,10 @@ const MEMORY_BYTES_MAX: u64 = 1 << 30;
 const LATENCY_MAX: Duration = Duration::from_millis(100);
 /// Interval between two requests of the honest client.
 const INTERVAL: Duration = Duration::from_millis(20);
+/// Number of connections of the honest client, which take turns. With one, a slow request would delay the next ones.
+const CONNECTIONS: u32 = 8;
+/// How long the honest client runs alone before the first attack.
+const WARM_UP: Duration = Duration::from_secs(5);
 /// Timeout of the requests that set up and check the cluster, and of those of the honest client.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -100,6 +104,8 @@ fn start(program: &Path, home: &Path) -> io::Result<Vec<Node>> {
 }
 
 fn attack(nodes: &[Node], duration: Duration) -> io::Result<bool> {
+    // The checkpoint after the setup would count as the effect of the first attack.
+    measure(&nodes[0], &[], Instant::now() + WARM_UP);
     let each = duration / (ATTACKS.len() as u32 + 2);
     let alone = ATTACKS.iter().map(|attack| (attack.0, std::slice::from_ref(attack), each));
     println!(
@@ -147,19 +153,36 @@ fn measure(node: &Node, attacks: &[Attack], end: Instant) -> (Vec<Duration>, usi
             };
             scope.spawn(move || attack(&attacker));
         }
-        let (mut client, mut latencies, mut failed, mut due) =
-            (Client::new(node.public), Vec::new(), 0, Instant::now());
-        while due < end {
-            sleep(due.saturating_duration_since(Instant::now()));
-            let (key, is_write) = (latencies.len() / 2 % 64, latencies.len() % 2 == 0);
-            let (method, body) = if is_write { ("PUT", &b"value"[..]) } else { ("GET", &b""[..]) };
-            failed += usize::from(client.request(&format!("{method} /v1/kv/honest-{key}"), body).is_err());
-            latencies.push(due.elapsed());
-            due += INTERVAL;
+        let start = Instant::now();
+        let honest = |number| scope.spawn(move || send_honest_requests(node.public, number, start, end));
+        let (mut latencies, mut failed) = (Vec::new(), 0);
+        for connection in (0..CONNECTIONS).map(honest).collect::<Vec<_>>() {
+            for (latency, has_failed) in connection.join().expect("the client doesn't panic") {
+                latencies.push(latency);
+                failed += usize::from(has_failed);
+            }
         }
         latencies.sort_unstable();
         (latencies, failed)
     })
+}
+
+/// Writes and reads keys in turn on one connection. Returns the latency of each request, and true if it failed.
+fn send_honest_requests(
+    addr: SocketAddr,
+    connection: u32,
+    start: Instant,
+    end: Instant,
+) -> Vec<(Duration, bool)> {
+    let mut client = Client::new(addr);
+    let due_times = (0..).map(|round| (round, start + (round * CONNECTIONS + connection) * INTERVAL));
+    let send = |(round, due): (u32, Instant)| {
+        sleep(due.saturating_duration_since(Instant::now()));
+        let (method, body) = if round % 2 == 0 { ("PUT", &b"value"[..]) } else { ("GET", &b""[..]) };
+        let result = client.request(&format!("{method} /v1/kv/honest-{connection}-{}", round / 2 % 8), body);
+        (due.elapsed(), result.is_err())
+    };
+    due_times.take_while(|(_, due)| *due < end).map(send).collect()
 }
 
 /// An HTTP client with one connection.

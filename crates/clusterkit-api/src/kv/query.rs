@@ -27,6 +27,15 @@ pub enum KvQuery {
     Scan(Scan),
     /// Returns the size of the namespace in this partition.
     Stats,
+    /// Reads like [`ReadMany`](Self::ReadMany), but all entries or none. Refused with [`KvLimit::ValueBytes`] if the
+    /// values are too large.
+    ReadUpTo {
+        /// At most [`KEYS_MAX`] keys.
+        #[serde(deserialize_with = "codec::bounded::<KEYS_MAX, _, _>")]
+        keys: Vec<Bytes>,
+        /// Maximum size of all values, in bytes, at most [`READ_BYTES_MAX`](super::limits::READ_BYTES_MAX).
+        bytes_max: u32,
+    },
 }
 
 impl KvQuery {
@@ -37,7 +46,7 @@ impl KvQuery {
     /// Returns the reason why the query is invalid.
     pub fn check(&self) -> Result<(), KvRefusal> {
         match self {
-            Self::Describe(keys) | Self::ReadMany(keys) => check_keys(keys),
+            Self::Describe(keys) | Self::ReadMany(keys) | Self::ReadUpTo { keys, .. } => check_keys(keys),
             Self::ExpiryDue | Self::Stats => Ok(()),
             Self::Read(key) => check_key(key),
             Self::Scan(scan) => scan.check(),
@@ -90,9 +99,7 @@ fn check_keys(keys: &[Bytes]) -> Result<(), KvRefusal> {
 /// The result of a [`KvQuery`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvQueryResult {
-    /// The result for each key, in the order of the request; none for missing keys. The list may be shorter
-    /// than the request, to limit its size, but has at least one element: send another request for the
-    /// remaining keys.
+    /// The result for each key, in the order of the request; none for missing keys.
     Described {
         /// Version, size and expiry of each entry.
         entries: Vec<Option<EntryInfo>>,
@@ -112,7 +119,7 @@ pub enum KvQueryResult {
     /// The entry. None if the key doesn't exist.
     Read(Option<StoredValue>),
     /// Several entries, in the order of the request; none for missing keys. The list may be shorter than the
-    /// request, as for [`Described`](Self::Described).
+    /// request, to limit its size, but has at least one element: send another request for the remaining keys.
     ReadMany(Vec<Option<StoredValue>>),
     /// The query was refused.
     Refused(KvRefusal),

@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use clusterkit_api::kv::limits::{BATCH_BYTES_MAX, GATHERED_BYTES_MAX, PAGE_ENTRIES_MAX};
 
+/// Smallest limit of the first attempt to read values, in bytes. Larger values take a second round trip to their node.
+pub(super) const FIRST_READ_BYTES_MIN: usize = 32 << 10;
+/// Limit of the first attempt for each key of a batch, in bytes.
+pub(super) const FIRST_READ_BYTES_PER_KEY: usize = 1 << 10;
+/// The second attempt may read this many times as much as the first.
+pub(super) const SECOND_READ_FACTOR: usize = 16;
 /// Maximum size of the JSON body of a batch, and of a gRPC request.
 pub(super) const BATCH_BODY_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of operations of a batch that is not atomic.

@@ -7,6 +7,7 @@ mod grpc;
 mod http;
 mod limits;
 mod operations;
+mod read;
 mod watch;
 
 use std::future::ready;

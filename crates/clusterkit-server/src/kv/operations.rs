@@ -4,7 +4,7 @@ use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit::security::Verb;
 use clusterkit_api::Reply;
-use clusterkit_api::kv::limits::{GATHERED_BYTES_MAX, READ_BYTES_MAX, VALUE_BYTES_MAX};
+use clusterkit_api::kv::limits::READ_BYTES_MAX;
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, Condition, CountKeys, DeletePrefix, EntryInfo, Get, GetInfo,
     KvRefusal, KvStats, ListKeys, OpenSession, RefusedWrite, Scan, StoredValue, Write, WriteAtomic,
@@ -16,6 +16,7 @@ use clusterkit_services::{RequestOptions, ServiceError};
 
 use super::follow::{KeyWatch, WatchKeys, watch};
 use super::limits::{OPERATIONS_MAX, PAGE_LIMIT_MAX};
+use super::read::{read_many, read_one};
 use crate::code;
 use crate::service::{
     Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations, session_name,
@@ -70,11 +71,11 @@ fn partition_of(server: &Server, key: &[u8]) -> Option<PartitionId> {
 
 operations! {
     // Returns a result for each operation.
-    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_verb) reads (batch_read_size),
+    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_verb),
         Write, |Batch(operations), call| batch(operations, call);
     // Returns the number of deleted keys.
     DeletePrefix => u64: "kv.delete_prefix", needs Write, Write, |request, call| delete_prefix(request, call);
-    ListKeys => ScanPage: "kv.list", needs Read reads (|list| ReadSize::up_to(usize::from(list.with_values) * READ_BYTES_MAX)),
+    ListKeys => ScanPage: "kv.list", needs Read reads (list_size),
         Read, |request, call| list(request, call);
     // Returns the name of the session.
     OpenSession => Reply<String>: "kv.open_session", needs AnyWrite, Read [0],
@@ -86,9 +87,7 @@ operations! {
         SessionWrite (|WriteAtomic(writes), server| partition_of(server, &writes.first()?.key)),
         |WriteAtomic(writes), call| write_atomic(writes, call);
     CountKeys => KvStats: "kv.count", needs Read, Read, |_, call| call.server.kv.stats(call.options);
-    Get => Reply<Option<StoredValue>>: "kv.get", needs Read reads (|_| ReadSize::Value),
-        Read [0],
-        |Get(key), call| call.server.kv.read(&key, call.options);
+    Get => Reply<Option<StoredValue>>: "kv.get", needs Read, Read [0], |Get(key), call| read_one(&key, call);
     GetInfo => Reply<(Option<EntryInfo>, LogTime)>: "kv.get_info", needs Read, Read [0],
         |GetInfo(key), call| call.server.kv.describe(&key, call.options);
 }
@@ -98,9 +97,8 @@ fn batch_verb(Batch(operations): &Batch) -> Verb {
     if only_reads { Verb::Read } else { Verb::Write }
 }
 
-fn batch_read_size(Batch(operations): &Batch) -> ReadSize {
-    let reads = operations.iter().filter(|operation| matches!(operation, BatchOperation::Get(_))).count();
-    ReadSize::up_to(reads.saturating_mul(VALUE_BYTES_MAX).min(GATHERED_BYTES_MAX))
+fn list_size(list: &ListKeys) -> ReadSize {
+    if list.with_values { ReadSize::Large(READ_BYTES_MAX) } else { ReadSize::Small(0) }
 }
 
 async fn write(write: Write, call: Call<'_>) -> Result<Reply<Option<WriteOutcome>>> {
@@ -141,8 +139,13 @@ async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Re
         Err(error) => Err(error.into()),
     });
     let mut results: Vec<_> = written.iter().copied().zip(outcomes).collect();
-    let values = server.kv.read_many(&reads, options).await;
-    let values = values.into_iter().map(|value| value.map(BatchOutcome::Read).map_err(CallError::from));
+    let values = match read_many(&reads, call).await {
+        Ok(values) => values,
+        // The client has to learn the results of the writes.
+        Err(refusal) if !written.is_empty() => vec![Err(refusal); reads.len()],
+        Err(refusal) => return Err(refusal),
+    };
+    let values = values.into_iter().map(|value| value.map(BatchOutcome::Read));
     results.extend(read.into_iter().zip(values));
     results.sort_unstable_by_key(|(position, _)| *position);
     let explain =

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit::http::ClientId;
-use clusterkit_api::kv::limits::{GATHERED_BYTES_MAX, VALUE_BYTES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -14,92 +13,70 @@ use super::{CallError, Result};
 use crate::code;
 use crate::lock::lock;
 
-/// Maximum total weight of the large reads of one client that run at the same time.
-const CLIENT_WEIGHT_MAX: usize = 128;
-/// Maximum total weight of all large reads that run at the same time.
-const NODE_WEIGHT_MAX: usize = 256;
-/// Maximum number of reads of single values that one client starts at the same time.
-const CLIENT_VALUE_READS_MAX: usize = 64;
-/// After this time, the read of a single value no longer counts. It may wait for a failover, which must not delay the
-/// client's reads of other partitions.
-pub(super) const VALUE_TURN: Duration = Duration::from_millis(250);
+/// Maximum total size of the large reads of one client that run at the same time, in bytes. Forwarded requests of other
+/// clients wait behind this much data. A read that is larger runs alone.
+const CLIENT_READ_BYTES_MAX: usize = 8 << 20;
+/// Maximum total size of all large reads that run at the same time, in bytes.
+const NODE_READ_BYTES_MAX: usize = 3 * CLIENT_READ_BYTES_MAX;
 /// Maximum number of sessions that one client opens with one partition in [`SESSION_WINDOW`]. A partition keeps 4,096
 /// sessions, so it takes minutes to displace one that isn't used in the meantime.
 const SESSIONS_PER_WINDOW_MAX: u32 = 128;
 const SESSION_WINDOW: Duration = Duration::from_secs(10);
 
-/// How much a request can read.
+/// How much a request can read, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadSize {
-    /// Little or nothing.
-    Small,
-    /// The value of a single key.
-    Value,
-    /// Much data. The weight is about the memory that the read can take while it runs, in MiB, and at most 128.
-    Large { weight: u32 },
+    /// The read starts at once.
+    Small(usize),
+    /// The read waits for its turn.
+    Large(usize),
 }
 
 impl ReadSize {
-    /// Returns the size of a read of up to `bytes`.
-    pub(crate) fn up_to(bytes: usize) -> Self {
-        if bytes == 0 { Self::Small } else { Self::Large { weight: bytes.div_ceil(1 << 20) as u32 } }
-    }
-
-    /// Returns how much room a client needs for the response, in bytes.
-    pub(super) fn response_bytes(self) -> usize {
-        match self {
-            Self::Small => 0,
-            Self::Value => VALUE_BYTES_MAX,
-            Self::Large { weight } => GATHERED_BYTES_MAX.min((weight as usize) << 20),
-        }
+    pub(crate) fn bytes(self) -> usize {
+        let (Self::Small(bytes) | Self::Large(bytes)) = self;
+        bytes
     }
 }
 
-/// Lets reads wait for their turn, because their size is known only afterwards. Each client has queues of its own in front
-/// of the node's, so a client with many large reads delays others by only a few of them.
+/// Lets large reads wait for their turn. Each client has a queue of its own in front of the node's, so a client with
+/// many large reads delays others by only a few of them.
 #[derive(Debug)]
 pub(crate) struct ReadTurns {
-    clients: Mutex<HashMap<(ClientId, usize), Weak<Semaphore>>>,
+    clients: Mutex<HashMap<ClientId, Weak<Semaphore>>>,
     node: Arc<Semaphore>,
 }
 
 /// The permits of a running read.
-pub(super) type Turn = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+pub(super) type Turn = [OwnedSemaphorePermit; 2];
 
 impl Default for ReadTurns {
     fn default() -> Self {
-        Self { clients: Mutex::default(), node: Arc::new(Semaphore::new(NODE_WEIGHT_MAX)) }
+        Self { clients: Mutex::default(), node: Arc::new(Semaphore::new(NODE_READ_BYTES_MAX)) }
     }
 }
 
 impl ReadTurns {
-    /// Waits until a read may run. The read counts until the result is dropped.
-    pub(super) async fn enter(&self, client: ClientId, size: ReadSize, patience: Duration) -> Result<Turn> {
+    /// Waits until a read of up to `bytes` may run. The read counts until the result is dropped.
+    pub(super) async fn enter(&self, client: ClientId, bytes: usize, patience: Duration) -> Result<Turn> {
+        let bytes = bytes.min(CLIENT_READ_BYTES_MAX) as u32;
         let permits = async {
-            let ReadSize::Large { weight } = size else {
-                return Some((self.queue(client, CLIENT_VALUE_READS_MAX).acquire_owned().await.ok()?, None));
-            };
-            let own = self.queue(client, CLIENT_WEIGHT_MAX).acquire_many_owned(weight).await.ok()?;
-            Some((own, Arc::clone(&self.node).acquire_many_owned(weight).await.ok()))
+            let own = self.queue(client).acquire_many_owned(bytes).await.ok()?;
+            Some([own, Arc::clone(&self.node).acquire_many_owned(bytes).await.ok()?])
         };
-        let busy = || {
-            CallError::new(
-                code::OVERLOADED,
-                "too many reads of this client are waiting; send fewer at a time",
-            )
-        };
-        timeout(patience, permits).await.ok().flatten().ok_or_else(busy)
+        timeout(patience, permits).await.ok().flatten().ok_or_else(|| {
+            CallError::new(code::OVERLOADED, "too many large reads are waiting; send fewer at a time")
+        })
     }
 
-    /// Returns the client's queue with this number of permits.
-    fn queue(&self, client: ClientId, permits: usize) -> Arc<Semaphore> {
+    fn queue(&self, client: ClientId) -> Arc<Semaphore> {
         let mut clients = lock(&self.clients);
-        clients.get(&(client, permits)).and_then(Weak::upgrade).unwrap_or_else(|| {
+        clients.get(&client).and_then(Weak::upgrade).unwrap_or_else(|| {
             if clients.len() == clients.capacity() {
                 clients.retain(|_, queue| queue.strong_count() > 0);
             }
-            let queue = Arc::new(Semaphore::new(permits));
-            clients.insert((client, permits), Arc::downgrade(&queue));
+            let queue = Arc::new(Semaphore::new(CLIENT_READ_BYTES_MAX));
+            clients.insert(client, Arc::downgrade(&queue));
             queue
         })
     }
@@ -148,11 +125,10 @@ mod tests {
     async fn the_large_reads_of_one_client_do_not_delay_another_client() {
         let reads = ReadTurns::default();
         let enter =
-            async |number| reads.enter(client(number), ReadSize::Large { weight: 64 }, Duration::ZERO).await;
+            async |number| reads.enter(client(number), CLIENT_READ_BYTES_MAX / 2, Duration::ZERO).await;
         let running = [enter(1).await.unwrap(), enter(1).await.unwrap()];
         assert_eq!(enter(1).await.unwrap_err().code(), code::OVERLOADED);
         assert!(enter(2).await.is_ok());
-        assert!(reads.enter(client(1), ReadSize::Value, Duration::ZERO).await.is_ok());
         drop(running);
         assert!(enter(1).await.is_ok());
     }

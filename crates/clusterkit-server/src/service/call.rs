@@ -5,20 +5,18 @@
 //! [`CallError`] back.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
 use axum::http::Extensions;
 use clusterkit::PartitionId;
-use clusterkit::http::{ClientId, RequestMemory};
+use clusterkit::http::{ClientId, RequestMemory, Share};
 use clusterkit::metrics::{Metric, MetricValue};
 use clusterkit::security::{Principal, Verb};
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::admission::{ReadSize, VALUE_TURN};
+use super::admission::{ReadSize, Turn};
 use super::error::{CallError, Result, invalid};
 use super::options::{grpc_options, session_signature};
 use super::{GrpcResult, Server};
@@ -78,6 +76,27 @@ pub(crate) struct Call<'a> {
     pub(crate) client: ClientId,
     pub(crate) options: &'a RequestOptions,
     pub(crate) closing: &'a CancellationToken,
+    memory: Option<&'a RequestMemory>,
+}
+
+/// The memory and the turn of a running read. Dropping it frees both.
+pub(crate) struct ReadPermit {
+    _memory: Option<Share>,
+    _turn: Option<Turn>,
+}
+
+impl Call<'_> {
+    /// Waits until a read may run, and takes its memory from the client's share before anything is read.
+    pub(crate) async fn admit(&self, size: ReadSize) -> Result<ReadPermit> {
+        let turn = match size {
+            ReadSize::Small(_) => None,
+            ReadSize::Large(bytes) => {
+                Some(self.server.read_turns.enter(self.client, bytes, self.options.deadline).await?)
+            }
+        };
+        let memory = self.memory.map(|memory| memory.reserve(size.bytes())).transpose()?;
+        Ok(ReadPermit { _memory: memory, _turn: turn })
+    }
 }
 
 /// What a session means for an operation.
@@ -101,9 +120,9 @@ pub(crate) trait Operation: Send + Sized + 'static {
     /// Returns the permission that the request needs, including all its parts.
     fn needs(&self) -> Needs;
 
-    /// Returns how much the request can read.
-    fn read_size(&self) -> ReadSize {
-        ReadSize::Small
+    /// Returns how much the request can read; none if it reads little, or calls [`Call::admit`] itself.
+    fn read_size(&self) -> Option<ReadSize> {
+        None
     }
 
     /// Returns the partition that the request is for; none if it is for several or for none.
@@ -133,9 +152,9 @@ macro_rules! operations {
                 $crate::service::needs!(self, $needs)
             }
 
-            $(fn read_size(&self) -> ReadSize {
+            $(fn read_size(&self) -> Option<ReadSize> {
                 let size: fn(&Self) -> ReadSize = $size;
-                size(self)
+                Some(size(self))
             })?
 
             $(fn partition(&self, server: &Server) -> Option<PartitionId> {
@@ -220,23 +239,13 @@ impl Caller {
         if let Some(memory) = memory {
             memory.set_read_only(needs == Needs::Verb(Verb::Read));
         }
-        let (size, request, closing) = (operation.read_size(), &options.request, &options.closing);
-        let mut running =
-            pin!(operation.run(Call { server, principal, client: *client, options: request, closing }));
-        if size == ReadSize::Small {
-            return running.await;
-        }
-        let turn = server.read_turns.enter(*client, size, request.deadline).await?;
-        if let Some(memory) = memory {
-            memory.check_room(size.response_bytes())?;
-        }
-        if size == ReadSize::Value {
-            if let Ok(result) = timeout(VALUE_TURN, &mut running).await {
-                return result;
-            }
-            drop(turn);
-        }
-        running.await
+        let (closing, options, memory) = (&options.closing, &options.request, memory.as_ref());
+        let call = Call { server, principal, client: *client, options, closing, memory };
+        let _permit = match operation.read_size() {
+            Some(size) => Some(call.admit(size).await?),
+            None => None,
+        };
+        operation.run(call).await
     }
 
     fn authorize(&self, name: &'static str, needs: Needs, options: &CallOptions) -> Result<()> {

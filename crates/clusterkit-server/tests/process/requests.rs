@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use clusterkit_api::text::to_base64;
 use serde_json::{Value, json};
 
 use crate::harness::{DEADLINE, eventually};
@@ -146,4 +147,21 @@ fn a_batch_refuses_reads_beyond_its_size_limit() {
     let count = |text| reply.body.matches(text).count();
     let counts = (count("\"found\":true"), count("\"code\":\"too_large\""), count("fewer keys at a time"));
     assert_eq!((reply.status(), counts), (200, (8, 4, 4)));
+}
+
+#[test]
+fn values_are_read_whichever_attempt_has_room_for_them() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    for bytes in [32 << 10, (32 << 10) + 1, (512 << 10) + 1, 4 << 20] {
+        let value = "x".repeat(bytes);
+        assert_eq!(ask(&plan.http, "PUT", "/v1/kv/k", &[], &value).status(), 200);
+        assert!(ask(&plan.http, "GET", "/v1/kv/k", &[], "").body == value, "{bytes} bytes");
+        let gets = json!({ "operations": [{"op": "get", "key": "k"}, {"op": "get", "key": "none"}] });
+        let batch = ask(&plan.http, "POST", "/v1/kv/batch", &[JSON], &gets.to_string()).body;
+        assert!(
+            batch.contains(&to_base64(value.as_bytes())) && batch.contains("\"found\":false"),
+            "{bytes} bytes"
+        );
+    }
 }

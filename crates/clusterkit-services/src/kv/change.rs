@@ -57,6 +57,11 @@ impl<'a, 's> Changes<'a, 's> {
         }
         let value_bytes = row::count(value);
         self.state.put(row::entry_key(namespace, key), row::entry(self.version, expires_at, value));
+        if row::is_large(value_bytes) {
+            self.state.put(row::value_key(namespace, key), value.clone());
+        } else if before.is_some_and(|before| row::is_large(before.value_bytes)) {
+            self.state.delete(row::value_key(namespace, key));
+        }
         if let Some(at) = expires_at {
             self.state.put(row::expiry_key(at, namespace, key), row::expiry(value_bytes));
         }
@@ -73,6 +78,9 @@ impl<'a, 's> Changes<'a, 's> {
     ) {
         self.clear(namespace, key, before);
         self.state.delete(row::entry_key(namespace, key));
+        if row::is_large(before.value_bytes) {
+            self.state.delete(row::value_key(namespace, key));
+        }
         self.emit(namespace, key, kind);
     }
 
@@ -111,7 +119,7 @@ impl<'a, 's> Changes<'a, 's> {
         delta.value_bytes += value_bytes;
     }
 
-    fn emit(&mut self, namespace: &Namespace, key: &Bytes, kind: KvEventKind) {
+    pub(super) fn emit(&mut self, namespace: &Namespace, key: &Bytes, kind: KvEventKind) {
         let event = KvEvent { key: key.clone(), version: self.version, kind };
         self.state.emit(event.encode(namespace));
     }

@@ -12,17 +12,16 @@ use clusterkit_data::{COMMAND_BYTES_MAX, COMMAND_CHANGES_MAX};
 pub(super) const QUERIES_AT_ONCE_MAX: usize = 8;
 /// Interval at which the leader checks for expired entries.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// Maximum size of a value that a batch keeps in memory between its conditions and its writes, in bytes.
-/// Larger values are read again.
-pub(super) const KEPT_BYTES_MAX: usize = 16 << 10;
+/// Maximum size of a value that is stored in the row of its entry, in bytes.
+pub(super) const INLINE_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of what the store adds to a key or value, in bytes.
 pub(super) const ROW_OVERHEAD_BYTES: usize = 2 + 8 + 1 + NAMESPACE_BYTES_MAX;
 const _: () = assert!(KEY_BYTES_MAX + ROW_OVERHEAD_BYTES <= clusterkit_data::KEY_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX + ROW_OVERHEAD_BYTES <= clusterkit_data::VALUE_BYTES_MAX);
-// The largest command fits into a transaction. A batch changes up to three rows for each key: the entry, its
-// old expiry and its new expiry.
+// The largest command fits into a transaction. For each key, a batch changes the entry, which counts as written, and up to
+// three other rows: the large value, the old expiry and the new expiry.
 const _: () = assert!(
     BATCH_WRITTEN_BYTES_MAX + 3 * BATCH_WRITES_MAX * (KEY_BYTES_MAX + 2 * ROW_OVERHEAD_BYTES)
         <= COMMAND_BYTES_MAX
 );
-const _: () = assert!(3 * BATCH_WRITES_MAX < COMMAND_CHANGES_MAX && REMOVED_ENTRIES_MAX <= BATCH_WRITES_MAX);
+const _: () = assert!(4 * BATCH_WRITES_MAX < COMMAND_CHANGES_MAX && REMOVED_ENTRIES_MAX <= BATCH_WRITES_MAX);

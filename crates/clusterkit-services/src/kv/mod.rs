@@ -10,8 +10,13 @@
 //! | row | key | value |
 //! | --- | --- | --- |
 //! | entry | `e` namespace key | version (8), expiry (8; the maximum for never), value |
+//! | entry with a large value | `e` namespace key | version with the highest bit set (8), expiry (8), size of the value (4) |
+//! | large value | `b` namespace key | value |
 //! | expiry | `x` time (8) namespace key | size of the value (4) |
 //! | stats | `s` namespace | number of keys (8), size of all values (8) |
+//!
+//! A value above 16 KiB has a row of its own, so that its size is known before it is read, and so that conditions, lists of keys
+//! and descriptions don't read it at all.
 
 mod change;
 mod limits;

@@ -9,7 +9,7 @@ use super::limits::{EXAMINED_BYTES_MAX, EXAMINED_ENTRIES_MAX, PAGE_ENTRIES_MAX, 
 use super::row;
 use crate::rows::first;
 use clusterkit_api::Namespace;
-use clusterkit_api::kv::{EntryInfo, KvQuery, KvQueryResult, Scan, ScanEntry, StoredValue};
+use clusterkit_api::kv::{EntryInfo, KvLimit, KvQuery, KvQueryResult, Scan, ScanEntry, StoredValue};
 
 /// Answers a query.
 pub(crate) fn query(
@@ -24,23 +24,33 @@ pub(crate) fn query(
     let reader = Reader { namespace, request, state };
     Ok(match query {
         KvQuery::Describe(keys) => {
-            let entries = reader.read_many(keys, EXAMINED_BYTES_MAX, |entry, _| entry)?;
-            KvQueryResult::Described { entries, now: request.now }
+            let entries = keys.iter().map(|key| Ok(reader.entry(key)?.map(|(entry, _)| entry)));
+            KvQueryResult::Described {
+                entries: entries.collect::<Result<_, StateError>>()?,
+                now: request.now,
+            }
         }
         KvQuery::ExpiryDue => {
             let found = state.range(&first(&row::expiry_range(LogTime(u64::MAX)), None, 1))?;
             let at = found.entries.first().map(|(key, _)| row::read_expiry_key(key).0);
             KvQueryResult::ExpiryDue(at)
         }
-        KvQuery::Read(key) => {
-            let entry = reader.entry(key)?.map(|(entry, bytes)| value(entry, bytes));
-            KvQueryResult::Read(entry)
+        KvQuery::Read(key) => KvQueryResult::Read(reader.with_value(key, reader.entry(key)?)?),
+        KvQuery::ReadMany(keys) => KvQueryResult::ReadMany(reader.read_many(keys, READ_BYTES_MAX)?.0),
+        KvQuery::ReadUpTo { keys, bytes_max } => {
+            let limit = READ_BYTES_MAX.min(*bytes_max as usize);
+            let (entries, size) = reader.read_many(keys, limit)?;
+            KvLimit::ValueBytes
+                .check(size, limit)
+                .map_or_else(KvQueryResult::Refused, |()| KvQueryResult::ReadMany(entries))
         }
-        KvQuery::ReadMany(keys) => KvQueryResult::ReadMany(reader.read_many(keys, READ_BYTES_MAX, value)?),
         KvQuery::Scan(scan) => reader.scan(scan)?,
         KvQuery::Stats => KvQueryResult::Stats(row::read_stats(state.get(&row::stats_key(namespace))?)),
     })
 }
+
+/// An entry, with its value unless that is large.
+type Entry = (EntryInfo, Option<Bytes>);
 
 struct Reader<'a> {
     namespace: &'a Namespace,
@@ -69,14 +79,15 @@ impl Reader<'_> {
             rows_next *= 2;
             for (at, row) in &found.entries {
                 let key = row::key_of(self.namespace, at);
-                let (description, value) = row::read_entry(row.clone());
+                let (description, inline) = row::read_entry(row.clone());
                 if !has_expired(&description, self.request) {
-                    let bytes = key.len() + if scan.with_values { value.len() } else { 0 };
+                    let bytes =
+                        key.len() + if scan.with_values { description.value_bytes as usize } else { 0 };
                     if entries.len() == entries_max || bytes > bytes_left && !entries.is_empty() {
                         return Ok(KvQueryResult::Page { entries, cursor });
                     }
                     bytes_left = bytes_left.saturating_sub(bytes);
-                    let value = scan.with_values.then_some(value);
+                    let value = scan.with_values.then(|| self.value(&key, inline)).transpose()?;
                     entries.push(ScanEntry { key: key.clone(), description, value });
                 }
                 rows_left -= 1;
@@ -91,35 +102,40 @@ impl Reader<'_> {
         Ok(KvQueryResult::Page { entries, cursor })
     }
 
-    /// Reads entries until their values exceed `bytes_max`. Returns at least one.
-    fn read_many<T>(
+    /// Reads entries while their values fit into `bytes_max`. Also returns the size of these values, including the one that
+    /// didn't fit.
+    fn read_many(
         &self,
         keys: &[Bytes],
         bytes_max: usize,
-        convert: impl Fn(EntryInfo, Bytes) -> T,
-    ) -> Result<Vec<Option<T>>, StateError> {
+    ) -> Result<(Vec<Option<StoredValue>>, usize), StateError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for key in keys {
             let found = self.entry(key)?;
-            bytes += found.as_ref().map_or(0, |(_, value)| value.len());
-            if bytes > bytes_max && !entries.is_empty() {
+            bytes += found.as_ref().map_or(0, |(entry, _)| entry.value_bytes as usize);
+            if bytes > bytes_max {
                 break;
             }
-            entries.push(found.map(|(entry, value)| convert(entry, value)));
+            entries.push(self.with_value(key, found)?);
         }
-        Ok(entries)
+        Ok((entries, bytes))
     }
 
-    fn entry(&self, key: &[u8]) -> Result<Option<(EntryInfo, Bytes)>, StateError> {
+    fn entry(&self, key: &[u8]) -> Result<Option<Entry>, StateError> {
         let row = self.state.get(&row::entry_key(self.namespace, key))?;
         Ok(row.map(row::read_entry).filter(|(entry, _)| !has_expired(entry, self.request)))
+    }
+
+    fn with_value(&self, key: &[u8], entry: Option<Entry>) -> Result<Option<StoredValue>, StateError> {
+        let Some((EntryInfo { version, expires_at, .. }, inline)) = entry else { return Ok(None) };
+        Ok(Some(StoredValue { bytes: self.value(key, inline)?, version, expires_at }))
+    }
+
+    fn value(&self, key: &[u8], inline: Option<Bytes>) -> Result<Bytes, StateError> {
+        row::read_value(self.namespace, key, inline, |key| self.state.get(key))
     }
 }
 
 fn has_expired(entry: &EntryInfo, request: &QueryRequest<'_>) -> bool {
     entry.expires_at.is_some_and(|at| request.has_passed(at))
-}
-
-fn value(entry: EntryInfo, bytes: Bytes) -> StoredValue {
-    StoredValue { bytes, version: entry.version, expires_at: entry.expires_at }
 }

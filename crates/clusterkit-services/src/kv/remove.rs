@@ -22,9 +22,14 @@ impl Changes<'_, '_> {
     ) -> Result<KvResponse, StateError> {
         let namespace = self.namespace;
         let found = self.first_rows(&row::entry_key(namespace, prefix).all(), entries_max)?;
-        let mut deleted = 0;
+        let (mut deleted, mut bytes) = (0, 0);
         for (at, row) in found.entries {
             let (entry, _) = row::read_entry(row);
+            let is_first = bytes == 0;
+            bytes += at.len() + entry.value_bytes as usize;
+            if bytes > REMOVED_BYTES_MAX && !is_first {
+                return Ok(KvResponse::PrefixDeleted { deleted, more: true });
+            }
             let is_expired = row::has_expired(entry.expires_at, self.now);
             let kind = if is_expired { KvEventKind::Expired } else { KvEventKind::Deleted };
             deleted += u32::from(!is_expired);

@@ -4,18 +4,23 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 use clusterkit_core::replica::LogTime;
+use clusterkit_storage::state_store::StateError;
 
 use super::{Version, limits};
 use crate::rows::RowKey;
 use clusterkit_api::kv::{EntryInfo, KvStats};
 use clusterkit_api::{Namespace, SERVICE_KV};
 
+/// Sorts before the other kinds, so that the search for a missing row doesn't end at the page of a large value.
+const VALUE: u8 = b'b';
 const ENTRY: u8 = b'e';
 const EXPIRY: u8 = b'x';
 const STATS: u8 = b's';
 
 /// Expiry of entries that never expire.
 const NEVER: u64 = u64::MAX;
+/// Set in the stored version of an entry whose value has a row of its own.
+const HAS_VALUE_ROW: u64 = 1 << 63;
 /// Size of version and expiry before the value in the row of an entry, in bytes.
 const ENTRY_HEADER_BYTES: usize = 16;
 /// Size of service and kind at the start of a row's key, in bytes.
@@ -43,20 +48,47 @@ pub(super) fn key_of(namespace: &Namespace, row: &Bytes) -> Bytes {
     row.slice(KIND_BYTES + 1 + namespace.as_str().len()..)
 }
 
+/// Returns true if a value of this size is written to a row of its own.
+pub(super) fn is_large(value_bytes: u32) -> bool {
+    value_bytes as usize > limits::INLINE_BYTES_MAX
+}
+
+/// Returns the key of the row of a large value.
+pub(super) fn value_key(namespace: &Namespace, key: &[u8]) -> RowKey {
+    RowKey::new(SERVICE_KV, VALUE).namespace(namespace).bytes(key)
+}
+
 /// Encodes the row of an entry.
 pub(super) fn entry(version: Version, expires_at: Option<LogTime>, value: &[u8]) -> Bytes {
-    let mut row = Vec::with_capacity(ENTRY_HEADER_BYTES + value.len());
-    row.extend_from_slice(&version.0.to_be_bytes());
+    let size = count(value).to_be_bytes();
+    let (flag, rest) = if is_large(count(value)) { (HAS_VALUE_ROW, &size[..]) } else { (0, value) };
+    let mut row = Vec::with_capacity(ENTRY_HEADER_BYTES + rest.len());
+    row.extend_from_slice(&(version.0 | flag).to_be_bytes());
     row.extend_from_slice(&expires_at.map_or(NEVER, |at| at.0).to_be_bytes());
-    row.extend_from_slice(value);
+    row.extend_from_slice(rest);
     row.into()
 }
 
-/// Decodes the row of an entry.
-pub(super) fn read_entry(mut row: Bytes) -> (EntryInfo, Bytes) {
-    let (version, at) = (Version(row.get_u64()), row.get_u64());
-    let expires_at = (at != NEVER).then_some(LogTime(at));
-    (EntryInfo { version, expires_at, value_bytes: count(&row) }, row)
+/// Decodes the row of an entry. The value is `None` if it has a row of its own.
+pub(super) fn read_entry(mut row: Bytes) -> (EntryInfo, Option<Bytes>) {
+    let (stored, at) = (row.get_u64(), row.get_u64());
+    let (version, expires_at) = (Version(stored & !HAS_VALUE_ROW), (at != NEVER).then_some(LogTime(at)));
+    let (value_bytes, value) =
+        if stored & HAS_VALUE_ROW == 0 { (count(&row), Some(row)) } else { (row.get_u32(), None) };
+    (EntryInfo { version, expires_at, value_bytes }, value)
+}
+
+/// Returns the value of an entry: `inline`, or else the row that `get` returns.
+pub(super) fn read_value(
+    namespace: &Namespace,
+    key: &[u8],
+    inline: Option<Bytes>,
+    get: impl FnOnce(&RowKey) -> Result<Option<Bytes>, StateError>,
+) -> Result<Bytes, StateError> {
+    match inline {
+        Some(value) => Ok(value),
+        None => Ok(get(&value_key(namespace, key))?.expect("a large value has a row")),
+    }
 }
 
 /// Returns the key of an expiry row.

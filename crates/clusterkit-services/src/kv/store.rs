@@ -6,7 +6,7 @@ use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::LogTime;
 use clusterkit_data::{Data, QueryError, SessionId, WriteOptions};
 
-use super::limits::{REMOVED_ENTRIES_MAX, SWEEP_EVERY};
+use super::limits::{KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVED_ENTRIES_MAX, SWEEP_EVERY};
 use super::multi_read::read_all;
 use super::{
     EntryInfo, KvCommand, KvQuery, KvQueryResult, KvRefusal, KvResponse, KvStats, Scan, ScanCursor,
@@ -240,6 +240,59 @@ impl KvStore {
         let query = KvQuery::Read(key.clone());
         self.query(self.partition(key)?, &query, options).await?.try_map(|result| match result {
             KvQueryResult::Read(entry) => Ok(entry),
+            _ => Err(UNEXPECTED),
+        })
+    }
+
+    /// Reads an entry whose value has at most `bytes_max` bytes. A larger value doesn't leave its node.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`read`](Self::read), and with [`ServiceError::ResponseTooLarge`] if the value is larger.
+    pub async fn read_up_to(
+        &self,
+        key: &Bytes,
+        bytes_max: usize,
+        options: &RequestOptions,
+    ) -> Result<Reply<Option<StoredValue>>> {
+        let reply = self.query_up_to(self.partition(key)?, vec![key.clone()], bytes_max, options).await?;
+        reply.try_map(|mut entries| entries.pop().ok_or(UNEXPECTED))
+    }
+
+    /// Reads like [`read_many`](Self::read_many), but at most `bytes_max` bytes. Each partition gets a part of this limit,
+    /// by its number of keys. If its values are larger, all of them return [`ServiceError::ResponseTooLarge`].
+    pub async fn read_many_up_to(
+        &self,
+        keys: &[Bytes],
+        bytes_max: usize,
+        options: &RequestOptions,
+    ) -> Vec<Result<Option<StoredValue>>> {
+        let until = self.data.now() + options.deadline;
+        let read = async |partition: Option<PartitionId>, own: Vec<Bytes>| {
+            let (partition, options) =
+                (partition.ok_or(QueryError::NoPartition)?, options.until(until, &self.data)?);
+            let bytes_max = bytes_max / keys.len() * own.len();
+            Ok(self.query_up_to(partition, own, bytes_max, &options).await?.value)
+        };
+        let groups = grouped(keys.iter().map(|key| (self.partition(key).ok(), key.clone())));
+        send_grouped(groups, QUERIES_AT_ONCE_MAX, read).await
+    }
+
+    async fn query_up_to(
+        &self,
+        partition: PartitionId,
+        keys: Vec<Bytes>,
+        bytes_max: usize,
+        options: &RequestOptions,
+    ) -> Result<Reply<Vec<Option<StoredValue>>>> {
+        if keys.len() > KEYS_MAX {
+            return Err(ServiceError::ResponseTooLarge);
+        }
+        let query = KvQuery::ReadUpTo { keys, bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX) };
+        query.check()?;
+        options.query(&self.data, partition, &query).await?.try_map(|result| match result {
+            KvQueryResult::ReadMany(entries) => Ok(entries),
+            KvQueryResult::Refused(KvRefusal::TooLarge { .. }) => Err(ServiceError::ResponseTooLarge),
             _ => Err(UNEXPECTED),
         })
     }

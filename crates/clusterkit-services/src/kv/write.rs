@@ -8,7 +8,7 @@ use clusterkit_core::replica::LogTime;
 use clusterkit_storage::state_store::StateError;
 
 use super::change::Changes;
-use super::limits::{BATCH_WRITTEN_BYTES_MAX, KEPT_BYTES_MAX, OLD_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use super::limits::{BATCH_WRITTEN_BYTES_MAX, OLD_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use super::{Abort, Version, row};
 use clusterkit_api::kv::{
     Change, Condition, EntryInfo, Expiry, KvEventKind, KvLimit, KvRefusal, Write, WriteOutcome,
@@ -61,7 +61,7 @@ impl<'a> Draft<'a, '_, '_> {
             let row = self.changes.state.get(&row::entry_key(self.changes.namespace, key))?;
             let loaded = row.map(|row| {
                 let (stored, value) = row::read_entry(row);
-                let value = (value.len() <= KEPT_BYTES_MAX).then_some(value);
+                let value = value.filter(|_| !row::is_large(stored.value_bytes));
                 (stored, Entry { value, version: stored.version, expires_at: stored.expires_at })
             });
             let (stored, entry) = loaded.unzip();
@@ -166,8 +166,11 @@ impl<'a> Draft<'a, '_, '_> {
     fn value(&self, key: &Bytes) -> Result<Option<Bytes>, StateError> {
         match self.live(key) {
             Some(Entry { value: None, .. }) => {
-                let row = self.changes.state.get(&row::entry_key(self.changes.namespace, key))?;
-                Ok(row.map(|row| row::read_entry(row).1))
+                let Changes { namespace, state, .. } = self.changes;
+                // Rows of an earlier format have large values in the row of the entry.
+                let inline =
+                    state.get(&row::entry_key(namespace, key))?.and_then(|row| row::read_entry(row).1);
+                row::read_value(namespace, key, inline, |key| state.get(key)).map(Some)
             }
             live => Ok(live.and_then(|entry| entry.value.clone())),
         }
@@ -190,18 +193,17 @@ impl<'a> Draft<'a, '_, '_> {
 }
 
 impl Slot {
-    /// Stores the result. If an expired entry is replaced, it is removed first, so that watchers get its
-    /// event.
+    /// Stores the result. If an expired entry is replaced, watchers first get the event of its expiry.
     fn store(self, key: &Bytes, changes: &mut Changes<'_, '_>) {
         let at = (changes.namespace, key);
         let live = self.stored.filter(|stored| !row::has_expired(stored.expires_at, changes.now));
         match self.entry {
             // Only entries that were written have the version of the command: those of stored entries are lower.
             Some(Entry { value: Some(value), version, expires_at }) if version == changes.version => {
-                if let (Some(expired), None) = (&self.stored, &live) {
-                    changes.remove(at, expired, KvEventKind::Expired);
+                if self.stored.is_some() && live.is_none() {
+                    changes.emit(changes.namespace, key, KvEventKind::Expired);
                 }
-                changes.put(at, live.as_ref(), (&value, expires_at));
+                changes.put(at, self.stored.as_ref(), (&value, expires_at));
             }
             Some(_) => {}
             None => live.iter().for_each(|live| changes.remove(at, live, KvEventKind::Deleted)),

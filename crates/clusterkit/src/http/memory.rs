@@ -47,13 +47,13 @@ impl RequestMemory {
         }
     }
 
-    /// Checks that the client has room for a response of `bytes`, before the work for it is done. Counts nothing.
+    /// Takes memory for a read of up to `bytes` from the client's share, until the result is dropped.
     ///
     /// # Errors
     ///
-    /// The client has used up its share. Return the error.
-    pub fn check_room(&self, bytes: usize) -> Result<(), Problem> {
-        if self.state().share.has_room_for(bytes) { Ok(()) } else { Err(overloaded()) }
+    /// The client has used up its share. Return the error instead of reading.
+    pub fn reserve(&self, bytes: usize) -> Result<Share, Problem> {
+        self.state().share.take_another(bytes).ok_or_else(overloaded)
     }
 
     fn add_request(&self, bytes: usize) -> bool {

@@ -97,8 +97,8 @@ impl FairShares {
 }
 
 impl Share {
-    pub(super) fn has_room_for(&self, amount: usize) -> bool {
-        self.shares.take(self.client, amount).is_some()
+    pub(super) fn take_another(&self, amount: usize) -> Option<Self> {
+        self.shares.take(self.client, amount)
     }
 
     /// Adds `amount`. Returns false, and adds nothing, if the client has reached its limit and `is_forced` is false.

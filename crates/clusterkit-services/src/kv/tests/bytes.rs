@@ -111,6 +111,7 @@ fn the_encoding_of_queries_is_stable() {
     check(KvQuery::ExpiryDue, "01");
     check(KvQuery::Read("k".into()), "02016b");
     check(KvQuery::ReadMany(vec!["k".into()]), "0301016b");
+    check(KvQuery::ReadUpTo { keys: vec!["k".into()], bytes_max: 9 }, "0601016b09");
     let cursor = Some(Bytes::from_static(b"pc"));
     check(
         KvQuery::Scan(Scan { cursor, entries_max: 3, bytes_max: 4, ..Scan::new("p") }),

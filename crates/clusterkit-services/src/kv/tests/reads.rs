@@ -5,7 +5,9 @@ use clusterkit_core::replica::LogTime;
 
 use super::lab::{Lab, put_until};
 use crate::kv::limits::*;
-use crate::kv::{KvCommand, KvLimit, KvQuery, KvQueryResult, KvRefusal, KvStats, Scan, Write};
+use crate::kv::{
+    Change, Deadline, KvCommand, KvLimit, KvQuery, KvQueryResult, KvRefusal, KvStats, Scan, Write,
+};
 use clusterkit_api::{Namespace, ServiceRequest};
 
 fn lab() -> Lab {
@@ -96,6 +98,17 @@ fn several_entries_are_returned_in_the_order_of_the_request() {
 }
 
 #[test]
+fn a_read_with_a_limit_returns_all_values_or_none() {
+    let mut lab = Lab::default();
+    lab.write(Write::put("a", "123"));
+    let keys = vec!["a".into(), "none".into(), "a".into()];
+    let read = |bytes_max| lab.ask(&KvQuery::ReadUpTo { keys: keys.clone(), bytes_max });
+    assert_eq!(read(6), lab.ask(&KvQuery::ReadMany(keys.clone())));
+    let refusal = KvRefusal::TooLarge { what: KvLimit::ValueBytes, size: 6, limit: 5 };
+    assert_eq!(read(5), KvQueryResult::Refused(refusal));
+}
+
+#[test]
 fn results_are_truncated_to_the_maximum_size_of_a_response() {
     let mut lab = Lab::default();
     for key in ["a", "b", "c"] {
@@ -136,4 +149,24 @@ fn namespaces_have_separate_entries_and_stats() {
     lab.batch(&[(10, KvCommand::Write(Write::delete("a")).encode(&other))]);
     assert_eq!(lab.ask_in(&other, &KvQuery::Stats), stats(0, 0));
     assert_eq!(lab.events.last().map(|(namespace, _)| namespace), Some(&other));
+}
+
+#[test]
+fn a_large_value_leaves_no_row_behind() {
+    let (mut lab, large) = (Lab::default(), Bytes::from(vec![b'x'; INLINE_BYTES_MAX + 1]));
+    let expiring = Change::Expire(Deadline::At(LogTime(5)));
+    for key in ["deleted", "expired", "prefix", "replaced"] {
+        lab.write(Write::put(key, large.slice(1..)));
+        lab.write(Write::new(key, Change::Append("x".into())));
+        lab.write(Write::new(key, Change::Append("y".into())));
+        assert_eq!(lab.read(key).map(|(value, ..)| value.into_bytes()), Some([&large[..], b"y"].concat()));
+    }
+    assert_eq!(lab.digest().entries, 4 * 2 + 1, "an entry and a value for each key, and the stats");
+    lab.write(Write::new("deleted", Change::Delete));
+    lab.write(Write::new("expired", expiring));
+    lab.write(Write::put("replaced", "small"));
+    lab.now = 9;
+    lab.run(&KvCommand::Sweep { entries_max: 9 });
+    lab.run(&KvCommand::DeletePrefix { prefix: "pre".into(), entries_max: 9 });
+    assert_eq!(lab.digest().entries, 2, "one small entry, and the stats");
 }
