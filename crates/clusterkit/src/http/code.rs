@@ -55,6 +55,8 @@ pub const CONTROLLER_UNKNOWN: Code =
     Code::retryable(404, "controller_unknown", "The controller is not known");
 /// A page of another web site tried to change something.
 pub const CROSS_SITE: Code = Code::new(403, "cross_site", "Other web sites may not change anything");
+/// The headers of the request, or its URL, are too large.
+pub const HEADERS_TOO_LARGE: Code = Code::new(431, "headers_too_large", "The request headers are too large");
 /// The node still holds replicas.
 pub const HOLDS_REPLICAS: Code = Code::new(409, "holds_replicas", "The node still holds replicas");
 /// Internal server error.
@@ -65,6 +67,8 @@ pub const INVALID_VALUE: Code = Code::new(400, "invalid_value", "Invalid value")
 pub const JOIN_FROM_NODE: Code = Code::new(409, "join_from_node", "A node has to join by itself");
 /// The request body isn't valid JSON.
 pub const MALFORMED_JSON: Code = Code::new(400, "malformed_json", "The request body is not valid JSON");
+/// The request isn't valid HTTP.
+pub const MALFORMED_REQUEST: Code = Code::new(400, "malformed_request", "The request is not valid HTTP");
 /// The route doesn't support the method.
 pub const METHOD_NOT_ALLOWED: Code = Code::new(405, "method_not_allowed", "Method not allowed");
 /// A required value is missing.

@@ -132,6 +132,13 @@ impl Problem {
         self.body.reasons = reasons.into_iter().collect();
         self
     }
+
+    /// Returns a whole HTTP/1.1 response, for a request that could not be parsed.
+    pub(super) fn to_closing_response(&self) -> String {
+        let (status, body) = (self.code.status(), serde_json::to_string(&self.body).unwrap_or_default());
+        let headers = format!("content-type: {PROBLEM_JSON}\r\ncontent-length: {}", body.len());
+        format!("HTTP/1.1 {status}\r\nconnection: close\r\n{headers}\r\n\r\n{body}")
+    }
 }
 
 /// Returns a response without a body. The middleware in `edge.rs` writes the body, because it knows the

@@ -65,6 +65,12 @@ impl Activity {
         self.state().requests.is_empty()
     }
 
+    /// Returns the number of requests so far; `None` while one is in progress.
+    pub(super) fn finished_count(&self) -> Option<u64> {
+        let state = self.state();
+        state.requests.is_empty().then_some(state.next_number)
+    }
+
     /// Returns when the client has been silent, or has not read a response, for too long.
     pub(super) async fn silence(&self) {
         loop {

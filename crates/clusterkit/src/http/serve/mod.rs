@@ -4,6 +4,7 @@
 mod activity;
 mod admission;
 mod response_body;
+mod stream;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,7 +27,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::either::Either;
-use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
@@ -34,6 +34,7 @@ use tower::Service;
 use self::activity::Activity;
 use self::admission::Connections;
 use self::response_body::ResponseBody;
+use self::stream::ClientStream;
 use super::auth::ClientConnection;
 use super::edge::outer_edge;
 use super::limits::{
@@ -75,7 +76,11 @@ pub fn serve(
         loop {
             tokio::select! {
                 accepted = listener.accept() => match accepted {
-                    Ok((stream, peer)) => port.take(stream, peer, &connections),
+                    Ok((stream, peer)) => {
+                        port.take(stream, peer, &connections);
+                        // Otherwise a burst of new connections gets ahead of the requests on existing ones.
+                        tokio::task::yield_now().await;
+                    }
                     Err(error) => {
                         tracing::warn!(target: "clusterkit::http", %error, "cannot accept a connection");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -159,12 +164,7 @@ impl Port {
             () = self.stop.cancelled() => return,
         };
         let distrusted = client.node.as_ref().map(|node| node.distrusted.clone()).unwrap_or_default();
-        let heard = activity.clone();
-        let io = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
-            if !bytes.is_empty() {
-                heard.read();
-            }
-        }));
+        let io = TokioIo::new(ClientStream::new(stream, activity.clone()));
         let mut builder = Builder::new(Tracked(self.tracker.clone()));
         // `Activity` enforces the timeouts, for both protocols in the same way.
         builder.http1().header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX);

@@ -772,6 +772,30 @@ async fn oversized_headers_are_refused() {
 }
 
 #[tokio::test]
+async fn requests_that_cannot_be_parsed_get_a_problem_document() {
+    let node = single().await;
+    let many_headers = format!("GET /livez HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(101));
+    for (request, status, code) in
+        [("GET /a b HTTP/1.1\r\n\r\n", 400, "malformed_request"), (&many_headers, 431, "headers_too_large")]
+    {
+        let (mut stream, mut response) =
+            (TcpStream::connect(node.addr).await.expect("a connection"), String::new());
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        timeout(PATIENCE, stream.read_to_string(&mut response))
+            .await
+            .expect("connection ends")
+            .expect("text");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a response");
+        assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{head}");
+        assert!(
+            head.ends_with(&format!("application/problem+json\r\ncontent-length: {}", body.len())),
+            "{head}"
+        );
+        assert_eq!(serde_json::from_str::<serde_json::Value>(body).expect("JSON")["code"], code);
+    }
+}
+
+#[tokio::test]
 async fn requests_with_two_lengths_are_refused() {
     let node = single().await;
     let smuggled = "POST /v1/cluster/leave HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n\
