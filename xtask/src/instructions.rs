@@ -89,7 +89,7 @@ fn git(directory: &Path, arguments: &[&str]) -> io::Result<String> {
 /// Builds the program of a checkout and counts its instructions. The profiles are in `callgrind` below the
 /// target directory.
 fn count(checkout: &Path, target: &Path) -> io::Result<Counts> {
-    let mut build = Command::new(cargo());
+    let mut build = cargo();
     build.args(["build", "--release", "--package", "clusterkit-whole", "--bin", "requests", "--target-dir"]);
     if !build.arg(target).current_dir(checkout).status()?.success() {
         return Err(io::Error::other(format!("could not build {PROGRAM} in {}", checkout.display())));

@@ -21,9 +21,11 @@
 //! name it in `tests/tidy.rs`.
 
 pub mod abuse;
+pub mod advisories;
 pub mod api;
 pub mod checkout;
 pub mod diff;
+pub mod fuzz;
 pub mod idle;
 pub mod instructions;
 pub mod loc;

@@ -8,7 +8,9 @@ use std::path::Path;
 use std::process::{Command, ExitCode, ExitStatus};
 
 use xtask::abuse;
+use xtask::advisories;
 use xtask::checkout::{Checkout, repository_root};
+use xtask::fuzz;
 use xtask::idle;
 use xtask::instructions;
 use xtask::loc;
@@ -43,6 +45,8 @@ Commands:
   lin --self-test       Test the linearizability checker and the clients that record histories
   authz                 Try every route, gRPC method and command with every kind of credential
   abuse                 Attack a node with hostile clients for ten minutes (--seconds N; Linux)
+  fuzz --seconds N      Fuzz each parser of bytes from a network or a file for N seconds
+                        (--target NAME: only this one; needs a C++ compiler)
   idle                  Measure CPU time and memory of an idle cluster with 1,024 partitions (Linux)
   bench --instructions  Count the instructions per request, and compare them with the last commit
                         (--against COMMIT: with another commit; needs valgrind)
@@ -54,7 +58,10 @@ Commands:
 ";
 
 /// Description of the step that installs servers.
-const SERVERS: &str = "install the servers for the tests of the example fencing, if possible";
+const SERVERS: &str = "install the servers and the browser that some tests use, if possible";
+
+/// Builds the release binary as `cargo run --release` does, so that both share their results.
+const BUILD_SERVER: &str = "build --release --bin clusterkit";
 
 /// Result of a command: true if it found no problem.
 type Outcome = Result<bool, Box<dyn Error>>;
@@ -80,6 +87,8 @@ fn main() -> ExitCode {
         ["abuse", "--seconds", seconds] => {
             with_server(root, |server| abuse::run(server, seconds.parse().map_err(io::Error::other)?))
         }
+        ["fuzz", "--seconds", seconds] => run_fuzzer(root, seconds, None),
+        ["fuzz", "--seconds", seconds, "--target", name] => run_fuzzer(root, seconds, Some(name)),
         ["idle"] => with_server(root, idle::measure),
         ["bench", "--instructions"] => compare_instructions(root, None),
         ["bench", "--instructions", "--against", commit] => compare_instructions(root, Some(commit)),
@@ -149,6 +158,7 @@ fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
     ];
     steps.extend(checks);
     steps.push(cargo_step("doc tests", "test --workspace --all-features --doc"));
+    steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);
         steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));
@@ -175,7 +185,7 @@ fn single_build(root: &Path, line: &str) -> Command {
 }
 
 fn cargo_command(root: &Path, line: &str) -> Command {
-    let mut command = Command::new(cargo());
+    let mut command = cargo();
     command.args(line.split(' ')).current_dir(root);
     command
 }
@@ -206,7 +216,7 @@ fn optimised(root: &Path, (package, program): (&str, &str), options: &[&str]) ->
 /// Runs the fault tests on the release binary. The binary is built in a separate step, so that it has only
 /// its default features.
 fn run_faults(root: &Path, options: &[&str]) -> ProgramStatus {
-    let built = cargo_command(root, "build --release --package clusterkit-server").status()?;
+    let built = cargo_command(root, BUILD_SERVER).status()?;
     if !built.success() {
         return Ok(built);
     }
@@ -232,8 +242,13 @@ fn check_permissions(root: &Path) -> Outcome {
 /// Builds the release binary, and passes its path to `measure`.
 fn with_server(root: &Path, measure: impl FnOnce(&Path) -> io::Result<bool>) -> Outcome {
     let metadata = Metadata::of_members(root)?;
-    let built = cargo_command(root, "build --release --package clusterkit-server").status()?;
+    let built = cargo_command(root, BUILD_SERVER).status()?;
     Ok(built.success() && measure(&metadata.target_directory.join("release/clusterkit"))?)
+}
+
+fn run_fuzzer(root: &Path, seconds: &str, only: Option<&str>) -> Outcome {
+    let seconds = seconds.parse().map_err(|_| format!("--seconds needs a whole number, not {seconds:?}"))?;
+    Ok(fuzz::run(root, &Metadata::of_members(root)?.target_directory, seconds, only)?)
 }
 
 fn compare_instructions(root: &Path, against: Option<&str>) -> Outcome {
@@ -249,7 +264,7 @@ fn compare_with_peers(root: &Path, options: &[&str]) -> ProgramStatus {
     let mut command = cargo_command(root, "run --release --quiet --manifest-path tools/peers/Cargo.toml");
     command.arg("--target-dir").arg(&directory).arg("--");
     if !is_given("--binary") {
-        let built = cargo_command(root, "build --release --package clusterkit-server").status()?;
+        let built = cargo_command(root, BUILD_SERVER).status()?;
         if !built.success() {
             return Ok(built);
         }

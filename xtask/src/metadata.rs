@@ -1,6 +1,5 @@
 //! The output of `cargo metadata`: the packages of the workspace and their dependencies.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -28,7 +27,7 @@ impl Metadata {
     }
 
     fn ask(root: &Path, options: &[&str]) -> Result<Self, MetadataError> {
-        let output = Command::new(cargo())
+        let output = cargo()
             .args(["metadata", "--format-version", "1"])
             .args(options)
             .current_dir(root)
@@ -118,10 +117,17 @@ pub enum MetadataError {
     Spawn(#[source] std::io::Error),
 }
 
-/// Returns the cargo that runs this program, or the one in `PATH`.
+/// Returns a command for the cargo that runs this program, or for the one in `PATH`.
 #[must_use]
-pub fn cargo() -> OsString {
-    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+pub fn cargo() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // `cargo run` describes this package in variables. Build scripts that read them would run again after each switch
+    // between `cargo` and `cargo xtask`.
+    let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package)) {
+        command.env_remove(name);
+    }
+    command
 }
 
 #[cfg(test)]

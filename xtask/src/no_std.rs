@@ -29,7 +29,7 @@ pub fn check(root: &Path, target: &Path) -> Result<(), NoStdError> {
 
 /// Builds core and returns the path of its library.
 fn build(root: &Path) -> Result<PathBuf, NoStdError> {
-    let output = Command::new(cargo())
+    let output = cargo()
         .args(["build", "--package", CORE, "--no-default-features"])
         .arg("--message-format=json-render-diagnostics")
         .current_dir(root)

@@ -58,14 +58,19 @@ impl<'a> Step<'a> {
     }
 }
 
-fn check(status: ExitStatus) -> Result<(), StepError> {
+pub(crate) fn check(status: ExitStatus) -> Result<(), StepError> {
     if status.success() { Ok(()) } else { Err(StepError::Exit { status }) }
 }
 
 fn with_lowest_priority(command: &Command) -> Command {
     let mut nice = Command::new("nice");
     nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
-    nice.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => nice.env(name, value),
+            None => nice.env_remove(name),
+        };
+    }
     if let Some(directory) = command.get_current_dir() {
         nice.current_dir(directory);
     }
@@ -94,6 +99,9 @@ pub enum StepError {
     /// `clusterkit-core` does not build without the standard library.
     #[error(transparent)]
     NoStd(#[from] NoStdError),
+    /// This machine lacks something that the step needs. The following steps run.
+    #[error("{0}")]
+    Skipped(String),
     /// The command could not be started.
     #[error("could not start the command: {0}")]
     Spawn(#[source] io::Error),
@@ -106,11 +114,14 @@ pub struct Summary {
     pub passed: usize,
     /// Number of steps that failed.
     pub failed: usize,
+    /// Number of steps that were skipped.
+    pub skipped: usize,
 }
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} passed, {} failed", self.passed, self.failed)
+        write!(f, "{} passed, {} failed", self.passed, self.failed)?;
+        if self.skipped > 0 { write!(f, ", {} skipped", self.skipped) } else { Ok(()) }
     }
 }
 
@@ -144,6 +155,10 @@ fn run_one(step: Step<'_>, summary: &mut Summary, out: &mut dyn Write) -> io::Re
         Ok(()) => {
             summary.passed += 1;
             writeln!(out, "==> {}: passed in {seconds:.1} s", step.name)
+        }
+        Err(StepError::Skipped(reason)) => {
+            summary.skipped += 1;
+            writeln!(out, "==> {}: skipped: {reason}", step.name)
         }
         Err(error) => {
             summary.failed += 1;
@@ -190,7 +205,7 @@ mod tests {
     fn steps_run_in_order_and_the_summary_is_the_last_line() {
         let (ran, text, summary) = transcript(&[("a", true), ("b", true)]);
         assert_eq!(ran, ["a", "b"]);
-        assert_eq!(summary, Summary { passed: 2, failed: 0 });
+        assert_eq!(summary, Summary { passed: 2, failed: 0, skipped: 0 });
         assert_eq!(
             text,
             "==> a: test\n==> a: passed in T\n==> b: test\n==> b: passed in T\n\n2 passed, 0 failed\n"
@@ -201,7 +216,7 @@ mod tests {
     fn nothing_runs_after_the_first_failure() {
         let (ran, text, summary) = transcript(&[("a", true), ("b", false), ("c", true), ("d", true)]);
         assert_eq!(ran, ["a", "b"]);
-        assert_eq!(summary, Summary { passed: 1, failed: 1 });
+        assert_eq!(summary, Summary { passed: 1, failed: 1, skipped: 0 });
         assert_eq!(
             text,
             "==> a: test\n==> a: passed in T\n==> b: test\n\
@@ -213,13 +228,13 @@ mod tests {
     #[test]
     fn a_command_passes_if_it_exits_with_zero() {
         let check = |argument: &str, expect: Summary| {
-            let mut command = Command::new(crate::metadata::cargo());
+            let mut command = crate::metadata::cargo();
             command.arg(argument).stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null());
             let steps = vec![Step::command("cargo", command)];
             assert_eq!(run(steps, &mut io::sink()).expect("writing to nowhere"), expect, "{argument}");
         };
-        check("--version", Summary { passed: 1, failed: 0 });
-        check("--no-such-option", Summary { passed: 0, failed: 1 });
+        check("--version", Summary { passed: 1, failed: 0, skipped: 0 });
+        check("--no-such-option", Summary { passed: 0, failed: 1, skipped: 0 });
     }
 
     #[test]
@@ -233,7 +248,7 @@ mod tests {
         let steps = [start].into_iter().chain(results).collect();
         assert_eq!(
             run(steps, &mut io::sink()).expect("writing to nowhere"),
-            Summary { passed: 2, failed: 1 }
+            Summary { passed: 2, failed: 1, skipped: 0 }
         );
     }
 

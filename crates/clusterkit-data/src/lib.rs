@@ -51,6 +51,8 @@ pub use metrics::LogSize;
 pub use options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 pub use storage::{OpenError, StorageError};
 pub use watch::{EventsLost, Watch, WatchPosition};
+#[doc(hidden)]
+pub use wire::decode_for_fuzzing;
 
 /// The examples of the guide, compiled as tests.
 #[cfg(doctest)]

@@ -82,6 +82,12 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &Bytes) -> Option<T> {
     versioned::decode(body, VERSION..=VERSION).ok()
 }
 
+/// Decodes `bytes` as a request, a response and a notice of another node.
+pub fn decode_for_fuzzing(bytes: &Bytes) {
+    drop((decode::<Request>(bytes), decode::<Response>(bytes)));
+    crate::notice::messages(bytes).for_each(drop);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

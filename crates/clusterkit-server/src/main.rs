@@ -3,6 +3,8 @@
 //! Results go to standard output. An error is a single line on standard error that begins with `error: `, and
 //! sets the exit code.
 
+#![cfg_attr(fuzzing, no_main, allow(dead_code, reason = "libFuzzer replaces `main`"))]
+
 mod bench;
 mod cli;
 mod code;
@@ -13,6 +15,8 @@ mod demo;
 mod dev;
 mod failure;
 mod faults;
+#[cfg(any(test, fuzzing))]
+mod fuzz;
 mod graph;
 mod kv;
 mod local_cluster;

@@ -1,11 +1,20 @@
 //! All routes of the public port beside those of the cluster.
 
+use axum::Router;
 use clusterkit::http::Endpoint;
 
 use crate::service::Server;
 use crate::{compat, graph, kv, queue};
 
-/// Returns the routes.
+/// Returns everything that the public port serves: HTTP and gRPC, for the cluster and the services.
+pub(crate) fn app(server: &Server) -> Router {
+    let services =
+        vec![kv::service(server.clone()), queue::service(server.clone()), graph::service(server.clone())];
+    let grpc = clusterkit::grpc::routes_with(&server.ck, services);
+    clusterkit::http::router_with(&server.ck, endpoints(), server.clone()).merge(kv::keyless()).merge(grpc)
+}
+
+/// Returns the HTTP routes of the services.
 pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
     let groups = [kv::endpoints(), queue::endpoints(), graph::endpoints(), compat::endpoints()];
     let describe = |endpoint: Endpoint<Server>| {

@@ -74,6 +74,8 @@ pub use self::events::{ClusterEvent, EVENTS_KEPT, EventId, Events, EventsLost, I
 pub use self::handle::{ClusterKit, LEAVE_TIMEOUT, NotAdopted, Protocol, Route, TopologyWatch};
 pub use self::lease::{Lease, LeaseLost, NotReplicated, Permit};
 pub use self::node::StartWait;
+#[doc(hidden)]
+pub use self::node::message::decode_for_fuzzing;
 pub use self::serving::ServerGuard;
 pub use self::status::{ControlPlaneStatus, NodeShare, Stats, Status};
 pub use self::stop_check::StopObstacle;

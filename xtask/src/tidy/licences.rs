@@ -32,7 +32,11 @@ pub struct Exception {
 }
 
 /// Licences that are allowed for a single package. An unused exception is a violation.
-pub const EXCEPTIONS: &[Exception] = &[];
+pub const EXCEPTIONS: &[Exception] = &[Exception {
+    package: "libfuzzer-sys",
+    licence: "NCSA",
+    reason: "a permissive licence, and only the fuzz targets link it",
+}];
 
 /// Returns each package whose licence is missing, invalid or not allowed, and each unused exception.
 #[must_use]

@@ -39,7 +39,7 @@ fn text(path: &Path) -> io::Result<String> {
 }
 
 /// Parses a file. An error is the number of the line and the message of the parser.
-fn parse_yaml(text: &str) -> Result<Layer, (u64, String)> {
+pub(crate) fn parse_yaml(text: &str) -> Result<Layer, (u64, String)> {
     // The parser returns null for a file that is empty or has only comments.
     let parsed = serde_saphyr::from_str::<Option<Layer>>(text);
     parsed.map(Option::unwrap_or_default).map_err(|error| {
@@ -53,7 +53,7 @@ fn parse_yaml(text: &str) -> Result<Layer, (u64, String)> {
 }
 
 /// Parses a file as [`parse_yaml`] does.
-fn parse_toml(text: &str) -> Result<Layer, (u64, String)> {
+pub(crate) fn parse_toml(text: &str) -> Result<Layer, (u64, String)> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         (before.matches('\n').count() as u64 + 1, one_line(error.message()))

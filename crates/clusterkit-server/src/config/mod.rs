@@ -21,6 +21,8 @@ pub(crate) use self::environment::{
     JOIN_TOKEN as JOIN_TOKEN_VARIABLE, TOKEN as TOKEN_VARIABLE, URL as URL_VARIABLE,
     check as check_variables, names as variables,
 };
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::file::{parse_toml, parse_yaml};
 pub(crate) use self::layer::Layer;
 pub(crate) use self::security::{read_secret, security, text_of_variable};
 pub(crate) use self::value::{Address, Cluster, LogFormat, Role, Size, Span};

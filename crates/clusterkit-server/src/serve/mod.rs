@@ -26,7 +26,7 @@ use crate::config::{self, Cluster, Config, LOG_LEVEL_DEFAULT, Role, Size, Span};
 use crate::failure::{Failure, Result};
 use crate::queue::QueueMeasures;
 use crate::service::{self, CallCounts, Server};
-use crate::{compat, graph, kv, queue, routes};
+use crate::{compat, routes};
 
 /// Maximum time to finish open requests before the node stops: as long as a change of the cluster may take.
 /// gRPC streams end only when the node stops.
@@ -226,11 +226,7 @@ async fn serve_clients(
     serving: ServerGuard,
     delay: impl Future<Output = ()>,
 ) -> Result {
-    let services =
-        vec![kv::service(server.clone()), queue::service(server.clone()), graph::service(server.clone())];
-    let grpc = clusterkit::grpc::routes_with(&server.ck, services);
-    let app = clusterkit::http::router_with(&server.ck, routes::endpoints(), server.clone());
-    let app = app.merge(kv::keyless()).merge(grpc);
+    let app = routes::app(server);
     let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
     for listener in listeners {
         let (node, app, stop) = (server.ck.clone(), app.clone(), stop.clone());

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clusterkit_core::control::{Applied, Command, Registration, Rejected};
 use clusterkit_core::topology::{Cluster, MembershipStage, Node, Topology};
@@ -13,6 +14,9 @@ use super::shared::Shared;
 use crate::coordinator::raft::RaftGroup;
 use crate::net::host_of;
 use crate::transport::ProbeOutcome;
+
+/// How long the controller tries to reach a node at a new address.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Registers a node, or returns why it was refused.
 pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> JoinResponse {
@@ -29,6 +33,9 @@ pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> Join
         Ok(replace) => replace,
         Err(answer) => return answer,
     };
+    if !is_reachable(shared, &topology, &join.registration).await {
+        return JoinResponse::Refused(JoinRefusal::Unreachable { addr: join.registration.node_addr });
+    }
     let command = Command::RegisterNode { registration: join.registration, replace };
     match timed_propose(shared, raft, &[command]).await.map(|mut outcomes| outcomes.pop()) {
         Ok(Some(Ok(Applied::Registered { incarnation }))) => {
@@ -71,6 +78,17 @@ fn is_dialable(addr: &str) -> bool {
         Ok(IpAddr::V6(ip)) => !ip.is_unicast_link_local(),
         Err(_) => true,
     }
+}
+
+/// Returns true if the node answers at its address. A new address is checked once, before it is recorded: afterwards,
+/// members connect to it until the node is removed.
+async fn is_reachable(shared: &Shared, topology: &Topology, new: &Registration) -> bool {
+    let is_recorded = topology.node(&new.node).is_some_and(|known| known.node_addr == new.node_addr);
+    if is_recorded || new.store == shared.store {
+        return true;
+    }
+    let outcome = shared.transport().probe(&new.node_addr, DIAL_BACK_TIMEOUT).await;
+    matches!(outcome, ProbeOutcome::Answered(identity) if identity.store == new.store)
 }
 
 /// Checks the existing record under the id of a node that registers. Returns whether the registration `new`
@@ -144,6 +162,20 @@ mod tests {
             let expect = JoinResponse::Refused(JoinRefusal::Address { addr: addr.to_owned() });
             assert_eq!(cluster.node(1).shared().join(join.clone()).await, expect);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_where_the_node_does_not_answer_is_not_recorded() {
+        let cluster = Cluster::start(2).await;
+        let (node, own) = (NodeId::new("node-4").unwrap(), join_request(cluster.node(2).shared()));
+        for addr in ["nowhere:7000", &own.registration.node_addr] {
+            let (node, node_addr) = (node.clone(), addr.to_owned());
+            let registration =
+                Registration { node, node_addr, store: StoreId(4), ..own.registration.clone() };
+            let expect = JoinResponse::Refused(JoinRefusal::Unreachable { addr: addr.to_owned() });
+            assert_eq!(cluster.node(1).shared().join(Join { registration, ..own.clone() }).await, expect);
+        }
+        assert!(cluster.node(1).topology().node(&node).is_none());
     }
 
     /// Sends the registration to the controller and to the other nodes, which forward it.

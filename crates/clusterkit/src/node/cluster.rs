@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clusterkit_core::control::Rejected;
@@ -196,6 +197,10 @@ impl Search<'_> {
                 let patient = now.since(since) < ID_CONFLICT_TIMEOUT;
                 if patient { Ok(()) } else { Err(StartError::Refused(refusal)) }
             }
+            JoinResponse::Refused(refusal @ JoinRefusal::Unreachable { .. }) => {
+                warn_unreachable(self.shared, &refusal);
+                Ok(())
+            }
             JoinResponse::Refused(refusal) => Err(StartError::Refused(refusal)),
             JoinResponse::TryAgain => Ok(()),
         }
@@ -225,10 +230,17 @@ pub(super) fn join_request(shared: &Shared) -> Join {
 pub(super) async fn ask_to_join(shared: &Shared, addr: &str, join: &Join) -> JoinResponse {
     let target = Target { addr: addr.to_owned(), node: None };
     let answer = shared.ask(&target, kind::JOIN, message::encode(join), JOIN_RESPONSE_TIMEOUT).await;
-    if matches!(answer, Ok(JoinResponse::TryAgain)) {
+    if matches!(answer, Ok(JoinResponse::TryAgain | JoinResponse::Refused(JoinRefusal::Unreachable { .. }))) {
         tokio::time::sleep(JOIN_PAUSE).await;
     }
     answer.unwrap_or(JoinResponse::TryAgain)
+}
+
+/// Warns once that the controller can't reach this node. The node keeps asking, because a name may not resolve yet.
+pub(super) fn warn_unreachable(shared: &Shared, refusal: &JoinRefusal) {
+    if !shared.was_unreachable.swap(true, Ordering::Relaxed) {
+        tracing::warn!(target: "clusterkit::node", "{refusal}");
+    }
 }
 
 /// Sends a greeting to the node at `addr`, whatever cluster it belongs to. If `addr` is a public address,

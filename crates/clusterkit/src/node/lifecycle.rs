@@ -168,6 +168,7 @@ fn share(
         controller_term: AtomicU64::new(0),
         has_served: AtomicBool::new(false),
         awaits_rejoin: AtomicBool::new(false),
+        was_unreachable: AtomicBool::new(false),
         stop_reason: watch::Sender::new(None),
         leases: Leases::new(support, adopted.subscribe()),
         leases_changed: watch::Sender::new(0),

@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use clusterkit_core::access::{Access, AccessChange, TokenHash};
 use clusterkit_core::control::{Applied, Command, InSyncProposal, Registration, Rejected};
-use clusterkit_core::handoff::Position;
+use clusterkit_core::forming::Greeting;
+use clusterkit_core::handoff::{Position, Report};
 use clusterkit_core::hash::KeyHash;
 use clusterkit_core::id::{
     Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion,
@@ -20,7 +21,9 @@ use clusterkit_wire::versioned::{self, DecodeError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::coordinator::raft;
 use crate::lease::CopyId;
+use crate::security;
 
 /// Format version of message bodies.
 const MESSAGE_VERSION: u8 = 1;
@@ -165,6 +168,12 @@ pub enum JoinRefusal {
         /// The address for other nodes.
         addr: String,
     },
+    /// The controller connected to the address of the node, but didn't reach the node there. The node keeps asking.
+    #[error("the controller can't reach this node at {addr}; open that port, or advertise another address")]
+    Unreachable {
+        /// The address for other nodes.
+        addr: String,
+    },
 }
 
 /// Request of a node without a certificate for the CA of the cluster.
@@ -298,6 +307,17 @@ pub(crate) fn encode<T: Serialize>(body: &T) -> Bytes {
 
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     versioned::decode(body, MESSAGE_VERSION..=MESSAGE_VERSION)
+}
+
+/// Decodes `bytes` as every kind of message and record of a node, and as a certificate.
+pub fn decode_for_fuzzing(bytes: &[u8]) {
+    macro_rules! decode_as {
+        ($($body:ty),+) => { $(let _ = decode::<$body>(bytes);)+ };
+    }
+    decode_as!(Greeting, Join, JoinResponse, Enrol, EnrolResponse, Heartbeat, HeartbeatResponse, Propose);
+    decode_as!(ProposeResponse, AdoptionRequest, CopyNotice, Vec<Report>, Vec<Command>, Access);
+    raft::decode_for_fuzzing(bytes);
+    let _ = (security::node_of(&bytes.into(), ""), security::key_pin(bytes));
 }
 
 #[cfg(test)]

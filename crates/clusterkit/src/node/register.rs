@@ -10,7 +10,7 @@ use clusterkit_core::id::Incarnation;
 use clusterkit_core::topology::ClusterConfig;
 use tokio::time::timeout;
 
-use super::cluster::{ask_to_join, join_request};
+use super::cluster::{ask_to_join, join_request, warn_unreachable};
 use super::message::{Join, JoinRefusal, JoinResponse};
 use super::shared::Shared;
 use crate::coordinator::raft::{Leadership, RaftGroup};
@@ -53,6 +53,10 @@ pub(super) async fn register(shared: &Arc<Shared>) -> Result<Incarnation, StartE
             // The node was drained, waited for permission to rejoin, and has been removed.
             JoinResponse::Refused(JoinRefusal::Rejected(Rejected::UnknownNode { .. })) if join.is_rejoin => {
                 return Err(StartError::Removed);
+            }
+            JoinResponse::Refused(refusal @ JoinRefusal::Unreachable { .. }) => {
+                warn_unreachable(shared, &refusal);
+                tokio::time::sleep(PAUSE).await;
             }
             JoinResponse::Refused(refusal) => return Err(StartError::Refused(refusal)),
             JoinResponse::TryAgain => {}

@@ -95,6 +95,8 @@ pub(crate) struct Shared {
     pub(crate) has_served: AtomicBool,
     /// True if this node is drained and waits until it may rejoin.
     pub(crate) awaits_rejoin: AtomicBool,
+    /// True if the controller has failed to reach this node at its address.
+    pub(crate) was_unreachable: AtomicBool,
     /// Reason why this node has to stop without being asked to.
     pub(crate) stop_reason: watch::Sender<Option<StopReason>>,
     /// Leases of this node: which partitions it may write, and until when.

@@ -80,13 +80,13 @@ impl ServerCertVerifier for NodeVerifier {
 }
 
 /// Returns the node id in a certificate: the rest of its URI with this prefix. Doesn't verify the certificate.
-pub(super) fn node_of(certificate: &CertificateDer<'_>, uri_prefix: &str) -> Option<String> {
+pub(crate) fn node_of(certificate: &CertificateDer<'_>, uri_prefix: &str) -> Option<String> {
     let parsed = EndEntityCert::try_from(certificate).ok()?;
     parsed.valid_uri_names().find_map(|uri| uri.strip_prefix(uri_prefix)).map(str::to_owned)
 }
 
 /// Returns the hash of the public key in a certificate.
-pub(super) fn key_pin(certificate: &[u8]) -> Option<KeyPin> {
+pub(crate) fn key_pin(certificate: &[u8]) -> Option<KeyPin> {
     let certificate = CertificateDer::from(certificate);
     Some(sha256(&EndEntityCert::try_from(&certificate).ok()?.subject_public_key_info()))
 }

@@ -18,9 +18,10 @@ use tokio::sync::watch;
 
 use super::group::View;
 use super::log_worker::LogWorkerHandle;
-use super::types::{BatchOutcome, Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig};
+use super::types::{BatchOutcome, Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use crate::error::DataDirError;
 use crate::events::EventLog;
+use crate::node::message;
 
 /// Format version of snapshots. Version 2 added [`Access`] at the end.
 const SNAPSHOT_VERSION: u8 = 2;
@@ -184,6 +185,13 @@ fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
     };
     record.state.check()?;
     Ok(record)
+}
+
+/// Decodes `bytes` as a snapshot, as a log entry, and as the Raft messages that carry them.
+pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
+    drop((decode_snapshot(bytes), super::log_store::decode::<Entry>(bytes)));
+    drop(message::decode::<(StoreId, openraft::raft::AppendEntriesRequest<TypeConfig>)>(bytes));
+    drop(message::decode::<(StoreId, (Vote, SnapshotMeta, Vec<u8>))>(bytes));
 }
 
 /// The snapshot is unusable. Nothing changed, and a retry with the same bytes fails again.
