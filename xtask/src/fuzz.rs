@@ -40,15 +40,18 @@ pub fn run(root: &Path, target_directory: &Path, seconds: u64, only: Option<&str
     let mut has_passed = true;
     for name in names.iter().filter(|name| only.is_none_or(|only| only == *name)) {
         let (found, log) = (home.join("corpus").join(name), home.join(format!("{name}.log")));
-        fs::create_dir_all(&found)?;
+        let temporary = home.join("tmp");
+        fs::create_dir_all(&found).and_then(|()| fs::create_dir_all(&temporary))?;
         let status = Command::new(home.join(&host).join("fuzz/clusterkit"))
             .args([found, root.join(CORPUS).join(name)])
             .args([format!("-max_total_time={}", seconds.max(1)), format!("-artifact_prefix={name}-")])
             .args(LIMITS)
             .env("FUZZ_TARGET", name)
+            .env("TMPDIR", &temporary)
             .current_dir(&home)
             .stderr(File::create(&log)?)
             .status()?;
+        fs::remove_dir_all(temporary)?;
         let (inputs, edges) = progress(&String::from_utf8_lossy(&fs::read(&log)?)).unwrap_or_default();
         let result =
             if status.success() { "ok".to_owned() } else { format!("FAILED, see {}", log.display()) };

@@ -8,6 +8,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use clusterkit::ClusterKit;
 use clusterkit_data::{Data, Options};
+use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::time::timeout;
 use tonic::codegen::Service as _;
@@ -19,6 +20,8 @@ use crate::service::{CallCounts, Services};
 
 /// Number of inputs after which the node is replaced, because requests can fill it or change its cluster.
 const INPUTS_PER_NODE: usize = 2_000;
+/// Size of the files of the log, in bytes. Small files let a node start quickly.
+const SEGMENT_BYTES: u64 = 1 << 20;
 /// Time after which a request is dropped. Watches and long polls don't end by themselves.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 20 });
 
@@ -26,6 +29,7 @@ struct Node {
     app: Router,
     ck: ClusterKit,
     input_count: usize,
+    _home: TempDir,
 }
 
 /// Sends the requests of an input, which lines `---` separate. A request has a line with its method and target, lines with
@@ -51,15 +55,15 @@ pub(super) fn send(input: &[u8]) {
 }
 
 async fn start() -> Node {
-    let data =
-        Data::new(Options::new("partitions").in_memory().shards(1), clusterkit_services::Services::new());
-    let builder =
-        ClusterKit::builder("node-1", "127.0.0.1:8080").listen("127.0.0.1:0").insecure().in_memory();
-    let ck =
-        data.start(builder.expect(1).partitions(2).replication_factor(1)).await.expect("the node starts");
+    let home = tempfile::tempdir().expect("a directory");
+    let options = Options::new("partitions").in_memory().segment_bytes(SEGMENT_BYTES).shards(1);
+    let data = Data::new(options, clusterkit_services::Services::new());
+    let builder = ClusterKit::builder("node-1", "127.0.0.1:8080").listen("127.0.0.1:0").data_dir(home.path());
+    let builder = builder.insecure().expect(1).partitions(2).replication_factor(1);
+    let ck = data.start(builder).await.expect("the node starts");
     ck.protocol().wait_until_serving().await;
     let server = Services::new(&ck, &data, &QueueMeasures::default(), &CallCounts::default());
-    Node { app: routes::app(&server), ck, input_count: 0 }
+    Node { app: routes::app(&server), ck, input_count: 0, _home: home }
 }
 
 fn parse(bytes: &[u8]) -> Option<Request<Body>> {

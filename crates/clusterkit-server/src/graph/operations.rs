@@ -17,9 +17,9 @@ use crate::service::{
 };
 
 /// A query that reads all nodes or edges, in all partitions at once. One client runs one of them at a time.
-const WHOLE_GRAPH: ReadSize = ReadSize::Large(8 << 20);
+const WHOLE_GRAPH: ReadSize = ReadSize::Graph(8 << 20);
 /// Any other query. Most are small and wait for other nodes, so one client runs 16 at a time.
-const PART_OF_GRAPH: ReadSize = ReadSize::Large(512 << 10);
+const PART_OF_GRAPH: ReadSize = ReadSize::Graph(512 << 10);
 
 impl From<GraphRefusal> for CallError {
     fn from(refusal: GraphRefusal) -> Self {

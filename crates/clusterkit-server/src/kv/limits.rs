@@ -6,6 +6,8 @@ use clusterkit_api::kv::limits::{BATCH_BYTES_MAX, GATHERED_BYTES_MAX, PAGE_ENTRI
 
 /// Smallest limit of the first attempt to read values, in bytes. Larger values take a second round trip to their node.
 pub(super) const FIRST_READ_BYTES_MIN: usize = 32 << 10;
+/// Largest limit of the first attempt, in bytes.
+pub(super) const FIRST_READ_BYTES_MAX: usize = 1 << 20;
 /// Limit of the first attempt for each key of a batch, in bytes.
 pub(super) const FIRST_READ_BYTES_PER_KEY: usize = 1 << 10;
 /// The second attempt may read this many times as much as the first.

@@ -10,15 +10,20 @@ use clusterkit_api::kv::limits::{GATHERED_BYTES_MAX, VALUE_BYTES_MAX};
 use clusterkit_services::{RequestOptions, ServiceError};
 use tokio::time::Instant;
 
-use super::limits::{FIRST_READ_BYTES_MIN, FIRST_READ_BYTES_PER_KEY, SECOND_READ_FACTOR};
+use super::limits::{
+    FIRST_READ_BYTES_MAX, FIRST_READ_BYTES_MIN, FIRST_READ_BYTES_PER_KEY, SECOND_READ_FACTOR,
+};
 use crate::service::{Call, CallError, ReadSize, Result};
+
+const _: () = assert!(FIRST_READ_BYTES_MAX * SECOND_READ_FACTOR < GATHERED_BYTES_MAX);
 
 /// Reads the value of a key.
 pub(super) async fn read_one(key: &Bytes, call: Call<'_>) -> Result<Reply<Option<StoredValue>>> {
     let start = Instant::now();
+    let options = || with_time_left(call.options, start);
     for size in attempts(1) {
-        let _permit = call.admit(size).await?;
-        match call.server.kv.read_up_to(key, size.bytes(), &with_time_left(call.options, start)).await {
+        let read = async { call.server.kv.read_up_to(key, size.bytes(), &options()).await };
+        match call.admit(size, call.options.deadline.saturating_sub(start.elapsed()), read).await? {
             Err(ServiceError::ResponseTooLarge) => {}
             result => return Ok(result?),
         }
@@ -28,26 +33,26 @@ pub(super) async fn read_one(key: &Bytes, call: Call<'_>) -> Result<Reply<Option
 
 /// Reads the values of keys, in their order. Fails as a whole if the client gets no memory or no turn.
 pub(super) async fn read_many(keys: &[Bytes], call: Call<'_>) -> Result<Vec<Result<Option<StoredValue>>>> {
-    let (start, kv, sizes) = (Instant::now(), &call.server.kv, attempts(keys.len()));
-    let mut values = Vec::new();
-    for size in sizes.into_iter().filter(|_| !keys.is_empty()) {
-        values.clear();
-        let _permit = call.admit(size).await?;
-        let options = with_time_left(call.options, start);
-        values = match size == sizes[2] {
-            false => kv.read_many_up_to(keys, size.bytes(), &options).await,
-            true => kv.read_many(keys, &options).await,
-        };
-        if !values.contains(&Err(ServiceError::ResponseTooLarge)) {
-            break;
-        }
+    if keys.is_empty() {
+        return Ok(Vec::new());
     }
+    let (start, kv, [first, second, last]) = (Instant::now(), &call.server.kv, attempts(keys.len()));
+    let options = || with_time_left(call.options, start);
+    let values = 'read: {
+        for size in [first, second] {
+            let read = async { kv.read_many_up_to(keys, size.bytes(), &options()).await };
+            if let Some(values) = call.admit(size, options().deadline, Box::pin(read)).await? {
+                break 'read values;
+            }
+        }
+        call.admit(last, options().deadline, Box::pin(async { kv.read_many(keys, &options()).await })).await?
+    };
     Ok(values.into_iter().map(|value| value.map_err(CallError::from)).collect())
 }
 
 /// Returns the limit of each attempt to read `key_count` keys. The last has room for the largest response.
 fn attempts(key_count: usize) -> [ReadSize; 3] {
-    let first = FIRST_READ_BYTES_MIN.max(key_count * FIRST_READ_BYTES_PER_KEY);
+    let first = (key_count * FIRST_READ_BYTES_PER_KEY).clamp(FIRST_READ_BYTES_MIN, FIRST_READ_BYTES_MAX);
     let last = GATHERED_BYTES_MAX.min(key_count * VALUE_BYTES_MAX);
     [ReadSize::Small(first), ReadSize::Large(first * SECOND_READ_FACTOR), ReadSize::Large(last)]
 }

@@ -18,6 +18,9 @@ use crate::lock::lock;
 const CLIENT_READ_BYTES_MAX: usize = 8 << 20;
 /// Maximum total size of all large reads that run at the same time, in bytes.
 const NODE_READ_BYTES_MAX: usize = 3 * CLIENT_READ_BYTES_MAX;
+/// After this time, a large read counts only with its memory. It may wait for a failover, which must not delay the reads of
+/// other partitions.
+pub(super) const TURN_MAX: Duration = Duration::from_millis(250);
 /// Maximum number of sessions that one client opens with one partition in [`SESSION_WINDOW`]. A partition keeps 4,096
 /// sessions, so it takes minutes to displace one that isn't used in the meantime.
 const SESSIONS_PER_WINDOW_MAX: u32 = 128;
@@ -28,13 +31,15 @@ const SESSION_WINDOW: Duration = Duration::from_secs(10);
 pub(crate) enum ReadSize {
     /// The read starts at once.
     Small(usize),
-    /// The read waits for its turn.
+    /// The read waits for its turn, and keeps it for at most [`TURN_MAX`].
     Large(usize),
+    /// A graph query. It waits in a queue of its own, and keeps its turn until it ends, because it can compute that long.
+    Graph(usize),
 }
 
 impl ReadSize {
     pub(crate) fn bytes(self) -> usize {
-        let (Self::Small(bytes) | Self::Large(bytes)) = self;
+        let (Self::Small(bytes) | Self::Large(bytes) | Self::Graph(bytes)) = self;
         bytes
     }
 }
@@ -48,7 +53,7 @@ pub(crate) struct ReadTurns {
 }
 
 /// The permits of a running read.
-pub(super) type Turn = [OwnedSemaphorePermit; 2];
+type Turn = [OwnedSemaphorePermit; 2];
 
 impl Default for ReadTurns {
     fn default() -> Self {

@@ -5,18 +5,21 @@
 //! [`CallError`] back.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::http::Extensions;
 use clusterkit::PartitionId;
-use clusterkit::http::{ClientId, RequestMemory, Share};
+use clusterkit::http::{ClientId, RequestMemory};
 use clusterkit::metrics::{Metric, MetricValue};
 use clusterkit::security::{Principal, Verb};
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::admission::{ReadSize, Turn};
+use super::admission::{ReadSize, TURN_MAX};
 use super::error::{CallError, Result, invalid};
 use super::options::{grpc_options, session_signature};
 use super::{GrpcResult, Server};
@@ -79,23 +82,31 @@ pub(crate) struct Call<'a> {
     memory: Option<&'a RequestMemory>,
 }
 
-/// The memory and the turn of a running read. Dropping it frees both.
-pub(crate) struct ReadPermit {
-    _memory: Option<Share>,
-    _turn: Option<Turn>,
-}
-
 impl Call<'_> {
-    /// Waits until a read may run, and takes its memory from the client's share before anything is read.
-    pub(crate) async fn admit(&self, size: ReadSize) -> Result<ReadPermit> {
+    /// Runs a read when it is its turn, with memory from the client's share. Fails if the client has no memory left, or has
+    /// waited for `patience`.
+    pub(crate) async fn admit<T>(
+        &self,
+        size: ReadSize,
+        patience: Duration,
+        read: impl Future<Output = T>,
+    ) -> Result<T> {
         let turn = match size {
             ReadSize::Small(_) => None,
-            ReadSize::Large(bytes) => {
-                Some(self.server.read_turns.enter(self.client, bytes, self.options.deadline).await?)
+            ReadSize::Large(bytes) => Some(self.server.read_turns.enter(self.client, bytes, patience).await?),
+            ReadSize::Graph(bytes) => {
+                Some(self.server.graph_turns.enter(self.client, bytes, patience).await?)
             }
         };
-        let memory = self.memory.map(|memory| memory.reserve(size.bytes())).transpose()?;
-        Ok(ReadPermit { _memory: memory, _turn: turn })
+        let _memory = self.memory.map(|memory| memory.reserve(size.bytes())).transpose()?;
+        let mut read = pin!(read);
+        if let ReadSize::Large(_) = size {
+            if let Ok(result) = timeout(TURN_MAX, &mut read).await {
+                return Ok(result);
+            }
+            drop(turn);
+        }
+        Ok(read.await)
     }
 }
 
@@ -241,11 +252,10 @@ impl Caller {
         }
         let (closing, options, memory) = (&options.closing, &options.request, memory.as_ref());
         let call = Call { server, principal, client: *client, options, closing, memory };
-        let _permit = match operation.read_size() {
-            Some(size) => Some(call.admit(size).await?),
-            None => None,
-        };
-        operation.run(call).await
+        match operation.read_size() {
+            Some(size) => call.admit(size, options.deadline, Box::pin(operation.run(call))).await?,
+            None => operation.run(call).await,
+        }
     }
 
     fn authorize(&self, name: &'static str, needs: Needs, options: &CallOptions) -> Result<()> {

@@ -51,6 +51,7 @@ pub(crate) struct Services {
     /// Permits for those of them that look for a job at the same time.
     pub(crate) lease_permits: LeasePermits,
     pub(crate) read_turns: ReadTurns,
+    pub(crate) graph_turns: ReadTurns,
     pub(crate) session_openings: SessionOpenings,
 }
 
@@ -67,6 +68,7 @@ impl Services {
             waits: FairShares::new("waiting leases", WAITS_MAX),
             lease_permits: LeasePermits::default(),
             read_turns: ReadTurns::default(),
+            graph_turns: ReadTurns::default(),
             session_openings: SessionOpenings::default(),
         })
     }

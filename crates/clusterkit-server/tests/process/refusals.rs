@@ -223,3 +223,13 @@ fn a_second_node_with_the_same_id_cannot_join() {
     let after = plan.wait_until("healthy");
     assert_eq!(after["nodes"], before["nodes"]);
 }
+
+#[test]
+fn a_node_that_the_controller_cannot_reach_does_not_join() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (first, _node) = crate::http::single(&home);
+    let options = ["--seeds", &first.node, "--advertise=127.0.0.1:1", "--join-timeout=5s"];
+    let finished = finish(NodePlan::new(home.path(), "node-2", &options).command());
+    finished.assert_refused(1, "can't reach this node at 127.0.0.1:1");
+    assert!(!first.ask(&["node", "list"]).stdout.contains("node-2"));
+}

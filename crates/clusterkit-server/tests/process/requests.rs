@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use clusterkit_api::text::to_base64;
 use serde_json::{Value, json};
 
-use crate::harness::{DEADLINE, eventually};
-use crate::http::{Reply, ask, single};
+use crate::harness::{DEADLINE, NodePlan, eventually, plans};
+use crate::http::{Reply, ask, serves, single};
 
 const JSON: &str = "content-type: application/json";
 /// One byte more than the maximum size of a value.
@@ -164,4 +164,22 @@ fn values_are_read_whichever_attempt_has_room_for_them() {
             "{bytes} bytes"
         );
     }
+}
+
+#[test]
+fn a_dead_partition_does_not_fail_the_large_values_of_other_partitions() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plans = plans(&home, 3, &["--replication-factor=1", "--partitions=6"]);
+    let mut nodes: Vec<_> = plans.iter().map(NodePlan::start).collect();
+    serves(&plans[0]);
+    let (addr, keys) = (&plans[0].http, (0..24).map(|number| format!("key-{number}")));
+    for key in keys.clone() {
+        assert_eq!(ask(addr, "PUT", &format!("/v1/kv/{key}"), &[], &"x".repeat(15_000)).status(), 200);
+    }
+    nodes[2].kill();
+    let gets = json!({ "operations": keys.map(|key| json!({"op": "get", "key": key})).collect::<Vec<_>>() });
+    eventually("the batch has values and errors", || {
+        let body = ask(addr, "POST", "/v1/kv/batch?timeout=2s", &[JSON], &gets.to_string()).body;
+        (body.contains("\"found\":true") && body.contains("unavailable")).then_some(())
+    });
 }

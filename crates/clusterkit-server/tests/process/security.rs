@@ -188,3 +188,29 @@ fn unread_responses_use_up_only_the_share_of_their_client() {
     drop(unread);
     crate::harness::eventually("the memory is free", begin);
 }
+
+#[test]
+fn the_public_port_presents_the_certificate_of_the_operator() {
+    let home = tempfile::tempdir().expect("a directory");
+    let write = |name: &str, label: &str, der: &[u8]| {
+        let (file, text) = (home.path().join(name), clusterkit_api::text::to_base64(der));
+        fs::write(&file, format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n"))
+            .expect("a file");
+        file.display().to_string()
+    };
+    let [own, other] = [(); 2].map(|()| {
+        rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()])
+            .expect("a certificate")
+    });
+    let certificate = write("own.pem", "CERTIFICATE", own.cert.der());
+    let key = write("key.pem", "PRIVATE KEY", &own.signing_key.serialize_der());
+    let options =
+        ["--bootstrap", "--replication-factor=1", "--public-cert", &certificate, "--public-key", &key];
+    let plan = NodePlan::new(home.path(), "node-1", &options);
+    let _node = plan.start();
+    serves(&plan);
+    let url = format!("https://{}", plan.http.replace("127.0.0.1", "localhost"));
+    let status = |ca: &str| crate::harness::run(&["status", "--url", &url, "--ca", ca]);
+    assert!(status(&certificate).stdout.contains("node-1"));
+    assert!(status(&write("other.pem", "CERTIFICATE", other.cert.der())).stderr.contains("certificate"));
+}

@@ -5,6 +5,7 @@ use clusterkit_api::{LogPosition, Namespace, Reply, ServiceRequest, ServiceRespo
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::LogTime;
 use clusterkit_data::{Data, QueryError, SessionId, WriteOptions};
+use futures_util::future::{AbortHandle, Abortable};
 
 use super::limits::{KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVED_ENTRIES_MAX, SWEEP_EVERY};
 use super::multi_read::read_all;
@@ -260,22 +261,28 @@ impl KvStore {
     }
 
     /// Reads like [`read_many`](Self::read_many), but at most `bytes_max` bytes. Each partition gets a part of this limit,
-    /// by its number of keys. If its values are larger, all of them return [`ServiceError::ResponseTooLarge`].
+    /// by its number of keys. Returns `None` as soon as the values of one are larger, without waiting for the others.
     pub async fn read_many_up_to(
         &self,
         keys: &[Bytes],
         bytes_max: usize,
         options: &RequestOptions,
-    ) -> Vec<Result<Option<StoredValue>>> {
-        let until = self.data.now() + options.deadline;
+    ) -> Option<Vec<Result<Option<StoredValue>>>> {
+        let (until, (too_large, registration)) =
+            (self.data.now() + options.deadline, AbortHandle::new_pair());
         let read = async |partition: Option<PartitionId>, own: Vec<Bytes>| {
             let (partition, options) =
                 (partition.ok_or(QueryError::NoPartition)?, options.until(until, &self.data)?);
             let bytes_max = bytes_max / keys.len() * own.len();
-            Ok(self.query_up_to(partition, own, bytes_max, &options).await?.value)
+            let reply = self.query_up_to(partition, own, bytes_max, &options).await;
+            if matches!(reply, Err(ServiceError::ResponseTooLarge)) {
+                too_large.abort();
+            }
+            Ok(reply?.value)
         };
         let groups = grouped(keys.iter().map(|key| (self.partition(key).ok(), key.clone())));
-        send_grouped(groups, QUERIES_AT_ONCE_MAX, read).await
+        let values = Abortable::new(send_grouped(groups, QUERIES_AT_ONCE_MAX, read), registration).await;
+        values.ok().filter(|_| !too_large.is_aborted())
     }
 
     async fn query_up_to(

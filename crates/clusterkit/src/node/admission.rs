@@ -84,7 +84,7 @@ fn is_dialable(addr: &str) -> bool {
 /// members connect to it until the node is removed.
 async fn is_reachable(shared: &Shared, topology: &Topology, new: &Registration) -> bool {
     let is_recorded = topology.node(&new.node).is_some_and(|known| known.node_addr == new.node_addr);
-    if is_recorded || new.store == shared.store {
+    if is_recorded || (new.store == shared.store && new.node == shared.node) {
         return true;
     }
     let outcome = shared.transport().probe(&new.node_addr, DIAL_BACK_TIMEOUT).await;

@@ -66,6 +66,7 @@ pub(crate) async fn find(
         problems: BTreeMap::new(),
         joining: false,
         clash_since: None,
+        unreachable: None,
         found: None,
     };
     let clock = &settings.clock;
@@ -97,6 +98,8 @@ struct Search<'a> {
     problems: BTreeMap<String, FormingProblem>,
     joining: bool,
     clash_since: Option<Instant>,
+    /// The latest refusal because the controller can't reach this node.
+    unreachable: Option<JoinRefusal>,
     found: Option<Membership>,
 }
 
@@ -199,6 +202,7 @@ impl Search<'_> {
             }
             JoinResponse::Refused(refusal @ JoinRefusal::Unreachable { .. }) => {
                 warn_unreachable(self.shared, &refusal);
+                self.unreachable = Some(refusal);
                 Ok(())
             }
             JoinResponse::Refused(refusal) => Err(StartError::Refused(refusal)),
@@ -207,6 +211,9 @@ impl Search<'_> {
     }
 
     fn no_cluster(&self) -> StartError {
+        if let Some(refusal) = &self.unreachable {
+            return StartError::Refused(refusal.clone());
+        }
         let seconds = self.shared.settings.join_timeout.as_secs();
         let mut problems: Vec<_> = self.problems.values().cloned().collect();
         // Problems of single addresses come first, the problem of the whole search last.

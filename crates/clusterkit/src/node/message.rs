@@ -168,7 +168,7 @@ pub enum JoinRefusal {
         /// The address for other nodes.
         addr: String,
     },
-    /// The controller connected to the address of the node, but didn't reach the node there. The node keeps asking.
+    /// The controller connected to the address of the node, but didn't reach the node there. The node keeps asking until its join timeout.
     #[error("the controller can't reach this node at {addr}; open that port, or advertise another address")]
     Unreachable {
         /// The address for other nodes.

@@ -12,7 +12,7 @@ use crate::kv::{
 };
 use clusterkit_api::{Namespace, ServiceRequest, ServiceResponse};
 
-const REPLICA: ReplicaKey = ReplicaKey(1);
+pub(super) const REPLICA: ReplicaKey = ReplicaKey(1);
 const PARTITION: PartitionId = PartitionId(3);
 
 #[derive(Debug, Default)]

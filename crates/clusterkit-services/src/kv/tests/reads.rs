@@ -2,9 +2,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::replica::LogTime;
+use clusterkit_data::{Transaction, View};
+use clusterkit_storage::state_store::StateStore;
 
-use super::lab::{Lab, put_until};
+use super::lab::{Lab, REPLICA, put_until};
 use crate::kv::limits::*;
+use crate::kv::row;
 use crate::kv::{
     Change, Deadline, KvCommand, KvLimit, KvQuery, KvQueryResult, KvRefusal, KvStats, Scan, Write,
 };
@@ -169,4 +172,22 @@ fn a_large_value_leaves_no_row_behind() {
     lab.run(&KvCommand::Sweep { entries_max: 9 });
     lab.run(&KvCommand::DeletePrefix { prefix: "pre".into(), entries_max: 9 });
     assert_eq!(lab.digest().entries, 2, "one small entry, and the stats");
+}
+
+#[test]
+fn a_large_value_in_the_row_of_its_entry_can_be_changed() {
+    let (mut lab, value) = (Lab::default(), vec![b'x'; INLINE_BYTES_MAX + 1]);
+    lab.write(Write::put("old", value.clone()));
+    // Rewrites the entry in the earlier format.
+    let (namespace, mut state) = (Namespace::default(), Transaction::new(View::new(&lab.store, REPLICA)));
+    state.put(
+        row::entry_key(&namespace, b"old"),
+        [&1_u64.to_be_bytes()[..], &u64::MAX.to_be_bytes(), &value].concat(),
+    );
+    state.delete(row::value_key(&namespace, b"old"));
+    lab.offset += 1;
+    lab.store.apply(REPLICA, &state.into_changes(), lab.offset).unwrap();
+    assert_eq!(lab.read("old").map(|(value, version, _)| (value.len(), version)), Some((value.len(), 1)));
+    lab.write(Write::new("old", Change::Append("y".into())));
+    assert_eq!(lab.read("old").map(|(value, ..)| value.into_bytes()), Some([&value[..], b"y"].concat()));
 }

@@ -49,7 +49,7 @@ use crate::security::{TLS_FIRST_BYTE, Tls};
 /// Serves `router` on `listener` until `stop` is cancelled.
 ///
 /// The port accepts HTTP/1.1 and HTTP/2, with and without TLS, including gRPC if the router has gRPC services. Every
-/// response has the headers `ck-topology` and `x-request-id`. Error responses without a body get a problem
+/// response to a valid request has the headers `ck-topology` and `x-request-id`. Error responses without a body get a problem
 /// document (RFC 9457). [`limits`](super::limits) lists the limits of the port.
 ///
 /// After `stop` is cancelled, long polls and event streams end. Other running requests have
