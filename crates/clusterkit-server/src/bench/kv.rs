@@ -25,6 +25,8 @@ const SECONDS_OF_REQUESTS: u64 = 600;
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two attempts to remove the keys, after an error.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(200);
+/// Number of turns into which each part is divided when two clusters are compared.
+const TURNS: u32 = 10;
 /// The kinds of requests.
 const KINDS: [&str; 2] = ["write", "read"];
 
@@ -39,7 +41,11 @@ pub(super) async fn measure(options: &BenchKv) -> Result {
     let (fleet, client) = unless_interrupted(cluster(&options.target)).await?;
     let load = load(options, &client)?;
     let remove = unless_interrupted(remove(&load));
-    let finish = finish(parts(options, &load), options.format, fleet.is_none().then_some(remove));
+    let finish = finish(
+        async { parts(options, [&load]).await.map(|[reports]| reports) },
+        options.format,
+        fleet.is_none().then_some(remove),
+    );
     Box::pin(finish).await
 }
 
@@ -50,14 +56,11 @@ async fn with_tls(options: &BenchKv, mode: TlsMode) -> Result<Vec<Report>> {
     let (_secure_nodes, client) = cluster_with(&options.target, Some(founding)).await?;
     let secure = load(options, &client)?;
     if mode == TlsMode::On {
-        return parts(options, &secure).await;
+        return parts(options, [&secure]).await.map(|[reports]| reports);
     }
     let (_plain_nodes, client) = cluster(&options.target).await?;
     let plain = load(options, &client)?;
-    let (mut without, mut with) = (parts(options, &plain).await?, parts(options, &secure).await?);
-    for (sums, load) in [(&mut with, &secure), (&mut without, &plain)] {
-        sums.iter_mut().zip(parts(options, load).await?).for_each(|(sum, report)| sum.add(&report));
-    }
+    let [without, mut with] = parts(options, [&plain, &secure]).await?;
     for (report, plain) in with.iter_mut().zip(&without) {
         report.compare_with_plain(plain);
     }
@@ -81,16 +84,20 @@ struct Load {
     keys: Keys,
 }
 
-async fn parts(options: &BenchKv, load: &Arc<Load>) -> Result<Vec<Report>> {
+/// Returns the reports of each load. Several loads take turns.
+async fn parts<const N: usize>(options: &BenchKv, loads: [&Arc<Load>; N]) -> Result<[Vec<Report>; N]> {
     let mut meter = Meter::default();
     meter.show("writing the keys");
-    load.keys.put(&load.kv).await.map_err(Failure::Load)?;
+    for load in loads {
+        load.keys.put(&load.kv).await.map_err(Failure::Load)?;
+    }
+    let turns = if N == 1 { 1 } else { TURNS };
     let default = if options.requests.is_some() { SECONDS_OF_REQUESTS } else { SECONDS_DEFAULT };
-    let time = Duration::from_secs(options.seconds.unwrap_or(default));
-    let requests = options.requests.unwrap_or(u64::MAX);
+    let time = Duration::from_secs(options.seconds.unwrap_or(default)) / turns;
+    let requests = options.requests.map_or(u64::MAX, |requests| requests.div_ceil(turns.into()));
     let measured = Bounds { requests, ..Bounds::time(time, options.rate) };
     let (clients, is_confirmed) = (options.target.clients, options.ack != AckMode::Leader);
-    let mut reports = Vec::new();
+    let mut sums = loads.map(|_| Vec::from(KINDS.map(|kind| Report::new(kind, clients))));
     // Writes and then reads, or both together.
     for read_share in options.read_share.map_or_else(|| vec![0.0, 1.0], |share| vec![share]) {
         let kind = move |number| usize::from(is_read(read_share, number));
@@ -101,11 +108,19 @@ async fn parts(options: &BenchKv, load: &Arc<Load>) -> Result<Vec<Report>> {
             })
         };
         let warm_up = Bounds::time(WARM_UP, options.rate);
-        load::run(load, clients, warm_up, &mut meter, &KINDS, kind, request).await;
-        let results = load::run(load, clients, measured, &mut meter, &KINDS, kind, request).await;
-        reports.extend(results.into_iter().filter(|report| !report.latencies.is_empty()));
+        for load in loads {
+            load::run(load, clients, warm_up, &mut meter, &KINDS, kind, request).await;
+        }
+        for turn in 0..N * turns as usize {
+            let reports =
+                load::run(loads[turn % N], clients, measured, &mut meter, &KINDS, kind, request).await;
+            let measured =
+                sums[turn % N].iter_mut().zip(&reports).filter(|(_, report)| !report.latencies.is_empty());
+            measured.for_each(|(sum, report)| sum.add(report));
+        }
     }
-    Ok(reports)
+    sums.iter_mut().for_each(|reports| reports.retain(|report| !report.latencies.is_empty()));
+    Ok(sums)
 }
 
 /// Returns whether the request with this number reads. A share of 0 never does, a share of 1 always does.

@@ -90,6 +90,7 @@ impl Report {
         self.duration += other.duration;
         self.keys += other.keys;
         self.errors += other.errors;
+        self.first_error = self.first_error.take().or_else(|| other.first_error.clone());
         self.missed += other.missed;
         self.latencies += &other.latencies;
     }
