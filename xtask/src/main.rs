@@ -45,7 +45,7 @@ Commands:
   lin --self-test       Test the linearizability checker and the clients that record histories
   authz                 Try every route, gRPC method and command with every kind of credential
   abuse                 Attack a node with hostile clients for ten minutes (--seconds N; Linux)
-  fuzz --seconds N      Fuzz each parser of bytes from a network or a file for N seconds
+  fuzz --seconds N      Run each fuzz target for N seconds
                         (--target NAME: only this one; needs a C++ compiler)
   idle                  Measure CPU time and memory of an idle cluster with 1,024 partitions (Linux)
   bench --instructions  Count the instructions per request, and compare them with the last commit
