@@ -7,7 +7,7 @@ use clusterkit_core::replica::LogTime;
 use clusterkit_data::{Data, QueryError, SessionId, WriteOptions};
 use futures_util::future::{AbortHandle, Abortable};
 
-use super::limits::{KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVED_ENTRIES_MAX, SWEEP_EVERY};
+use super::limits::{KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVED_ENTRIES_MAX, SWEEP_EVERY, VALUE_BYTES_MAX};
 use super::multi_read::read_all;
 use super::{
     EntryInfo, KvCommand, KvQuery, KvQueryResult, KvRefusal, KvResponse, KvStats, Scan, ScanCursor,
@@ -238,11 +238,7 @@ impl KvStore {
     /// Fails if the key is invalid ([`ServiceError::Kv`]) or the partition doesn't respond in time
     /// ([`ServiceError::Query`]).
     pub async fn read(&self, key: &Bytes, options: &RequestOptions) -> Result<Reply<Option<StoredValue>>> {
-        let query = KvQuery::Read(key.clone());
-        self.query(self.partition(key)?, &query, options).await?.try_map(|result| match result {
-            KvQueryResult::Read(entry) => Ok(entry),
-            _ => Err(UNEXPECTED),
-        })
+        self.read_up_to(key, VALUE_BYTES_MAX, options).await
     }
 
     /// Reads an entry whose value has at most `bytes_max` bytes. A larger value doesn't leave its node.
