@@ -97,12 +97,25 @@ impl Frame {
     /// A frame that is too large is refused as soon as its length has arrived, before the caller allocates
     /// memory for it. After an error, the position of the next frame is unknown: close the connection.
     pub fn take_from(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Self>, FrameError> {
-        match frame_bytes(buffer, bytes_max)? {
+        match Self::size_of_next(buffer, bytes_max)? {
             Some(bytes_frame) if bytes_frame <= buffer.len() => {
                 Self::from_whole(&buffer.split_to(bytes_frame).freeze()).map(Some)
             }
             _ => Ok(None),
         }
+    }
+
+    /// Returns the size of the first frame in `buffer`, in bytes, or `None` if its length field isn't complete.
+    pub fn size_of_next(buffer: &[u8], bytes_max: usize) -> Result<Option<usize>, FrameError> {
+        let Some(length) = buffer.first_chunk() else { return Ok(None) };
+        let bytes = (u32::from_le_bytes(*length) as usize).saturating_add(PREFIX_BYTES);
+        if bytes < FRAME_HEADER_BYTES {
+            return Err(FrameError::TooShort { bytes });
+        }
+        if bytes > bytes_max {
+            return Err(FrameError::TooLarge { bytes, bytes_max });
+        }
+        Ok(Some(bytes))
     }
 
     /// Decodes a complete frame whose length was already checked.
@@ -127,19 +140,6 @@ impl Frame {
             body: bytes.slice(FRAME_HEADER_BYTES..),
         })
     }
-}
-
-/// Returns the size of the first frame in `buffer`, or `None` if its length field isn't complete.
-fn frame_bytes(buffer: &[u8], bytes_max: usize) -> Result<Option<usize>, FrameError> {
-    let Some(length) = buffer.first_chunk() else { return Ok(None) };
-    let bytes = (u32::from_le_bytes(*length) as usize).saturating_add(PREFIX_BYTES);
-    if bytes < FRAME_HEADER_BYTES {
-        return Err(FrameError::TooShort { bytes });
-    }
-    if bytes > bytes_max {
-        return Err(FrameError::TooLarge { bytes, bytes_max });
-    }
-    Ok(Some(bytes))
 }
 
 /// Id that matches a response to its request on one connection.

@@ -208,7 +208,8 @@ impl Builder {
 
     /// Sets how much memory the requests and responses of the public port may hold together, in bytes. Default
     /// [`REQUEST_MEMORY_BYTES_DEFAULT`], at least [`REQUEST_MEMORY_BYTES_MIN`]. One client gets at most half; its further
-    /// requests fail with status 429. Raise it if clients send many large values at a time.
+    /// requests fail with status 429. Large frames count, too, while they arrive from other nodes. Raise it if clients send
+    /// many large values at a time.
     pub fn request_memory_bytes(mut self, bytes: usize) -> Self {
         self.settings.request_memory_bytes = bytes.max(REQUEST_MEMORY_BYTES_MIN);
         self

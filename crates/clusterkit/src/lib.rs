@@ -44,6 +44,7 @@ mod node;
 pub mod recovery;
 pub mod security;
 mod serving;
+mod shares;
 mod status;
 mod stop_check;
 #[cfg(any(test, feature = "testing"))]

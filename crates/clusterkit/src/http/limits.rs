@@ -71,8 +71,6 @@ pub const PAGE_LIMIT_MAX: usize = 1_000;
 pub const NODES_PAGE_LIMIT_DEFAULT: usize = 50;
 /// Memory that is counted for every request in addition to a large body and response, in bytes.
 pub const REQUEST_BASE_BYTES: usize = 8 * 1024;
-/// Shortest time between two warnings about clients that have used up their share of a resource.
-pub(crate) const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum length of a request id that a client sends, in bytes. A longer id is replaced by a new one.
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Size of the chunks in which a response is sent, in bytes.

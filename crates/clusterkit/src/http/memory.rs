@@ -9,8 +9,7 @@ use axum::response::Response;
 use hyper::body::Body as _;
 
 use super::limits::REQUEST_BASE_BYTES;
-use super::shares::{ClientId, FairShares, Share};
-use super::{Problem, code};
+use super::{ClientId, FairShares, Problem, Share, code};
 
 /// The memory of one request, from its arrival until its response is sent. Handlers find it in the extensions of the
 /// request. Request bodies and responses of a known size are counted without the help of the handler.

@@ -47,7 +47,6 @@ mod partitions;
 mod problem;
 mod request;
 mod serve;
-mod shares;
 mod stages;
 mod status;
 mod text;
@@ -79,8 +78,8 @@ pub use self::request::{
     Body as JsonBody, PortClosing, Query, check_media_type, parse_json, parse_query, read_body,
 };
 pub use self::serve::serve;
-pub use self::shares::{ClientId, FairShares, Share};
 pub use self::text::nearest;
+pub use crate::shares::{ClientId, FairShares, Share};
 
 use self::limits::{DRAIN_PLANS_MAX, EVENT_STREAMS_MAX};
 use self::metrics::Metrics;

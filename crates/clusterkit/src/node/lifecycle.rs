@@ -31,6 +31,7 @@ use crate::events::{ClusterEvent, EventLog};
 use crate::handle::ClusterKit;
 use crate::lease::{ControllerSupport, Leases};
 use crate::security::Tls;
+use crate::shares::FairShares;
 use crate::transport::{Limits, Options, Transport};
 
 /// Target of the log lines about the node as a whole.
@@ -100,6 +101,7 @@ pub(crate) async fn launch(
         tracker: shared.tracker.clone(),
         stop: shared.stop.clone(),
         limits: Limits::DEFAULT,
+        memory: Arc::clone(&shared.request_memory),
     };
     let transport = Transport::start(options).await.map_err(|source| StartError::Listen {
         addr: shared.settings.listen.clone(),
@@ -151,8 +153,7 @@ fn share(
         directory: watch::Sender::default(),
         logged_access: OnceLock::new(),
         authority_in_use: AtomicU64::new(0),
-        #[cfg(feature = "http")]
-        request_memory: crate::http::FairShares::new("memory for requests", settings.request_memory_bytes),
+        request_memory: FairShares::new("memory for requests", settings.request_memory_bytes),
         transport: OnceLock::new(),
         raft: OnceLock::new(),
         book: AddressBook::default(),

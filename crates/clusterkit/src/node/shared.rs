@@ -33,6 +33,7 @@ use crate::events::EventLog;
 use crate::lease::Leases;
 use crate::metrics::DurationHistogram;
 use crate::security::{Directory, Tls};
+use crate::shares::FairShares;
 use crate::transport::{CallError, Target, Transport};
 
 /// Timeout of a request to the controller, including forwarding.
@@ -70,9 +71,8 @@ pub(crate) struct Shared {
     pub(crate) logged_access: OnceLock<Arc<Access>>,
     /// Generation of the CA that this node uses, and will still have after a restart.
     pub(crate) authority_in_use: AtomicU64,
-    /// Memory for the requests and responses of the public port, in bytes.
-    #[cfg(feature = "http")]
-    pub(crate) request_memory: Arc<crate::http::FairShares>,
+    /// Memory for the requests and responses of the public port, and for large frames from other nodes, in bytes.
+    pub(crate) request_memory: Arc<FairShares>,
     pub(crate) transport: OnceLock<Transport>,
     pub(crate) raft: OnceLock<RaftGroup>,
     pub(crate) book: AddressBook,

@@ -49,11 +49,11 @@ pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: 
     let connection = connecting.await.map_err(|_| DialError::TimedOut)??;
     let introducing = async {
         let Some(tls) = shared.options.tls.as_ref().filter(|tls| !tls.trusts(&connection)) else {
-            return introduce(connection, class, own).await;
+            return introduce(shared, connection, class, own).await;
         };
         let introduced = async {
             let (connection, certified) = tls.connect(connection).await?;
-            let established = introduce(connection, class, own).await?;
+            let established = introduce(shared, connection, class, own).await?;
             if established.peer.node.as_str() != certified.node {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
@@ -71,7 +71,12 @@ pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: 
     timeout(HELLO_TIMEOUT, Box::pin(introducing)).await.map_err(|_| DialError::TimedOut)?
 }
 
-async fn introduce(connection: Connection, class: TrafficClass, own: Identity) -> DialResult {
+async fn introduce(
+    shared: &Shared,
+    connection: Connection,
+    class: TrafficClass,
+    own: Identity,
+) -> DialResult {
     let (read_half, write_half) = connection.into_halves();
     let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
     let mut writer = FrameWriter::new(write_half, class.frame_bytes_max());
@@ -87,7 +92,7 @@ async fn introduce(connection: Connection, class: TrafficClass, own: Identity) -
     if let Some(reason) = other_cluster(&peer, cluster) {
         return Err(DialError::Refused(Box::new(Refused { reason, identity: peer })));
     }
-    reader.bytes_max = class.frame_bytes_max();
+    reader.allow(class, shared.frame_memory[class.index()].clone());
     Ok(EstablishedConnection {
         reader,
         writer,
@@ -173,8 +178,8 @@ pub(super) async fn answer(
     let cluster = own.cluster;
     let welcome = Welcome { protocol, identity: own };
     send(&mut writer, own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
-    reader.bytes_max = hello.class.frame_bytes_max();
-    writer.bytes_max = reader.bytes_max;
+    reader.allow(hello.class, shared.frame_memory[hello.class.index()].clone());
+    writer.bytes_max = hello.class.frame_bytes_max();
     let distrusted = match trust {
         PeerTrust::Certified(certified) => certified.distrusted,
         _ => CancellationToken::new(),

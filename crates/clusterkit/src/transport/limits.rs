@@ -45,7 +45,9 @@ pub(super) const BATCH_MAX: usize = 64;
 /// Number of connection losses that are kept for a slow subscriber. The oldest are dropped first.
 pub(super) const LOSSES_MAX: usize = 256;
 
-/// Bytes that a reader allocates at once. Memory grows with the received data, not with the announced length.
+/// Maximum total size of the large frames of one class that all connections receive at the same time, in bytes.
+pub(super) const ARRIVING_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes that a reader allocates at once. A frame that exceeds this size is large.
 pub(super) const READ_CHUNK_BYTES: usize = 64 * 1024;
 /// A reader allocates more memory when less than this is free, in bytes.
 pub(super) const READ_ROOM_BYTES_MIN: usize = 4 * 1024;
@@ -60,6 +62,7 @@ pub(super) const PUBLIC_HEAD_BYTES_MAX: usize = 16 * 1024;
 const _: () = assert!(HELLO_BYTES_MAX <= READ_CHUNK_BYTES);
 const _: () = assert!(READ_ROOM_BYTES_MIN <= READ_CHUNK_BYTES);
 const _: () = assert!(FRAME_BYTES_MAX_BULK <= BODY_BYTES_MAX);
+const _: () = assert!(FRAME_BYTES_MAX_BULK <= ARRIVING_BYTES_MAX);
 const _: () = assert!(BODY_BYTES_MAX <= u32::MAX as usize);
 const _: () = assert!(BATCH_MAX <= CALL_QUEUE_MAX);
 const _: () = assert!(DIAL_BACKOFF_MIN.as_millis() <= DIAL_BACKOFF_MAX.as_millis());

@@ -14,6 +14,7 @@
 //! | [`Service`] | requests of one connection arrive in order; a panic becomes an error response |
 //! | [`Transport::connection_losses`] | a hint that a node may be dead, as soon as the network reports it |
 //! | memory | every queue is limited in messages and bytes; a slow node delays only its own callers |
+//! | large frames | their memory is taken from [`Options::memory`] before they are read, within one limit per class for all connections |
 //!
 //! With [`Options::tls`], connections to other machines use mutual TLS, and the node id in a hello is that of the
 //! certificate.
@@ -51,8 +52,10 @@ use self::limits::{CALL_TIMEOUT_MAX, LINK_ATTEMPTS_MAX, LOSSES_MAX};
 use self::link::Links;
 pub use self::probe::ProbeOutcome;
 pub use self::public::fetch_node_addr;
+use self::stream::FrameMemory;
 use crate::net::{BoxFuture, ConnectionCounts, ConnectionSlots, Net};
 use crate::security::Tls;
+use crate::shares::FairShares;
 
 /// Parameters of a transport.
 pub struct Options {
@@ -72,6 +75,8 @@ pub struct Options {
     pub stop: CancellationToken,
     /// Limits of incoming connections and requests.
     pub limits: Limits,
+    /// The memory budget of the node.
+    pub memory: Arc<FairShares>,
 }
 
 /// Connects this node to all others. Clones share the same transport, which runs until its stop token is
@@ -95,6 +100,7 @@ impl Transport {
             shed,
             heard: ConnectionCounts::new(),
             other_authority_warning: Once::new(),
+            frame_memory: TrafficClass::ALL.map(|_| FrameMemory::new(Arc::clone(&options.memory))),
             options,
         });
         shared.options.tracker.spawn(inbound::accept(shared.clone(), listener));
@@ -266,6 +272,8 @@ struct Shared {
     /// Established incoming connections, by the store that opened them.
     heard: Arc<ConnectionCounts<StoreId>>,
     other_authority_warning: Once,
+    /// One for each class, so that snapshots can't delay writes, nor writes the control plane.
+    frame_memory: [FrameMemory; TrafficClass::ALL.len()],
 }
 
 impl Shared {

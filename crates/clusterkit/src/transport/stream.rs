@@ -1,17 +1,44 @@
 //! Reads and writes frames on the halves of a connection.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use clusterkit_core::id::{ClusterId, Epoch};
 use clusterkit_wire::frame::{CallId, Frame, FrameError, MessageType, kind};
-use clusterkit_wire::hello::PREFACE;
+use clusterkit_wire::hello::{PREFACE, TrafficClass};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::limits::{FRAME_TIMEOUT, PING_EVERY, READ_CHUNK_BYTES, READ_ROOM_BYTES_MIN, WRITE_BUFFER_BYTES};
+use super::limits::{
+    ARRIVING_BYTES_MAX, FRAME_TIMEOUT, PING_EVERY, READ_CHUNK_BYTES, READ_ROOM_BYTES_MIN, WRITE_BUFFER_BYTES,
+};
 use crate::net::{ReadHalf, WriteHalf};
+use crate::shares::{FairShares, Share};
+
+/// Memory for the large frames that are arriving on all connections of one class.
+///
+/// A frame holds its part only until it is complete. If it held it until it was handled, forwarded writes could use up
+/// the memory that their own replication needs.
+#[derive(Clone)]
+pub(super) struct FrameMemory {
+    permits: Arc<Semaphore>,
+    budget: Arc<FairShares>,
+}
+
+impl FrameMemory {
+    pub(super) fn new(budget: Arc<FairShares>) -> Self {
+        Self { permits: Arc::new(Semaphore::new(ARRIVING_BYTES_MAX)), budget }
+    }
+
+    async fn take(&self, bytes: usize) -> (OwnedSemaphorePermit, Share) {
+        let count = u32::try_from(bytes).expect("the size of a frame fits into its length field");
+        let permits = Arc::clone(&self.permits).acquire_many_owned(count).await.expect("never closed");
+        (permits, self.budget.take_for_node(bytes))
+    }
+}
 
 /// Reads frames from a connection.
 ///
@@ -23,12 +50,28 @@ pub(super) struct FrameReader {
     /// Since when the reader has been waiting for the rest of a frame.
     incomplete_since: Option<Instant>,
     /// Maximum size of the next frames.
-    pub(super) bytes_max: usize,
+    bytes_max: usize,
+    /// `None` until the handshake is complete.
+    memory: Option<FrameMemory>,
+    /// The memory of the large frame that is arriving.
+    reserved: Option<(OwnedSemaphorePermit, Share)>,
 }
 
 impl FrameReader {
     pub(super) fn new(half: ReadHalf, bytes_max: usize) -> Self {
-        Self { half, buffer: BytesMut::new(), incomplete_since: None, bytes_max }
+        Self {
+            half,
+            buffer: BytesMut::new(),
+            incomplete_since: None,
+            bytes_max,
+            memory: None,
+            reserved: None,
+        }
+    }
+
+    /// Accepts the frames of `class` from now on. Large ones wait for `memory` before they are read.
+    pub(super) fn allow(&mut self, class: TrafficClass, memory: FrameMemory) {
+        (self.bytes_max, self.memory) = (class.frame_bytes_max(), Some(memory));
     }
 
     /// Reads the next frame. Fails if nothing is received for `silence_max`, or if the frame takes longer than
@@ -37,7 +80,18 @@ impl FrameReader {
         loop {
             if let Some(frame) = Frame::take_from(&mut self.buffer, self.bytes_max)? {
                 self.incomplete_since = None;
+                if self.reserved.take().is_some() {
+                    // Otherwise the connection keeps the allocation of its largest frame.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
                 return Ok(frame);
+            }
+            if let (Some(memory), None) = (&self.memory, &self.reserved)
+                && let Some(bytes) = Frame::size_of_next(&self.buffer, self.bytes_max)?
+                && bytes > READ_CHUNK_BYTES
+            {
+                self.reserved = Some(memory.take(bytes).await);
+                self.buffer.reserve(bytes - self.buffer.len() + READ_ROOM_BYTES_MIN);
             }
             if !self.buffer.is_empty()
                 && self.incomplete_since.get_or_insert_with(Instant::now).elapsed() > FRAME_TIMEOUT

@@ -132,6 +132,7 @@ async fn start_with(
         tracker: TaskTracker::new(),
         stop: stop.clone(),
         limits,
+        memory: FairShares::new("test", 256 << 20),
     };
     let transport = Transport::start(options).await.unwrap();
     let losses = transport.connection_losses();

@@ -121,6 +121,7 @@ async fn address_in_use_is_an_error() {
         tracker: TaskTracker::new(),
         stop: CancellationToken::new(),
         limits: Limits::DEFAULT,
+        memory: a.transport.shared.options.memory.clone(),
     };
     let error = Transport::start(options).await.unwrap_err();
     assert_matches!(error, error if error.kind() == std::io::ErrorKind::AddrInUse);

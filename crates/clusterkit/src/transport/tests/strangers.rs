@@ -199,6 +199,33 @@ async fn a_frame_that_arrives_byte_by_byte_closes_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unfinished_frames_of_all_connections_share_one_limit() {
+    let net = MemNet::new();
+    let (a, b) = (node(&net, "a").await, node(&net, "b").await);
+    let memory = &b.transport.shared.options.memory;
+    let announced = TrafficClass::Control.frame_bytes_max() as u32 - 8;
+    let mut connections = Vec::new();
+    for _ in 0..6 {
+        let mut connection = welcome_guest(&net).await;
+        connection.write_u32_le(announced).await.unwrap();
+        connections.push(connection);
+    }
+    tokio::time::sleep(SECOND).await; // tidy: the clock is paused
+    assert_eq!(memory.used(), limits::ARRIVING_BYTES_MAX);
+
+    // Small frames and other classes pass; a large frame of the same class waits.
+    assert_echo(a.echo("b").await);
+    let large = Bytes::from(vec![7; 1 << 20]);
+    let call = async |class| a.transport.call(&target("b"), class, kinds::ECHO, large.clone(), SECOND).await;
+    assert_eq!(call(TrafficClass::Data).await.unwrap(), large);
+    assert_matches!(call(TrafficClass::Control).await, Err(CallError::TimedOut));
+
+    drop(connections);
+    assert_eq!(call(TrafficClass::Control).await.unwrap(), large);
+    assert_eq!(memory.used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_hello_is_refused_with_a_reason() {
     let net = MemNet::new();
     let _b = node(&net, "b").await;

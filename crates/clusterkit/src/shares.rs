@@ -1,13 +1,20 @@
 //! Divides a limited resource among clients, so that no client can keep the others out.
 
+#![cfg_attr(
+    not(feature = "http"),
+    allow(dead_code, unreachable_pub, reason = "clients need the public port")
+)]
+
 use std::collections::HashMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::limits::SHARE_WARNING_INTERVAL;
+/// Shortest time between two warnings that a client has used up its share of one resource.
+const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A client as limits count it: an IPv4 address, or an IPv6 /64 network, because one machine usually has a whole /64.
 ///
@@ -16,7 +23,10 @@ use super::limits::SHARE_WARNING_INTERVAL;
 pub struct ClientId(Option<IpAddr>);
 
 impl ClientId {
-    pub(super) fn is_loopback(self) -> bool {
+    /// Stands for all other nodes. No client has this address.
+    const NODES: Self = Self(Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED)));
+
+    pub(crate) fn is_loopback(self) -> bool {
         self.0.is_some_and(|address| address.is_loopback())
     }
 }
@@ -79,6 +89,13 @@ impl FairShares {
         share.grow(amount, false).then_some(share)
     }
 
+    /// Takes `amount` for another node, even if it isn't free: clients must not be able to stop replication.
+    pub(crate) fn take_for_node(self: &Arc<Self>, amount: usize) -> Share {
+        let mut share = Share { shares: Arc::clone(self), client: ClientId::NODES, amount: 0 };
+        share.grow(amount, true);
+        share
+    }
+
     /// Returns how much all clients hold.
     #[must_use]
     pub fn used(&self) -> usize {
@@ -97,12 +114,12 @@ impl FairShares {
 }
 
 impl Share {
-    pub(super) fn take_another(&self, amount: usize) -> Option<Self> {
+    pub(crate) fn take_another(&self, amount: usize) -> Option<Self> {
         self.shares.take(self.client, amount)
     }
 
     /// Adds `amount`. Returns false, and adds nothing, if the client has reached its limit and `is_forced` is false.
-    pub(super) fn grow(&mut self, amount: usize, is_forced: bool) -> bool {
+    pub(crate) fn grow(&mut self, amount: usize, is_forced: bool) -> bool {
         let (FairShares { name, capacity, .. }, mut usage) = (&*self.shares, self.shares.usage());
         let own = usage.clients.get(&self.client).copied().unwrap_or_default() + amount;
         if !is_forced && own > capacity.saturating_sub(usage.total + amount) {
