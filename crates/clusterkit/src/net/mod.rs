@@ -19,7 +19,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader, ReadBuf};
 
 #[cfg(test)]
 pub(crate) use self::clock::SuspendClock;
@@ -127,6 +127,12 @@ impl Connection {
         let rest = std::mem::replace(&mut self.reader, Box::new(tokio::io::empty()));
         self.reader = Box::new(io::Cursor::new([byte]).chain(rest));
         Ok(byte)
+    }
+
+    /// Reads up to `bytes` at once from now on, however little the caller asks for.
+    pub(crate) fn buffer_reads(&mut self, bytes: usize) {
+        let reader = std::mem::replace(&mut self.reader, Box::new(tokio::io::empty()));
+        self.reader = Box::new(BufReader::with_capacity(bytes, reader));
     }
 
     /// Splits the connection into its halves, which can be used by different tasks.

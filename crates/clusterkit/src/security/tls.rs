@@ -27,6 +27,8 @@ use crate::net::{Clock, Connection};
 pub(crate) const TLS_FIRST_BYTE: u8 = 0x16;
 /// The server name that nodes ask for. On the public port, it selects the settings for nodes.
 const NODE_SERVER_NAME: &str = "node.clusterkit.invalid";
+/// Size of the read buffer of a connection between nodes, in bytes. Without it, rustls makes a system call for every 4 KiB.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 const NO_CERTIFICATE: &str =
     "this node has no certificate; start it with a token of `clusterkit token create --join`";
@@ -144,10 +146,11 @@ impl Tls {
     pub(crate) async fn connect(&self, connection: Connection) -> io::Result<(Connection, Authenticated)> {
         let config = self.node_config()?;
         let addrs = connection.addrs();
-        let stream =
+        let mut stream =
             TlsConnector::from(Arc::clone(&config.client)).connect(server_name(), connection).await?;
         let authenticated =
             self.authenticate(stream.get_ref().1, &config)?.ok_or(io::ErrorKind::InvalidData)?;
+        stream.get_mut().0.buffer_reads(READ_BUFFER_BYTES);
         Ok((encrypted(stream, addrs), authenticated))
     }
 
@@ -166,8 +169,11 @@ impl Tls {
         connection: Connection,
     ) -> io::Result<(Connection, Option<Authenticated>)> {
         let (config, addrs) = (self.node_config()?, connection.addrs());
-        let stream = TlsAcceptor::from(Arc::clone(&config.server)).accept(connection).await?;
+        let mut stream = TlsAcceptor::from(Arc::clone(&config.server)).accept(connection).await?;
         let authenticated = self.authenticate(stream.get_ref().1, &config)?;
+        if authenticated.is_some() {
+            stream.get_mut().0.buffer_reads(READ_BUFFER_BYTES);
+        }
         Ok((encrypted(stream, addrs), authenticated))
     }
 

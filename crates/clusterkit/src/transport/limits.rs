@@ -45,7 +45,10 @@ pub(super) const BATCH_MAX: usize = 64;
 /// Number of connection losses that are kept for a slow subscriber. The oldest are dropped first.
 pub(super) const LOSSES_MAX: usize = 256;
 
-/// Maximum total size of the large frames of one class that all connections receive at the same time, in bytes.
+/// Frames up to this size never wait for memory, in bytes. Batches of small writes are below it, so that they aren't delayed
+/// by nodes that have stopped in the middle of a frame.
+pub(super) const IMMEDIATE_FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Maximum total size of the larger frames of one class that all connections receive at the same time, in bytes.
 pub(super) const ARRIVING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes that a reader allocates at once. A frame that exceeds this size is large.
 pub(super) const READ_CHUNK_BYTES: usize = 64 * 1024;

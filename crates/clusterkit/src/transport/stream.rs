@@ -13,7 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::limits::{
-    ARRIVING_BYTES_MAX, FRAME_TIMEOUT, PING_EVERY, READ_CHUNK_BYTES, READ_ROOM_BYTES_MIN, WRITE_BUFFER_BYTES,
+    ARRIVING_BYTES_MAX, FRAME_TIMEOUT, IMMEDIATE_FRAME_BYTES_MAX, PING_EVERY, READ_CHUNK_BYTES,
+    READ_ROOM_BYTES_MIN, WRITE_BUFFER_BYTES,
 };
 use crate::net::{ReadHalf, WriteHalf};
 use crate::shares::{FairShares, Share};
@@ -34,7 +35,8 @@ impl FrameMemory {
     }
 
     async fn take(&self, bytes: usize) -> (OwnedSemaphorePermit, Share) {
-        let count = u32::try_from(bytes).expect("the size of a frame fits into its length field");
+        let count = if bytes > IMMEDIATE_FRAME_BYTES_MAX { bytes } else { 0 };
+        let count = u32::try_from(count).expect("the size of a frame fits into its length field");
         let permits = Arc::clone(&self.permits).acquire_many_owned(count).await.expect("never closed");
         (permits, self.budget.take_for_node(bytes))
     }

@@ -213,15 +213,17 @@ async fn unfinished_frames_of_all_connections_share_one_limit() {
     tokio::time::sleep(SECOND).await; // tidy: the clock is paused
     assert_eq!(memory.used(), limits::ARRIVING_BYTES_MAX);
 
-    // Small frames and other classes pass; a large frame of the same class waits.
-    assert_echo(a.echo("b").await);
-    let large = Bytes::from(vec![7; 1 << 20]);
-    let call = async |class| a.transport.call(&target("b"), class, kinds::ECHO, large.clone(), SECOND).await;
-    assert_eq!(call(TrafficClass::Data).await.unwrap(), large);
-    assert_matches!(call(TrafficClass::Control).await, Err(CallError::TimedOut));
+    // Smaller frames and other classes pass; a frame of the same class waits.
+    let echo = async |class, bytes| {
+        let echoed = a.transport.call(&target("b"), class, kinds::ECHO, vec![7; bytes].into(), SECOND).await;
+        echoed.map(|body| assert_eq!(body.len(), bytes))
+    };
+    echo(TrafficClass::Control, 1 << 20).await.unwrap();
+    echo(TrafficClass::Data, 3 << 20).await.unwrap();
+    assert_matches!(echo(TrafficClass::Control, 3 << 20).await, Err(CallError::TimedOut));
 
     drop(connections);
-    assert_eq!(call(TrafficClass::Control).await.unwrap(), large);
+    echo(TrafficClass::Control, 3 << 20).await.unwrap();
     assert_eq!(memory.used(), 0);
 }
 
