@@ -11,6 +11,7 @@ use crate::graph::Graph;
 use crate::kv::Kv;
 use crate::net::Shared;
 use crate::options::Options;
+use crate::plan::Routes;
 use crate::queue::Queue;
 use crate::scope::Scope;
 
@@ -30,7 +31,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// - [`Error::InvalidArgument`]: no seed is given, or a seed isn't a valid address.
+    /// - [`Error::InvalidArgument`]: no seed is given, a seed isn't a valid address, or the cluster has another
+    ///   number of partitions than [`Options::partitions`].
     /// - [`Error::Denied`]: the token is missing or invalid.
     /// - [`Error::Unavailable`]: no seed returned a topology before the deadline.
     /// - [`Error::Protocol`]: a seed returned an unexpected response, so it is probably not a ClusterKit
@@ -96,6 +98,48 @@ impl Client {
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> Option<PartitionId> {
         self.shared.cache.routes().partition_of(key)
+    }
+
+    /// Returns the leader of a partition, or `None` during an election. Like [`replicas`](Self::replicas) and
+    /// [`nodes`](Self::nodes), it sends no request: the result is from the topology that the client has now.
+    #[must_use]
+    pub fn leader(&self, partition: PartitionId) -> Option<Member> {
+        let routes = self.shared.cache.routes();
+        Member::of(&routes, routes.route(partition)?.leader.as_ref()?)
+    }
+
+    /// Returns the nodes with a replica of a partition, including the leader.
+    #[must_use]
+    pub fn replicas(&self, partition: PartitionId) -> Vec<Member> {
+        let routes = self.shared.cache.routes();
+        let holders = routes.route(partition).into_iter().flat_map(|route| &route.holders);
+        holders.filter_map(|id| Member::of(&routes, id)).collect()
+    }
+
+    /// Returns the nodes of the cluster, sorted by id. Nodes that are down are included.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<Member> {
+        let routes = self.shared.cache.routes();
+        routes.nodes.keys().filter_map(|id| Member::of(&routes, id)).collect()
+    }
+}
+
+/// A node of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// The id of the node.
+    pub id: String,
+    /// Its public address, as `host:port`.
+    pub addr: String,
+    /// False if the node is declared dead, or has stopped.
+    pub is_up: bool,
+}
+
+impl Member {
+    fn of(routes: &Routes, id: &str) -> Option<Self> {
+        let addr = routes.addr(id)?.to_owned();
+        Some(Self { id: id.to_owned(), is_up: !routes.dead.contains(&addr), addr })
     }
 }
 

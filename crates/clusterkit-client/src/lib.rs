@@ -27,6 +27,8 @@
 //! clone of the [`Client`] is dropped.
 
 mod admin;
+#[cfg(feature = "blocking")]
+pub mod blocking;
 mod client;
 mod error;
 mod graph;
@@ -41,7 +43,7 @@ mod token;
 mod wire;
 
 pub use admin::Admin;
-pub use client::Client;
+pub use client::{Client, Member};
 pub use clusterkit_api::graph::json::{GraphCheck, GraphGroup, GraphResults, ReachedLimit};
 pub use clusterkit_api::graph::{
     ChangedElement, Cid, Edge, ElementId, GraphOperation, Node, Properties, PropertyValue, QueryLimit,

@@ -13,8 +13,8 @@ pub const QUEUE_WAIT: Duration = Duration::from_secs(20);
 /// Default maximum number of concurrent requests to one node. Further requests wait, at most until their
 /// deadline.
 pub const REQUESTS_PER_NODE_DEFAULT: usize = 64;
-/// Maximum size of the body of a response, in bytes.
-pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of the body of a response, in bytes. A batch reads up to 32 MiB, and a graph query up to 64 MiB, before encoding.
+pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// Maximum and default number of entries in a page of a [`Scan`](crate::Scan).
 pub const PAGE_ENTRIES_MAX: usize = 1_000;
 /// Maximum number of keys in one request of [`Kv::get_many`](crate::Kv::get_many) and

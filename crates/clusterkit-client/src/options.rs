@@ -8,8 +8,7 @@ use crate::limits::{DEADLINE_DEFAULT, REQUESTS_PER_NODE_DEFAULT};
 
 /// Options of a [`Client`](crate::Client). The defaults suit most programs.
 ///
-/// The number of partitions and the hash function of keys aren't options: the client gets them from the
-/// cluster.
+/// The client gets the number of partitions and the hash function of keys from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Options {
@@ -20,6 +19,8 @@ pub struct Options {
     /// Maximum number of concurrent requests to one node, at least 1. Default: 64. Further requests wait, at
     /// most until their deadline.
     pub requests_per_node_max: usize,
+    /// The number of partitions that the cluster must have, or connecting fails. Default: any number.
+    pub partitions: Option<u32>,
     pub(crate) bearer_token: Option<Secret>,
     pub(crate) ca_certificates: Option<Vec<u8>>,
 }
@@ -61,6 +62,7 @@ impl Default for Options {
         Self {
             deadline: DEADLINE_DEFAULT,
             requests_per_node_max: REQUESTS_PER_NODE_DEFAULT,
+            partitions: None,
             bearer_token: None,
             ca_certificates: None,
         }

@@ -159,10 +159,9 @@ impl KvOperation {
         Self { op, key, key_base64, ..Self::default() }
     }
 
-    /// Sets the value.
-    pub fn value(mut self, value: &[u8]) -> Self {
-        (self.value, self.value_base64) = text_or_base64(value);
-        self
+    /// Sets the value, in base64: as text, one byte could take six in JSON.
+    pub fn value(self, value: &[u8]) -> Self {
+        Self { value: None, value_base64: Some(to_base64(value)), ..self }
     }
 }
 

@@ -46,9 +46,17 @@ pub(crate) struct Shared {
     pub(crate) http: Http,
     nodes: Arc<Nodes>,
     retry_budget: SharedRetryBudget,
-    token: Mutex<Token>,
-    session_pools: Mutex<BTreeMap<PartitionId, Arc<SessionPool>>>,
+    cluster_state: Mutex<ClusterState>,
     follower: JoinHandle<()>,
+}
+
+/// State that has a meaning only in one cluster.
+#[derive(Default)]
+struct ClusterState {
+    /// The id of that cluster.
+    cluster: String,
+    token: Token,
+    session_pools: BTreeMap<PartitionId, Arc<SessionPool>>,
 }
 
 impl Shared {
@@ -60,14 +68,19 @@ impl Shared {
         let cache = Arc::new(Cache::new(seeds));
         let mut follower = Follower::new(cache.clone(), http.clone(), nodes.clone());
         follower.first(options.deadline).await?;
+        let found = cache.routes().partition_count();
+        if let Some(expected) = options.partitions.filter(|expected| *expected as usize != found) {
+            let detail =
+                format!("the cluster has {found} partitions, not {expected}; correct or remove the option");
+            return Err(Error::invalid(detail));
+        }
         Ok(Arc::new(Self {
             options,
             cache,
             http,
             nodes,
             retry_budget: SharedRetryBudget::new(started),
-            token: Mutex::default(),
-            session_pools: Mutex::default(),
+            cluster_state: Mutex::default(),
             follower: tokio::spawn(follower.run()),
         }))
     }
@@ -77,7 +90,17 @@ impl Shared {
     }
 
     pub(crate) fn token(&self) -> Token {
-        lock(&self.token).clone()
+        self.cluster_state().token.clone()
+    }
+
+    /// Returns the state for the cluster of the current topology.
+    fn cluster_state(&self) -> MutexGuard<'_, ClusterState> {
+        let mut state = lock(&self.cluster_state);
+        let routes = self.cache.routes();
+        if state.cluster != routes.cluster {
+            *state = ClusterState { cluster: routes.cluster.clone(), ..ClusterState::default() };
+        }
+        state
     }
 }
 

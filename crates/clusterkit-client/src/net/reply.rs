@@ -82,6 +82,8 @@ pub(crate) fn refusal(
     match (status, problem.code()) {
         (_, "not_a_number") => Error::NotANumber { problem },
         (_, "permission_denied" | "tls_required" | "unauthenticated") => Error::Denied { problem },
+        // The response to `HEAD` has no body, and so no error code.
+        (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, UNKNOWN) => Error::Denied { problem },
         (_, "no_space") => Error::NoSpace { problem },
         (_, "number_overflow") => Error::NumberOverflow { problem },
         (_, "invalid_value") => Error::InvalidArgument { problem },

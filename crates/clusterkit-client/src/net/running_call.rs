@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::call::{Call, CallKind, Target};
 use super::reply::{AttemptOutcome, Reply, classify};
 use super::session_pool::RequestNumber;
-use super::{Shared, lock, new_request_id, random};
+use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, Problem};
 use crate::limits::{NODE_TIMEOUT_MAX, SLOW_AFTER, SLOW_CHECK_INTERVAL};
 use crate::options::Read;
@@ -155,7 +155,7 @@ impl RunningCall<'_> {
         let mut number: Option<RequestNumber> = None;
         loop {
             if let (CallKind::Write, Some(partition), None) = (&call.kind, self.partition, &number) {
-                let pool = lock(&shared.session_pools).entry(partition).or_default().clone();
+                let pool = shared.cluster_state().session_pools.entry(partition).or_default().clone();
                 match pool.claim(|| shared.open_session(call, deadline)).await {
                     Ok(claimed) => number = Some(claimed),
                     Err(error) => return Some(Err(error)),
@@ -307,8 +307,10 @@ impl RunningCall<'_> {
         let must_be_missing = self.call.headers.iter().any(|(name, _)| *name == IF_NONE_MATCH);
         match classify(response, must_be_missing, self.reasons.request_id()) {
             AttemptOutcome::Again(result, problem) => {
-                // The partition stores these responses, and repeats them for the same request number.
-                self.wants_number = matches!(problem.code(), "rate_limited" | "too_busy");
+                // The partition stores these responses, and repeats them for the same request number. But a queue with lanes
+                // doesn't, so an earlier attempt could still take effect under the old number.
+                self.wants_number =
+                    !self.policy.is_unknown && matches!(problem.code(), "rate_limited" | "too_busy");
                 self.overload = is_overload.then_some(match result {
                     AttemptResult::NotDone { retry_after } => retry_after,
                     _ => None,
@@ -340,7 +342,7 @@ impl RunningCall<'_> {
             }
             AttemptOutcome::Final(result) => {
                 if let Some((partition, index)) = partition.zip(index) {
-                    lock(&self.shared.token).note(partition, index);
+                    self.shared.cluster_state().token.note(partition, index);
                 }
                 Ok(result)
             }

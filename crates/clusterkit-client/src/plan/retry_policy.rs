@@ -139,8 +139,8 @@ mod tests {
 
     /// Checks the step after each result. Delays are shown in milliseconds, at their maximum.
     fn check(is_repeatable: bool, endings: &[AttemptResult], expect: &str) {
-        let mut pursuit = RetryPolicy::new(is_repeatable);
-        let shown = endings.iter().map(|result| match pursuit.next(*result, u64::MAX) {
+        let mut policy = RetryPolicy::new(is_repeatable);
+        let shown = endings.iter().map(|result| match policy.next(*result, u64::MAX) {
             NextStep::GiveUp => "end".to_owned(),
             NextStep::Later(wait) => millis(wait),
             NextStep::Now => "now".to_owned(),
@@ -155,10 +155,20 @@ mod tests {
     }
 
     #[test]
-    fn delays_are_random_between_zero_and_their_maximum() {
-        let wait = |random| RetryPolicy::new(true).next(NOT_DONE, random);
-        assert_eq!(wait(0), NextStep::Later(Duration::ZERO));
-        assert_eq!(wait(1 << 63), NextStep::Later(BACKOFF_FIRST / 2));
+    fn delays_are_those_of_the_shared_vectors() {
+        let vectors = include_str!("../../../../proto/vectors/backoff.json");
+        let vectors: serde_json::Value = serde_json::from_str(vectors).unwrap();
+        for case in vectors["cases"].as_array().unwrap() {
+            let [earlier, random, delay_ms] =
+                ["earlier", "random", "delay_ms"].map(|name| case[name].as_f64().unwrap());
+            let mut policy = RetryPolicy { waits: earlier as u32, ..RetryPolicy::new(true) };
+            let delay = Duration::from_micros((delay_ms * 1e3) as u64);
+            assert_eq!(
+                policy.next(NOT_DONE, (random * u64::MAX as f64) as u64),
+                NextStep::Later(delay),
+                "{case}"
+            );
+        }
     }
 
     #[test]
@@ -171,10 +181,10 @@ mod tests {
     fn only_the_first_redirect_is_followed_at_once() {
         check(true, &[NAMED, NAMED, NAMED], "now 25 50");
         check(true, &[UNNAMED, NAMED], "25 50");
-        let mut pursuit = RetryPolicy::new(true);
+        let mut policy = RetryPolicy::new(true);
         let wants = [NAMED, NAMED].map(|result| {
-            pursuit.next(result, 0);
-            pursuit.wants_redirects()
+            policy.next(result, 0);
+            policy.wants_redirects()
         });
         assert_eq!(wants, [true, false]);
     }
@@ -194,9 +204,9 @@ mod tests {
         );
         check(true, &[AttemptResult::Replaced; 6], "now now now now 25 50");
         check(false, &[AttemptResult::Replaced], "end");
-        let mut pursuit = RetryPolicy::new(true);
-        pursuit.next(AttemptResult::Replaced, 0);
-        assert!(pursuit.is_unknown);
+        let mut policy = RetryPolicy::new(true);
+        policy.next(AttemptResult::Replaced, 0);
+        assert!(policy.is_unknown);
     }
 
     #[test]

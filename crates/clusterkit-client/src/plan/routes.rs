@@ -72,6 +72,10 @@ impl Routes {
         self.hash.map(|(hash, count)| hash.partition_of(key, count))
     }
 
+    pub(crate) fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
     pub(crate) fn route(&self, partition: PartitionId) -> Option<&Route> {
         self.partitions.get(partition.0 as usize)
     }

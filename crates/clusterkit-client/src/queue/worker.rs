@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::pin;
 use std::time::Duration;
 
-use clusterkit_api::queue::limits::REASON_BYTES_MAX;
+use clusterkit_api::queue::limits::{JOBS_MAX, REASON_BYTES_MAX};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -127,7 +127,7 @@ where
     async fn take(&self, running: &mut JoinSet<()>) -> Result<usize, Error> {
         while running.try_join_next().is_some() {}
         let (asked, visibility) = (Instant::now(), self.options.visibility);
-        let room = u32::try_from(self.options.concurrency - running.len()).unwrap_or(u32::MAX);
+        let room = (self.options.concurrency - running.len()).min(JOBS_MAX) as u32;
         let options = LeaseOptions::default().visibility(visibility).jobs_max(room);
         let jobs = match self.queue.lease(&options).await {
             // The queue was deleted.

@@ -2,6 +2,7 @@
 
 mod authz;
 mod bench;
+mod blocking;
 mod browser;
 mod cluster;
 mod damage;
