@@ -43,6 +43,8 @@ Commands:
   faults --all          Test all kinds of faults: pauses, partitions, full disks, power cuts, clocks, ...
                         (more options: cargo xtask faults --help)
   lin --self-test       Test the linearizability checker and the clients that record histories
+  sdk all               Check the clients of all languages against scripted and real nodes
+                        (or one of rust, go, node, python; then a part of the names of cases)
   authz                 Try every route, gRPC method and command with every kind of credential
   abuse                 Attack a node with hostile clients for ten minutes (--seconds N; Linux)
   fuzz --seconds N      Run each fuzz target for N seconds
@@ -63,6 +65,12 @@ const SERVERS: &str = "install the servers and the browser that some tests use, 
 /// Builds the release binary as `cargo run --release` does, so that both share their results.
 const BUILD_SERVER: &str = "build --release --bin clusterkit";
 
+/// Builds the programs that tests run.
+const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples";
+
+/// Runs the tests; filters follow.
+const TESTS: &str = "test --workspace --all-features --tests --examples --";
+
 /// Result of a command: true if it found no problem.
 type Outcome = Result<bool, Box<dyn Error>>;
 
@@ -82,6 +90,7 @@ fn main() -> ExitCode {
         ["sim", options @ ..] => optimised(root, ("clusterkit-proof", "sim"), options),
         ["faults", options @ ..] => return exit_code_of(run_faults(root, options)),
         ["lin", options @ ..] => return exit_code_of(run_fault_program(root, "lin", options)),
+        ["sdk", options @ ..] => check_clients(root, options),
         ["authz"] => check_permissions(root),
         ["abuse"] => with_server(root, |server| abuse::run(server, abuse::SECONDS_DEFAULT)),
         ["abuse", "--seconds", seconds] => {
@@ -150,11 +159,20 @@ fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
     let mut steps = vec![
         Step::new("servers", SERVERS, move || servers::install(root).map_err(StepError::Spawn)),
         // Tests run these programs, but do not build them.
-        cargo_step("programs", "build --workspace --all-features --bins --examples"),
+        cargo_step("programs", BUILD_PROGRAMS),
         cargo_step("test programs", "test --workspace --all-features --tests --examples --no-run"),
         start_checks,
-        cargo_step("tests", "test --workspace --all-features --tests --examples"),
+        cargo_step("tests", &format!("{TESTS} --skip in_chromium")),
+        Step::new("browser", "attack a node from a page in Chromium", move || {
+            if !servers::has_browser() {
+                return Err(StepError::Skipped("Chromium is not installed".to_owned()));
+            }
+            steps::check(
+                single_build(root, &format!("{TESTS} in_chromium")).status().map_err(StepError::Spawn)?,
+            )
+        }),
         Step::command("faults", short_faults(root, metadata)),
+        Step::command("clients", conformance(root, metadata, &["all", "--short"])),
     ];
     steps.extend(checks);
     steps.push(cargo_step("doc tests", "test --workspace --all-features --doc"));
@@ -172,6 +190,21 @@ fn short_faults(root: &Path, metadata: &Metadata) -> Command {
     let mut command = Command::new(programs.join("clusterkit-faults"));
     command.args(["faults", "--short", "--binary"]).arg(programs.join("clusterkit")).current_dir(root);
     command
+}
+
+/// Returns the command for the conformance suite of the clients, with the programs that were built for the tests.
+fn conformance(root: &Path, metadata: &Metadata, options: &[&str]) -> Command {
+    let programs = metadata.target_directory.join("debug");
+    let mut command = Command::new(programs.join("clusterkit-conformance"));
+    command.args(options).args(["--clients", "clients", "--server"]).arg(programs.join("clusterkit"));
+    command.arg("--build-dir").arg(metadata.target_directory.join("clients")).current_dir(root);
+    command
+}
+
+fn check_clients(root: &Path, options: &[&str]) -> Outcome {
+    let metadata = Metadata::of_members(root)?;
+    let built = single_build(root, BUILD_PROGRAMS).status()?;
+    Ok(built.success() && conformance(root, &metadata, options).status()?.success())
 }
 
 /// Returns a command that compiles without incremental state and line tables: both slow down a build that isn't

@@ -26,3 +26,9 @@ pub fn install(root: &Path) -> io::Result<()> {
     }
     Ok(())
 }
+
+/// Returns true if Chromium can be started.
+#[must_use]
+pub fn has_browser() -> bool {
+    Command::new("chromium").arg("--version").output().is_ok()
+}

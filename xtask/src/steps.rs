@@ -58,7 +58,8 @@ impl<'a> Step<'a> {
     }
 }
 
-pub(crate) fn check(status: ExitStatus) -> Result<(), StepError> {
+/// Turns the exit status of a command into the result of its step.
+pub fn check(status: ExitStatus) -> Result<(), StepError> {
     if status.success() { Ok(()) } else { Err(StepError::Exit { status }) }
 }
 

@@ -25,6 +25,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("clusterkit-whole", &["clusterkit-services", "clusterkit-sim"]),
     ("clusterkit-proof", &["clusterkit-core"]),
     ("clusterkit-faults", &["clusterkit-sim"]),
+    ("clusterkit-conformance", &["clusterkit-client"]),
 ];
 
 /// Returns each dependency between workspace members that the table does not allow.

@@ -6,14 +6,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
-use clusterkit_api::cluster::{self, HashConfig, Partition, Replica, Topology};
-use http_body_util::{BodyExt as _, Full};
+use clusterkit_client::cluster::{self, HashConfig, Partition, Replica, Topology};
+use futures_util::{StreamExt as _, stream};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, Collected, Full, StreamBody};
+use hyper::body::Frame;
 use hyper::service::service_fn;
 use hyper::{Request, Response, body::Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
+use percent_encoding::percent_decode_str;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+
+type Body = BoxBody<Bytes, Reaction>;
 
 /// The reaction of a node to a request.
 #[derive(Debug, Clone)]
@@ -22,6 +28,8 @@ pub(crate) enum Reaction {
     Answer(u16, Vec<(&'static str, String)>, String),
     /// Closes the connection without a response.
     Cut,
+    /// Sends the head and a part of the body of a successful response, and then closes the connection.
+    CutHalfWay,
     /// Never responds.
     Hang,
 }
@@ -53,9 +61,12 @@ impl Reaction {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) node: &'static str,
-    /// Method and target, followed by `direct` and the request number if the request has them.
+    /// Method and target without escapes and with sorted parameters, followed by `direct` and the request number if the request has them.
     pub(crate) line: String,
     pub(crate) body: String,
+    pub(crate) request_id: String,
+    /// Port of the client, which identifies its connection.
+    pub(crate) port: u16,
 }
 
 type Script = dyn Fn(&Seen, usize) -> Reaction + Send + Sync;
@@ -76,6 +87,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// Starts nodes that react with `reactions` in this order, and then with success.
+    pub(crate) async fn playing(reactions: impl Into<Vec<Reaction>>) -> Self {
+        let reactions = reactions.into();
+        Self::start(move |_, before| reactions.get(before).cloned().unwrap_or_else(|| Reaction::put(9))).await
+    }
+
     /// Starts the nodes `n1`, `n2` and `n3`, which respond according to `script`. Its arguments are the
     /// request and the number of requests before it. Requests for new sessions succeed without calling
     /// `script`. There is one partition, with the leader `n1` and a replica on each node.
@@ -112,9 +129,10 @@ impl Cluster {
             ..cluster::Node::default()
         };
         let replica = |node: &str| Replica { node: node.to_owned(), ..Replica::default() };
-        let partition = |(leader, epoch): &(&str, u64)| Partition {
+        let partition = |(id, (leader, epoch)): (u32, &(&str, u64))| Partition {
+            id,
             epoch: *epoch,
-            leader: Some((*leader).to_owned()),
+            leader: Some((*leader).to_owned()).filter(|leader| !leader.is_empty()),
             replicas: ["n1", "n2", "n3"].map(replica).into(),
             ..Partition::default()
         };
@@ -128,7 +146,7 @@ impl Cluster {
             route_version: version,
             hash_config: Some(hash),
             nodes: self.addrs.iter().map(node).collect(),
-            partitions: leaders.iter().map(partition).collect(),
+            partitions: (0..).zip(leaders).map(partition).collect(),
             ..Topology::default()
         };
         let body = serde_json::to_string(&topology).expect("strings and numbers make JSON");
@@ -174,9 +192,9 @@ impl Node {
     async fn serve(self, listener: TcpListener) {
         let node = Arc::new(self);
         loop {
-            let (stream, _) = listener.accept().await.expect("a listener accepts");
+            let (stream, peer) = listener.accept().await.expect("a listener accepts");
             let node = node.clone();
-            let service = service_fn(move |request| node.clone().answer(request));
+            let service = service_fn(move |request| node.clone().answer(request, peer.port()));
             tokio::spawn(async move {
                 // Connections that are closed by the script end with an error.
                 drop(
@@ -186,11 +204,15 @@ impl Node {
         }
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Reaction> {
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        port: u16,
+    ) -> Result<Response<Body>, Reaction> {
         if request.uri().path() == "/v1/topology" {
-            return Ok(self.tell(&request).await);
+            return Ok(self.topology(&request).await);
         }
-        let seen = self.see(request).await;
+        let seen = self.see(request, port).await;
         let (act, opened) = {
             let mut all = self.seen.lock().expect("no thread panics while it holds the lock");
             let opened = all.iter().filter(|seen| is_opening(seen)).count() + 1;
@@ -204,22 +226,27 @@ impl Node {
                 for (name, value) in headers {
                     answer = answer.header(name, value);
                 }
-                Ok(answer.body(body.into()).expect("an answer"))
+                Ok(answer.body(full(body)).expect("an answer"))
             }
             Reaction::Cut => Err(Reaction::Cut),
+            Reaction::CutHalfWay => {
+                // The head and the data are sent while the body isn't ready.
+                let frames =
+                    stream::iter([Ok(Frame::data("{".into())), Err(Reaction::Cut)]).then(async |frame| {
+                        tokio::task::yield_now().await;
+                        frame
+                    });
+                let head = Response::builder().header("content-length", 100).header("etag", "\"1\"");
+                Ok(head.body(BoxBody::new(StreamBody::new(frames))).expect("an answer"))
+            }
             Reaction::Hang => pending().await,
         }
     }
 
     /// Returns the topology. If the client wants to wait, the response is delayed until there is a newer
     /// topology.
-    async fn tell(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
-        let known = request.headers()["if-none-match"]
-            .to_str()
-            .expect("text")
-            .trim_matches('"')
-            .parse()
-            .expect("a version");
+    async fn topology(&self, request: &Request<Incoming>) -> Response<Body> {
+        let known = header(request.headers(), "if-none-match").trim_matches('"').parse().unwrap_or(0);
         let is_waiting = request.uri().query().is_some();
         let is_cut_off = || self.cut_off.get() == Some(&self.name);
         if is_cut_off() && !is_waiting {
@@ -238,32 +265,38 @@ impl Node {
         Response::builder()
             .status(status)
             .header("etag", format!("\"{version}\""))
-            .body(body.into())
+            .body(full(if version > known { body } else { String::new() }))
             .expect("an answer")
     }
 
-    async fn see(&self, request: Request<Incoming>) -> Seen {
+    async fn see(&self, request: Request<Incoming>, port: u16) -> Seen {
         let (head, body) = request.into_parts();
-        let body =
-            String::from_utf8(body.collect().await.expect("a whole body").to_bytes().to_vec()).expect("text");
-        let query = head.uri.query().unwrap_or_default();
-        let query: Vec<_> =
-            query.split('&').filter(|part| !part.starts_with("timeout=") && !part.is_empty()).collect();
-        let mark = if query.is_empty() { "" } else { "?" };
-        // The client always escapes the first byte of a key.
-        let path = head.uri.path().replacen("/v1/kv/%61", "/v1/kv/a", 1);
-        let mut line = format!("{} {path}{mark}{}", head.method, query.join("&"));
+        let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
+        let mut query: Vec<_> = head.uri.query().unwrap_or_default().split('&').collect();
+        query.retain(|part| !part.starts_with("timeout=") && !["", "ns=default"].contains(part));
+        query.sort_unstable();
+        let target =
+            format!("{}{}{}", head.uri.path(), if query.is_empty() { "" } else { "?" }, query.join("&"));
+        let mut line = format!("{} {}", head.method, percent_decode_str(&target).decode_utf8_lossy());
         for name in ["ck-route", "ck-request", "if-match", "if-none-match"] {
-            if let Some(value) = head.headers.get(name) {
-                line = format!("{line} {}", value.to_str().expect("text"));
-            }
+            line = format!("{line} {}", header(&head.headers, name)).trim_end().to_owned();
         }
-        Seen { node: self.name, line, body }
+        let (body, request_id) =
+            (String::from_utf8_lossy(&body).into(), header(&head.headers, "x-request-id").into());
+        Seen { node: self.name, line, body, request_id, port }
     }
 }
 
-fn not_modified() -> Response<Full<Bytes>> {
-    Response::builder().status(304).body(Full::default()).expect("an answer")
+fn header<'a>(headers: &'a hyper::HeaderMap, name: &str) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn full(text: String) -> Body {
+    BoxBody::new(Full::from(text).map_err(|never| match never {}))
+}
+
+fn not_modified() -> Response<Body> {
+    Response::builder().status(304).body(Body::default()).expect("an answer")
 }
 
 fn is_opening(seen: &Seen) -> bool {

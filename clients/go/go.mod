@@ -1,0 +1,3 @@
+module github.com/clusterkit/clusterkit/clients/go
+
+go 1.23

@@ -1,0 +1,91 @@
+package clusterkit
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"time"
+)
+
+// eventStream is an open stream of server-sent events.
+type eventStream struct {
+	sseParser
+	first     sseEvent
+	requestID string
+	abort     context.CancelCauseFunc // Closes the connection.
+}
+
+// openStream starts a stream at any node, and waits for its first event. The stream lasts until ctx ends.
+func (c *call) openStream(ctx context.Context) (*eventStream, error) {
+	if err := cmp.Or(c.err, c.client.checkOpen()); err != nil {
+		return nil, err
+	}
+	opening, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	log := newAttemptLog()
+	c.header["accept"], c.header["x-request-id"] = "text/event-stream", log.requestID
+	var failed []string
+	for {
+		addr, _ := c.client.router.choose("", nil, failed)
+		// Half of the remaining time, so that a node that hangs leaves some for others.
+		stream, err := c.tryStream(ctx, addr, min(remaining(opening)/2, streamOpenTimeout))
+		if _, final := err.(*Error); err == nil || final {
+			return stream, err
+		}
+		log.add(addr, err)
+		if !pause(opening, backoff(len(failed), rand.Float64())) || c.client.lifetime.Err() != nil {
+			return nil, cmp.Or[error](c.client.checkOpen(), log.failure(ErrUnavailable, contextError(opening)))
+		}
+		failed = append(failed, addr)
+	}
+}
+
+// tryStream returns an *Error if a retry doesn't help.
+func (c *call) tryStream(ctx context.Context, addr string, patience time.Duration) (_ *eventStream, err error) {
+	streamCtx, abort := c.client.bind(ctx)
+	timer := time.AfterFunc(patience, func() { abort(errTimedOut) })
+	defer func() {
+		if timer.Stop(); err != nil {
+			abort(nil)
+		}
+	}()
+	breaker, requestID := &c.client.router.node(addr).breaker, c.header["x-request-id"]
+	head, err := c.client.transport.open(streamCtx, addr, c.request)
+	if err != nil {
+		if ctx.Err() == nil {
+			breaker.failed(time.Now())
+		}
+		return nil, err
+	}
+	breaker.answered()
+	if head.StatusCode != http.StatusOK {
+		r, err := readResponse(head, requestID)
+		if err != nil {
+			return nil, err
+		}
+		if _, retry := r.retryOutcome(); retry {
+			return nil, r.problem
+		}
+		return nil, cmp.Or(r.err(), r.malformed())
+	}
+	context.AfterFunc(streamCtx, func() { head.Body.Close() })
+	parser := newSSEParser(watchdogReader{head.Body, abort})
+	stream := &eventStream{sseParser: parser, requestID: requestID, abort: abort}
+	if stream.first, err = stream.next(); err != nil {
+		return nil, err
+	}
+	return stream, nil
+}
+
+// watchdogReader aborts a stream whose node has been silent for too long.
+type watchdogReader struct {
+	body  io.Reader
+	abort context.CancelCauseFunc
+}
+
+func (r watchdogReader) Read(into []byte) (int, error) {
+	defer time.AfterFunc(streamSilenceMax, func() { r.abort(errTimedOut) }).Stop()
+	return r.body.Read(into)
+}

@@ -1,0 +1,70 @@
+package clusterkit
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+func isAlphanumeric(c byte) bool {
+	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
+}
+
+// isHeaderWord reports whether text consists of visible ASCII characters, and has at least one.
+func isHeaderWord(text string) bool {
+	return text != "" && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })
+}
+
+// escape escapes a path segment or a parameter. Unlike net/url, it escapes dots, so that ".." is no step in a path.
+func escape(text string) string {
+	escaped := make([]byte, 0, len(text))
+	for _, c := range []byte(text) {
+		if isAlphanumeric(c) || c == '-' || c == '_' || c == '~' {
+			escaped = append(escaped, c)
+		} else {
+			escaped = fmt.Appendf(escaped, "%%%02X", c)
+		}
+	}
+	return string(escaped)
+}
+
+// keyPath returns the path of a key. The first byte is always escaped, so that no key is taken for a route.
+func keyPath(key string) string { return fmt.Sprintf("/v1/kv/%%%02X%s", key[0], escape(key[1:])) }
+
+func encodeQuery(query map[string]string) string {
+	var pairs []string
+	for _, name := range slices.Sorted(maps.Keys(query)) {
+		pairs = append(pairs, name+"="+escape(query[name]))
+	}
+	return strings.Join(pairs, "&")
+}
+
+// millis rounds up, so that nothing expires early.
+func millis(d time.Duration) int64 {
+	if d%time.Millisecond > 0 {
+		return d.Milliseconds() + 1
+	}
+	return d.Milliseconds()
+}
+
+func formatDuration(d time.Duration) string {
+	if ms := millis(d); ms%1000 != 0 {
+		return strconv.FormatInt(ms, 10) + "ms"
+	}
+	return strconv.FormatInt(millis(d)/1000, 10) + "s"
+}
+
+func etag(version uint64) string { return `"` + strconv.FormatUint(version, 10) + `"` }
+
+func randomHex(size int) string {
+	random := make([]byte, size)
+	if _, err := rand.Read(random); err != nil {
+		panic("clusterkit: the system has no source of randomness: " + err.Error())
+	}
+	return hex.EncodeToString(random)
+}

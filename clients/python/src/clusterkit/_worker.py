@@ -1,0 +1,178 @@
+"""Workers, which lease and process the jobs of a queue."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+from ._job import Job
+from ._wire import Duration, seconds
+from .errors import ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError
+from .limits import JOBS_MAX, WORKER_PAUSE
+
+if TYPE_CHECKING:
+    from ._queue import AsyncQueue
+
+_log = logging.getLogger("clusterkit")
+
+
+class RetryLater(Exception):
+    """Raised by a handler to have its job retried after `delay`. Counts as a failure of the job, but isn't logged."""
+
+    def __init__(self, delay: Duration, reason: str = "the handler asked for a retry") -> None:
+        super().__init__(delay, reason)
+        self.delay = seconds(delay)
+        self.reason = reason
+
+
+class AsyncWorker:
+    """Processes the jobs of a queue. A job can be processed more than once, so handlers must be idempotent.
+
+    If the handler returns, the job is acknowledged. If it raises an exception, the worker logs it to the logger
+    `clusterkit`, and the queue retries the job. The lease is extended while the handler runs. If it is lost or runs
+    out nevertheless, the handler is cancelled, because another worker may have the job.
+    """
+
+    def __init__(
+        self, queue: "AsyncQueue", handler: Callable[[Job], Awaitable[object]], concurrency: int, visibility: float
+    ) -> None:
+        if concurrency < 1 or visibility <= 0:
+            raise InvalidArgumentError("`concurrency` and `visibility` must be greater than 0")
+        self._queue, self._handler, self._concurrency, self._visibility = queue, handler, concurrency, visibility
+        self._running: set[asyncio.Task[None]] = set()
+        self._stopped = asyncio.Event()
+        self._has_run = False
+
+    async def run(self) -> None:
+        """Processes jobs until `stop` is called, then waits for the running ones. A worker runs once.
+
+        Temporary errors are retried for as long as the worker runs; any other error is raised after the running jobs
+        have ended. Cancelling this call cancels the handlers, and their jobs come back when the leases expire.
+        """
+        if self._has_run:
+            raise RuntimeError("this worker has been started before; create a new one")
+        self._has_run = True
+        stopped = asyncio.create_task(self._stopped.wait())
+        try:
+            try:
+                await self._lease_until(stopped)
+            except ClusterKitError:
+                await _ended(self._running)
+                raise
+            await _ended(self._running)
+        finally:
+            await _cancel([stopped, *self._running])
+
+    def stop(self) -> None:
+        """Makes the worker lease no more jobs. Returns at once; `run` returns when the running jobs have ended."""
+        self._stopped.set()
+
+    async def _lease_until(self, stopped: asyncio.Task[Any]) -> None:
+        may_be_ready, is_failing = True, False
+        while True:
+            waiting = asyncio.create_task(self._wait(may_be_ready))
+            try:
+                await asyncio.wait([waiting, stopped], return_when=asyncio.FIRST_COMPLETED)
+                if self._stopped.is_set():
+                    return
+                waiting.result()
+                # `stop` doesn't cancel this request: it could lease jobs that no handler would get.
+                may_be_ready, is_failing = await self._lease(), False
+            except ClusterKitError as error:
+                if not error.retryable:
+                    raise
+                if not is_failing:
+                    _log.warning("could not lease jobs of queue %s, and will retry: %s", self._queue.name, error)
+                may_be_ready = is_failing = True
+                await asyncio.wait([stopped], timeout=WORKER_PAUSE)
+            finally:
+                await _cancel([waiting])
+
+    async def _wait(self, is_ready: bool) -> None:
+        """Waits until there is room for a job, and a job may be ready."""
+        while len(self._running) >= self._concurrency:
+            await asyncio.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
+        while not is_ready:
+            try:
+                is_ready = await self._queue.ready()
+            except NotFoundError:
+                await asyncio.sleep(WORKER_PAUSE)
+
+    async def _lease(self) -> bool:
+        """Starts as many jobs as there is room for. Returns False if none was ready."""
+        until, room = monotonic() + self._visibility, min(self._concurrency - len(self._running), JOBS_MAX)
+        try:
+            jobs = await self._queue.lease(room, visibility=self._visibility)
+        except NotFoundError:
+            return False
+        for job in jobs:
+            self._running.add(task := asyncio.create_task(self._process(job, until)))
+            task.add_done_callback(self._running.discard)
+        return bool(jobs)
+
+    async def _process(self, job: Job, until: float) -> None:
+        handling, holding = asyncio.create_task(self._handle(job)), asyncio.create_task(self._hold(job, until))
+        try:
+            done, _ = await asyncio.wait([handling, holding], return_when=asyncio.FIRST_COMPLETED)
+            if handling not in done:
+                _log.warning("lost the lease of job %s of queue %s; cancelling its handler", job.id, self._queue.name)
+                return
+        finally:
+            await _cancel([handling, holding])
+        await self._report(job, ("the handler was cancelled", None) if handling.cancelled() else handling.result())
+
+    async def _handle(self, job: Job) -> tuple[str, float | None] | None:
+        """Returns the reason and the retry delay if the handler fails."""
+        try:
+            await self._handler(job)
+        except RetryLater as retry:
+            return retry.reason, retry.delay
+        except Exception as error:
+            _log.exception("job %s of queue %s failed", job.id, self._queue.name)
+            return str(error) or type(error).__name__, None
+        return None
+
+    async def _hold(self, job: Job, until: float) -> None:
+        """Extends the lease, which lasts at least until `until`. Returns when it has run out or is lost."""
+        pause = self._visibility / 3
+        with suppress(LeaseLostError, TimeoutError):
+            while True:
+                async with asyncio.timeout(until - monotonic()):
+                    await asyncio.sleep(pause)
+                    asked = monotonic()
+                    try:
+                        await self._queue.extend(job, self._visibility)
+                        until, pause = asked + self._visibility, self._visibility / 3
+                    except LeaseLostError:
+                        raise
+                    except ClusterKitError:
+                        pause = WORKER_PAUSE
+
+    async def _report(self, job: Job, failure: tuple[str, float | None] | None) -> None:
+        """Retries for the duration of a lease; after that, another worker may have the job."""
+        until = monotonic() + self._visibility
+        while True:
+            try:
+                if failure is None:
+                    return await self._queue.ack(job)
+                return await self._queue.nack(job, failure[0], delay=failure[1])
+            except ClusterKitError as error:
+                if not error.retryable or monotonic() >= until:
+                    _log.warning(
+                        "could not report the result of job %s of queue %s: %s", job.id, self._queue.name, error
+                    )
+                    return
+            await asyncio.sleep(WORKER_PAUSE)
+
+
+async def _ended(tasks: Collection[asyncio.Task[Any]]) -> None:
+    if tasks:
+        await asyncio.wait(tasks)
+
+
+async def _cancel(tasks: Collection[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

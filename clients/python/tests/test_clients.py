@@ -1,0 +1,78 @@
+"""Arguments of clients, and the blocking counterparts of the asynchronous classes."""
+
+import asyncio
+import os
+import pickle
+import signal
+import threading
+import unittest
+from importlib.metadata import version
+from unittest.mock import patch
+
+import clusterkit as ck
+from clusterkit._background import run
+from clusterkit._settings import Settings
+
+PATIENCE = 60
+
+
+def settings(seeds: str | None, token: str | None = None) -> Settings:
+    return Settings(seeds, token, None, None, 1)
+
+
+class ArgumentTest(unittest.TestCase):
+    def test_invalid_seeds_are_refused(self) -> None:
+        for seeds in ("", "a", "a:70000", "ftp://a:1", "http://a:1/ui", "u:secret@a:1", "http://a:1,https://b:1"):
+            with self.assertRaises(ck.InvalidArgumentError, msg=seeds) as caught:
+                ck.Client(seeds)
+            self.assertNotIn("secret", str(caught.exception))
+
+    @patch.dict(os.environ, {"CK_URL": "http://a:1, [::1]:2", "CK_TOKEN": "secret", "CK_CA": ""})
+    def test_the_environment_applies_only_without_seeds(self) -> None:
+        self.assertEqual(settings(None).seeds, ["a:1", "[::1]:2"])
+        self.assertEqual(settings(None).authorization, {"authorization": "Bearer secret"})
+        self.assertEqual(settings("b:1").authorization, {})
+
+    def test_without_tls_a_token_goes_only_to_loopback(self) -> None:
+        may_ask = settings("http://a:1", "secret").may_ask
+        self.assertEqual([may_ask(each) for each in ("a:1", "127.0.0.2:1", "[::1]:1")], [False, True, True])
+
+    def test_errors_can_be_sent_to_another_process(self) -> None:
+        error = ck.VersionMismatchError("text", request_id="r")
+        error.current = 7
+        self.assertEqual(vars(pickle.loads(pickle.dumps(error))), vars(error))
+
+    def test_the_version_is_that_of_the_package(self) -> None:
+        self.assertEqual(ck.__version__, version("clusterkit"))
+
+
+class BlockingTest(unittest.TestCase):
+    def test_both_variants_have_the_same_documented_methods(self) -> None:
+        for name in ("Client", "Graph", "Queue", "Watch", "Worker"):
+            classes = getattr(ck, name), getattr(ck, f"Async{name}")
+            public = [[each for each in dir(kind) if not each.startswith("_")] for kind in classes]
+            self.assertEqual(*public)
+            self.assertEqual([each for kind in classes for each in public[0] if not getattr(kind, each).__doc__], [])
+
+    @unittest.skipUnless(hasattr(signal, "pthread_kill"), "needs POSIX signals")
+    def test_ctrl_c_cancels_the_call(self) -> None:
+        caller, cancelled = threading.get_ident(), threading.Event()
+
+        async def call() -> None:
+            try:
+                signal.pthread_kill(caller, signal.SIGINT)
+                await asyncio.Event().wait()
+            finally:
+                cancelled.set()
+
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
+        self.assertRaises(KeyboardInterrupt, run, call())
+        self.assertTrue(cancelled.wait(PATIENCE))
+
+    @unittest.skipUnless(hasattr(os, "fork"), "needs fork")
+    def test_calls_run_after_a_fork(self) -> None:
+        run(asyncio.sleep(0))
+        if (child := os.fork()) == 0:
+            signal.alarm(PATIENCE)
+            os._exit(run(asyncio.sleep(0, 7)))
+        self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 7)

@@ -1,0 +1,646 @@
+//! Cases with scripted nodes, which fail in chosen ways.
+
+mod nodes;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use self::nodes::{Cluster, Reaction, Seen};
+use crate::driver::{Driver, Language, latin1};
+use crate::{Case, cases};
+
+/// Deadline of calls that are not meant to reach it, in milliseconds.
+const DEADLINE_MS: u64 = 20_000;
+/// Interval at which the state of the nodes is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Number of attempts of a check that needs a response within a short deadline.
+const ATTEMPTS_MAX: u64 = 8;
+/// The request that opens a session for the key `a`.
+const OPEN: &str = "n1 POST /v1/kv/sessions?key=a direct";
+
+pub(crate) const CASES: &[Case<Language>] = cases![
+    a_client_switches_to_a_recovered_cluster_at_the_same_addresses,
+    keys_are_hashed_as_in_the_shared_vectors,
+    responses_become_the_errors_of_the_shared_vectors,
+    invalid_unreachable_and_foreign_seeds_are_different_errors,
+    a_token_is_not_sent_to_another_machine_without_tls,
+    writes_go_to_the_leader_with_increasing_request_numbers,
+    a_write_without_a_whole_response_is_repeated_with_the_same_number,
+    a_lease_without_a_response_is_not_repeated,
+    a_rate_limited_write_gets_a_new_number_unless_it_was_perhaps_executed,
+    request_numbers_in_use_stay_within_the_window,
+    one_redirect_is_followed_and_then_nodes_forward_the_request,
+    the_leader_of_a_redirect_is_remembered,
+    a_redirect_with_an_older_epoch_is_not_followed,
+    a_dead_node_gets_no_requests_while_there_is_no_leader,
+    a_read_moves_on_from_a_replica_that_hangs,
+    another_node_is_asked_instead_of_waiting_for_a_stopping_one,
+    an_expired_session_is_replaced_if_no_write_has_used_it,
+    replacing_expired_sessions_is_rate_limited,
+    a_write_is_unknown_if_its_session_expires_after_an_unknown_attempt,
+    a_write_with_an_unknown_attempt_is_repeated_despite_a_refusal,
+    without_a_response_a_write_is_unknown_and_a_read_is_unavailable,
+    a_retry_after_beyond_the_deadline_ends_the_call_at_once,
+    the_retry_budget_limits_the_retries_of_all_calls,
+    the_circuit_breaker_keeps_requests_from_a_failing_node,
+    requests_to_an_unreachable_leader_go_to_other_nodes,
+    a_hanging_write_is_sent_to_the_new_leader,
+    a_client_of_a_cut_off_node_learns_the_new_topology_from_others,
+    the_topology_is_followed_until_the_client_is_closed,
+    a_response_with_a_newer_epoch_or_version_refreshes_the_topology,
+    with_an_unknown_hash_requests_go_to_any_node_and_writes_are_not_repeated,
+    connections_are_reused,
+    concurrent_requests_to_a_node_are_limited,
+    a_session_read_names_the_offset_of_the_last_write,
+    batch_reads_are_grouped_by_node_and_batch_writes_by_partition,
+    an_invalid_key_in_a_batch_fails_alone,
+    batches_of_large_values_fit_into_the_limits,
+    a_refusal_without_a_body_is_denied,
+    a_worker_asks_for_no_more_jobs_than_one_lease_allows,
+    a_scan_continues_with_the_cursor_after_an_error,
+    a_partly_executed_prefix_delete_has_an_unknown_outcome,
+    a_watch_resumes_after_its_last_position,
+    a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
+];
+
+async fn connect(language: &Language, cluster: &Cluster) -> Driver {
+    let driver = language.driver();
+    driver.ok("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": DEADLINE_MS})).await;
+    driver
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    while !holds() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn put_a() -> Value {
+    json!({"key": "a", "value": "x"})
+}
+
+/// Reads the key `a`, and checks that the result is the response for success.
+async fn get_a(client: &Driver) {
+    assert_eq!(client.ok("get", json!({"key": "a"})).await["version"], 9);
+}
+
+fn redirect(addr: &str, epoch: u64) -> Reaction {
+    Reaction::problem(421, "not_leader", &format!(r#","leader":"{addr}","epoch":{epoch}"#))
+}
+
+fn hanging_leader(seen: &Seen, _: usize) -> Reaction {
+    if seen.node == "n1" { Reaction::Hang } else { Reaction::put(9) }
+}
+
+fn vectors(text: &str) -> Vec<Value> {
+    serde_json::from_value(serde_json::from_str::<Value>(text).unwrap()["cases"].take()).unwrap()
+}
+
+async fn keys_are_hashed_as_in_the_shared_vectors(language: Language) {
+    let cases = vectors(include_str!("../../../../proto/vectors/key_hash.json"));
+    let key = |case: &Value| match (case["key_utf8"].as_str(), case["key_hex"].as_str().unwrap_or_default()) {
+        (Some(text), _) => latin1(text.as_bytes()),
+        (None, hex) => (0..hex.len() / 2)
+            .map(|at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap() as char)
+            .collect(),
+    };
+    let (keys, cluster) = (cases.iter().map(key).collect::<Vec<_>>(), Cluster::playing([]).await);
+    let client = language.driver();
+    for hash in ["crc16-slots", "fnv1a32", "md5-be32", "sha256-be32"] {
+        for count in [7, 1_000] {
+            cluster.publish(2, hash, &vec![("n1", 1); count]);
+            client.ok("connect", json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": DEADLINE_MS})).await;
+            let expect: Value =
+                cases.iter().map(|case| case["partitions"][count.to_string()][hash].clone()).collect();
+            assert_eq!(client.ok("partitions", json!({"keys": keys})).await, expect, "{hash}, {count}");
+        }
+    }
+}
+
+async fn responses_become_the_errors_of_the_shared_vectors(language: Language) {
+    let cases = vectors(include_str!("../../../../proto/vectors/errors.json"));
+    let reaction =
+        |case: &Value| match (case["status"].as_u64().unwrap() as u16, case["code"].as_str().unwrap()) {
+            (status, "") => {
+                Reaction::Answer(status, Vec::new(), "<html>".into()).with("location", "/elsewhere")
+            }
+            (status, code) => Reaction::problem(status, code, ""),
+        };
+    let reactions: Vec<_> = cases.iter().map(reaction).collect();
+    let cluster = Cluster::start(move |seen, _| reactions[seen.body.parse::<usize>().unwrap()].clone()).await;
+    let client = connect(&language, &cluster).await;
+    let check = async |(at, case): (usize, &Value)| {
+        let mut error = Value::Null;
+        // If the deadline passes during an attempt, the outcome is unknown whatever the responses were.
+        for attempt in 1..=ATTEMPTS_MAX {
+            let deadline_ms = if case["retryable"] == true { 1_000 * attempt } else { DEADLINE_MS };
+            let put = json!({"key": "a", "value": at.to_string(), "deadline_ms": deadline_ms});
+            error = client.call("put", put).await.unwrap_err();
+            if error["kind"] == case["kind"] {
+                break;
+            }
+        }
+        for name in ["kind", "retryable", "maybe_applied"] {
+            assert_eq!(error[name], case[name], "{name} of {case}: {error}");
+        }
+        if case["retryable"] == false && case["kind"] != "protocol" {
+            assert_eq!([&error["code"], &error["request_id"]], [&case["code"], &json!("r1")]);
+        }
+    };
+    join_all(cases.iter().enumerate().map(check)).await;
+}
+
+async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: Language) {
+    let (client, mut cluster) = (language.driver(), Cluster::playing([]).await);
+    for seeds in [json!(["nowhere"]), json!(["ftp://a:1"]), json!(["http://a:1", "https://b:1"])] {
+        client.fails("connect", json!({"seeds": seeds}), "invalid_argument").await;
+    }
+    cluster.move_away("n1").await;
+    client.fails("connect", json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": 200}), "unavailable").await;
+    let seeds = [&cluster.addrs["n1"], &cluster.addrs["n2"]];
+    client.ok("connect", json!({"seeds": seeds, "deadline_ms": DEADLINE_MS})).await;
+    cluster.publish_text("<html>");
+    client
+        .fails("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": DEADLINE_MS}), "protocol")
+        .await;
+}
+
+async fn a_token_is_not_sent_to_another_machine_without_tls(language: Language) {
+    let mut cluster = Cluster::playing([]).await;
+    // Not a loopback address, but connections to it reach this machine.
+    cluster.addrs.insert("n1", cluster.addrs["n1"].replace("127.0.0.1", "0.0.0.0"));
+    cluster.publish(2, "crc16-slots", &[("n1", 1)]);
+    let (client, seed) = (language.driver(), format!("http://{}", cluster.addrs["n2"]));
+    client.ok("connect", json!({"seeds": [seed], "token": "ck_secret", "deadline_ms": DEADLINE_MS})).await;
+    get_a(&client).await;
+    assert!(cluster.seen().iter().all(|seen| seen.node != "n1"), "{:?}", cluster.lines());
+}
+
+async fn writes_go_to_the_leader_with_increasing_request_numbers(language: Language) {
+    let cluster = Cluster::playing([Reaction::put(7), Reaction::json(r#"{"existed":true}"#)]).await;
+    let client = connect(&language, &cluster).await;
+    assert_eq!(client.ok("put", put_a()).await, 7);
+    assert_eq!(client.ok("delete", json!({"key": "a"})).await, true);
+    assert_eq!(cluster.lines(), [OPEN, "n1 PUT /v1/kv/a direct 1.1.1", "n1 DELETE /v1/kv/a direct 1.1.2"]);
+}
+
+async fn a_write_without_a_whole_response_is_repeated_with_the_same_number(language: Language) {
+    for reaction in [Reaction::Cut, Reaction::CutHalfWay] {
+        let cluster = Cluster::playing([reaction]).await;
+        assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
+        let (lines, seen) = (cluster.lines(), cluster.seen());
+        assert_eq!(lines[..2], [OPEN, "n1 PUT /v1/kv/a direct 1.1.1"]);
+        // Another replica than the leader forwards the request.
+        assert!(
+            lines.len() == 3 && seen[2].node != "n1" && seen[2].line == "PUT /v1/kv/a 1.1.1",
+            "{lines:?}"
+        );
+        assert!(!seen[1].request_id.is_empty() && seen[1].request_id == seen[2].request_id, "{seen:?}");
+    }
+}
+
+async fn a_lease_without_a_response_is_not_repeated(language: Language) {
+    let cluster = Cluster::playing([Reaction::put(9), Reaction::Cut]).await;
+    let client = connect(&language, &cluster).await;
+    // Some HTTP libraries resend a request that fails on a connection that was used before.
+    get_a(&client).await;
+    client
+        .fails("lease", json!({"queue": "q", "jobs_max": 1, "visibility_ms": 1_000}), "outcome_unknown")
+        .await;
+    assert_eq!(cluster.lines()[1..], ["n1 POST /v1/queues/q/lease direct"]);
+}
+
+async fn a_rate_limited_write_gets_a_new_number_unless_it_was_perhaps_executed(language: Language) {
+    let limited = Reaction::problem(429, "rate_limited", "");
+    let cluster =
+        Cluster::playing([limited.clone(), Reaction::problem(504, "outcome_unknown", ""), limited]).await;
+    assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
+    assert_eq!(
+        cluster.lines()[1..],
+        [1, 2, 2, 2].map(|number| format!("n1 PUT /v1/kv/a direct 1.1.{number}"))
+    );
+}
+
+async fn request_numbers_in_use_stay_within_the_window(language: Language) {
+    let script = |seen: &Seen, _| if seen.body == "slow" { Reaction::Hang } else { Reaction::put(9) };
+    let cluster = Cluster::start(script).await;
+    let client = connect(&language, &cluster).await;
+    let others = async {
+        until(|| cluster.lines().len() >= 2).await;
+        for _ in 0..48 {
+            client.ok("put", put_a()).await;
+        }
+    };
+    tokio::select! {
+        _ = client.call("put", json!({"key": "a", "value": "slow", "deadline_ms": 150_000})) => panic!("no response was sent"),
+        () = others => {}
+    }
+    let lines = cluster.lines();
+    let has = |number: &str| lines.iter().any(|line| line.ends_with(number));
+    assert!(has(" 1.1.48") && !has(" 1.1.49") && has(" 1.2.1"), "{lines:?}");
+}
+
+/// Starts nodes of which `n1` names `n3` as the leader. If `is_circle`, `n3` names `n1`.
+async fn redirecting(is_circle: bool) -> Cluster {
+    let addrs = Arc::new(OnceLock::<[String; 2]>::new());
+    let known = addrs.clone();
+    let cluster = Cluster::start(move |seen, _| match (seen.node, known.get()) {
+        ("n1", Some([_, n3])) if seen.line.contains("direct") => redirect(n3, 2),
+        ("n3", Some([n1, _])) if seen.line.contains("direct") && is_circle => redirect(n1, 2),
+        _ => Reaction::put(9),
+    });
+    let cluster = cluster.await;
+    addrs.set(["n1", "n3"].map(|name| cluster.addrs[name].clone())).unwrap();
+    cluster
+}
+
+async fn one_redirect_is_followed_and_then_nodes_forward_the_request(language: Language) {
+    let cluster = redirecting(true).await;
+    get_a(&connect(&language, &cluster).await).await;
+    let lines = cluster.lines();
+    assert_eq!(lines[..2], ["n1 GET /v1/kv/a direct", "n3 GET /v1/kv/a direct"]);
+    assert!(lines.len() == 3 && !lines[2].contains("direct"), "{lines:?}");
+}
+
+async fn the_leader_of_a_redirect_is_remembered(language: Language) {
+    let cluster = redirecting(false).await;
+    let client = connect(&language, &cluster).await;
+    get_a(&client).await;
+    get_a(&client).await;
+    assert_eq!(
+        cluster.lines(),
+        ["n1 GET /v1/kv/a direct", "n3 GET /v1/kv/a direct", "n3 GET /v1/kv/a direct"]
+    );
+}
+
+async fn a_redirect_with_an_older_epoch_is_not_followed(language: Language) {
+    let cluster = Cluster::playing([redirect("nowhere:1", 4)]).await;
+    cluster.publish(2, "crc16-slots", &[("n1", 5)]);
+    get_a(&connect(&language, &cluster).await).await;
+    assert_eq!(cluster.lines(), ["n1 GET /v1/kv/a direct", "n1 GET /v1/kv/a"]);
+}
+
+/// After the loss of its majority, a cluster can be recovered from a surviving node. It then has another id.
+async fn a_client_switches_to_a_recovered_cluster_at_the_same_addresses(language: Language) {
+    let mut cluster =
+        Cluster::playing([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("put", put_a()).await;
+    cluster.id = "recovered";
+    cluster.publish(1_000, "crc16-slots", &[("n3", 1_000)]);
+    while client.ok("route", json!({"key": "a"})).await["leader"] != "n3" {
+        tokio::time::sleep(20 * POLL_INTERVAL).await;
+    }
+    // The sessions and log offsets of the old cluster mean nothing in the new one.
+    client.ok("put", put_a()).await;
+    client.ok("get", json!({"key": "a", "read": "session"})).await;
+    let lines = cluster.lines();
+    assert_eq!(lines[2..4], ["n3 POST /v1/kv/sessions?key=a direct", "n3 PUT /v1/kv/a direct 1.2.1"]);
+    assert!(!lines[4].contains("min_index=17"), "{lines:?}");
+}
+
+async fn a_dead_node_gets_no_requests_while_there_is_no_leader(language: Language) {
+    let mut cluster = Cluster::playing([]).await;
+    cluster.dead = Some("n1");
+    cluster.publish(2, "crc16-slots", &[("", 1)]);
+    let client = connect(&language, &cluster).await;
+    assert_eq!(client.ok("route", json!({"key": "a"})).await["leader"], json!(null));
+    for _ in 0..16 {
+        get_a(&client).await;
+    }
+    assert!(cluster.seen().iter().all(|seen| seen.node != "n1"), "{:?}", cluster.lines());
+}
+
+async fn a_read_moves_on_from_a_replica_that_hangs(language: Language) {
+    let cluster = Cluster::playing([Reaction::Hang]).await;
+    let client = connect(&language, &cluster).await;
+    // Shorter than the time that a leader gets for one attempt.
+    let entry = client.ok("get", json!({"key": "a", "read": "any", "deadline_ms": 2_400})).await;
+    let seen = cluster.seen();
+    assert!(entry["version"] == 9 && seen[0].node != seen[1].node, "{seen:?}");
+    assert_eq!(seen[1].line, "GET /v1/kv/a?read=any");
+}
+
+async fn another_node_is_asked_instead_of_waiting_for_a_stopping_one(language: Language) {
+    let cluster =
+        Cluster::playing([Reaction::problem(503, "unavailable", "").with("retry-after", "30")]).await;
+    get_a(&connect(&language, &cluster).await).await;
+    let seen = cluster.seen();
+    assert!(seen.len() == 2 && seen[1].node != "n1", "{seen:?}");
+}
+
+async fn an_expired_session_is_replaced_if_no_write_has_used_it(language: Language) {
+    let cluster = Cluster::playing([Reaction::problem(410, "session_expired", "")]).await;
+    assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
+    assert_eq!(cluster.lines(), [OPEN, "n1 PUT /v1/kv/a direct 1.1.1", OPEN, "n1 PUT /v1/kv/a direct 1.2.1"]);
+}
+
+async fn replacing_expired_sessions_is_rate_limited(language: Language) {
+    let cluster = Cluster::start(|_, _| Reaction::problem(410, "session_expired", "")).await;
+    let put = json!({"key": "a", "value": "x", "deadline_ms": 400});
+    connect(&language, &cluster).await.call("put", put).await.unwrap_err();
+    assert!(cluster.lines().len() < 40, "{} requests", cluster.lines().len());
+}
+
+async fn a_write_is_unknown_if_its_session_expires_after_an_unknown_attempt(language: Language) {
+    let reactions =
+        [Reaction::problem(504, "outcome_unknown", ""), Reaction::problem(410, "session_expired", "")];
+    let cluster = Cluster::playing(reactions).await;
+    let error = connect(&language, &cluster).await.fails("put", put_a(), "outcome_unknown").await;
+    assert_eq!(cluster.lines(), [OPEN, "n1 PUT /v1/kv/a direct 1.1.1", "n1 PUT /v1/kv/a direct 1.1.1"]);
+    assert_eq!(error["request_id"], cluster.seen()[1].request_id);
+}
+
+async fn a_write_with_an_unknown_attempt_is_repeated_despite_a_refusal(language: Language) {
+    let reactions = [(504, "outcome_unknown"), (507, "no_space"), (401, "unauthenticated")];
+    let cluster = Cluster::playing(reactions.map(|(status, code)| Reaction::problem(status, code, ""))).await;
+    assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
+    assert_eq!(cluster.lines()[1..], ["n1 PUT /v1/kv/a direct 1.1.1"; 4]);
+}
+
+async fn without_a_response_a_write_is_unknown_and_a_read_is_unavailable(language: Language) {
+    let cluster =
+        Cluster::start(|_, before| if before == 0 { Reaction::put(9) } else { Reaction::Hang }).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("put", put_a()).await;
+    client.fails("put", json!({"key": "a", "value": "x", "deadline_ms": 1_000}), "outcome_unknown").await;
+    let error = client.fails("get", json!({"key": "a", "deadline_ms": 300}), "unavailable").await;
+    assert_eq!(error["maybe_applied"], false);
+}
+
+async fn a_retry_after_beyond_the_deadline_ends_the_call_at_once(language: Language) {
+    let cluster =
+        Cluster::playing([Reaction::problem(429, "overloaded", "").with("retry-after", "30")]).await;
+    let (client, started) = (connect(&language, &cluster).await, Instant::now());
+    let error = client.fails("get", json!({"key": "a"}), "overloaded").await;
+    assert!(started.elapsed() < Duration::from_millis(DEADLINE_MS));
+    assert!(
+        error["retry_after_ms"] == 30_000 && error["message"].to_string().contains("it is overloaded"),
+        "{error}"
+    );
+}
+
+async fn the_retry_budget_limits_the_retries_of_all_calls(language: Language) {
+    const CALLS: usize = 50;
+    let cluster = Cluster::start(|_, _| Reaction::problem(503, "unavailable", "")).await;
+    let (client, started) = (connect(&language, &cluster).await, Instant::now());
+    // Without a budget, each call would have about seven retries.
+    join_all((0..CALLS).map(|_| client.call("get", json!({"key": "a", "deadline_ms": 2_000})))).await;
+    let allowed = 100 + CALLS / 10 + started.elapsed().as_millis() as usize / 100 + 1;
+    let count = cluster.lines().len();
+    assert!(count > CALLS && count <= CALLS + allowed, "{count} requests, {allowed} retries allowed");
+}
+
+async fn the_circuit_breaker_keeps_requests_from_a_failing_node(language: Language) {
+    let cluster =
+        Cluster::start(|seen, _| if seen.node == "n1" { Reaction::Cut } else { Reaction::put(9) }).await;
+    let (client, started) = (connect(&language, &cluster).await, Instant::now());
+    for _ in 0..30 {
+        client.ok("put", put_a()).await;
+    }
+    let count =
+        cluster.seen().iter().filter(|seen| seen.node == "n1" && seen.line.starts_with("PUT")).count();
+    assert!(count >= 3 && count <= 3 + started.elapsed().as_millis() as usize / 250, "{count} requests");
+}
+
+async fn requests_to_an_unreachable_leader_go_to_other_nodes(language: Language) {
+    let mut cluster = Cluster::playing([Reaction::json(r#"{"jobs":[]}"#)]).await;
+    cluster.move_away("n1").await;
+    cluster.publish(2, "crc16-slots", &[("n1", 1)]);
+    let client = connect(&language, &cluster).await;
+    // Nothing was sent, so even a request that isn't repeatable is retried.
+    client.ok("lease", json!({"queue": "q", "jobs_max": 1, "visibility_ms": 1_000})).await;
+    assert_eq!(client.ok("put", put_a()).await, 9);
+    assert!(cluster.lines().iter().all(|line| !line.contains("direct")), "{:?}", cluster.lines());
+}
+
+async fn a_hanging_write_is_sent_to_the_new_leader(language: Language) {
+    let cluster = Cluster::start(hanging_leader).await;
+    let client = connect(&language, &cluster).await;
+    let elect = async {
+        until(|| cluster.lines().len() >= 2).await;
+        cluster.publish(2, "crc16-slots", &[("n3", 2)]);
+    };
+    // The deadline is shorter than the timeout of an attempt.
+    let put = client.ok("put", json!({"key": "a", "value": "x", "deadline_ms": 2_400}));
+    assert_eq!(tokio::join!(put, elect).0, 9);
+    assert_eq!(cluster.lines()[1..], ["n1 PUT /v1/kv/a direct 1.1.1", "n3 PUT /v1/kv/a direct 1.1.1"]);
+}
+
+async fn a_client_of_a_cut_off_node_learns_the_new_topology_from_others(language: Language) {
+    let (cluster, client) = (Cluster::start(hanging_leader).await, language.driver());
+    client.ok("connect", json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": DEADLINE_MS})).await;
+    until(|| cluster.waiting() == 1).await;
+    cluster.cut_off.set("n1").unwrap();
+    let elect = async {
+        until(|| !cluster.lines().is_empty()).await;
+        cluster.publish(2, "crc16-slots", &[("n3", 2)]);
+    };
+    tokio::join!(get_a(&client), elect);
+    assert_eq!(cluster.lines(), ["n1 GET /v1/kv/a direct", "n3 GET /v1/kv/a direct"]);
+}
+
+async fn the_topology_is_followed_until_the_client_is_closed(language: Language) {
+    let cluster = Cluster::playing([]).await;
+    let client = connect(&language, &cluster).await;
+    cluster.publish(5, "crc16-slots", &[("n2", 2)]);
+    while client.ok("route_version", json!({})).await != 5 {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    get_a(&client).await;
+    assert_eq!(cluster.lines(), ["n2 GET /v1/kv/a direct"]);
+    until(|| cluster.waiting() == 1).await;
+    client.ok("close", json!({})).await;
+    until(|| cluster.waiting() == 0).await;
+}
+
+async fn a_response_with_a_newer_epoch_or_version_refreshes_the_topology(language: Language) {
+    for header in ["ck-epoch", "ck-topology"] {
+        let cluster = Cluster::playing([Reaction::put(9).with("ck-partition", "0").with(header, "8")]).await;
+        let client = connect(&language, &cluster).await;
+        until(|| cluster.waiting() == 1).await;
+        get_a(&client).await;
+        // Two nodes are asked for the topology.
+        until(|| cluster.waiting() >= 2).await;
+    }
+}
+
+async fn with_an_unknown_hash_requests_go_to_any_node_and_writes_are_not_repeated(language: Language) {
+    let cluster = Cluster::playing([Reaction::put(9), Reaction::Cut]).await;
+    cluster.publish(2, "of-tomorrow", &[("n1", 1)]);
+    let client = connect(&language, &cluster).await;
+    assert_eq!(client.ok("partitions", json!({"keys": ["a"]})).await, json!([null]));
+    assert_eq!(client.ok("put", put_a()).await, 9);
+    client.fails("put", put_a(), "outcome_unknown").await;
+    assert_eq!(cluster.seen().into_iter().map(|seen| seen.line).collect::<Vec<_>>(), ["PUT /v1/kv/a"; 2]);
+}
+
+async fn connections_are_reused(language: Language) {
+    let cluster = Cluster::playing([]).await;
+    let client = connect(&language, &cluster).await;
+    for _ in 0..20 {
+        get_a(&client).await;
+        client.ok("put", put_a()).await;
+    }
+    let ports: BTreeSet<_> = cluster.seen().iter().map(|seen| seen.port).collect();
+    assert!(ports.len() <= 5, "{} connections", ports.len());
+}
+
+async fn concurrent_requests_to_a_node_are_limited(language: Language) {
+    let (cluster, client) = (Cluster::start(|_, _| Reaction::Hang).await, language.driver());
+    let options =
+        json!({"seeds": [cluster.addrs["n1"]], "requests_per_node_max": 2, "deadline_ms": DEADLINE_MS});
+    client.ok("connect", options).await;
+    let further = async {
+        until(|| cluster.lines().len() >= 2).await;
+        client.fails("get", json!({"key": "b", "deadline_ms": 50}), "overloaded").await
+    };
+    tokio::select! {
+        _ = join_all((0..2).map(|_| client.call("get", json!({"key": "a"})))) => panic!("no response was sent"),
+        error = further => assert_eq!(error["retry_after_ms"], json!(null)),
+    }
+    assert!(cluster.lines().iter().all(|line| line.contains("/v1/kv/a")), "{:?}", cluster.lines());
+}
+
+async fn a_session_read_names_the_offset_of_the_last_write(language: Language) {
+    let cluster = Cluster::playing([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("put", put_a()).await;
+    client.ok("get", json!({"key": "a", "read": "session"})).await;
+    assert_eq!(cluster.seen()[2].line, "GET /v1/kv/a?min_index=17&read=session");
+}
+
+/// Responds to a batch: each read finds nothing, and each write gets version 4.
+fn batch(seen: &Seen, _: usize) -> Reaction {
+    let Ok(batch) = serde_json::from_str::<Value>(&seen.body) else {
+        return Reaction::problem(404, "not_found_key", "");
+    };
+    let result = |it: &Value| {
+        if it["op"] == "get" { json!({"entry": {"found": false}}) } else { json!({"version": 4}) }
+    };
+    let results: Vec<_> = batch["operations"].as_array().unwrap().iter().map(result).collect();
+    Reaction::json(&json!({"results": results}).to_string())
+}
+
+async fn batch_reads_are_grouped_by_node_and_batch_writes_by_partition(language: Language) {
+    let cluster = Cluster::start(batch).await;
+    cluster.publish(2, "crc16-slots", &[("n1", 1), ("n1", 1), ("n2", 1), ("n2", 1)]);
+    let client = connect(&language, &cluster).await;
+    let keys: Vec<_> = (0..40).map(|number| format!("key-{number}")).collect();
+    assert_eq!(client.ok("get_many", json!({"keys": keys})).await, json!(vec![json!({"ok": null}); 40]));
+    let mut nodes: Vec<_> = cluster.seen().iter().map(|seen| seen.node).collect();
+    nodes.sort_unstable();
+    assert_eq!(nodes, ["n1", "n2"]);
+    let pairs: Vec<_> = keys.iter().map(|key| (key, "\u{ff}")).collect();
+    assert_eq!(client.ok("put_many", json!({"pairs": pairs})).await, json!(vec![json!({"ok": 4}); 40]));
+    let writes: Vec<_> = cluster.seen().into_iter().filter(|seen| seen.body.contains("/w==")).collect();
+    assert!(writes.len() == 4 && writes.iter().all(|seen| seen.line.ends_with(".1")), "{writes:?}");
+}
+
+async fn an_invalid_key_in_a_batch_fails_alone(language: Language) {
+    let cluster = Cluster::start(batch).await;
+    let found = connect(&language, &cluster).await.ok("get_many", json!({"keys": ["a", ""]})).await;
+    assert!(found[0] == json!({"ok": null}) && found[1]["error"]["kind"] == "invalid_argument", "{found}");
+}
+
+async fn batches_of_large_values_fit_into_the_limits(language: Language) {
+    // Base64 of a little less than 4 MiB. Four of these exceed 16 MiB.
+    let entry =
+        format!(r#"{{"entry":{{"found":true,"version":1,"value_base64":"{}"}}}}"#, "eHh4".repeat(1_200_000));
+    let found = Reaction::json(&format!(r#"{{"results":[{}]}}"#, [entry.as_str(); 4].join(",")));
+    let cluster =
+        Cluster::playing([found, Reaction::json(r#"{"results":[{"version":4},{"version":4}]}"#)]).await;
+    let client = connect(&language, &cluster).await;
+    let read = client.ok("get_many", json!({"keys": ["a", "b", "c", "d"]})).await;
+    assert_eq!(
+        read[3]["ok"]["value"].as_str().map(str::len),
+        Some(3_600_000),
+        "{:.300}",
+        read[3].to_string()
+    );
+    // As text in JSON, each of these bytes would take six.
+    client.ok("put_many", json!({"pairs": [["a", "\0".repeat(30_000)], ["b", ""]]})).await;
+    assert!(cluster.seen().iter().all(|seen| seen.body.len() < 60_000));
+}
+
+async fn a_refusal_without_a_body_is_denied(language: Language) {
+    for status in [401, 403] {
+        let cluster = Cluster::playing([Reaction::Answer(status, Vec::new(), String::new())]).await;
+        connect(&language, &cluster).await.fails("exists", json!({"key": "a"}), "denied").await;
+    }
+}
+
+async fn a_worker_asks_for_no_more_jobs_than_one_lease_allows(language: Language) {
+    let cluster = Cluster::start(|_, _| Reaction::Hang).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("worker_start", json!({"queue": "q", "concurrency": 2_000, "visibility_ms": 30_000})).await;
+    until(|| !cluster.seen().is_empty()).await;
+    assert_eq!(serde_json::from_str::<Value>(&cluster.seen()[0].body).unwrap()["max_jobs"], 1_024);
+}
+
+async fn a_scan_continues_with_the_cursor_after_an_error(language: Language) {
+    let page =
+        r#"{"items":[{"key":"u:1","version":3,"value_bytes":1,"value_base64":"dg=="}],"next_cursor":"c1"}"#;
+    let last = Reaction::json(r#"{"items":[],"next_cursor":null}"#);
+    let cluster = Cluster::playing([Reaction::json(page), Reaction::Cut, last]).await;
+    let scan = json!({"prefix": "u:", "page_entries": 10, "ns": "blue"});
+    assert_eq!(connect(&language, &cluster).await.ok("scan", scan).await, json!([["u:1", "v"]]));
+    let first = "GET /v1/kv?limit=10&ns=blue&prefix=u:&values=true";
+    let next = "GET /v1/kv?cursor=c1&limit=10&ns=blue&prefix=u:&values=true";
+    assert_eq!(cluster.seen().into_iter().map(|seen| seen.line).collect::<Vec<_>>(), [first, next, next]);
+}
+
+async fn a_partly_executed_prefix_delete_has_an_unknown_outcome(language: Language) {
+    let cluster = Cluster::start(|_, _| Reaction::problem(503, "unavailable", "")).await;
+    let delete = json!({"prefix": "u:", "deadline_ms": 1_000});
+    connect(&language, &cluster).await.fails("delete_prefix", delete, "outcome_unknown").await;
+}
+
+async fn a_watch_resumes_after_its_last_position(language: Language) {
+    let put = |key: &str, position: Option<&str>| {
+        let mut change =
+            json!({"kind": "put", "partition": 0, "key": key, "version": 5, "value_base64": "dg=="});
+        position.into_iter().for_each(|position| change["position"] = json!(position));
+        format!("event: put\ndata: {change}\n\n")
+    };
+    let stream = |text: String| Reaction::json(&text).with("content-type", "text/event-stream");
+    // `b` and `c` are changed by one command, during which the first stream breaks off.
+    let first = format!("id: 0:5:1\n\n: alive\n\n{}{}", put("a", Some("0:6:1")), put("b", None));
+    let second = format!("id: 0:6:1\n\n{}{}", put("b", None), put("c", Some("0:7:1")));
+    let cluster = Cluster::playing([stream(first), stream(second), Reaction::Hang]).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("watch", json!({"prefix": ""})).await;
+    for key in ["a", "b", "c"] {
+        assert_eq!(
+            client.ok("watch_next", json!({})).await,
+            json!({"kind": "put", "key": key, "value": "v"})
+        );
+    }
+    assert_eq!([&cluster.seen()[0].body, &cluster.seen()[1].body], ["", "0:6:1"]);
+}
+
+async fn a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost(language: Language) {
+    let job = json!({
+        "id": "0-1-2-0", "queue": "q", "payload": 1, "headers": {}, "priority": 0, "tries": 1, "lease_id": "7",
+        "leased_until_ms": 2_000, "enqueued_at_ms": 1_000,
+    });
+    let leased = Reaction::json(&json!({"jobs": [job]}).to_string());
+    let reactions = [
+        leased,
+        Reaction::json(r#"{"success":true}"#),
+        Reaction::problem(409, "stale_lease", ""),
+        Reaction::Hang,
+    ];
+    let cluster = Cluster::playing(reactions).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 4_500})).await;
+    let job = client.ok("worker_next", json!({})).await;
+    assert_eq!(client.ok("worker_cancelled", json!({})).await, job["id"]);
+    let lines = cluster.lines();
+    assert_eq!(lines[2..4], ["n1 POST /v1/extend direct 1.1.1", "n1 POST /v1/extend direct 1.1.2"]);
+    assert!(lines.iter().all(|line| !line.contains("ack")), "{lines:?}");
+}
