@@ -144,6 +144,9 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 			rc.overloaded = len(node.permits) == cap(node.permits)
 			return nil, notExecuted
 		}
+		if topology != rc.client.Topology() && rc.isSuperseded(addr, isLeader) {
+			return nil, leaderNamed
+		}
 	}
 
 	patience := rc.patience(remaining(ctx), len(rc.failed))
@@ -201,12 +204,17 @@ func (rc *runningCall) supervise(ctx context.Context, abort func(error), seen *T
 			slow.Reset(slowCheckInterval)
 		case <-seen.replaced:
 			seen = rc.client.Topology()
-			leader, _ := rc.router.leader(rc.partition)
-			if seen.dead[addr] || isLeader && leader != "" && leader != addr {
+			if rc.isSuperseded(addr, isLeader) {
 				abort(errReplaced)
 			}
 		}
 	}
+}
+
+// isSuperseded reports whether the node at addr is dead, or was chosen as the leader and no longer leads.
+func (rc *runningCall) isSuperseded(addr string, isLeader bool) bool {
+	leader, _ := rc.router.leader(rc.partition)
+	return rc.client.Topology().dead[addr] || isLeader && leader != "" && leader != addr
 }
 
 func (rc *runningCall) newRequest(direct bool, patience time.Duration) request {
@@ -254,8 +262,10 @@ func (rc *runningCall) handleResponse(addr string, r *response) (*response, outc
 
 	rc.log.add(addr, r.problem)
 	rc.overloaded = r.status == http.StatusTooManyRequests
-	if r.problem.Code == "rate_limited" || r.problem.Code == "too_busy" {
-		rc.releaseNumber(false) // The partition would repeat this response for the same number.
+	// The partition would repeat these responses for the same number. After an attempt with an unknown outcome, only
+	// that number keeps the write from taking effect twice.
+	if (r.problem.Code == "rate_limited" || r.problem.Code == "too_busy") && !rc.policy.uncertain {
+		rc.releaseNumber(false)
 	}
 	switch {
 	case !retry:

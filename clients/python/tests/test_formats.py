@@ -5,6 +5,7 @@ from datetime import timedelta
 
 from clusterkit._job import parse_jobs
 from clusterkit._retry import AttemptError
+from clusterkit._settings import is_loopback
 from clusterkit._sse import EventParser, StreamEvent
 from clusterkit._wire import format_duration, key_path
 from clusterkit.limits import EVENT_BYTES_MAX
@@ -24,6 +25,10 @@ class EventParserTest(unittest.TestCase):
 
 
 class WireTest(unittest.TestCase):
+    def test_an_address_that_only_begins_like_loopback_is_not_loopback(self) -> None:
+        addresses = ("127.0.0.1:80", "[::1]:80", "localhost:80", "127.0.0.1:80@evil.example", "127.0.0.1.example:80")
+        self.assertEqual([is_loopback(address) for address in addresses], [True, True, True, False, False])
+
     def test_no_key_is_taken_for_a_route(self) -> None:
         for key, segment in ((b"batch", "%62atch"), (b"..", "%2E%2E"), (b"a/%2F\xff", "%61%2F%252F%FF")):
             self.assertEqual(key_path(key), f"/v1/kv/{segment}")

@@ -12,7 +12,6 @@ import { Follower } from "./follower.js";
 import type { Reply } from "./reply.js";
 import { Routes } from "./routes.js";
 import { RunningCall } from "./running-call.js";
-import { SessionPool } from "./session-pool.js";
 import { SharedBudget } from "./shared-budget.js";
 import { Transport } from "./transport.js";
 
@@ -26,7 +25,6 @@ export class Cluster {
   /** Aborted when the client is closed. */
   readonly closed: AbortSignal = this.#closing.signal;
   readonly #connecting = new Semaphore(1);
-  readonly #sessions = new Map<number, SessionPool>();
   readonly #deadlineMs: number;
   readonly #expectedPartitions: number | undefined;
 
@@ -52,12 +50,6 @@ export class Cluster {
       await this.#connect(deadline, signal);
       return new RunningCall(this, call, deadline, signal).run();
     });
-  }
-
-  sessions(partition: number): SessionPool {
-    const pool = this.#sessions.get(partition) ?? new SessionPool();
-    this.#sessions.set(partition, pool);
-    return pool;
   }
 
   close(): void {

@@ -2,6 +2,7 @@ import { CircuitBreaker } from "../plan/breaker.js";
 import type { Candidates } from "../plan/choice.js";
 import type { Route, Topology } from "../topology.js";
 import { Semaphore } from "../wait-queue.js";
+import { SessionPool } from "./session-pool.js";
 
 /** The state of one address. */
 export interface Peer {
@@ -24,6 +25,7 @@ export class Routes {
   readonly #learned = new Map<number, { epoch: number; address: string }>();
   /** The highest `ck-index` seen, by partition. */
   readonly #indexes = new Map<number, bigint>();
+  readonly #sessions = new Map<number, SessionPool>();
   #addressById = new Map<string | undefined, string>();
   #dead = new Set<string>();
 
@@ -37,6 +39,7 @@ export class Routes {
     if (next.clusterId !== this.topology?.clusterId) {
       this.#learned.clear();
       this.#indexes.clear();
+      this.#sessions.clear();
     } else if (next.version <= this.topology.version) {
       return false;
     }
@@ -62,6 +65,12 @@ export class Routes {
       this.#peers.set(address, peer);
     }
     return peer;
+  }
+
+  sessions(partition: number): SessionPool {
+    const pool = this.#sessions.get(partition) ?? new SessionPool();
+    this.#sessions.set(partition, pool);
+    return pool;
   }
 
   isDead(address: string): boolean {

@@ -46,7 +46,7 @@ export class RunningCall {
     const partition = call.key && cluster.routes.topology?.partitionOf(call.key);
     const isNumbered = call.kind === "write" && partition !== undefined && partition === (call.lane ?? partition);
     this.#partition = partition;
-    this.#sessions = isNumbered ? cluster.sessions(partition) : undefined;
+    this.#sessions = isNumbered ? cluster.routes.sessions(partition) : undefined;
     this.#policy = new RetryPolicy(isNumbered || (call.kind !== "write" && call.kind !== "unnumbered"));
   }
 
@@ -228,8 +228,9 @@ export class RunningCall {
     }
     const { status, code, detail } = reply.problem;
     this.#log.note(address, detail);
-    // The partition stores these responses, and would repeat them for the same number.
-    if (code === "rate_limited" || code === "too_busy") this.#releaseNumber();
+    // The partition would repeat these responses for the same number. After an attempt with an unknown outcome, only
+    // that number keeps the write from taking effect twice.
+    if ((code === "rate_limited" || code === "too_busy") && !this.#policy.maybeExecuted) this.#releaseNumber();
     if (setback.type === "misdirected") return this.#followRedirect(address, reply.problem);
     if (status === 429) {
       this.#overload = { retryAfterMs: setback.retryAfterMs };

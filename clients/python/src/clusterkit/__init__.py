@@ -3,6 +3,8 @@
 `Client` blocks and can be shared among threads. `AsyncClient` has the same methods for asyncio.
 """
 
+import pkgutil
+
 from ._call import Read
 from ._client import AsyncClient, PartitionedClient
 from ._entry import Entry
@@ -37,6 +39,9 @@ from .errors import (
     UnavailableError,
     VersionMismatchError,
 )
+
+# Code that is generated from the gRPC schema is in packages such as `clusterkit.cluster`, in another directory.
+__path__ = pkgutil.extend_path(__path__, __name__)
 
 __all__ = [
     "Ack",

@@ -66,7 +66,7 @@ class RunningCall:
         self._cluster, self._router, self._call, self._until = cluster, cluster.router, call, until
         self._partition = None if call.key is None else cluster.router.topology.partition_of(call.key)
         is_write = call.kind is CallKind.WRITE
-        self._sessions = cluster.sessions[self._partition] if is_write and self._partition is not None else None
+        self._sessions = self._router.sessions[self._partition] if is_write and self._partition is not None else None
         self._policy = RetryPolicy(is_repeatable=bool(self._sessions) if is_write else call.kind != CallKind.UNNUMBERED)
         self._attempts = FailedAttempts()
         self._number: RequestNumber | None = None
@@ -199,7 +199,7 @@ class RunningCall:
         if call.read in ("any", "leader"):
             query["read"] = call.read
         elif call.read == "session" and self._partition is not None:  # of several partitions: linearizable
-            query.update(read="session", min_index=self._cluster.indexes.get(self._partition, 0))
+            query.update(read="session", min_index=self._router.indexes.get(self._partition, 0))
         if call.kind is not CallKind.OPEN:
             # The timeout of the node ends first, so that it can report the reason.
             query["timeout"] = f"{max(1, int(min(patience * 7 / 8, limits.NODE_TIMEOUT_MAX) * 1000))}ms"
@@ -229,7 +229,7 @@ class RunningCall:
             self._attempts.add(address, reply.problem.detail)
             return failure
         if partition is not None and (index := response.number("ck-index")) is not None:
-            self._cluster.indexes[partition] = max(index, self._cluster.indexes.get(partition, 0))
+            self._router.indexes[partition] = max(index, self._router.indexes.get(partition, 0))
         return reply
 
     def _handle_problem(self, address: str, reply: Reply, problem: Problem) -> Failure | None:
@@ -248,8 +248,10 @@ class RunningCall:
                 self._sessions.expire(self._number)
                 self._release_number()
             case Failure.NOT_DONE:
-                if problem.code in ("rate_limited", "too_busy"):
-                    self._release_number()  # the partition would repeat this response for the same number
+                # The partition would repeat these responses for the same number. After an attempt with an unknown
+                # outcome, only that number keeps the write from taking effect twice.
+                if problem.code in ("rate_limited", "too_busy") and not is_unknown:
+                    self._release_number()
                 self._is_overload = problem.status == 429
                 self._retry_after = reply.response.number("retry-after")
                 if self._retry_after is not None and not self._is_overload:

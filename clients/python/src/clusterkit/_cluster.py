@@ -3,7 +3,6 @@
 import asyncio
 import os
 import weakref
-from collections import defaultdict
 from contextlib import suppress
 from time import monotonic
 
@@ -12,7 +11,6 @@ from ._follower import Follower
 from ._http import Http
 from ._retry import FailedAttempts
 from ._router import Router
-from ._sessions import SessionPool
 from ._settings import Settings
 from .errors import ClosedError, InvalidArgumentError
 
@@ -26,14 +24,12 @@ def closed_error() -> ClosedError:
 class Cluster:
     """The connections, sessions and topology of a client, which belong to one event loop in one process."""
 
-    def __init__(self, settings: Settings, indexes: dict[int, int]) -> None:
+    def __init__(self, settings: Settings, earlier: "Cluster | None") -> None:
         self.loop = asyncio.get_running_loop()
         self.pid = os.getpid()
         self.http = Http(settings)
-        self.router = Router(settings)
+        self.router: Router = Router(settings, earlier.router if earlier else None)
         self.budget = RetryBudget(monotonic())
-        self.sessions: defaultdict[int, SessionPool] = defaultdict(SessionPool)
-        self.indexes = indexes  # the highest `ck-index` of each partition
         self._partitions = settings.partitions
         self._follower = Follower(self.router, self.http)
         self._task: asyncio.Task[None] | None = None
@@ -103,14 +99,13 @@ class Connector:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self._cluster: Cluster | None = None
-        self._indexes: dict[int, int] = {}
         self._is_closed = False
 
     async def cluster(self, until: float) -> Cluster:
         if self._is_closed:
             raise closed_error()
         if (cluster := self._current()) is None:
-            cluster = self._cluster = Cluster(self.settings, self._indexes)
+            cluster = self._cluster = Cluster(self.settings, self._cluster)
             weakref.finalize(self, _close_soon, weakref.ref(cluster))
         await cluster.connect(until)
         return cluster

@@ -13,7 +13,7 @@ import httpx
 
 from . import limits
 from ._retry import AttemptError, Failure
-from ._settings import Settings, is_loopback
+from ._settings import ADDRESS, Settings, is_loopback
 
 T = TypeVar("T")
 
@@ -121,8 +121,10 @@ class Http:
 
     async def open(self, address: str, request: Request) -> Stream:
         """Sends a request, and reads the head of the response."""
-        settings, connection = self._settings, self._acquire(address)
+        # The token is read before the address is checked, because another thread may set one at any time.
+        settings = self._settings
         headers = {**request.headers, **settings.authorization, "user-agent": f"clusterkit-python/{VERSION}"}
+        connection = self._acquire(address)
         # `target` bypasses the normalisation of URLs.
         extensions = {"target": request.target.encode(), "timeout": _TIMEOUTS}
         stream = None
@@ -169,12 +171,12 @@ class Http:
             connection, timer = idle.popitem()  # the most recent one, so that surplus connections expire
             timer.cancel()
             return connection
+        if not ADDRESS.fullmatch(address):
+            raise AttemptError(Failure.NOT_DONE, "the address is not a host with a port")
         try:
             url = httpx.URL(f"{self._settings.scheme}://{address}")
         except httpx.InvalidURL as error:
             raise AttemptError(Failure.NOT_DONE, "the address is invalid") from error
-        if url.netloc != address.lower().encode() and url.port is not None:
-            raise AttemptError(Failure.NOT_DONE, "the address has more than a host and a port")
         transport = httpx.AsyncHTTPTransport(verify=self._settings.tls, limits=_ONE_CONNECTION, trust_env=False)
         self._connections.add(connection := _Connection(address, url, transport))
         return connection

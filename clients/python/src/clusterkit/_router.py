@@ -7,6 +7,7 @@ from time import monotonic
 
 from ._breaker import CircuitBreaker
 from ._retry import RANDOM
+from ._sessions import SessionPool
 from ._settings import Settings
 from ._topology import Route, Topology
 
@@ -18,9 +19,10 @@ class Router:
         changed: Completes when the topology is replaced, and is then replaced itself.
         wanted: Set to request a newer topology from the follower.
         addresses: All nodes of the topology, followed by the other seeds.
+        indexes: The highest `ck-index` of each partition. Continued from the router of an earlier process or loop.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, earlier: "Router | None") -> None:
         self.topology = Topology()
         self.changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.wanted = asyncio.Event()
@@ -28,6 +30,9 @@ class Router:
         self.dead: set[str] = set()
         self.breakers: defaultdict[str, CircuitBreaker] = defaultdict(CircuitBreaker)
         self.permits = defaultdict[str, asyncio.Semaphore](lambda: asyncio.Semaphore(settings.requests_per_node_max))
+        self.sessions: defaultdict[int, SessionPool] = defaultdict(SessionPool)
+        self.indexes: dict[int, int] = earlier.indexes if earlier else {}
+        self._indexed_cluster: str = earlier._indexed_cluster if earlier else ""
         self._settings = settings
         self._learned: dict[int, tuple[int, str]] = {}  # epoch and address, for at most each known partition
 
@@ -35,8 +40,11 @@ class Router:
         """Replaces the topology if the new one is newer, or of another cluster. Returns True if so."""
         if topology.cluster_id != self.topology.cluster_id:
             self._learned.clear()
+            self.sessions.clear()
         elif topology.version <= self.topology.version:
             return False
+        if topology.cluster_id != self._indexed_cluster:
+            self.indexes, self._indexed_cluster = {}, topology.cluster_id
         self.topology = topology
         nodes = topology.nodes.values()
         self.addresses = list(dict.fromkeys([*(node.address for node in nodes), *self._settings.seeds]))

@@ -13,7 +13,8 @@ from .limits import URL_DEFAULT
 
 CertificateAuthority: TypeAlias = str | os.PathLike[str] | bytes
 
-_SEED = re.compile(r"(?:(https?)://)?((?:[\w.-]+|\[[0-9a-fA-F:.]+\]):(\d{1,5}))/*", re.ASCII)
+ADDRESS = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})", re.ASCII)
+_SEED = re.compile(rf"(?:(https?)://)?({ADDRESS.pattern})/*", re.ASCII)
 
 
 class Settings:
@@ -56,7 +57,7 @@ class Settings:
 
 @lru_cache
 def is_loopback(address: str) -> bool:
-    host = address.rpartition(":")[0]
+    host = match[1] if (match := ADDRESS.fullmatch(address)) else ""
     try:
         return host == "localhost" or ipaddress.ip_address(host.strip("[]")).is_loopback
     except ValueError:
@@ -70,7 +71,7 @@ def _parse_seeds(seeds: Sequence[str]) -> tuple[str | None, list[str]]:
     schemes, addresses = set(), []
     for seed in seeds:
         match = _SEED.fullmatch(seed.strip())
-        if not match or int(match[3]) > 0xFFFF:
+        if not match or int(match[4]) > 0xFFFF:
             # The seed isn't shown, because it may contain a password.
             raise InvalidArgumentError("invalid seed; use the address of a node with its port, as in 10.0.0.1:8080")
         schemes.add(match[1])

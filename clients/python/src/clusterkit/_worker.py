@@ -136,7 +136,8 @@ class AsyncWorker:
 
     async def _hold(self, job: Job, until: float) -> None:
         """Extends the lease, which lasts at least until `until`. Returns when it has run out or is lost."""
-        pause = self._visibility / 3
+        # The lease began before its response arrived, so a slow response leaves less than a third to wait.
+        pause = until - self._visibility * 2 / 3 - monotonic()
         with suppress(LeaseLostError, TimeoutError):
             while True:
                 async with asyncio.timeout(until - monotonic()):
@@ -144,7 +145,7 @@ class AsyncWorker:
                     asked = monotonic()
                     try:
                         await self._queue.extend(job, self._visibility)
-                        until, pause = asked + self._visibility, self._visibility / 3
+                        until, pause = asked + self._visibility, asked + self._visibility / 3 - monotonic()
                     except LeaseLostError:
                         raise
                     except ClusterKitError:
