@@ -11,7 +11,7 @@ mod report;
 use std::time::Duration;
 
 use clusterkit::security::JoinToken;
-use clusterkit_client::Client;
+use clusterkit_client::{Admin, Client};
 
 use self::report::Report;
 use crate::cli::{Bench, BenchAll, BenchGraph, BenchKv, BenchQueue, BenchTarget, Format, default_options};
@@ -85,7 +85,10 @@ async fn cluster_with(
             (Some(fleet), seeds, credentials)
         }
         None => {
-            context::resolve(&target.endpoint).map(|(url, credentials)| (None, vec![url], credentials))?
+            let (url, credentials) = context::resolve(&target.endpoint)?;
+            // The client would retry a wrong address until its long deadline.
+            Admin::with_options(&url, &credentials)?.topology().await?;
+            (None, vec![url], credentials)
         }
     };
     let settings = credentials.requests_per_node_max(target.clients as usize).deadline(REQUEST_TIMEOUT);

@@ -105,6 +105,6 @@ fn invalid_benchmark_options_are_refused() {
 #[test]
 fn an_unreachable_cluster_is_an_error() {
     let bench = bench(&["--url", "127.0.0.1:1"]);
-    bench.assert_refused(3, "could not connect");
+    bench.assert_refused(3, "cannot reach");
     assert_eq!(bench.stdout, "");
 }
