@@ -39,12 +39,18 @@ check)
 samples)
     "$python" conformance/samples.py README.md
     ;;
+sidecar)
+    example=../../examples/session-cache
+    once sidecar "$(cksum <$example/requirements.txt)" install --requirement $example/requirements.txt
+    # With --parent-pipe, a sidecar stops when the test closes its standard input.
+    "$(dirname "$CLUSTERKIT")/examples/session-cache" "$python" $example/session_cache.py --parent-pipe
+    ;;
 driver)
     shift
     exec "$python" conformance/driver.py "$@"
     ;;
 *)
-    echo "usage: conformance.sh build | check | samples | driver [sync]" >&2
+    echo "usage: conformance.sh build | check | samples | sidecar | driver [sync]" >&2
     exit 2
     ;;
 esac

@@ -22,6 +22,7 @@ mod schema {
     /// Files of the schema, relative to `ROOT`.
     const FILES: &[&str] = &[
         "clusterkit/cluster/v1/cluster.proto",
+        "clusterkit/cluster/v1/owner.proto",
         "clusterkit/graph/v1/graph.proto",
         "clusterkit/kv/v1/kv.proto",
         "clusterkit/migration/v1/migration.proto",

@@ -15,6 +15,7 @@
 //! | [`view`] | the topology as clients get it over HTTP | how to route without embedding ClusterKit |
 //! | [`http`] | HTTP clients, with and without retries | how a client gets through a planned change |
 //! | [`process`] | nodes as child processes | - |
+//! | [`sessions`] | the test of the session caches in Rust and Python | - |
 //! | [`demo`] | the command line of the examples | - |
 //!
 //! The store is in memory only, so a killed node loses all its data. It must not come back as the replica
@@ -30,5 +31,6 @@ pub mod process;
 pub mod quorum;
 pub mod replica;
 pub mod serve;
+pub mod sessions;
 pub mod store;
 pub mod view;

@@ -21,7 +21,7 @@ use crate::replica;
 use crate::store::Store;
 
 /// Command-line options of a node.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, clap::Parser)]
 pub struct NodeArgs {
     /// Node id, unique in the cluster.
     #[arg(long)]
@@ -169,7 +169,11 @@ async fn live(ck: &ClusterKit) -> Result<(), NodeError> {
 
 /// Returns a token that is cancelled when standard input ends. The parent holds the other end of the pipe,
 /// which is closed when the parent dies.
-fn parent_gone() -> io::Result<CancellationToken> {
+///
+/// # Errors
+///
+/// The thread that reads standard input could not be started.
+pub fn parent_gone() -> io::Result<CancellationToken> {
     let gone = CancellationToken::new();
     let fired = gone.clone();
     thread::Builder::new().name("parent-pipe".to_owned()).spawn(move || {

@@ -31,6 +31,8 @@ pub struct NodeView {
     pub status: String,
     /// Address for clients.
     pub public_addr: String,
+    /// Names and values that the program has set.
+    pub metadata: std::collections::BTreeMap<String, String>,
 }
 
 /// A partition of the cluster.

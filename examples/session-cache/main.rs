@@ -2,30 +2,28 @@
 //!
 //! `cargo run --release --example session-cache` starts three nodes, and puts load on them while a node joins,
 //! another one is drained and a third one is killed. No request may fail, and no session may be lost.
-//!
-//! - `PUT /sessions/{id}?user=ann` stores the query as the data of the session. The response is 200 once the
-//!   session survives the failure of any node. `DELETE /sessions/{id}` deletes it in the same way.
-//! - `GET /sessions/{id}` returns the data, or 404.
+//! [`common::sessions`] describes the routes, and has this test. With a command as its arguments, the example tests
+//! the nodes of that command instead, such as those of `session_cache.py`.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{Method, StatusCode, Uri};
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use bytes::Bytes;
+use clap::Parser as _;
 use clusterkit::hooks::{CatchUp, HookResult, PartitionHandler, Release};
 use clusterkit::messages::{Lane, Message, MessageHandler};
-use clusterkit::{BoxError, ClusterKit, Epoch, Lease, Node, PartitionId, Route, Topology};
-use common::http::{Http, RetryingClient};
+use clusterkit::{BoxError, ClusterKit, Epoch, Lease, Node, PartitionId, Route};
+use common::process::Program;
+use common::serve::{NodeArgs, parent_gone};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
-use tokio_util::sync::CancellationToken;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -133,66 +131,32 @@ async fn write(State((ck, cache)): App, Path(id): Path<String>, uri: Uri) -> Res
     written.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response())
 }
 
-/// Starts a node with a runtime of its own, so that it can be killed. Adds its address to `addrs`.
-fn start(name: &str, addrs: &mut Vec<String>) -> Result<(Runtime, ClusterKit)> {
-    let runtime = Runtime::new()?;
-    let ck = runtime.block_on(async {
-        let port = TcpListener::bind("127.0.0.1:0").await?;
-        let (addr, cache) = (port.local_addr()?.to_string(), Arc::new(Cache::default()));
-        let builder = ClusterKit::builder(name, &addr).listen("127.0.0.1:0").seeds(addrs.iter().cloned());
-        let builder = builder.data_dir(tempfile::tempdir()?.keep()).in_memory();
-        let ck = builder.handler(Arc::clone(&cache)).messages(Arc::clone(&cache)).launch().await?;
-        let app = Router::new().route("/sessions/{id}", get(read).put(write).delete(write));
-        let app = app.with_state((ck.clone(), cache)).merge(clusterkit::http::router(&ck));
-        let node = ck.clone();
-        tokio::spawn(
-            async move { clusterkit::http::serve(&node, port, app, CancellationToken::new()).await },
-        );
-        ck.ready().await?;
-        addrs.push(addr);
-        Ok::<_, BoxError>(ck)
-    })?;
-    Ok((runtime, ck))
+/// Runs a node until it has left the cluster, or the test has ended.
+async fn run_node(args: NodeArgs) -> Result<()> {
+    let (port, cache) = (TcpListener::bind(&args.http).await?, Arc::new(Cache::default()));
+    let mut builder = ClusterKit::builder(&args.id, &args.http).listen(&args.listen).seeds(args.seeds);
+    if let Some(nodes) = args.expect {
+        builder = builder.expect(nodes);
+    }
+    let builder = builder.data_dir(args.data_dir).in_memory();
+    let ck = builder.handler(Arc::clone(&cache)).messages(Arc::clone(&cache)).launch().await?;
+    let app = Router::new().route("/sessions/{id}", get(read).put(write).delete(write));
+    let app = app.with_state((ck.clone(), cache)).merge(clusterkit::http::router(&ck));
+    tokio::select! {
+        () = clusterkit::http::serve(&ck, port, app, parent_gone()?) => Ok(()),
+        stopped = ck.stopped() => Ok(stopped?),
+    }
 }
 
-/// Writes and deletes sessions until `stop` is set, and then reads all of them.
-async fn load(client: u64, addrs: Vec<String>, stop: Arc<AtomicBool>) -> Result<u64> {
-    let http = RetryingClient::new(Http::new(), addrs);
-    let (mut count, gone) = (0, |number: u64| number.is_multiple_of(2));
-    while !stop.load(Ordering::Relaxed) {
-        count += 1;
-        let path = format!("/sessions/{client}-{count}");
-        assert_eq!(http.ask(Method::PUT, &format!("{path}?user=ann")).await?.status, StatusCode::OK);
-        if gone(count) {
-            assert_eq!(http.ask(Method::DELETE, &path).await?.status, StatusCode::OK);
+#[tokio::main]
+async fn main() -> Result<()> {
+    let mut args = std::env::args().skip(1);
+    let program = match args.next() {
+        None => Program::this(["node"])?,
+        Some(first) if first == "node" => {
+            return run_node(NodeArgs::parse_from(std::env::args().skip(1))).await;
         }
-    }
-    for number in 1..=count {
-        let status = http.ask(Method::GET, &format!("/sessions/{client}-{number}")).await?.status;
-        assert_eq!(status, if gone(number) { StatusCode::NOT_FOUND } else { StatusCode::OK });
-    }
-    Ok(count)
-}
-
-fn main() -> Result<()> {
-    let (runtime, stop, mut addrs) = (Runtime::new()?, Arc::new(AtomicBool::new(false)), Vec::new());
-    let [_first, second, third] = ["node-1", "node-2", "node-3"].map(|name| start(name, &mut addrs));
-    let client = |number| runtime.spawn(load(number, addrs.clone(), Arc::clone(&stop)));
-    let clients: Vec<_> = (0..16).map(client).collect();
-    let fourth = start("node-4", &mut addrs.clone())?;
-    let has_joined = |topology: &Topology| {
-        let holds = topology.partitions.iter().any(|record| record.in_sync.contains(fourth.1.node_id()));
-        holds && topology.health(true).is_healthy()
+        Some(path) => Program { path: path.into(), args: args.collect() },
     };
-    runtime.block_on(fourth.1.watch().wait_for(has_joined)).ok_or("node-4 has stopped")?;
-    println!("node-4 has joined");
-    runtime.block_on(second?.1.leave())?;
-    println!("node-2 has left");
-    third?.0.shutdown_background();
-    println!("node-3 was killed");
-    std::thread::sleep(TIMEOUT);
-    stop.store(true, Ordering::Relaxed);
-    let counts = clients.into_iter().map(|client| runtime.block_on(client)?);
-    println!("ok: {} sessions were written, and none was lost", counts.sum::<Result<u64>>()?);
-    Ok(())
+    common::sessions::check(program).await
 }

@@ -11,6 +11,7 @@
 //! | [`loc`] | counts lines of code per crate |
 //! | [`metadata`] | the output of `cargo metadata` |
 //! | [`no_std`] | checks with the compiler that `clusterkit-core` does not link std |
+//! | [`routing`] | measures what clients gain from the topology |
 //! | [`servers`] | installs the servers for the tests of an example |
 //! | [`source`] | a parsed Rust file |
 //! | [`spdx`] | parses licence expressions |
@@ -31,6 +32,8 @@ pub mod instructions;
 pub mod loc;
 pub mod metadata;
 pub mod no_std;
+mod nodes;
+pub mod routing;
 pub mod servers;
 pub mod source;
 pub mod spdx;

@@ -16,6 +16,7 @@ use xtask::instructions;
 use xtask::loc;
 use xtask::metadata::{Metadata, cargo};
 use xtask::no_std;
+use xtask::routing;
 use xtask::servers;
 use xtask::steps::{self, Step, StepError};
 use xtask::tidy;
@@ -28,6 +29,7 @@ Usage: cargo xtask <COMMAND>
 
 Commands:
   test                  Run all checks of CI; stop at the first failure
+  test --long           Run the slow tests that CI leaves out
   tidy                  Check only the repository rules
   loc                   Count production and test lines of code per crate
   model --steps N       Check the model of the replication protocol with N random steps
@@ -45,6 +47,8 @@ Commands:
   lin --self-test       Test the linearizability checker and the clients that record histories
   sdk all               Check the clients of all languages against scripted and real nodes
                         (or one of rust, go, node, python; then a part of the names of cases)
+  sdk figures           Compare routing by topology with round robin, and conditional polling with full polling
+  clients sqs           Run boto3, the AWS SDK for JavaScript, sqs-consumer and Celery against the SQS protocol
   authz                 Try every route, gRPC method and command with every kind of credential
   abuse                 Attack a node with hostile clients for ten minutes (--seconds N; Linux)
   fuzz --seconds N      Run each fuzz target for N seconds
@@ -71,6 +75,10 @@ const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples
 /// Runs the tests; filters follow.
 const TESTS: &str = "test --workspace --all-features --tests --examples --";
 
+/// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
+const LONG_TESTS: [&str; 3] =
+    ["planted_mistakes_are_detected", "strategies_", "all_benchmarks_run_in_one_command"];
+
 /// Result of a command: true if it found no problem.
 type Outcome = Result<bool, Box<dyn Error>>;
 
@@ -83,6 +91,7 @@ fn main() -> ExitCode {
     let root = repository_root();
     let outcome = match arguments.as_slice() {
         ["test"] => test(root),
+        ["test", "--long"] => run_long_tests(root),
         ["tidy"] => check_rules(root),
         ["loc"] => count_lines(root),
         ["model", options @ ..] => optimised(root, ("clusterkit-proof", "model"), options),
@@ -90,6 +99,8 @@ fn main() -> ExitCode {
         ["sim", options @ ..] => optimised(root, ("clusterkit-proof", "sim"), options),
         ["faults", options @ ..] => return exit_code_of(run_faults(root, options)),
         ["lin", options @ ..] => return exit_code_of(run_fault_program(root, "lin", options)),
+        ["sdk", "figures"] => with_server(root, routing::measure),
+        ["clients", "sqs"] => check_clients(root, &["sqs"]),
         ["sdk", options @ ..] => check_clients(root, options),
         ["authz"] => check_permissions(root),
         ["abuse"] => with_server(root, |server| abuse::run(server, abuse::SECONDS_DEFAULT)),
@@ -145,6 +156,11 @@ fn test(root: &Path) -> Outcome {
     Ok(summary.failed == 0)
 }
 
+fn run_long_tests(root: &Path) -> Outcome {
+    let built = single_build(root, BUILD_PROGRAMS).status()?;
+    Ok(built.success() && single_build(root, TESTS).args(LONG_TESTS).status()?.success())
+}
+
 fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
     let cargo_step = |name, line: &str| Step::command(name, single_build(root, line));
     let mut doc = single_build(root, "doc --workspace --no-deps --all-features");
@@ -153,8 +169,12 @@ fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
     clippy.args(["-D", "warnings"]);
     // Tests leave a third of the CPU time unused, while they wait for timeouts and disks. The check of the format
     // comes first because it doesn't lock the build directory, which `cargo test` needs for a moment.
-    let checks =
-        vec![("format", single_build(root, "fmt --all --check")), ("lints", clippy), ("documentation", doc)];
+    let checks = vec![
+        ("format", single_build(root, "fmt --all --check")),
+        ("lints", clippy),
+        ("documentation", doc),
+        ("doc tests", single_build(root, "test --workspace --all-features --doc")),
+    ];
     let (start_checks, checks) = Step::background("checks", checks);
     let mut steps = vec![
         Step::new("servers", SERVERS, move || servers::install(root).map_err(StepError::Spawn)),
@@ -162,7 +182,7 @@ fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
         cargo_step("programs", BUILD_PROGRAMS),
         cargo_step("test programs", "test --workspace --all-features --tests --examples --no-run"),
         start_checks,
-        cargo_step("tests", &format!("{TESTS} --skip in_chromium")),
+        cargo_step("tests", &format!("{TESTS} --skip in_chromium --skip {}", LONG_TESTS.join(" --skip "))),
         Step::new("browser", "attack a node from a page in Chromium", move || {
             if !servers::has_browser() {
                 return Err(StepError::Skipped("Chromium is not installed".to_owned()));
@@ -173,9 +193,9 @@ fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
         }),
         Step::command("faults", short_faults(root, metadata)),
         Step::command("clients", conformance(root, metadata, &["all", "--short"])),
+        Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])),
     ];
     steps.extend(checks);
-    steps.push(cargo_step("doc tests", "test --workspace --all-features --doc"));
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);
@@ -267,8 +287,7 @@ fn run_fault_program(root: &Path, name: &str, options: &[&str]) -> ProgramStatus
 }
 
 fn check_permissions(root: &Path) -> Outcome {
-    let mut command =
-        cargo_command(root, "test --workspace --all-features --test process -- authz:: --nocapture");
+    let mut command = single_build(root, &format!("{TESTS} authz:: --nocapture"));
     Ok(command.env("CLUSTERKIT_AUTHZ_ALL", "1").status()?.success())
 }
 

@@ -119,6 +119,25 @@ pub struct CreatedToken {
     pub token: String,
     /// Its description.
     pub info: TokenInfo,
+    /// The same credential for clients that sign requests as for AWS. Null for join tokens.
+    pub access_key: Option<AccessKey>,
+}
+
+/// A key for AWS Signature Version 4. It has the permissions and the lifetime of its token.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(ToSchema))]
+pub struct AccessKey {
+    /// The value for `AWS_ACCESS_KEY_ID`.
+    pub id: String,
+    /// The value for `AWS_SECRET_ACCESS_KEY`.
+    pub secret: String,
+}
+
+/// Doesn't show the secret.
+impl std::fmt::Debug for AccessKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AccessKey").field("id", &self.id).finish_non_exhaustive()
+    }
 }
 
 /// Doesn't show the secret.

@@ -38,6 +38,12 @@ pub fn from_base64(text: &str) -> Option<Bytes> {
     engine.decode(text).ok().map(Bytes::from)
 }
 
+/// Encodes bytes as lowercase hexadecimal digits.
+#[must_use]
+pub fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// Escapes bytes for a path segment or a query parameter.
 #[must_use]
 pub fn escaped(bytes: impl AsRef<[u8]>) -> String {
@@ -178,7 +184,8 @@ pub enum InvalidBytes {
 }
 
 /// Returns true if a name has 1 to `bytes_max` bytes: ASCII letters, digits and `others`.
-pub(crate) fn is_name(name: &str, bytes_max: usize, others: &[u8]) -> bool {
+#[must_use]
+pub fn is_name(name: &str, bytes_max: usize, others: &[u8]) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || others.contains(&byte);
     (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_allowed)
 }

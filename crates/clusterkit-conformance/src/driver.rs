@@ -23,6 +23,7 @@ pub(crate) struct Language {
     variant: Option<&'static str>,
     directory: PathBuf,
     build_dir: PathBuf,
+    server: PathBuf,
 }
 
 impl Language {
@@ -36,12 +37,17 @@ impl Language {
         ];
         let selected =
             all.into_iter().filter(|(client, ..)| [*client, Selection::All].contains(&options.client));
-        let language = |(_, name, program, variant): (_, &'static str, _, _)| {
-            let directory = name.split('-').next().unwrap_or(name);
-            let build_dir = std::path::absolute(options.build_dir.join(directory)).unwrap();
-            Self { name, program, variant, directory: options.clients.join(directory), build_dir }
-        };
-        selected.map(language).collect()
+        selected
+            .map(|(_, name, program, variant)| Self { variant, ..Self::new(options, name, program) })
+            .collect()
+    }
+
+    /// Returns the client in the directory that the start of its name says.
+    pub(crate) fn new(options: &Options, name: &'static str, program: Option<&'static str>) -> Self {
+        let directory = name.split('-').next().unwrap_or(name);
+        let [build_dir, server] = [&options.build_dir.join(directory), &options.server]
+            .map(|path| std::path::absolute(path).unwrap());
+        Self { name, program, variant: None, directory: options.clients.join(directory), build_dir, server }
     }
 
     pub(crate) fn missing_program(&self) -> Option<&'static str> {
@@ -59,16 +65,16 @@ impl Language {
 
     /// Runs a task of the client's script. Panics with its output if it fails.
     pub(crate) async fn run_script(&self, task: &str, url: &str) {
-        std::fs::create_dir_all(&self.build_dir).unwrap();
         let output = self.script(task).env("CK_URL", url).stdin(Stdio::null()).output().await.unwrap();
         let text = [output.stdout, output.stderr].concat();
         assert!(output.status.success(), "{task} failed:\n{}", String::from_utf8_lossy(&text));
     }
 
-    fn script(&self, task: &str) -> Command {
+    pub(crate) fn script(&self, task: &str) -> Command {
+        std::fs::create_dir_all(&self.build_dir).unwrap();
         let mut command = Command::new("sh");
         command.args(["conformance.sh", task]).current_dir(&self.directory).env("BUILD_DIR", &self.build_dir);
-        command.env_remove("CK_TOKEN").env_remove("CK_CA").kill_on_drop(true);
+        command.env("CLUSTERKIT", &self.server).env_remove("CK_TOKEN").env_remove("CK_CA").kill_on_drop(true);
         command
     }
 

@@ -50,7 +50,7 @@ pub(crate) const JOINT_CASES: &[Case<All>] = cases![
 pub(crate) struct Cluster {
     pub(crate) seeds: Vec<String>,
     processes: Mutex<BTreeMap<&'static str, Child>>,
-    admin: Admin,
+    pub(crate) admin: Admin,
     /// Number of keys whose partitions are compared.
     keys: usize,
     _home: tempfile::TempDir,

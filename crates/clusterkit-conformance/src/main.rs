@@ -8,6 +8,7 @@ mod driver;
 mod live;
 mod rust_driver;
 mod scripted;
+mod sqs;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -69,11 +70,13 @@ enum Selection {
     Go,
     Node,
     Python,
+    /// Clients of Amazon SQS; not part of `all`
+    Sqs,
 }
 
 /// Whether each case has passed, by language and part of the suite.
 #[derive(Default)]
-struct Results(BTreeMap<(&'static str, &'static str), Vec<(&'static str, bool)>>);
+struct Results(BTreeMap<(&'static str, &'static str), Vec<(String, bool)>>);
 
 impl Results {
     /// Runs the cases that match `filter`.
@@ -91,16 +94,20 @@ impl Results {
         });
         let mut running = stream::iter(running).buffer_unordered(CASES_AT_ONCE);
         while let Some((name, has_passed)) = running.next().await {
-            println!("{:<12} {name} ... {}", row.0, if has_passed { "ok" } else { "FAILED" });
-            self.0.entry(row).or_default().push((name, has_passed));
+            self.add(row, name, has_passed);
         }
+    }
+
+    fn add(&mut self, row: (&'static str, &'static str), name: &str, has_passed: bool) {
+        println!("{:<12} {name} ... {}", row.0, if has_passed { "ok" } else { "FAILED" });
+        self.0.entry(row).or_default().push((name.to_owned(), has_passed));
     }
 
     /// Prints the table. Returns true if cases have run, and all have passed.
     fn print(&self) -> bool {
         println!("\n{:<14}{:<16}{:>8}{:>8}", "client", "against", "passed", "failed");
         for ((language, part), cases) in &self.0 {
-            let failed: Vec<_> = cases.iter().filter(|case| !case.1).map(|case| case.0).collect();
+            let failed: Vec<_> = cases.iter().filter(|case| !case.1).map(|case| case.0.as_str()).collect();
             let passed = cases.len() - failed.len();
             println!("{language:<14}{part:<16}{passed:>8}{:>8}  {}", failed.len(), failed.join(", "));
         }
@@ -115,9 +122,17 @@ async fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let options = Options::parse();
-    let (mut results, filter) = (Results::default(), options.filter.as_str());
-    let mut languages = Vec::new();
-    for language in Language::selected(&options) {
+    let mut results = Results::default();
+    match options.client {
+        Selection::Sqs => sqs::check(&options, &mut results).await,
+        _ => check_clients(&options, &mut results).await,
+    }
+    if results.print() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+async fn check_clients(options: &Options, results: &mut Results) {
+    let (mut languages, filter) = (Vec::new(), options.filter.as_str());
+    for language in Language::selected(options) {
         if let Some(program) = language.missing_program() {
             println!("{:<12} skipped: {program} is not installed", language.name);
             continue;
@@ -150,7 +165,15 @@ async fn main() -> ExitCode {
             results.run(("together", "real nodes"), std::slice::from_ref(case), with, filter).await;
         }
     }
-    if results.print() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    for python in languages.into_iter().filter(|language| language.name == "python") {
+        results
+            .run((python.name, "sidecars"), cases![the_session_cache_passes_its_test,], python, filter)
+            .await;
+    }
+}
+
+async fn the_session_cache_passes_its_test(language: Language) {
+    language.run_script("sidecar", "").await;
 }
 
 async fn build(language: Language) {

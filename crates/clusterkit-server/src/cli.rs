@@ -52,6 +52,15 @@ pub(crate) enum Command {
     /// Run a node
     #[command(after_help = SERVE_HELP)]
     Serve(Box<Serve>),
+    /// Run a node for a program in any language that keeps its own data
+    #[command(after_help = "\
+The program connects to --socket, and uses the gRPC service clusterkit.cluster.v1.OwnerService. The node joins its cluster when \
+the program has attached, and ends when the program ends. It has no key-value store, queues or graph store, so their settings have \
+no effect. The default cluster name is clusterkit-sidecars. See docs/sidecar.md.
+
+Example:
+  clusterkit sidecar --node-id node-1 --socket node-1.sock --in-memory --metadata app=10.0.0.1:9000")]
+    Sidecar(Box<Sidecar>),
     /// Run a test cluster of several processes on this machine
     #[command(after_help = "\
 Examples:
@@ -169,6 +178,18 @@ pub(crate) struct Serve {
     /// Inject the network faults that the parent process writes to standard input; used by demo
     #[arg(long, hide = true, requires = "parent_pipe")]
     pub(crate) parent_faults: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Sidecar {
+    /// Path of the Unix socket for the program; only the same user can connect
+    #[arg(long, value_name = "FILE")]
+    pub(crate) socket: PathBuf,
+    /// The program loses its data at a restart, so that its replicas must be copied from other nodes
+    #[arg(long)]
+    pub(crate) in_memory: bool,
+    #[command(flatten)]
+    pub(crate) node: Serve,
 }
 
 #[derive(Debug, Args)]

@@ -142,6 +142,9 @@ pub(crate) enum Failure {
     /// The server of the public port ended unexpectedly.
     #[error("the server of the public port has failed; see the log for the reason")]
     PublicPortEnded,
+    /// The program of a sidecar has closed its stream, or no longer responds.
+    #[error("the program has ended or hangs, so this node has no data; restart both")]
+    ProgramEnded,
     /// The runtime, a signal handler or a process cannot be started.
     #[error("cannot start: {0}; check the limits of processes and open files")]
     Runtime(io::Error),

@@ -25,6 +25,7 @@ mod queue;
 mod routes;
 mod serve;
 mod service;
+mod sqs;
 mod terminal;
 
 use std::ffi::OsString;
@@ -72,6 +73,7 @@ fn run(command: Command) -> Result {
         Command::Recover(options) => commands::recover::run(&options),
         Command::Role(command) => wait(Box::pin(commands::access::role(command))),
         Command::Serve(options) => serve::run(*options),
+        Command::Sidecar(options) => serve::sidecar::run(*options),
         Command::Status(options) => wait(Box::pin(commands::status::run(&options))),
         Command::Token(command) => wait(Box::pin(commands::access::token(command))),
         Command::User(command) => wait(Box::pin(commands::access::user(command))),

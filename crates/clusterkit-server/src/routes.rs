@@ -4,7 +4,7 @@ use axum::Router;
 use clusterkit::http::Endpoint;
 
 use crate::service::Server;
-use crate::{compat, graph, kv, queue};
+use crate::{compat, graph, kv, queue, sqs};
 
 /// Returns everything that the public port serves: HTTP and gRPC, for the cluster and the services.
 pub(crate) fn app(server: &Server) -> Router {
@@ -16,13 +16,15 @@ pub(crate) fn app(server: &Server) -> Router {
 
 /// Returns the HTTP routes of the services.
 pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
-    let groups = [kv::endpoints(), queue::endpoints(), graph::endpoints(), compat::endpoints()];
+    let groups =
+        [kv::endpoints(), queue::endpoints(), graph::endpoints(), compat::endpoints(), sqs::endpoints()];
     let describe = |endpoint: Endpoint<Server>| {
         endpoint
             .path_parameter("cid", "Content identifier of a block.", "^b[a-z2-7]+$")
             .path_parameter("id", "Id of a graph node or edge, percent-encoded as in `%2F`.", "^[^/]+$")
             .path_parameter("job", "Id of a job.", "^[0-9]+(-[0-9]+){3}$")
             .path_parameter("key", "Key, percent-encoded as in `%2F`.", "^[^/]+$")
+            .path_parameter("namespace", "Name of a namespace.", "^[A-Za-z0-9._-]{1,64}$")
             .path_parameter("queue", "Name of a queue.", "^[A-Za-z0-9._:-]{1,128}$")
     };
     groups.into_iter().flatten().map(describe).collect()

@@ -6,19 +6,18 @@
 mod attacks;
 mod http2;
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use serde_json::Value;
 
 use self::attacks::{ATTACKS, Attack, Attacker, LARGE_KEYS};
 use crate::idle::field;
+use crate::nodes::{self, Client, Node, TIMEOUT, head, read_response};
 
 /// Default duration of all attacks together, in seconds.
 pub const SECONDS_DEFAULT: u64 = 600;
@@ -32,22 +31,6 @@ const INTERVAL: Duration = Duration::from_millis(20);
 const CONNECTIONS: u32 = 8;
 /// How long the honest client runs alone before the first attack.
 const WARM_UP: Duration = Duration::from_secs(5);
-/// Timeout of the requests that set up and check the cluster, and of those of the honest client.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A node, which is killed when this is dropped.
-struct Node {
-    process: Child,
-    public: SocketAddr,
-    node: SocketAddr,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
-}
 
 /// Attacks a cluster of `program` for `seconds`, and prints the results. Returns true if they are within the limits.
 ///
@@ -60,35 +43,10 @@ pub fn run(program: &Path, seconds: u64) -> io::Result<bool> {
     fs::remove_dir_all(&home).and(outcome)
 }
 
+/// Starts the cluster, with the data that the attacks read.
 fn start(program: &Path, home: &Path) -> io::Result<Vec<Node>> {
-    let mut nodes: Vec<Node> = Vec::new();
-    for id in ["node-1", "node-2", "node-3"] {
-        let mut command = Command::new(program);
-        command.args(["serve", "--node-id", id, "--listen", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"]);
-        command
-            .args(["--partitions", "16", "--rebalance-delay", "1s", "--parent-pipe", "--data-dir"])
-            .arg(home.join(id));
-        command.args(nodes.first().map(|first| format!("--seeds={}", first.node)));
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let mut log = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
-        let mut lines =
-            log.by_ref().map_while(Result::ok).filter_map(|line| serde_json::from_str::<Value>(&line).ok());
-        let starting = lines.find(|line| line["message"] == "starting").unwrap_or_default();
-        let addr = |name| {
-            starting[name].as_str().and_then(|addr| addr.parse().ok()).ok_or(io::ErrorKind::InvalidData)
-        };
-        nodes.push(Node { process, public: addr("http_local")?, node: addr("node_addr")? });
-        thread::spawn(move || log.for_each(drop));
-    }
-    let is_balanced =
-        |topology: &str| (1..=3).all(|number| topology.contains(&format!(r#""leader":"node-{number}""#)));
-    let (deadline, mut client) = (Instant::now() + 2 * TIMEOUT, Client::new(nodes[0].public));
-    while !client.request("GET /v1/topology", b"").is_ok_and(|topology| is_balanced(&topology)) {
-        if Instant::now() > deadline {
-            return Err(io::Error::other("the cluster did not form"));
-        }
-        sleep(INTERVAL);
-    }
+    let nodes = nodes::start(program, home, 16)?;
+    let mut client = Client::new(nodes[0].public);
     for key in 0..LARGE_KEYS {
         client.request(&format!("PUT /v1/kv/large-{key}"), &vec![b'x'; 4 << 20])?;
     }
@@ -183,48 +141,4 @@ fn send_honest_requests(
         (due.elapsed(), result.is_err())
     };
     due_times.take_while(|(_, due)| *due < end).map(send).collect()
-}
-
-/// An HTTP client with one connection.
-struct Client {
-    addr: SocketAddr,
-    connection: Option<BufReader<TcpStream>>,
-}
-
-impl Client {
-    fn new(addr: SocketAddr) -> Self {
-        Self { addr, connection: None }
-    }
-
-    /// Sends a request, given as a method and a target. Returns the body of a response with status 200.
-    fn request(&mut self, request: &str, body: &[u8]) -> io::Result<String> {
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => BufReader::new(TcpStream::connect_timeout(&self.addr, TIMEOUT)?),
-        };
-        connection.get_ref().set_read_timeout(Some(TIMEOUT))?;
-        connection.get_mut().write_all(&[head(request, body.len()).as_bytes(), body].concat())?;
-        let (status, body) = read_response(&mut connection)?;
-        self.connection = Some(connection);
-        if status.contains(" 200 ") {
-            Ok(body)
-        } else {
-            Err(io::Error::other(format!("{request}: {status}: {body}")))
-        }
-    }
-}
-
-fn head(request: &str, body_bytes: usize) -> String {
-    format!(
-        "{request} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {body_bytes}\r\n\r\n"
-    )
-}
-
-/// Returns the status line and the body of a response that has a length.
-fn read_response(connection: &mut impl BufRead) -> io::Result<(String, String)> {
-    let lines = connection.lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
-    let head = lines.collect::<io::Result<Vec<_>>>()?;
-    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    let body = io::read_to_string(connection.take(length.ok_or(io::ErrorKind::UnexpectedEof)?))?;
-    Ok((head[0].clone(), body))
 }

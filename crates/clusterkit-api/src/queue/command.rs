@@ -1,10 +1,13 @@
 //! Commands that change queues and jobs.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::{BATCH_BYTES_MAX, DELAY_MAX, JOBS_MAX, LANES_MAX, REASON_BYTES_MAX, VISIBILITY_MAX};
+use super::limits::{
+    ATTRIBUTES_BYTES_MAX, BATCH_BYTES_MAX, DELAY_MAX, JOBS_MAX, LANES_MAX, REASON_BYTES_MAX, VISIBILITY_MAX,
+};
 use super::{JobId, JobLease, NewJob, QueueLimit, QueueName, QueueRefusal};
 use crate::codec::{self, millis};
 
@@ -92,7 +95,27 @@ pub enum QueueCommand {
     /// idempotency keys, and rows of deleted queues. The leader of the partition proposes it when
     /// [`QueueQuery::Due`](super::QueueQuery::Due) returns a time that has passed.
     Tick,
+    /// Creates a queue with attributes. Changes nothing if the queue exists.
+    Create {
+        /// The queue.
+        queue: QueueName,
+        /// The attributes.
+        attributes: QueueAttributes,
+    },
+    /// Changes attributes of an existing queue, all or none.
+    SetAttributes {
+        /// The queue.
+        queue: QueueName,
+        /// The attributes to add or replace.
+        set: QueueAttributes,
+        /// Names of the attributes to remove.
+        remove: Vec<String>,
+    },
 }
+
+/// Names and values that are stored with a queue until it is deleted, and have no effect on the queue itself. The SQS
+/// protocol keeps its settings in them.
+pub type QueueAttributes = BTreeMap<String, String>;
 
 /// A duration in whole milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +174,9 @@ impl QueueCommand {
             Self::Ack(jobs) => check_count(jobs.len()),
             Self::Cancel(jobs) => check_count(jobs.len()),
             Self::Configure { change, .. } => change.check(),
+            Self::Create { attributes, .. } | Self::SetAttributes { set: attributes, .. } => {
+                check_attributes(attributes)
+            }
             Self::Enqueue { jobs, .. } => check_jobs(jobs),
             Self::Extend { jobs, visibility } => {
                 check_count(jobs.len())?;
@@ -175,6 +201,7 @@ impl QueueCommand {
             Self::Ack(..)
             | Self::Cancel(..)
             | Self::Configure { .. }
+            | Self::Create { .. }
             | Self::Delete(..)
             | Self::Extend { .. }
             | Self::Lease { .. }
@@ -182,6 +209,7 @@ impl QueueCommand {
             | Self::Purge(..)
             | Self::PurgeDead { .. }
             | Self::Replay { .. }
+            | Self::SetAttributes { .. }
             | Self::Tick => false,
         }
     }
@@ -218,6 +246,16 @@ pub fn check_jobs(jobs: &[NewJob]) -> Result<(), QueueRefusal> {
     check_count(jobs.len())?;
     jobs.iter().try_for_each(NewJob::check)?;
     QueueLimit::BatchBytes.check(jobs.iter().map(NewJob::bytes).sum(), BATCH_BYTES_MAX)
+}
+
+/// Checks the size of the attributes of a queue.
+///
+/// # Errors
+///
+/// Returns an error if they exceed [`ATTRIBUTES_BYTES_MAX`].
+pub fn check_attributes(attributes: &QueueAttributes) -> Result<(), QueueRefusal> {
+    let bytes = attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
+    QueueLimit::AttributesBytes.check(bytes, ATTRIBUTES_BYTES_MAX)
 }
 
 fn check_visibility(visibility: Duration) -> Result<(), QueueRefusal> {

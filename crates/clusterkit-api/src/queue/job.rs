@@ -125,8 +125,8 @@ pub struct NewJob {
     /// Time before the job can be leased, at most [`DELAY_MAX`].
     #[serde(with = "millis")]
     pub delay: Duration,
-    /// Maximum number of retries after a failure. Expired leases don't count. None for the default of the
-    /// queue.
+    /// Maximum number of retries after a failure, or [`RETRIES_UNLIMITED`](super::limits::RETRIES_UNLIMITED). Expired
+    /// leases don't count. None for the default of the queue.
     pub retries_max: Option<u32>,
     /// Idempotency key. For [`KEY_LIFETIME`](super::limits::KEY_LIFETIME), no other job with this key is
     /// added to the queue, even if the job is acknowledged or dead. Cancelling or purging the job releases

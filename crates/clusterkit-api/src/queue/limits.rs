@@ -28,6 +28,8 @@ pub const ANSWERED_BYTES_MAX: usize = 4 << 20;
 pub const PRIORITY_MAX: u8 = 9;
 /// Number of retries after a failure, unless the job or its queue sets another.
 pub const RETRIES_DEFAULT: u32 = 3;
+/// As the number of retries: the job never becomes dead, neither by failures nor by expired leases.
+pub const RETRIES_UNLIMITED: u32 = u32::MAX;
 /// Number of expired leases after which a job is dead. It is high enough for restarts of workers and nodes,
 /// and stops jobs that crash every worker.
 pub const LOST_LEASES_MAX: u32 = 10;
@@ -40,6 +42,12 @@ pub const DELAY_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// Time for which an idempotency key prevents duplicates of its job. Cancelling or purging the job ends it
 /// early.
 pub const KEY_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// Start of idempotency keys that prevent duplicates only for [`SHORT_KEY_LIFETIME`].
+pub const SHORT_KEY_PREFIX: &[u8] = b"\xffshort\xff";
+/// Lifetime of a key with [`SHORT_KEY_PREFIX`]: the deduplication interval of SQS.
+pub const SHORT_KEY_LIFETIME: Duration = Duration::from_secs(5 * 60);
+/// Maximum size of the names and values of a queue's attributes, in bytes.
+pub const ATTRIBUTES_BYTES_MAX: usize = 32 << 10;
 /// Delay after the first failure of a job. It doubles with each further failure.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 /// Maximum delay after a failure.

@@ -5,7 +5,7 @@ use clusterkit_core::replica::LogTime;
 use serde::{Deserialize, Serialize};
 
 use super::limits::{RETRIES_DEFAULT, VISIBILITY_DEFAULT};
-use super::{JobId, JobInfo, Millis, QueueId, QueueName, RateLimit};
+use super::{JobId, JobInfo, Millis, QueueAttributes, QueueId, QueueName, RateLimit};
 
 /// A query of queues and jobs. Returns a [`QueueQueryResult`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +31,8 @@ pub enum QueueQuery {
     Ready(QueueName),
     /// Returns the settings and statistics of a queue.
     Status(QueueName),
+    /// Returns the attributes of a queue.
+    Attributes(QueueName),
 }
 
 /// Selects jobs of a queue and their order.
@@ -97,6 +99,8 @@ pub enum QueueQueryResult {
     },
     /// The settings and statistics of the queue.
     Status(QueueStatus),
+    /// The attributes of the queue.
+    Attributes(QueueAttributes),
 }
 
 /// The settings and statistics of a queue.

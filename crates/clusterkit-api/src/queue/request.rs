@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{HeldJob, JobHandle, NewJob, PeekRequest, QueueName, QueueSetting};
+use super::{HeldJob, JobHandle, NewJob, PeekRequest, QueueAttributes, QueueName, QueueSetting};
 
 /// Adds jobs to a queue, all or none, and creates the queue if it doesn't exist. If the queue has several lanes, the jobs of each
 /// lane are added all or none.
@@ -83,6 +83,30 @@ pub struct ConfigureQueue {
     /// The settings.
     pub settings: Vec<QueueSetting>,
 }
+
+/// Creates a queue with attributes. Changes nothing if the queue exists.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateQueue {
+    /// The queue.
+    pub queue: QueueName,
+    /// The attributes.
+    pub attributes: QueueAttributes,
+}
+
+/// Changes attributes of an existing queue, all or none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetQueueAttributes {
+    /// The queue.
+    pub queue: QueueName,
+    /// The attributes to add or replace.
+    pub set: QueueAttributes,
+    /// Names of the attributes to remove.
+    pub remove: Vec<String>,
+}
+
+/// Reads the attributes of a queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GetQueueAttributes(pub QueueName);
 
 /// Changes many jobs of a queue. Returns their number. After an error a part may be done, and the same request does the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]

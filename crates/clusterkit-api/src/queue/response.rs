@@ -133,6 +133,8 @@ pub enum QueueLimit {
     ReasonBytes,
     /// Length of the name of a group, in bytes.
     GroupBytes,
+    /// Size of the attributes of a queue, in bytes.
+    AttributesBytes,
 }
 
 impl QueueLimit {
@@ -148,6 +150,7 @@ impl QueueLimit {
 
     fn sentence(self, limit: u64) -> String {
         match self {
+            Self::AttributesBytes => format!("the attributes of a queue have at most {limit} bytes"),
             Self::BatchBytes => format!("the jobs of a request have at most {limit} bytes together"),
             Self::Headers => format!("a job has at most {limit} headers"),
             Self::JobBytes => format!("a job has at most {limit} bytes"),

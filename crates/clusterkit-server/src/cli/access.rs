@@ -108,6 +108,9 @@ pub(crate) struct NewToken {
     /// Let only one node join with the token
     #[arg(long, conflicts_with_all = ["user", "founding"])]
     pub(crate) single_use: bool,
+    /// Print the token as an AWS access key, for clients of the SQS protocol
+    #[arg(long, conflicts_with_all = ["join", "founding"])]
+    pub(crate) aws: bool,
     /// Lifetime of the token, as in 30m or 720h [default: 1h with --join, otherwise unlimited]
     #[arg(long, value_name = "TIME")]
     pub(crate) ttl: Option<Span>,

@@ -93,6 +93,10 @@ async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
     let request = NewToken { kind, user: options.user, ttl: options.ttl.map(|ttl| ttl.to_string()) };
     let admin = admin(to)?;
     let created = admin.create_token(&request).await?;
+    if let Some(key) = created.access_key.as_ref().filter(|_| options.aws) {
+        let variables = format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
+        return print(to.output(), &created, |_| variables.clone());
+    }
     if kind == TokenKind::User {
         return print(to.output(), &created, |created| created.token.clone());
     }

@@ -39,6 +39,7 @@ impl fmt::Display for Banner<'_> {
         writeln!(out)?;
         writeln!(out, "   HTTP      {url}    curl '{url}/v1/route?key=hello'")?;
         writeln!(out, "   gRPC      {authority}           (same port)")?;
+        writeln!(out, "   SQS       {url}/sqs")?;
         writeln!(out, "   Metrics   {url}/metrics")?;
         writeln!(out, "   Data      {}  ({fate})", self.home.path.display())?;
         writeln!(out)?;

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit_api::queue::{
-    CancelJobs, ChangeQueue, ConfigureQueue, Enqueue, GetJob, GetQueue, HeldJob, JobHandle, JobInfo, Lease,
-    LeasedJob, ListJobs, ListQueues, Pop, QueueLimit, QueueName, QueueRefusal, QueueStatus, Settle,
-    SettleAction, SettleOutcome, WaitForJob,
+    CancelJobs, ChangeQueue, ConfigureQueue, CreateQueue, Enqueue, GetJob, GetQueue, GetQueueAttributes,
+    HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAttributes, QueueLimit,
+    QueueName, QueueRefusal, QueueStatus, SetQueueAttributes, Settle, SettleAction, SettleOutcome,
+    WaitForJob,
 };
 use clusterkit_data::ReadConsistency;
 use clusterkit_services::queue::{JobPage, LeaseRequest};
@@ -56,6 +57,12 @@ operations! {
         Write (|CancelJobs(jobs), _| common_partition(jobs.iter().copied())),
         |CancelJobs(jobs), call| cancel(jobs, call);
     ConfigureQueue => (): "queue.configure", needs Admin, Write [queue], |request, call| configure(request, call);
+    CreateQueue => (): "queue.create", needs Admin, Write [queue],
+        |create, call| call.server.queue.create(create.queue, create.attributes, call.options);
+    SetQueueAttributes => (): "queue.set_attributes", needs Admin, Write [queue],
+        |change, call| call.server.queue.set_attributes(change.queue, change.set, change.remove, call.options);
+    GetQueueAttributes => QueueAttributes: "queue.get_attributes", needs Read, Read [0],
+        |GetQueueAttributes(queue), call| call.server.queue.attributes(queue, call.options);
     // Returns the number of jobs.
     ChangeQueue => u64: "queue.change", needs Admin, Write [queue],
         |change, call| call.server.queue.change(&change.queue, change.action, call.options);

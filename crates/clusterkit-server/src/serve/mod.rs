@@ -4,17 +4,19 @@ mod descriptors;
 mod disk_space;
 mod logging;
 mod parent;
+pub(crate) mod sidecar;
 mod stop;
 mod summary;
 
 use std::time::{Duration, Instant};
 
+use axum::Router;
 use clusterkit::security::Security;
-use clusterkit::{Builder, ClusterKit, RaftRole, ServerGuard, StartError};
+use clusterkit::{Builder, ClusterKit, RaftRole, StartError};
 use clusterkit_data::{Data, Options};
 use clusterkit_services::Services;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -22,10 +24,10 @@ use self::parent::Parent;
 use self::stop::StopRequests;
 use self::summary::Started;
 use crate::cli::Serve;
-use crate::config::{self, Cluster, Config, LOG_LEVEL_DEFAULT, Role, Size, Span};
+use crate::config::{self, Cluster, Config, LOG_LEVEL_DEFAULT, LogFormat, Role, Size, Span};
 use crate::failure::{Failure, Result};
 use crate::queue::QueueMeasures;
-use crate::service::{self, CallCounts, Server};
+use crate::service::{self, CallCounts};
 use crate::{compat, routes};
 
 /// Maximum time to finish open requests before the node stops: as long as a change of the cluster may take.
@@ -42,7 +44,7 @@ pub(crate) fn run(options: Serve) -> Result {
     let runtime = tokio::runtime::Runtime::new().map_err(Failure::Runtime)?;
     let parent = Parent::new(options.parent_pipe, options.parent_faults);
     let outcome = runtime.block_on(async {
-        let outcome = serve(&config, security, &parent).await;
+        let outcome = Box::pin(serve(&config, security, &parent)).await;
         disk_space::restart_if_full(outcome, &config, &parent).await
     });
     // Tasks that are still running have exceeded their time limit.
@@ -50,18 +52,44 @@ pub(crate) fn run(options: Serve) -> Result {
     outcome
 }
 
-async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> Result {
-    let (begun, settings) = (Instant::now(), &config.settings);
+/// What every node needs before it starts.
+struct Prepared {
+    builder: Builder,
+    /// The public ports.
+    listeners: Vec<TcpListener>,
+    /// The local address of the first one.
+    http_local: String,
+    format: LogFormat,
+    stop_requests: StopRequests,
+    hangups: Signal,
+}
+
+/// Starts the log, and opens the public ports.
+async fn prepare(config: &Config, security: Option<Security>, parent: &Parent) -> Result<Prepared> {
+    let settings = &config.settings;
     let format = logging::format(settings.log_format);
     logging::start(settings.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT), format)?;
     descriptors::raise()?;
-    let mut stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
+    let stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
     let hangups = signal(SignalKind::hangup()).map_err(Failure::Runtime)?;
     let (listener, http_local) = listen("--http-addr", &config.http_addr).await?;
     let mut listeners = vec![listener];
     if let Some(addr) = &settings.grpc_addr {
         listeners.push(listen("--grpc-addr", addr).await?.0);
     }
+    let builder =
+        option(builder(config, &public_addr(config, &http_local)), parent.faults.as_ref(), Builder::faults);
+    let builder = match security {
+        Some(security) => builder.security(security),
+        None => builder.insecure(),
+    };
+    Ok(Prepared { builder, listeners, http_local, format, stop_requests, hangups })
+}
+
+async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> Result {
+    let (begun, settings) = (Instant::now(), &config.settings);
+    let Prepared { builder, listeners, http_local, format, mut stop_requests, hangups } =
+        prepare(config, security, parent).await?;
     let bytes = |Size(bytes): Size| bytes.get();
     let options = Options::new(PARTITIONS_DIR);
     let options = option(options, settings.cache_size.map(Size::in_memory), Options::cache_bytes);
@@ -69,12 +97,6 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
     let options = option(options, settings.copy_rate.map(bytes), Options::copy_rate);
     let options = option(options, settings.disk_reserve.map(bytes), Options::disk_reserve);
     let data = Data::new(options, Services::new());
-    let builder =
-        option(builder(config, &public_addr(config, &http_local)), parent.faults.as_ref(), Builder::faults);
-    let builder = match security {
-        Some(security) => builder.security(security),
-        None => builder.insecure(),
-    };
     let (measures, calls) = (QueueMeasures::default(), CallCounts::default());
     let (of_queues, of_calls, of_data) = (measures.clone(), calls.clone(), data.clone());
     let metrics = move || {
@@ -87,12 +109,14 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
     started.announce()?;
     let server = service::Services::new(&node, &data, &measures, &calls);
     let hurry = CancellationToken::new();
-    let delay = shutdown_delay(config.shutdown_delay, &hurry, &data);
+    // A node that cannot serve data anymore doesn't wait.
+    let delay = shutdown_delay(config.shutdown_delay, hurry.run_until_cancelled(data.stopped()));
+    let life = async {
+        until_ended(&started, begun).await?;
+        data.stopped().await.map_err(Failure::Storage)
+    };
     tokio::select! {
-        outcome = async {
-            let clients = serve_clients(&server, listeners, node.register_server(), delay);
-            tokio::try_join!(clients, join_cluster(&started, &data, begun))
-        } => {
+        outcome = async { tokio::try_join!(serve_clients(&node, routes::app(&server), listeners, delay), life) } => {
             outcome?;
             Ok(started.ended().await?)
         }
@@ -106,7 +130,7 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
 }
 
 /// Joins the cluster, and waits until the node has stopped, failed, or left the cluster.
-async fn join_cluster(started: &Started<'_>, data: &Data, begun: Instant) -> Result {
+async fn until_ended(started: &Started<'_>, begun: Instant) -> Result {
     match started.node.ready().await {
         // The node was stopped before it was ready, or it had already left the cluster.
         Err(StartError::Left | StartError::Stopped) => {}
@@ -116,18 +140,12 @@ async fn join_cluster(started: &Started<'_>, data: &Data, begun: Instant) -> Res
             started.ready(begun.elapsed())?;
         }
     }
-    started.node.stopped().await.map_err(Failure::NodeFailed)?;
-    data.stopped().await.map_err(Failure::Storage)
+    started.node.stopped().await.map_err(Failure::NodeFailed)
 }
 
-/// Waits until load balancers have noticed that the node is not ready. Returns early if the node was stopped
-/// by Ctrl-C, or if it cannot serve data anymore.
-async fn shutdown_delay(delay: Duration, hurry: &CancellationToken, data: &Data) {
-    tokio::select! {
-        () = tokio::time::sleep(delay) => {}
-        () = hurry.cancelled() => {}
-        _ = data.stopped() => {}
-    }
+/// Waits until load balancers have noticed that the node is not ready, or until `hurry` completes.
+async fn shutdown_delay(delay: Duration, hurry: impl Future) {
+    drop(tokio::time::timeout(delay, hurry).await);
 }
 
 /// Waits for a stop request, and then stops the node in order. Returns only if the stop is aborted, by a
@@ -157,7 +175,7 @@ async fn handle_stop_requests(
         // The end of the parent is ignored here, so that it cannot abort the stop that it has started.
         _ = stop_requests.signals.next() => Failure::StoppedAtOnce { reason: "by a second signal" },
         () = tokio::time::sleep(patience) => Failure::StoppedAtOnce { reason: "because --grace has elapsed" },
-        // `join_cluster` notices the end of the node.
+        // `until_ended` notices the end of the node.
         () = async { node.stop().await; std::future::pending().await } => unreachable!("the future never completes"),
     }
 }
@@ -221,15 +239,15 @@ fn option<B, T>(builder: B, value: Option<T>, set: fn(B, T) -> B) -> B {
 /// ports, and waits for open requests, at most [`REQUESTS_TIMEOUT`]. The node continues to stop when this function
 /// returns.
 async fn serve_clients(
-    server: &Server,
+    node: &ClusterKit,
+    app: Router,
     listeners: Vec<TcpListener>,
-    serving: ServerGuard,
     delay: impl Future<Output = ()>,
 ) -> Result {
-    let app = routes::app(server);
+    let serving = node.register_server();
     let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
     for listener in listeners {
-        let (node, app, stop) = (server.ck.clone(), app.clone(), stop.clone());
+        let (node, app, stop) = (node.clone(), app.clone(), stop.clone());
         tasks.spawn(async move { clusterkit::http::serve(&node, listener, app, stop).await });
     }
     tokio::select! {

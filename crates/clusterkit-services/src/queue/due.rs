@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Abort;
 use super::change::{Changes, index_key};
-use super::limits::{DUE_MAX, GARBAGE_QUEUES_MAX, GARBAGE_ROWS_MAX, LOST_LEASES_MAX};
+use super::limits::{DUE_MAX, GARBAGE_QUEUES_MAX, GARBAGE_ROWS_MAX, LOST_LEASES_MAX, RETRIES_UNLIMITED};
 use super::row::{self, Due, Job, KeyRow, Owned};
 use clusterkit_api::queue::{JobId, JobState, QueueId, QueueResponse};
 
@@ -45,8 +45,8 @@ impl Changes<'_, '_> {
         let state = match job.state {
             JobState::Leased { until, .. } => {
                 self.queue(id.queue)?.totals.expired += 1;
-                job.lost_leases += 1;
-                if job.lost_leases >= LOST_LEASES_MAX {
+                job.lost_leases = job.lost_leases.saturating_add(1);
+                if job.lost_leases >= LOST_LEASES_MAX && job.retries_max != RETRIES_UNLIMITED {
                     let reason = format!("{LOST_LEASES_MAX} leases ran out; the job may end its workers");
                     JobState::Dead { at: until, reason }
                 } else {

@@ -7,7 +7,7 @@ use clusterkit_core::replica::LogTime;
 use clusterkit_storage::state_store::StateError;
 
 use super::change::Changes;
-use super::limits::{KEY_LIFETIME, REQUEST_KEY, REQUEST_KEY_LIFETIME};
+use super::limits::{KEY_LIFETIME, REQUEST_KEY, REQUEST_KEY_LIFETIME, SHORT_KEY_LIFETIME, SHORT_KEY_PREFIX};
 use super::row::{self, Body, Bucket, Due, Job, KeyRow};
 use super::{Abort, RateLimit, later};
 use clusterkit_api::codec::millis;
@@ -107,7 +107,13 @@ impl Changes<'_, '_> {
         if let Some(before) = before {
             self.state.delete(row::timer(before.until, &due));
         }
-        let lifetime = if is_of_request(key) { REQUEST_KEY_LIFETIME } else { KEY_LIFETIME };
+        let lifetime = if is_of_request(key) {
+            REQUEST_KEY_LIFETIME
+        } else if key.starts_with(SHORT_KEY_PREFIX) {
+            SHORT_KEY_LIFETIME
+        } else {
+            KEY_LIFETIME
+        };
         let until = later(self.now, lifetime);
         self.state.put(row, row::write(&KeyRow { job, until }));
         self.state.put(row::timer(until, &due), Bytes::new());
@@ -125,9 +131,12 @@ fn count<'a>(jobs: impl Iterator<Item = &'a NewJob>) -> u64 {
 }
 
 /// Returns true if the key was derived from a request of a session. Such a key outlives its job, because the
-/// request may be repeated.
+/// request may be repeated. The first byte alone doesn't tell: a random binary key of a user can have it, too.
 fn is_of_request(key: &[u8]) -> bool {
-    key.starts_with(&[REQUEST_KEY])
+    let [REQUEST_KEY, numbers @ ..] = key else { return false };
+    let is_number = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
+    let mut parts = numbers.split(|byte| *byte == b'.');
+    parts.clone().count() == 4 && parts.all(is_number)
 }
 
 impl Bucket {

@@ -74,7 +74,7 @@ pub(super) fn spread(
     }))
 }
 
-/// The first byte keeps these keys apart from keys of users.
+/// The first byte and the four numbers keep these keys apart from keys of users.
 fn key(request: SessionRequest, position: usize) -> Bytes {
     let SessionRequest { session, sequence } = request;
     let name = format!("{}.{}.{sequence}.{position}", session.epoch, session.offset);

@@ -6,8 +6,8 @@ use super::lanes::share;
 use super::limits::DUE_MAX;
 use super::row::{self, Bucket, Job};
 use clusterkit_api::queue::{
-    JobCounts, JobId, JobState, JobTotals, QueueId, QueueName, QueueRefusal, QueueResponse, QueueSetting,
-    QueueSettings,
+    JobCounts, JobId, JobState, JobTotals, QueueAttributes, QueueId, QueueName, QueueRefusal, QueueResponse,
+    QueueSetting, QueueSettings, check_attributes,
 };
 
 impl Changes<'_, '_> {
@@ -72,8 +72,39 @@ impl Changes<'_, '_> {
         if known == 1 && is_empty { Ok(()) } else { Err(QueueRefusal::LanesFixed(known).into()) }
     }
 
+    pub(super) fn create_with(
+        &mut self,
+        name: &QueueName,
+        attributes: &QueueAttributes,
+    ) -> Result<QueueResponse, Abort> {
+        if self.find(name)?.is_none() {
+            self.create(name);
+            self.state.put(row::attributes(self.namespace, name), row::write(attributes));
+        }
+        Ok(done(0, false))
+    }
+
+    pub(super) fn set_attributes(
+        &mut self,
+        name: &QueueName,
+        set: &QueueAttributes,
+        remove: &[String],
+    ) -> Result<QueueResponse, Abort> {
+        self.existing(name)?;
+        let row = row::attributes(self.namespace, name);
+        let mut attributes: QueueAttributes = self.state.get(&row)?.map(row::read).unwrap_or_default();
+        for name in remove {
+            attributes.remove(name);
+        }
+        attributes.extend(set.clone());
+        check_attributes(&attributes)?;
+        self.state.put(row, row::write(&attributes));
+        Ok(done(0, false))
+    }
+
     pub(super) fn delete(&mut self, name: &QueueName) -> Result<QueueResponse, Abort> {
         let mut queue = self.unregister(name)?;
+        self.state.delete(row::attributes(self.namespace, name));
         let jobs = total(queue.counts);
         // Keep the queue if it has several lanes. Nodes that know the number of lanes go on to use all of them,
         // and other nodes have to learn it from the first lane.

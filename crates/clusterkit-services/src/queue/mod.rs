@@ -10,6 +10,7 @@
 //!
 //! | row | key | value |
 //! | --- | --- | --- |
+//! | attributes | `a` namespace name | names and values, if there are any |
 //! | body | `b` queue job | payload and headers |
 //! | dead | `d` queue time (8) job | |
 //! | garbage | `g` queue | the queue was deleted; its rows have to be removed |
@@ -73,6 +74,7 @@ pub(crate) fn apply(
         QueueCommand::Ack(jobs) => changes.ack(jobs),
         QueueCommand::Cancel(jobs) => changes.cancel(jobs),
         QueueCommand::Configure { queue, change } => changes.configure(queue, change),
+        QueueCommand::Create { queue, attributes } => changes.create_with(queue, attributes),
         QueueCommand::Delete(queue) => changes.delete(queue),
         QueueCommand::Enqueue { queue, jobs, lanes } => changes.enqueue(queue, *lanes, jobs),
         QueueCommand::Extend { jobs, visibility } => changes.extend(jobs, *visibility),
@@ -85,6 +87,7 @@ pub(crate) fn apply(
         QueueCommand::Purge(queue) => changes.purge(queue),
         QueueCommand::PurgeDead { queue, jobs_max } => changes.purge_dead(queue, *jobs_max),
         QueueCommand::Replay { queue, jobs_max } => changes.replay(queue, *jobs_max),
+        QueueCommand::SetAttributes { queue, set, remove } => changes.set_attributes(queue, set, remove),
         QueueCommand::Tick => changes.tick(),
     }?;
     changes.finish()?;

@@ -25,6 +25,7 @@ pub(crate) fn query(
 ) -> Result<QueueQueryResult, StateError> {
     let reader = Reader { namespace, now, state };
     match query {
+        QueueQuery::Attributes(queue) => reader.attributes(queue),
         QueueQuery::Due => reader.due(),
         QueueQuery::Everything(after) => reader.everything(*after),
         QueueQuery::Job(job) => reader.job(*job),
@@ -42,6 +43,14 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    fn attributes(&self, name: &QueueName) -> Result<QueueQueryResult, StateError> {
+        if self.find(name)?.is_none() {
+            return Ok(QueueQueryResult::QueueUnknown);
+        }
+        let attributes = self.state.get(&row::attributes(self.namespace, name))?.map(row::read);
+        Ok(QueueQueryResult::Attributes(attributes.unwrap_or_default()))
+    }
+
     fn due(&self) -> Result<QueueQueryResult, StateError> {
         if !self.range(&row::all_garbage(), 1)?.entries.is_empty() {
             return Ok(QueueQueryResult::Due(Some(LogTime(0))));

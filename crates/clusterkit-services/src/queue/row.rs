@@ -14,6 +14,7 @@ use clusterkit_api::queue::{
 };
 use clusterkit_api::{Namespace, SERVICE_QUEUE};
 
+const ATTRIBUTES: u8 = b'a';
 const BODY: u8 = b'b';
 pub(super) const DEAD: u8 = b'd';
 const GARBAGE: u8 = b'g';
@@ -99,6 +100,10 @@ pub(super) fn owned(kind: u8, queue: QueueId) -> RowKey {
 
 pub(super) fn name(namespace: &Namespace, name: &str) -> Bytes {
     begin(NAME).namespace(namespace).bytes(name).into()
+}
+
+pub(super) fn attributes(namespace: &Namespace, name: &QueueName) -> Bytes {
+    begin(ATTRIBUTES).namespace(namespace).bytes(name.as_str()).into()
 }
 
 pub(super) fn queue(id: QueueId) -> Bytes {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use clusterkit_api::access::{
-    CertificateAuthority, CreatedToken, NewToken, Role, RoleList, RolePermissions, RotateAuthority,
-    TokenInfo, TokenKind, TokenList, UserInfo, UserList, UserRoles,
+    AccessKey, CertificateAuthority, CreatedToken, NewToken, Role, RoleList, RolePermissions,
+    RotateAuthority, TokenInfo, TokenKind, TokenList, UserInfo, UserList, UserRoles,
 };
 use clusterkit_api::cluster::Changed;
 use clusterkit_api::time::{parse_duration, rfc3339};
@@ -14,11 +14,12 @@ use clusterkit_core::access::{
     Access, AccessChange, Authority, BUILT_IN_ROLES, Permission, Token, TokenHash, TokenPurpose, User, Verb,
 };
 use clusterkit_core::replica::LogTime;
+use ring::hmac;
 use tokio::time::Instant;
 
 use super::limits::{JOIN_TOKEN_LIFETIME, ROTATION_TIMEOUT};
 use super::request::Body;
-use super::{Api, Endpoint, JsonResult, Problem, Requirement, code};
+use super::{Api, Endpoint, JsonResult, Problem, Requirement, code, signature};
 use crate::net::millis;
 use crate::security::{
     AUDIT_LOG, CertificateError, Principal, create_authority, hash_token, new_token, pem, random_secret,
@@ -175,7 +176,16 @@ async fn create_token(
     let (info, summary) =
         (token_info(&hash, &token), format!("token {hash} is created: {:?}", token.purpose));
     drop(change(&api, &by, AccessChange::AddToken { hash, token }, &summary).await?);
-    Ok(Json(CreatedToken { token: text, info }))
+    let access_key = info.user.as_ref().map(|user| access_key(&api, user, &hash)).transpose()?;
+    Ok(Json(CreatedToken { token: text, info, access_key }))
+}
+
+fn access_key(api: &Api, user: &str, token: &TokenHash) -> Result<AccessKey, Problem> {
+    let access = access(api)?;
+    let unknown =
+        || Problem::new(code::NO_CONTROLLER, "this node doesn't know the user yet; use another node");
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &access.users.get(user).ok_or_else(unknown)?.key.0);
+    Ok(signature::access_key(&key, token))
 }
 
 async fn revoke_token(

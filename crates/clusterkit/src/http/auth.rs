@@ -2,24 +2,29 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::http::header::{AUTHORIZATION, FORWARDED};
-use axum::http::{HeaderName, HeaderValue, Method};
+use axum::http::{HeaderName, Method};
 use axum::response::Response;
 use bytes::Bytes;
+use clusterkit_core::access::TokenHash;
 use hyper::body::{Body as _, Frame};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::limits::{NEW_TOKEN_WAIT, REVOCATION_GRACE};
-use super::{ClientId, Problem, code, memory};
+use super::limits::{NEW_TOKEN_WAIT, REVOCATION_GRACE, SIGNED_BODY_BYTES_MAX};
+use super::signature::{Signature, access_key};
+use super::{ClientId, Problem, code, memory, read_body};
 use crate::node::Shared;
 use crate::security::{
-    Authenticated, CLUSTER_SERVICE, Denied, Kind, Principal, Verb, hash_token, log_denial,
+    Authenticated, CLUSTER_SERVICE, Denied, Directory, Kind, Principal, TokenUser, Verb, hash_token,
+    log_denial,
 };
 
 /// Headers by which a proxy says that it has forwarded a request.
@@ -37,6 +42,9 @@ pub enum Requirement {
     Nothing,
     /// Any valid credential. The handler checks the permissions of the [`Principal`] in the extensions of the request.
     Credential,
+    /// As [`Credential`](Self::Credential), or an AWS Signature Version 4 with the access key of a token. AWS SDKs sign
+    /// every request, so the signature of any other access key counts as no credential.
+    CredentialOrSignature,
     /// This permission for the cluster itself.
     Cluster(Verb),
     /// The certificate of a node, or the permission to administer the cluster.
@@ -98,16 +106,14 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         Some(counted) => memory::end(counted, response),
         None => Ok(response),
     };
-    let is_forwarded = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(name));
-    let token = request.headers().get(AUTHORIZATION);
-    let authenticated = authenticate(shared, &connection, token, is_forwarded).await;
+    let authenticated = authenticate(shared, &connection, requirement, &mut request).await;
     let action = Action { method: request.method(), path: request.uri().path(), peer: connection.peer };
     let (principal, revoked) = authenticated.inspect_err(|problem| {
         log_denial(Principal::default(), &action, problem.code().name());
     })?;
     match (requirement, &principal.0) {
         (Requirement::Node, Kind::Node(_) | Kind::Trusted)
-        | (Requirement::Credential | Requirement::Nothing, _) => {}
+        | (Requirement::Credential | Requirement::CredentialOrSignature | Requirement::Nothing, _) => {}
         (Requirement::Node, _) => principal.authorize(CLUSTER_SERVICE, "", Verb::Admin, action)?,
         (Requirement::Cluster(verb), _) => principal.authorize(CLUSTER_SERVICE, "", verb, action)?,
     }
@@ -133,8 +139,8 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
 async fn authenticate(
     shared: &Shared,
     connection: &ClientConnection,
-    header: Option<&HeaderValue>,
-    is_forwarded: bool,
+    requirement: Requirement,
+    request: &mut Request,
 ) -> Result<(Principal, Option<CancellationToken>), Problem> {
     let Some(tls) = &shared.tls else { return Ok((Principal(Kind::Trusted), None)) };
     if !connection.is_tls && !connection.is_local {
@@ -142,7 +148,21 @@ async fn authenticate(
             "requests from other machines need TLS; use https://, with the CA of `clusterkit ca show`";
         return Err(Problem::new(code::TLS_REQUIRED, detail));
     }
-    let Some(header) = header else {
+    let is_forwarded = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(name));
+    let is_trusted = connection.is_local && tls.options.trusts_local && !is_forwarded;
+    let of_user = |user: Arc<TokenUser>| (Principal(Kind::User(user.clone())), Some(user.revoked.clone()));
+    if requirement == Requirement::CredentialOrSignature
+        && let Some(signature) = Signature::of(request)
+    {
+        return match signature.tokens() {
+            Some(tokens) => {
+                Box::pin(verify_signature(shared, &signature, tokens, request)).await.map(of_user)
+            }
+            None if is_trusted => Ok((Principal(Kind::Trusted), None)),
+            None => Err(unknown_access_key()),
+        };
+    }
+    let Some(header) = request.headers().get(AUTHORIZATION) else {
         return match &connection.node {
             Some(Authenticated { distrusted, .. }) if distrusted.is_cancelled() => Err(Problem::new(
                 code::NODE_STARTING,
@@ -151,9 +171,7 @@ async fn authenticate(
             Some(Authenticated { node, distrusted }) => {
                 Ok((Principal(Kind::Node(node.as_str().into())), Some(distrusted.clone())))
             }
-            None if connection.is_local && tls.options.trusts_local && !is_forwarded => {
-                Ok((Principal(Kind::Trusted), None))
-            }
+            None if is_trusted => Ok((Principal(Kind::Trusted), None)),
             None => Err(unauthenticated("the request has no token")),
         };
     };
@@ -162,24 +180,55 @@ async fn authenticate(
         return Err(unauthenticated("the header `authorization` has no bearer token"));
     }
     let hash = hash_token(token.trim_ascii());
-    let mut user = shared.directory.borrow().users.get(&hash).cloned();
+    let user = find_user(shared, hash..=hash).await?;
+    user.map(of_user).ok_or_else(|| unauthenticated("the token is unknown, expired or revoked"))
+}
+
+/// Returns the user who has signed a request. Reads the body, which the signature covers, only if the key is known.
+async fn verify_signature(
+    shared: &Shared,
+    signature: &Signature,
+    tokens: RangeInclusive<TokenHash>,
+    request: &mut Request,
+) -> Result<Arc<TokenUser>, Problem> {
+    let user = find_user(shared, tokens).await?.ok_or_else(unknown_access_key)?;
+    let (headers, body) = (request.headers().clone(), std::mem::take(request.body_mut()));
+    let body = read_body(&headers, body, SIGNED_BODY_BYTES_MAX).await?;
+    let secret = access_key(&user.key, &user.token).secret;
+    let verified = signature.verify(request, &body, &secret, shared.settings.clock.wall().0);
+    verified.map_err(|reason| Problem::new(code::UNAUTHENTICATED, reason))?;
+    *request.body_mut() = body.into();
+    Ok(user)
+}
+
+/// Returns the user of a valid token with one of these hashes. Fails if this node can't be sure that there is none.
+async fn find_user(
+    shared: &Shared,
+    hashes: RangeInclusive<TokenHash>,
+) -> Result<Option<Arc<TokenUser>>, Problem> {
+    let find =
+        |directory: &Directory| directory.users.range(hashes.clone()).next().map(|(_, user)| user.clone());
+    let mut user = find(&shared.directory.borrow());
     if user.is_none() {
         let mut directories = shared.directory.subscribe();
-        let known =
-            timeout(NEW_TOKEN_WAIT, directories.wait_for(|it| it.access.tokens.contains_key(&hash))).await;
-        user = known.ok().and_then(Result::ok).and_then(|directory| directory.users.get(&hash).cloned());
+        let known = directories.wait_for(|it| it.access.tokens.range(hashes.clone()).next().is_some());
+        user = timeout(NEW_TOKEN_WAIT, known).await.ok().and_then(Result::ok).and_then(|it| find(&it));
     }
     match user.filter(|user| user.expires_at.is_none_or(|at| shared.settings.clock.wall().0 < at)) {
-        Some(user) => Ok((Principal(Kind::User(user.clone())), Some(user.revoked.clone()))),
-        None if shared.is_registered() && shared.has_controller() => {
-            Err(unauthenticated("the token is unknown, expired or revoked"))
-        }
+        Some(user) => Ok(Some(user)),
+        None if shared.is_registered() && shared.has_controller() => Ok(None),
         None => {
             let detail =
                 "this node doesn't know the token, and has no contact with the controller; use another node";
             Err(Problem::new(code::NO_CONTROLLER, detail))
         }
     }
+}
+
+fn unknown_access_key() -> Problem {
+    let detail =
+        "the access key is unknown, expired or revoked; create one with `clusterkit token create --aws`";
+    Problem::new(code::UNAUTHENTICATED, detail)
 }
 
 fn unauthenticated(reason: &str) -> Problem {

@@ -21,7 +21,7 @@ use super::Api;
 use super::auth::{Requirement, guard};
 use super::code::{self, Code};
 use super::limits::BODY_BYTES_MAX;
-use super::problem::{PROBLEM_JSON, ProblemBody};
+use super::problem::{PROBLEM_JSON, Problem, ProblemBody};
 use crate::net::BoxFuture;
 use crate::security::Verb;
 
@@ -38,7 +38,7 @@ pub(super) type Schemas = BTreeMap<String, RefOr<Schema>>;
 /// One method of a route: its handler and its description for the OpenAPI document.
 ///
 /// To add routes to those of a node, pass a list of endpoints to [`router_with`](super::router_with). `S`
-/// is the state that the handlers share. Handlers can return a [`Problem`](super::Problem) as error, and
+/// is the state that the handlers share. Handlers can return a [`Problem`] as error, and
 /// use the extractors [`Query`](super::Query) and [`JsonBody`](super::JsonBody).
 #[must_use]
 pub struct Endpoint<S> {
@@ -48,6 +48,7 @@ pub struct Endpoint<S> {
     pub(super) schemas: Schemas,
     pub(super) requirement: Requirement,
     body_bytes_max: usize,
+    refuse: fn(Problem) -> Response,
     handler: AnyHandler<S>,
 }
 
@@ -105,6 +106,7 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
             schemas: Schemas::new(),
             requirement,
             body_bytes_max: BODY_BYTES_MAX,
+            refuse: Problem::into_response,
             handler,
         }
         .path_parameter("node", "Id of a node.", "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")
@@ -125,6 +127,13 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
     /// administer it for other methods.
     pub fn requires(mut self, requirement: Requirement) -> Self {
         self.requirement = requirement;
+        self
+    }
+
+    /// Sets the response to a request that is refused outside the handler, for lack of a credential or of memory. For routes
+    /// whose clients don't understand problem documents.
+    pub fn refusals(mut self, respond: fn(Problem) -> Response) -> Self {
+        self.refuse = respond;
         self
     }
 
@@ -152,9 +161,9 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
     /// Binds the state of the handler, so that the endpoint can be used in a router with another state
     /// type.
     pub(super) fn with_state<Other>(self, state: S) -> Endpoint<Other> {
-        let Self { method, path, operation, schemas, requirement, body_bytes_max, handler } = self;
+        let Self { method, path, operation, schemas, requirement, body_bytes_max, refuse, handler } = self;
         let handler: AnyHandler<Other> = Arc::new(move |request, _| handler(request, state.clone()));
-        Endpoint { method, path, operation, schemas, requirement, body_bytes_max, handler }
+        Endpoint { method, path, operation, schemas, requirement, body_bytes_max, refuse, handler }
     }
 
     /// Sets the summary in the OpenAPI document: one sentence with a full stop.
@@ -360,10 +369,10 @@ fn tag(path: &str) -> &'static str {
 pub(super) fn router(endpoints: Vec<Endpoint<Api>>) -> Router<Api> {
     endpoints.into_iter().fold(Router::new(), |router, endpoint| {
         let (_, filter) = method_parts(&endpoint.method);
-        let Endpoint { path, requirement, handler, .. } = endpoint;
+        let Endpoint { path, requirement, refuse, handler, .. } = endpoint;
         let guarded = move |State(api): State<Api>, request: Request| async move {
             let handle = |request| handler(request, Arc::clone(&api));
-            guard(api.ck.shared(), requirement, request, handle).await.into_response()
+            guard(api.ck.shared(), requirement, request, handle).await.unwrap_or_else(refuse)
         };
         router.route(path, on(filter, guarded))
     })

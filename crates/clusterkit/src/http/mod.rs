@@ -47,6 +47,7 @@ mod partitions;
 mod problem;
 mod request;
 mod serve;
+mod signature;
 mod stages;
 mod status;
 mod text;

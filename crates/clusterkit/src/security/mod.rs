@@ -26,10 +26,10 @@ pub use clusterkit_core::access::{CLUSTER_SERVICE, Permission, Verb};
 pub(crate) use self::certificates::pem;
 pub(crate) use self::certificates::{CertificateError, create_authority, random_secret};
 pub(crate) use self::directory::Directory;
-#[cfg(feature = "http")]
-pub(crate) use self::principal::Kind;
 pub(crate) use self::principal::log_denial;
 pub use self::principal::{AUDIT_LOG, Denied, Principal};
+#[cfg(feature = "http")]
+pub(crate) use self::principal::{Kind, TokenUser};
 #[cfg(any(feature = "http-client", feature = "grpc"))]
 pub(crate) use self::tls::NodeNet;
 pub(crate) use self::tls::{Authenticated, TLS_FIRST_BYTE, Tls};

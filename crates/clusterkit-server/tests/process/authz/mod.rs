@@ -9,7 +9,9 @@ use std::{fs, thread};
 
 use clusterkit::security::Verb;
 
-use self::rows::{COMMANDS, LOCAL_COMMANDS, LONG_COMMANDS, Needs, PARAMETERS, ROUTES};
+use self::rows::{
+    COMMANDS, LOCAL_COMMANDS, LONG_COMMANDS, Needs, PARAMETERS, ROUTES, SQS_ACTIONS, SQS_BODY, SQS_ROUTES,
+};
 use crate::harness::{eventually, run};
 use crate::secure::{Credential, SecureCluster};
 
@@ -144,8 +146,8 @@ fn every_route_and_method_denies_exactly_the_credentials_without_its_permission(
 
     let routes: Vec<_> =
         ROUTES.iter().flat_map(|(needs, lines)| lines.lines().map(|line| (*needs, line.trim()))).collect();
-    let listed: BTreeSet<_> =
-        routes.iter().map(|(_, line)| line.split([' ', '?']).take(2).collect::<Vec<_>>().join(" ")).collect();
+    let listed = routes.iter().map(|(_, line)| line.split([' ', '?']).take(2).collect::<Vec<_>>().join(" "));
+    let listed: BTreeSet<_> = listed.chain(SQS_ROUTES.map(|path| format!("POST {path}"))).collect();
     let document = cluster.send(0, &cluster.founder(), "GET /v1/openapi.json", &[], b"").read_body().json();
     let paths = document["paths"].as_object().expect("paths").iter();
     let served = paths.flat_map(|(path, methods)| {
@@ -163,11 +165,13 @@ fn every_route_and_method_denies_exactly_the_credentials_without_its_permission(
     check(all(&routes, &senders), |line, sender| {
         let mut parts = line.splitn(3, ' ');
         let request = parts.by_ref().take(2).collect::<Vec<_>>().join(" ");
-        let request = PARAMETERS.iter().fold(request, |request, (name, value)| request.replace(name, value));
+        let request = with_parameters(request);
         let body = parts.next().unwrap_or_default().as_bytes();
         let is_denied = |head: &str| head.starts_with("HTTP/1.1 401") || head.starts_with("HTTP/1.1 403");
         send(sender, &request, &["content-type: application/json"], body, is_denied)
     });
+
+    check_sqs(&cluster, &senders);
 
     let methods: Vec<_> =
         rows::methods().into_iter().map(|(needs, path, message)| (needs, (path, message))).collect();
@@ -183,6 +187,37 @@ fn every_route_and_method_denies_exactly_the_credentials_without_its_permission(
             [&[0, 0, 0, 0, u8::try_from(message.len()).expect("a short message")], &message[..]].concat();
         let is_denied = |head: &str| head.contains("grpc-status: 7\r") || head.contains("grpc-status: 16\r");
         send(sender, &format!("POST {path}"), &["content-type: application/grpc"], &frame, is_denied)
+    });
+}
+
+fn with_parameters(request: String) -> String {
+    PARAMETERS.iter().fold(request, |request, (name, value)| request.replace(name, value))
+}
+
+/// Tries the actions of the SQS protocol with tokens. `cargo xtask clients sqs` tries signatures.
+fn check_sqs(cluster: &SecureCluster, senders: &[Sender]) {
+    let actions =
+        SQS_ACTIONS.iter().flat_map(|(needs, actions)| actions.split(' ').map(|action| (*needs, action)));
+    let rows: Vec<_> = actions
+        .zip(SQS_ROUTES.iter().cycle())
+        .map(|((needs, action), path)| (needs, (action, *path)))
+        .collect();
+    let founder = cluster.founder();
+    check(all(&rows, senders), |(action, path), sender| {
+        let queue = format!("{action}-{}", sender.name.replace(' ', "-"));
+        if sender.is_valid && *action != "CreateQueue" {
+            let (enqueue, json) =
+                (format!("POST /v1/queues/{queue}/enqueue"), "content-type: application/json");
+            let status = || cluster.send(0, &founder, &enqueue, &[json], br#"{"payload":1}"#).status();
+            eventually(&enqueue, || (status() < 300).then_some(()));
+        }
+        let (request, target) =
+            (with_parameters(format!("POST {path}")), format!("x-amz-target: AmazonSQS.{action}"));
+        let body = SQS_BODY.replace("QUEUE", &queue);
+        let send = || cluster.send(1, &sender.credential, &request, &[&target], body.as_bytes()).read_body();
+        let reply = eventually(&request, || Some(send()).filter(|reply| reply.status() != 503));
+        // A batch reports the denial of each entry.
+        (reply.status() == 403 || reply.body.contains("AccessDenied"), reply.body)
     });
 }
 

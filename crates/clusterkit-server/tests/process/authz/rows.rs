@@ -36,12 +36,28 @@ pub(super) const PARAMETERS: &[(&str, &str)] = &[
     ("{job}", JOB),
     ("{key}", "k"),
     ("{name}", "%20"),
+    ("{namespace}", "default"),
     ("{node}", "none"),
     ("{partition}", "0"),
     ("{queue}", "q"),
 ];
 const CID: &str = "bafyr4iaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 const JOB: &str = "0-1-1-0";
+
+/// The routes of the SQS protocol. Each action is tried at one of them.
+pub(super) const SQS_ROUTES: [&str; 5] =
+    ["/sqs", "/sqs/", "/sqs/{namespace}", "/sqs/{namespace}/", "/sqs/{namespace}/{queue}"];
+/// Parameters that are valid for all actions, with `QUEUE` for the name of the queue.
+pub(super) const SQS_BODY: &str = r#"{"QueueUrl":"http://a/sqs/default/QUEUE","QueueName":"QUEUE","MessageBody":"m",
+    "ReceiptHandle":"0-1-1-0.1.QUEUE","VisibilityTimeout":1,"Attributes":{},"SourceArn":"arn:aws:sqs:local:default:QUEUE",
+    "Entries":[{"Id":"a","MessageBody":"m","ReceiptHandle":"0-1-1-0.1.QUEUE","VisibilityTimeout":1}]}"#;
+/// Each action gets a queue of its own with one job. For `CreateQueue`, it doesn't exist.
+pub(super) const SQS_ACTIONS: &[(Needs, &str)] = &[
+    (queue(Read), "GetQueueAttributes GetQueueUrl ListQueues ListQueueTags"),
+    (queue(Write), "SendMessage SendMessageBatch ReceiveMessage StartMessageMoveTask"),
+    (queue(Write), "DeleteMessage DeleteMessageBatch ChangeMessageVisibility ChangeMessageVisibilityBatch"),
+    (queue(Admin), "CreateQueue SetQueueAttributes TagQueue UntagQueue PurgeQueue DeleteQueue"),
+];
 
 /// Each line has a method, a path with its query, and maybe a body. Requests to change the cluster have none, so that they
 /// are refused after the authorization.
@@ -257,6 +273,7 @@ pub(super) const LOCAL_COMMANDS: &[&str] = &[
     "dev",
     "recover",
     "serve",
+    "sidecar",
     "version",
 ];
 /// Commands that run for long if they are allowed. They are run only with credentials that lack the permission.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use clusterkit_api::queue::{
-    JobCounts, QueueAction, QueueCommand, QueueName, QueueQuery, QueueQueryResult, QueueRefusal,
-    QueueResponse, QueueSetting, QueueSettings, QueueStatus,
+    JobCounts, QueueAction, QueueAttributes, QueueCommand, QueueName, QueueQuery, QueueQueryResult,
+    QueueRefusal, QueueResponse, QueueSetting, QueueSettings, QueueStatus,
 };
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
@@ -109,6 +109,52 @@ impl QueueStore {
         self.configure_lanes(queue, (0..1, lanes), &[change], until, options).await?;
         self.lanes.learn(&options.namespace, queue, lanes);
         Ok(())
+    }
+
+    /// Creates a queue with attributes. Changes nothing if the queue exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the attributes are too large ([`ServiceError::Queue`]) or not confirmed ([`ServiceError::Write`]).
+    pub async fn create(
+        &self,
+        queue: QueueName,
+        attributes: QueueAttributes,
+        options: &RequestOptions,
+    ) -> Result<()> {
+        self.run(self.partition(&queue)?, &QueueCommand::Create { queue, attributes }, options)
+            .await
+            .map(drop)
+    }
+
+    /// Removes the attributes with the names in `remove`, then adds or replaces those in `set`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue doesn't exist or the attributes are too large ([`ServiceError::Queue`]), or the change isn't
+    /// confirmed ([`ServiceError::Write`]).
+    pub async fn set_attributes(
+        &self,
+        queue: QueueName,
+        set: QueueAttributes,
+        remove: Vec<String>,
+        options: &RequestOptions,
+    ) -> Result<()> {
+        let partition = self.partition(&queue)?;
+        self.run(partition, &QueueCommand::SetAttributes { queue, set, remove }, options).await.map(drop)
+    }
+
+    /// Returns the attributes of a queue.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue doesn't exist ([`ServiceError::Queue`]) or its partition doesn't respond in time
+    /// ([`ServiceError::Query`]).
+    pub async fn attributes(&self, queue: QueueName, options: &RequestOptions) -> Result<QueueAttributes> {
+        match self.query(self.partition(&queue)?, &QueueQuery::Attributes(queue), options).await? {
+            QueueQueryResult::Attributes(attributes) => Ok(attributes),
+            _ => Err(UNEXPECTED),
+        }
     }
 
     /// Deletes a queue, or changes many of its jobs. Returns the number of jobs.

@@ -9,7 +9,7 @@ use super::lab::name;
 use crate::queue::row::{self, Bucket, Job, Queue};
 use crate::queue::{JobId, JobState, LeaseId, NewJob, QueueCommand, QueueId};
 use clusterkit_api::codec;
-use clusterkit_api::queue::{JobCounts, JobTotals, QueueSettings};
+use clusterkit_api::queue::{JobCounts, JobTotals, QueueAttributes, QueueSettings};
 
 fn check(value: &impl Serialize, expect: &str) {
     assert_eq!(hex(&codec::write(value, Vec::new())), expect);
@@ -68,4 +68,12 @@ fn the_encoding_of_enqueue_commands_is_stable() {
     };
     let command = QueueCommand::Enqueue { queue: name("q"), jobs: vec![job], lanes: Some(4) };
     check(&command, "040171010161000905010201016b0101670104");
+}
+
+#[test]
+fn the_encoding_of_attribute_commands_is_stable() {
+    let set = QueueAttributes::from([("a".to_owned(), "b".to_owned())]);
+    check(&QueueCommand::Create { queue: name("q"), attributes: set.clone() }, "0c01710101610162");
+    let remove = vec!["c".to_owned()];
+    check(&QueueCommand::SetAttributes { queue: name("q"), set, remove }, "0d01710101610162010163");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::lab::{Lab, held, name, text};
-use crate::queue::limits::LOST_LEASES_MAX;
+use crate::queue::limits::{LOST_LEASES_MAX, RETRIES_UNLIMITED};
 use crate::queue::{
     JobInfo, JobState, LeasedJob, NewJob, QueueCommand, QueueQuery, QueueQueryResult, QueueResponse,
     SettleOutcome,
@@ -53,6 +53,14 @@ fn a_job_is_dead_after_too_many_expired_leases() {
     lab.run(&QueueCommand::Replay { queue: name("jobs"), jobs_max: 1 });
     lose(&mut lab);
     assert_eq!(lab.counts(), (1, 0, 0, 0), "the count of expired leases starts again");
+}
+
+#[test]
+fn a_job_with_unlimited_retries_outlives_any_number_of_expired_leases() {
+    let mut lab = Lab::default();
+    lab.enqueue(vec![NewJob { retries_max: Some(RETRIES_UNLIMITED), ..NewJob::new("a") }]);
+    (0..2 * LOST_LEASES_MAX).for_each(|_| drop(lose(&mut lab)));
+    assert_eq!(lab.counts(), (1, 0, 0, 0));
 }
 
 #[test]

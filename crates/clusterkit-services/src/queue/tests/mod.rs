@@ -1,5 +1,6 @@
 //! Tests of the work queues.
 
+mod attributes;
 mod bytes;
 mod chance;
 mod groups;

@@ -185,7 +185,7 @@ fn cancelling_a_job_does_not_release_the_key_of_a_later_job() {
 #[test]
 fn a_repeated_request_adds_nothing_after_its_job_was_cancelled() {
     let mut lab = Lab::default();
-    let job = || NewJob { key: Some([REQUEST_KEY, b'1'].to_vec().into()), ..NewJob::new("a") };
+    let job = || NewJob { key: Some([&[REQUEST_KEY][..], b"1.2.3.0"].concat().into()), ..NewJob::new("a") };
     let first = lab.enqueue(vec![job()])[0];
     lab.run(&QueueCommand::Cancel(vec![first]));
     assert_eq!((lab.enqueue(vec![job()])[0], lab.counts()), (first, (0, 0, 0, 0)));

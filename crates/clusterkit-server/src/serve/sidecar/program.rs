@@ -1,0 +1,240 @@
+//! Forwards hooks and messages to the attached program, and waits for its replies.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clusterkit::hooks::{
+    Activate, CatchUp, Context, HookError, HookResult, PartitionHandler, Prepare, Release, Seal,
+};
+use clusterkit::messages::{Message, MessageHandler};
+use clusterkit::{BoxError, PartitionId};
+use clusterkit_wire::grpc::cluster::v1::call::{Cancel, Hook, Kind};
+use clusterkit_wire::grpc::cluster::v1::call_reply::Result as Outcome;
+use clusterkit_wire::grpc::cluster::v1::{Call, CallReply, HookStage};
+use prost::Message as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::lock::lock;
+
+/// Maximum size of a request or its reply, in bytes: what fits into the bulk lane.
+pub(super) const BODY_BYTES_MAX: usize = 63 << 20;
+/// Maximum time that a store or a request waits for a permit.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of stores without a reply, and the same for requests. Further ones wait.
+const OPEN_CALLS_MAX: usize = 1_024;
+/// Number of calls that are buffered for the stream. Further ones wait.
+const BUFFERED_CALLS_MAX: usize = 16;
+
+/// The program that keeps the data of this node.
+///
+/// Invariant: an open call holds a permit until the program replies, even if its caller is gone. So the number of open
+/// calls is bounded, and the program never runs two hooks of one partition at the same time.
+pub(super) struct Program {
+    /// Cancelled when the program has attached.
+    pub(super) attached: CancellationToken,
+    /// Cancelled when its stream has ended.
+    pub(super) detached: CancellationToken,
+    calls: mpsc::Sender<Call>,
+    /// The other end of `calls`, until the program attaches.
+    stream: Mutex<Option<mpsc::Receiver<Call>>>,
+    open: Mutex<BTreeMap<u64, OpenCall>>,
+    call_count: AtomicU64,
+    /// Stores have their own permits, because the handler of a request may wait for a write.
+    store_permits: Arc<Semaphore>,
+    request_permits: Arc<Semaphore>,
+    /// One permit for the hooks of each partition.
+    hook_permits: Mutex<BTreeMap<PartitionId, Arc<Semaphore>>>,
+}
+
+struct OpenCall {
+    reply: oneshot::Sender<Outcome>,
+    /// The context of a hook, which gets its progress.
+    context: Option<Context>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Default for Program {
+    fn default() -> Self {
+        let (calls, stream) = mpsc::channel(BUFFERED_CALLS_MAX);
+        Self {
+            attached: CancellationToken::new(),
+            detached: CancellationToken::new(),
+            calls,
+            stream: Mutex::new(Some(stream)),
+            open: Mutex::default(),
+            call_count: AtomicU64::new(0),
+            store_permits: Arc::new(Semaphore::new(OPEN_CALLS_MAX)),
+            request_permits: Arc::new(Semaphore::new(OPEN_CALLS_MAX)),
+            hook_permits: Mutex::default(),
+        }
+    }
+}
+
+impl Program {
+    /// Returns the calls for the program; none if a program has attached before.
+    pub(super) fn attach(&self) -> Option<mpsc::Receiver<Call>> {
+        self.attached.cancel();
+        lock(&self.stream).take()
+    }
+
+    /// Handles a reply of the program. Replies to unknown calls are ignored.
+    pub(super) fn handle_reply(&self, CallReply { id, result }: CallReply) {
+        let mut open = lock(&self.open);
+        match result.unwrap_or_else(|| Outcome::Refused("the reply has no result".to_owned())) {
+            Outcome::ProgressBytes(bytes) => {
+                if let Some(context) = open.get(&id).and_then(|call| call.context.as_ref()) {
+                    context.progress(bytes, None);
+                }
+            }
+            outcome => drop(open.remove(&id).map(|call| call.reply.send(outcome))),
+        }
+    }
+
+    /// Has the program store a write or handle a request. Returns the body of its reply.
+    pub(super) async fn call(&self, kind: Kind) -> Result<Bytes, BoxError> {
+        let permits =
+            if matches!(kind, Kind::Store(_)) { &self.store_permits } else { &self.request_permits };
+        let begun = timeout(PERMIT_TIMEOUT, self.begin(kind, permits.clone(), None)).await;
+        let (_, reply) = begun.map_err(|_| "the program has too many calls without a reply")??;
+        match reply.await? {
+            Outcome::Done(body) if body.len() > BODY_BYTES_MAX => {
+                Err(format!("the reply has more than {BODY_BYTES_MAX} bytes; send it in pages").into())
+            }
+            Outcome::Done(body) => Ok(body),
+            Outcome::Refused(reason) => Err(reason.into()),
+            Outcome::DeferMs(_) | Outcome::ProgressBytes(_) => Err("only a hook can be deferred".into()),
+        }
+    }
+
+    async fn hook(&self, hook: Hook, context: Context) -> HookResult {
+        let permits = {
+            let mut permits = lock(&self.hook_permits);
+            permits.entry(PartitionId(hook.partition)).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
+        };
+        let begun = self.begin(Kind::Hook(hook), permits, Some(context.clone()));
+        let (id, reply) =
+            context.cancelled().run_until_cancelled(begun).await.ok_or("the hook is cancelled")??;
+        let mut reply = pin!(reply);
+        let outcome = match context.cancelled().run_until_cancelled(&mut reply).await {
+            Some(outcome) => outcome?,
+            None => {
+                self.calls.send(Call { id, kind: Some(Kind::Cancel(Cancel {})) }).await?;
+                reply.await?
+            }
+        };
+        match outcome {
+            Outcome::DeferMs(millis) => Err(HookError::defer(Duration::from_millis(millis.into()))),
+            Outcome::Refused(reason) => Err(HookError::refuse(reason)),
+            Outcome::Done(_) | Outcome::ProgressBytes(_) => Ok(()),
+        }
+    }
+
+    /// Sends a call when there is a permit. If the future is dropped, nothing was sent.
+    async fn begin(
+        &self,
+        kind: Kind,
+        permits: Arc<Semaphore>,
+        context: Option<Context>,
+    ) -> Result<(u64, oneshot::Receiver<Outcome>), BoxError> {
+        let permit = permits.acquire_owned().await?;
+        let slot = self.calls.reserve().await.map_err(|_| "the program has ended")?;
+        let (id, (reply, replied)) = (self.call_count.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        lock(&self.open).insert(id, OpenCall { reply, context, _permit: permit });
+        slot.send(Call { id, kind: Some(kind) });
+        Ok((id, replied))
+    }
+}
+
+fn hook(stage: HookStage, partition: PartitionId) -> Hook {
+    Hook { stage: stage.into(), partition: partition.0, ..Hook::default() }
+}
+
+impl PartitionHandler for Program {
+    async fn prepare(&self, Prepare { partition, uid, context, .. }: Prepare) -> HookResult {
+        self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Prepare, partition) }, context).await
+    }
+
+    async fn catch_up(&self, CatchUp { partition, uid, epoch, leader, context, .. }: CatchUp) -> HookResult {
+        let (replica_id, leader) = (uid.to_string(), Some((&*leader).into()));
+        self.hook(Hook { replica_id, epoch: epoch.0, leader, ..hook(HookStage::CatchUp, partition) }, context)
+            .await
+    }
+
+    async fn seal(&self, Seal { partition, epoch, context, .. }: Seal) -> HookResult {
+        self.hook(Hook { epoch: epoch.0, ..hook(HookStage::Seal, partition) }, context).await
+    }
+
+    async fn activate(&self, Activate { partition, epoch, context, .. }: Activate) -> HookResult {
+        self.hook(Hook { epoch: epoch.0, ..hook(HookStage::Activate, partition) }, context).await
+    }
+
+    async fn release(&self, Release { partition, uid, context, .. }: Release) -> HookResult {
+        self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Release, partition) }, context).await
+    }
+}
+
+/// The messages between sidecars are encoded calls.
+impl MessageHandler for Program {
+    async fn handle_request(&self, message: Message) -> Result<Bytes, BoxError> {
+        match Call::decode(message.body)?.kind {
+            Some(Kind::Store(store)) => self.call(Kind::Store(store)).await,
+            Some(Kind::Request(mut request)) => {
+                request.sender = message.from.to_string();
+                self.call(Kind::Request(request)).await
+            }
+            _ => Err("another node may only send writes and requests".into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clusterkit_wire::grpc::cluster::v1::call::{Request, Store};
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn request() -> Kind {
+        Kind::Request(Request::default())
+    }
+
+    #[tokio::test]
+    async fn an_abandoned_call_keeps_its_permit_until_the_program_replies() {
+        let (program, permits) = (Program::default(), Arc::new(Semaphore::new(1)));
+        let mut calls = program.attach().unwrap();
+        drop(program.begin(request(), permits.clone(), None).await.unwrap());
+        let id = calls.recv().await.unwrap().id;
+        for (result, is_free) in [(Outcome::ProgressBytes(1), false), (Outcome::Done(Bytes::new()), true)] {
+            program.handle_reply(CallReply { id, result: Some(result) });
+            assert_eq!(program.begin(request(), permits.clone(), None).now_or_never().is_some(), is_free);
+        }
+    }
+
+    #[tokio::test]
+    async fn unanswered_requests_delay_no_store_and_further_requests_give_up() {
+        let program = Program::default();
+        let mut calls = program.attach().unwrap();
+        let _taken = program.request_permits.acquire_many(OPEN_CALLS_MAX as u32).await.unwrap();
+        assert!(program.call(request()).await.is_err());
+        assert!(program.call(Kind::Store(Store::default())).now_or_never().is_none());
+        assert!(matches!(calls.try_recv().unwrap().kind, Some(Kind::Store(_))));
+    }
+
+    #[tokio::test]
+    async fn an_empty_or_oversized_reply_is_a_refusal() {
+        let program = Program::default();
+        let mut calls = program.attach().unwrap();
+        for result in [None, Some(Outcome::Done(vec![0; BODY_BYTES_MAX + 1].into()))] {
+            let reply =
+                async { program.handle_reply(CallReply { id: calls.recv().await.unwrap().id, result }) };
+            assert!(tokio::join!(program.call(request()), reply).0.is_err());
+        }
+        assert!(program.attach().is_none(), "a second program is refused");
+    }
+}

@@ -1,0 +1,156 @@
+//! The gRPC service `clusterkit.cluster.v1.OwnerService`.
+
+use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clusterkit::messages::Lane;
+use clusterkit::{BoxError, ClusterKit, Lease, Node, NodeId, PartitionId, Permit, Route};
+use clusterkit_wire::grpc::cluster::v1::call::{Kind, Request as ProgramRequest, Store};
+use clusterkit_wire::grpc::cluster::v1::find_owner_response::Owner as FoundOwner;
+use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerService;
+use clusterkit_wire::grpc::cluster::v1::{self, Call, CallReply};
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use prost::Message as _;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::program::{BODY_BYTES_MAX, Program};
+use crate::service::GrpcResult;
+
+/// Maximum size of a message of the program, in bytes. It is far above all other limits, because a larger reply breaks
+/// the stream, which ends the node.
+pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 30;
+/// Maximum size of a write, in bytes: what fits into the data lane.
+const WRITE_BYTES_MAX: usize = 15 << 20;
+/// Maximum time to find a leader, to store a write on this node, and to replicate it.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum duration of a request to another program, which may be the copy of a partition.
+const ASK_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) struct Owner {
+    program: Arc<Program>,
+    /// Set shortly after the program has attached.
+    node: Arc<OnceLock<ClusterKit>>,
+    write_count: AtomicU64,
+}
+
+impl Owner {
+    pub(super) fn new(program: Arc<Program>, node: Arc<OnceLock<ClusterKit>>) -> Self {
+        Self { program, node, write_count: AtomicU64::new(0) }
+    }
+
+    fn node(&self) -> Result<&ClusterKit, Status> {
+        self.node.get().ok_or_else(|| Status::unavailable("the node is starting; call Attach, and retry"))
+    }
+
+    fn lease(&self, wanted: v1::Lease) -> Result<Lease, Status> {
+        let lease = self.node()?.lead(PartitionId(wanted.partition)).map_err(no_lease)?;
+        if lease.epoch().0 != wanted.epoch {
+            return Err(no_lease(format_args!(
+                "the partition is in {} now; call FindOwner again",
+                lease.epoch()
+            )));
+        }
+        Ok(lease)
+    }
+}
+
+#[tonic::async_trait]
+impl OwnerService for Owner {
+    type AttachStream = BoxStream<'static, Result<Call, Status>>;
+
+    async fn attach(&self, request: Request<Streaming<CallReply>>) -> GrpcResult<Self::AttachStream> {
+        let taken =
+            || Status::failed_precondition("a program has attached before; each needs a sidecar of its own");
+        let mut calls = self.program.attach().ok_or_else(taken)?;
+        let (program, mut replies) = (self.program.clone(), request.into_inner());
+        tokio::spawn(async move {
+            let log = |status: &Status| {
+                tracing::error!(reason = status.message(), "the stream of the program has failed");
+            };
+            while let Ok(Some(reply)) = replies.message().await.inspect_err(log) {
+                program.handle_reply(reply);
+            }
+            program.detached.cancel();
+        });
+        Ok(Response::new(stream::poll_fn(move |context| calls.poll_recv(context)).map(Ok).boxed()))
+    }
+
+    async fn find_owner(&self, request: Request<v1::FindOwnerRequest>) -> GrpcResult<v1::FindOwnerResponse> {
+        let (node, no_leader) =
+            (self.node()?, || Status::unavailable("the partition has no leader; retry shortly"));
+        let partition = node.partition(&request.get_ref().key).ok_or_else(no_leader)?;
+        let owner = match node.route_settled(partition, TIMEOUT).await {
+            Route::Local(lease) => {
+                FoundOwner::Lease(v1::Lease { partition: partition.0, epoch: lease.epoch().0 })
+            }
+            Route::Remote { leader, .. } => FoundOwner::Leader((&*leader).into()),
+            _ => return Err(no_leader()),
+        };
+        Ok(Response::new(v1::FindOwnerResponse { owner: Some(owner) }))
+    }
+
+    async fn replicate(&self, request: Request<v1::ReplicateRequest>) -> GrpcResult<v1::ReplicateResponse> {
+        let v1::ReplicateRequest { lease, body } = request.into_inner();
+        let lease =
+            lease.ok_or_else(|| Status::invalid_argument("`lease` is missing; pass the one of FindOwner"))?;
+        if body.len() > WRITE_BYTES_MAX {
+            return Err(Status::invalid_argument(format!("a write has at most {WRITE_BYTES_MAX} bytes")));
+        }
+        let permit = self.lease(lease)?.begin().map_err(no_lease)?;
+        let sequence = self.write_count.fetch_add(1, Ordering::Relaxed);
+        let store = Kind::Store(Store { partition: lease.partition, epoch: lease.epoch, sequence, body });
+        // A task of its own keeps the permit while the program stores the write, even if this call is cancelled.
+        let written = tokio::spawn(write(self.node()?.clone(), self.program.clone(), permit, store));
+        match timeout(TIMEOUT, written).await {
+            Ok(Ok(Ok(()))) => Ok(Response::new(v1::ReplicateResponse {})),
+            Ok(Ok(Err(error))) => {
+                Err(Status::unknown(format!("the write may or may not have taken effect: {error}")))
+            }
+            _ => Err(Status::unknown(
+                "the write may or may not have taken effect: it did not complete in time",
+            )),
+        }
+    }
+
+    async fn check_lease(&self, request: Request<v1::Lease>) -> GrpcResult<v1::CheckLeaseResponse> {
+        self.lease(request.into_inner()).map(|_| Response::new(v1::CheckLeaseResponse {}))
+    }
+
+    async fn ask(&self, request: Request<v1::AskRequest>) -> GrpcResult<v1::AskResponse> {
+        let v1::AskRequest { node, body } = request.into_inner();
+        let to =
+            node.parse::<NodeId>().map_err(|error| Status::invalid_argument(format!("`node`: {error}")))?;
+        if body.len() > BODY_BYTES_MAX {
+            return Err(Status::invalid_argument(format!("a request has at most {BODY_BYTES_MAX} bytes")));
+        }
+        let message = encode(Kind::Request(ProgramRequest { sender: String::new(), body }));
+        match self.node()?.request(&to, Lane::Bulk, message, ASK_TIMEOUT).await {
+            Ok(body) => Ok(Response::new(v1::AskResponse { body })),
+            Err(error) if error.was_sent() => Err(Status::unknown(error.to_string())),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+}
+
+async fn write(node: ClusterKit, program: Arc<Program>, permit: Permit, store: Kind) -> Result<(), BoxError> {
+    program.call(store.clone()).await?;
+    let message = encode(store);
+    let send = |to: Arc<Node>| {
+        let (node, message) = (&node, message.clone());
+        async move { node.request(&to.id, Lane::Data, message, TIMEOUT).await }
+    };
+    Ok(permit.replicate(TIMEOUT, send).await?)
+}
+
+fn encode(kind: Kind) -> Bytes {
+    Call { id: 0, kind: Some(kind) }.encode_to_vec().into()
+}
+
+fn no_lease(reason: impl Display) -> Status {
+    Status::failed_precondition(reason.to_string())
+}

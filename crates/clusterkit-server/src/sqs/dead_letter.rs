@@ -1,0 +1,139 @@
+//! Moves messages to a dead-letter queue, and back.
+//!
+//! The two queues can be in different partitions, so a move is two writes: first the copy, then the acknowledgement of
+//! the original. If a move is interrupted, the original comes back, and the idempotency key of the copy prevents a second one.
+
+use std::time::Duration;
+
+use clusterkit_api::queue::limits::{HEADERS_MAX, JOB_BYTES_MAX, RETRIES_UNLIMITED};
+use clusterkit_api::queue::{
+    Enqueue, GetQueue, Headers, HeldJob, JobHandle, Lease, LeasedJob, NewJob, SettleAction, job_bytes,
+};
+use futures_util::future::join_all;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::error::{ErrorKind, Result, invalid};
+use super::message::{GROUP_ID, MESSAGE_ID, SOURCE_ARN, header, message_id};
+use super::settle::{set_visibility, settle_one};
+use super::{Queue, Sqs};
+
+/// Number of messages that `StartMessageMoveTask` moves at the same time.
+const MOVES_AT_ONCE: u64 = 64;
+/// Maximum duration of `StartMessageMoveTask`, well below the read timeouts of the SDKs.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Duration of the lease of a message that is being moved back.
+const MOVE_LEASE: Duration = Duration::from_secs(30);
+
+/// Moves a leased message to the queue with this ARN. It keeps its id, and remembers its queue.
+pub(super) async fn move_to_dead_letters(
+    from: &Queue<'_>,
+    arn: &str,
+    handle: JobHandle,
+    job: &LeasedJob,
+) -> Result<()> {
+    let id = header(&job.headers, MESSAGE_ID).map_or_else(|| message_id(handle), str::to_owned);
+    let mut headers = without_origin(&job.headers);
+    headers.extend([(MESSAGE_ID.to_owned(), id), (SOURCE_ARN.to_owned(), from.arn())]);
+    if headers.len() > HEADERS_MAX || job_bytes(&job.payload, &headers) > JOB_BYTES_MAX {
+        headers = without_origin(&job.headers);
+    }
+    transfer(from, &from.sqs.queue_of(arn)?, handle, job, headers).await
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct MoveInput {
+    source_arn: String,
+    destination_arn: Option<String>,
+    max_number_of_messages_per_second: Option<u32>,
+}
+
+/// Moves the messages that are in a dead-letter queue now. Unlike in SQS, the call returns when they are moved.
+pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
+    if input.max_number_of_messages_per_second.is_some() {
+        return Err(invalid("MaxNumberOfMessagesPerSecond isn't supported; leave it out"));
+    }
+    let (from, until) = (sqs.queue_of(&input.source_arn)?, Instant::now() + MOVE_TIMEOUT);
+    let status = from.call(GetQueue(from.name.clone())).await?;
+    if status.settings.is_paused {
+        return Err(invalid("the queue is paused; resume it with `clusterkit queue resume`"));
+    }
+    // A message whose lease has just ended still counts as leased.
+    let mut left = status.counts.ready + status.counts.blocked + status.counts.leased;
+    while left > 0 {
+        if Instant::now() >= until {
+            let message = format!("{left} messages are not moved yet; send the same request again");
+            return Err(ErrorKind::ServiceUnavailable.with(message));
+        }
+        let (queue, jobs_max) = (from.name.clone(), left.min(MOVES_AT_ONCE) as u32);
+        let leased =
+            from.call(Lease { queue, jobs_max, visibility: Some(MOVE_LEASE), wait: Duration::ZERO }).await?;
+        if leased.is_empty() {
+            break;
+        }
+        let moves = leased
+            .iter()
+            .map(|(handle, job)| move_one(&from, input.destination_arn.as_deref(), *handle, job));
+        join_all(moves).await.into_iter().collect::<Result<()>>()?;
+        left = left.saturating_sub(leased.len() as u64);
+    }
+    Ok(json!({"TaskHandle": "completed"}))
+}
+
+async fn move_one(
+    from: &Queue<'_>,
+    destination: Option<&str>,
+    handle: JobHandle,
+    job: &LeasedJob,
+) -> Result<()> {
+    let arn = destination.or(header(&job.headers, SOURCE_ARN));
+    let arn =
+        arn.ok_or_else(|| invalid("a message doesn't say which queue it came from; pass DestinationArn"));
+    let moved = match arn.and_then(|arn| from.sqs.queue_of(arn)) {
+        // A sender could otherwise have an administrator write to a namespace that is closed to the sender.
+        Ok(to) if to.options.request.namespace != from.options.request.namespace => {
+            Err(invalid("messages can only be moved within their namespace"))
+        }
+        Ok(to) if to.is_fifo() != from.is_fifo() => {
+            Err(invalid("both queues must be FIFO queues, or neither"))
+        }
+        Ok(to) => transfer(from, &to, handle, job, without_origin(&job.headers)).await,
+        Err(error) => Err(error),
+    };
+    if moved.is_err() {
+        // If this fails too, the message is visible again when its lease ends.
+        drop(set_visibility(from, HeldJob { job: handle, lease: job.lease }, Duration::ZERO).await);
+    }
+    moved
+}
+
+fn without_origin(headers: &Headers) -> Headers {
+    headers.iter().filter(|(name, _)| name != MESSAGE_ID && name != SOURCE_ARN).cloned().collect()
+}
+
+async fn transfer(
+    from: &Queue<'_>,
+    to: &Queue<'_>,
+    handle: JobHandle,
+    job: &LeasedJob,
+    headers: Headers,
+) -> Result<()> {
+    // Adding a job would create the queue.
+    to.settings().await?;
+    let copy = NewJob {
+        group: header(&headers, GROUP_ID).filter(|_| to.is_fifo()).map(|group| group.to_owned().into()),
+        headers,
+        priority: job.priority,
+        retries_max: Some(RETRIES_UNLIMITED),
+        key: Some(format!("moved from {handle}").into()),
+        ..NewJob::new(job.payload.clone())
+    };
+    to.call(Enqueue { queue: to.name.clone(), jobs: vec![copy] }).await?;
+    match settle_one(from, HeldJob { job: handle, lease: job.lease }, SettleAction::Ack).await {
+        // Another receiver has the message now, and completes the move.
+        Err(error) if error.kind == ErrorKind::MessageNotInflight => Ok(()),
+        acknowledged => acknowledged,
+    }
+}

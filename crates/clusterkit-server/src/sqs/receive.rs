@@ -1,0 +1,132 @@
+//! `ReceiveMessage`. It also applies the retention period and the redrive policy to the messages that it finds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clusterkit_api::queue::{HeldJob, JobHandle, Lease, LeasedJob, Settle, SettleAction};
+use clusterkit_api::text::to_base64;
+use futures_util::future::join_all;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::batch::ENTRIES_MAX;
+use super::dead_letter::move_to_dead_letters;
+use super::error::{Result, invalid};
+use super::message::{
+    AttributeValue, DEDUPLICATION_ID, GROUP_ID, MESSAGE_ID, SOURCE_ARN, TRACE_HEADER, from_headers, header,
+    is_valid_text, md5_of_attributes, md5_of_body, message_id, receipt_handle, sequence_number,
+};
+use super::settings::{RETENTION, Settings, VISIBILITY, VISIBILITY_MIN, WAIT};
+use super::{Queue, wall_time};
+
+/// Maximum number of leases in one call, while all messages that it finds leave the queue instead of being delivered.
+const ROUNDS_MAX: usize = 32;
+/// Message attribute that says that the body is in base64, because another client has added a job that isn't text.
+const ENCODING: &str = "content-transfer-encoding";
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct ReceiveInput {
+    /// The older name of `message_system_attribute_names`.
+    attribute_names: Vec<String>,
+    message_system_attribute_names: Vec<String>,
+    message_attribute_names: Vec<String>,
+    max_number_of_messages: Option<u32>,
+    visibility_timeout: Option<i64>,
+    wait_time_seconds: Option<i64>,
+}
+
+pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Value> {
+    let jobs_max = input.max_number_of_messages.unwrap_or(1);
+    if !(1..=ENTRIES_MAX).contains(&(jobs_max as usize)) {
+        return Err(invalid(format!("invalid MaxNumberOfMessages; use 1 to {ENTRIES_MAX}")));
+    }
+    let visibility = input.visibility_timeout.map(|seconds| VISIBILITY.seconds(seconds)).transpose()?;
+    let wait = input.wait_time_seconds.map(|seconds| WAIT.seconds(seconds)).transpose()?;
+    let settings = queue.settings().await?;
+    let visibility = visibility.or(settings.seconds(&VISIBILITY)).map(|it| it.max(VISIBILITY_MIN));
+    let until = Instant::now() + wait.or(settings.seconds(&WAIT)).unwrap_or_default();
+    for _ in 0..ROUNDS_MAX {
+        let wait = until.saturating_duration_since(Instant::now());
+        let leased = queue.call(Lease { queue: queue.name.clone(), jobs_max, visibility, wait }).await?;
+        if leased.is_empty() {
+            break;
+        }
+        let gone = join_all(leased.iter().map(|(handle, job)| retire(&queue, &settings, *handle, job))).await;
+        let delivered = leased.iter().zip(gone).filter(|(_, is_gone)| !is_gone);
+        let messages: Vec<_> =
+            delivered.map(|((handle, job), _)| to_message(&queue, &input, *handle, job)).collect();
+        if !messages.is_empty() {
+            return Ok(json!({"Messages": messages}));
+        }
+    }
+    Ok(json!({}))
+}
+
+/// Removes a message that is too old, or moves one that was received too often. Returns true if the message must not be
+/// delivered. After a temporary error it comes back when its lease ends.
+async fn retire(queue: &Queue<'_>, settings: &Settings, handle: JobHandle, job: &LeasedJob) -> bool {
+    let age = wall_time().saturating_sub(Duration::from_millis(job.enqueued_at.0));
+    if settings.seconds(&RETENTION).is_some_and(|retention| age > retention) {
+        let jobs = vec![HeldJob { job: handle, lease: job.lease }];
+        drop(queue.call(Settle { jobs, action: SettleAction::Ack }).await);
+        return true;
+    }
+    match settings.redrive().filter(|policy| u64::from(job.tries) > policy.receives_max) {
+        // If the dead-letter queue is deleted, delivering the message is the only way not to lose it.
+        Some(policy) => !move_to_dead_letters(queue, &policy.target_arn, handle, job)
+            .await
+            .is_err_and(|error| error.kind.is_sender_fault()),
+        None => false,
+    }
+}
+
+fn to_message(queue: &Queue<'_>, input: &ReceiveInput, handle: JobHandle, job: &LeasedJob) -> Value {
+    let mut attributes = from_headers(&job.headers);
+    let body = match str::from_utf8(&job.payload) {
+        Ok(text) if is_valid_text(text) => text.to_owned(),
+        _ => {
+            attributes
+                .extend(AttributeValue::new("String", "base64").map(|value| (ENCODING.to_owned(), value)));
+            to_base64(&job.payload)
+        }
+    };
+    attributes.retain(|name, _| input.message_attribute_names.iter().any(|pattern| matches(pattern, name)));
+
+    let mut system = BTreeMap::from([
+        ("ApproximateReceiveCount", job.tries.to_string()),
+        ("SentTimestamp", job.enqueued_at.0.to_string()),
+    ]);
+    if queue.is_fifo() {
+        system.insert("SequenceNumber", sequence_number(handle));
+    }
+    for name in [DEDUPLICATION_ID, GROUP_ID, SOURCE_ARN, TRACE_HEADER] {
+        system.extend(header(&job.headers, name).map(|value| (&name[1..], value.to_owned())));
+    }
+    let wanted = input.attribute_names.iter().chain(&input.message_system_attribute_names);
+    system.retain(|name, _| wanted.clone().any(|pattern| matches(pattern, name)));
+
+    let mut message = json!({
+        "MessageId": header(&job.headers, MESSAGE_ID).map_or_else(|| message_id(handle), str::to_owned),
+        "ReceiptHandle": receipt_handle(&queue.name, HeldJob { job: handle, lease: job.lease }),
+        "MD5OfBody": md5_of_body(&body),
+    });
+    message["Body"] = body.into();
+    if !system.is_empty() {
+        message["Attributes"] = json!(system);
+    }
+    if !attributes.is_empty() {
+        message["MD5OfMessageAttributes"] = md5_of_attributes(&attributes).into();
+        message["MessageAttributes"] = json!(attributes);
+    }
+    message
+}
+
+/// Compares the name of an attribute with a name, `All`, or a prefix followed by `.*`.
+fn matches(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix(".*") {
+        Some(prefix) => name.starts_with(prefix),
+        None => ["All", "*", name].contains(&pattern),
+    }
+}

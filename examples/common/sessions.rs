@@ -1,0 +1,83 @@
+//! The test of a session cache, whatever its language.
+//!
+//! - `PUT /sessions/{id}?user=ann` stores the query as the data of the session. The response is 200 once the session
+//!   survives the failure of any node. `DELETE /sessions/{id}` deletes it in the same way.
+//! - `GET /sessions/{id}` returns the data, or 404.
+//!
+//! A node serves these routes at the address in its metadata `sessions`, or else at its public address.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use clusterkit::BoxError;
+use futures_util::future::try_join_all;
+use hyper::{Method, StatusCode};
+
+use crate::http::{Http, RetryingClient};
+use crate::limits::{READY_TIMEOUT, STORY_TIMEOUT};
+use crate::process::{Processes, Program};
+use crate::view::NodeView;
+
+/// Number of concurrent clients.
+const CLIENTS: u64 = 16;
+/// Duration of the load after a node was killed.
+const AFTERMATH: Duration = Duration::from_secs(5);
+
+/// Starts three nodes, and puts load on them while a node joins, another one is drained and a third one is killed.
+///
+/// # Errors
+///
+/// A request has failed, a session was lost, or a deleted session came back.
+pub async fn check(program: Program) -> Result<(), BoxError> {
+    let mut cluster = Processes::start(program, 3).await?;
+    let addr = |node: &NodeView| node.metadata.get("sessions").unwrap_or(&node.public_addr).clone();
+    let addrs: Vec<_> = cluster.wait_until_whole(READY_TIMEOUT).await?.nodes.iter().map(addr).collect();
+    let stop = AtomicBool::new(false);
+    let clients = try_join_all((0..CLIENTS).map(|client| load(client, addrs.clone(), &stop)));
+    let changes = async {
+        cluster.add()?;
+        cluster.wait_until_whole(READY_TIMEOUT).await?;
+        println!("node-4 has joined");
+        cluster.drain("node-2").await?;
+        cluster.ended("node-2").await?;
+        println!("node-2 has left");
+        println!("{} was killed", cluster.kill(1).await?);
+        tokio::time::sleep(AFTERMATH).await;
+        stop.store(true, Ordering::Relaxed);
+        Ok(())
+    };
+    let both = Box::pin(async { tokio::try_join!(clients, changes) });
+    let (counts, ()) = tokio::time::timeout(STORY_TIMEOUT, both).await??;
+    println!("ok: {} sessions were written, and none was lost", counts.iter().sum::<u64>());
+    Ok(cluster.stop().await?)
+}
+
+/// Writes and deletes sessions until `stop` is set, and then reads all of them. Returns their number.
+async fn load(client: u64, addrs: Vec<String>, stop: &AtomicBool) -> Result<u64, BoxError> {
+    let http = RetryingClient::new(Http::new(), addrs);
+    let expect = async |method: Method, number: u64, query: &str, expected: StatusCode| {
+        let path = format!("/sessions/{client}-{number}{query}");
+        match http.ask(method.clone(), &path).await?.status {
+            status if status == expected => Ok::<_, BoxError>(()),
+            status => Err(format!("{method} {path} has the status {status}, not {expected}").into()),
+        }
+    };
+    let (mut count, is_deleted) = (0, |number: u64| number.is_multiple_of(2));
+    while !stop.load(Ordering::Relaxed) {
+        count += 1;
+        expect(Method::PUT, count, "?user=ann", StatusCode::OK).await?;
+        if is_deleted(count) {
+            expect(Method::DELETE, count, "", StatusCode::OK).await?;
+        }
+    }
+    for number in 1..=count {
+        expect(
+            Method::GET,
+            number,
+            "",
+            if is_deleted(number) { StatusCode::NOT_FOUND } else { StatusCode::OK },
+        )
+        .await?;
+    }
+    Ok(count)
+}
