@@ -85,12 +85,13 @@ async fn cluster_with(
             (Some(fleet), seeds, credentials)
         }
         None => {
-            let (url, credentials) = context::resolve(&target.endpoint)?;
-            // The client would retry a wrong address until its long deadline.
-            Admin::with_options(&url, &credentials)?.topology().await?;
-            (None, vec![url], credentials)
+            context::resolve(&target.endpoint).map(|(url, credentials)| (None, vec![url], credentials))?
         }
     };
     let settings = credentials.requests_per_node_max(target.clients as usize).deadline(REQUEST_TIMEOUT);
-    Ok((fleet, Client::connect(seeds, settings).await.map_err(Failure::Load)?))
+    let connect = async { Client::connect(seeds.clone(), settings.clone()).await.map_err(Failure::Load) };
+    // The client alone would retry a wrong address until its long deadline.
+    let probe = async { Ok(Admin::with_options(&seeds[0], &settings)?.topology().await?) };
+    let (client, _) = tokio::try_join!(biased; connect, probe)?;
+    Ok((fleet, client))
 }
