@@ -279,7 +279,10 @@ fn every_command_reports_that_a_permission_is_missing() {
         is_usable && is_certain && (has_all || is_usual)
     });
     check(cases, |line, sender| {
-        let finished = cluster.command(1, &sender.credential, &line.split(' ').collect::<Vec<_>>());
+        let run = || cluster.command(1, &sender.credential, &line.split(' ').collect::<Vec<_>>());
+        // A command that got no response from a busy node shows nothing, so it runs again.
+        let finished =
+            eventually(line, || Some(run()).filter(|it| !it.stderr.contains("deadline has elapsed")));
         // The last reason is that of a node that is too busy to stay in contact with the controller.
         let reasons = ["lacks the permission", "send `authorization", "doesn't know the token"];
         let has_reason = reasons.iter().any(|text| finished.stderr.contains(text));
