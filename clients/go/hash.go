@@ -37,7 +37,7 @@ func (h keyHash) partition(key string, count int) int {
 	return int(h([]byte(hashTag(key)), uint64(count)))
 }
 
-// hashTag returns the text between the first '{' and the next '}', or the whole key if there is none.
+// hashTag returns the text between the first '{' and the next '}', or the whole key if it has no tag.
 func hashTag(key string) string {
 	_, rest, _ := strings.Cut(key, "{")
 	if tag, _, closed := strings.Cut(rest, "}"); closed && tag != "" {

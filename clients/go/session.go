@@ -10,7 +10,7 @@ import (
 // sessionPool assigns request numbers to the writes of one partition. Invariants:
 //   - each number is assigned once;
 //   - the numbers in use in one session are less than sessionWindow apart;
-//   - there are at most sessionsPerPartitionMax sessions, including the one that is being opened.
+//   - there are at most sessionsPerPartitionMax sessions, including a session that is being opened.
 type sessionPool struct {
 	mu       sync.Mutex
 	sessions []*session

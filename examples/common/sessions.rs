@@ -1,4 +1,4 @@
-//! The test of a session cache, whatever its language.
+//! The test that the session caches in Rust and Python share.
 //!
 //! - `PUT /sessions/{id}?user=ann` stores the query as the data of the session. The response is 200 once the session
 //!   survives the failure of any node. `DELETE /sessions/{id}` deletes it in the same way.

@@ -135,7 +135,7 @@ async fn responses_become_the_errors_of_the_shared_vectors(language: Language) {
     let client = connect(&language, &cluster).await;
     let check = async |(at, case): (usize, &Value)| {
         let mut error = Value::Null;
-        // If the deadline passes during an attempt, the outcome is unknown whatever the responses were.
+        // If the deadline passes during an attempt, the outcome is unknown, regardless of earlier responses.
         for attempt in 1..=ATTEMPTS_MAX {
             let deadline_ms = if case["retryable"] == true { 1_000 * attempt } else { DEADLINE_MS };
             let put = json!({"key": "a", "value": at.to_string(), "deadline_ms": deadline_ms});

@@ -201,7 +201,7 @@ async fn verify_signature(
     Ok(user)
 }
 
-/// Returns the user of a valid token with one of these hashes. Fails if this node can't be sure that there is none.
+/// Returns the user of a valid token whose hash is in `hashes`. Fails if this node can't rule out such a token.
 async fn find_user(
     shared: &Shared,
     hashes: RangeInclusive<TokenHash>,

@@ -86,7 +86,7 @@ async fn serve(
     }
 }
 
-/// Creates the socket for this user only. Replaces the socket of an earlier run, but not one that is in use.
+/// Creates the socket for this user only. Replaces the socket of an earlier run, but not a socket that is in use.
 fn bind(path: &Path) -> io::Result<UnixListener> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
