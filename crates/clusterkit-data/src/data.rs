@@ -21,14 +21,14 @@ use clusterkit_storage::worker::IoMode;
 use clusterkit_storage::{shared_log, state_store};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::copies::RateLimiter;
 use crate::detour::Detours;
 use crate::direct::PublishedLeases;
-use crate::engine::{Engine, Input};
+use crate::engine::Engine;
 use crate::error::{QueryError, WriteError};
 use crate::events::EventHub;
 use crate::hooks::Hooks;
@@ -38,6 +38,7 @@ use crate::limits::{
 use crate::machine::StateMachine;
 use crate::messages::Messages;
 use crate::metrics::{self, Counters, LogSize};
+use crate::monitoring;
 use crate::offline::OfflineReader;
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::relay::{self, RemoteEvents};
@@ -225,6 +226,7 @@ impl Data {
             storage: OnceLock::new(),
             shards,
             counters: Counters::default(),
+            reporter: OnceLock::new(),
             events: EventHub::default(),
             relays: RemoteEvents::default(),
             incoming: Incoming::default(),
@@ -393,7 +395,6 @@ impl Data {
         self.shared.failure.borrow().clone().map_or(Ok(()), Err)
     }
 
-    #[cfg(test)]
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
@@ -475,9 +476,7 @@ impl Data {
     /// Returns the status of this node's replica of a partition. `None` if this node has no replica, or isn't
     /// running.
     pub async fn status(&self, partition: PartitionId) -> Option<ReplicaStatus> {
-        let (reply, status) = oneshot::channel();
-        self.shared.send_input(partition, Input::Status { partition, reply }).await;
-        status.await.ok().flatten()
+        monitoring::replica_status(&self.shared, partition).await
     }
 
     /// Returns the partition of a key. `None` before the cluster has formed.

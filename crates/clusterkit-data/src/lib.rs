@@ -23,6 +23,7 @@ mod limits;
 mod machine;
 mod messages;
 mod metrics;
+mod monitoring;
 mod notice;
 mod offline;
 mod options;
@@ -48,6 +49,7 @@ pub use limits::{
 };
 pub use machine::{LogEntry, QueryRequest, StateMachine, Transaction, View};
 pub use metrics::LogSize;
+pub use monitoring::ReplicaOffsets;
 pub use options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 pub use storage::{OpenError, StorageError};
 pub use watch::{EventsLost, Watch, WatchPosition};

@@ -7,6 +7,7 @@ use clusterkit::BoxError;
 use clusterkit::messages::{Message, MessageHandler};
 
 use crate::engine::Input;
+use crate::monitoring;
 use crate::notice;
 use crate::relay;
 use crate::router::Router;
@@ -54,6 +55,9 @@ impl MessageHandler for Messages {
                     drop(inputs.send(Input::Space { from: from.clone(), space }).await);
                 }
                 Response::Received
+            }
+            Some(Request::Monitoring(request)) => {
+                Response::Monitoring(monitoring::respond(&shared, request).await)
             }
             Some(request) => Response::Snapshot(shared.incoming.handle(&shared, from, request).await),
         };

@@ -17,6 +17,7 @@ use crate::engine::Input;
 use crate::events::EventHub;
 use crate::machine::StateMachine;
 use crate::metrics::Counters;
+use crate::monitoring::Reporter;
 use crate::relay::RemoteEvents;
 use crate::session_pool::SessionPool;
 use crate::shards::Shards;
@@ -33,6 +34,7 @@ pub(crate) struct Shared {
     pub(crate) storage: OnceLock<Storage>,
     pub(crate) shards: Shards,
     pub(crate) counters: Counters,
+    pub(crate) reporter: OnceLock<Reporter>,
     pub(crate) events: EventHub,
     pub(crate) relays: RemoteEvents,
     pub(crate) incoming: Incoming,

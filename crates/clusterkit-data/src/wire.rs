@@ -9,6 +9,7 @@ use clusterkit_wire::versioned;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::error::{QueryError, WriteError};
+use crate::monitoring::{MonitoringRequest, MonitoringResponse};
 use crate::options::{QueryResponse, WriteResponse};
 use crate::storage::DiskSpace;
 use crate::watch::WatchPosition;
@@ -40,6 +41,8 @@ pub(crate) enum Request {
     Events { cursors: Vec<(PartitionId, Option<WatchPosition>)>, wait_ms: u32 },
     /// Reports the disk space of the sender.
     Space(DiskSpace),
+    /// A question for a dashboard.
+    Monitoring(MonitoringRequest),
 }
 
 /// Events of a partition from a position on. `epochs` has the epochs of all commands that are named, and of
@@ -71,6 +74,8 @@ pub(crate) enum Response {
     Events(Vec<(PartitionId, PartitionEvents)>),
     /// The report was received.
     Received,
+    /// `None` if the node has nothing to report.
+    Monitoring(Option<MonitoringResponse>),
 }
 
 pub(crate) fn encode<T: Serialize>(body: &T) -> Bytes {

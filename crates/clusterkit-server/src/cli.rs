@@ -23,7 +23,7 @@ pub(crate) use self::queue::*;
 pub(crate) use self::remote::*;
 
 use crate::config::{Layer, Span};
-use crate::demo::Scenario;
+use crate::demo::{RATE_MAX, Scenario};
 use crate::dev::NODES_MAX;
 
 /// Maximum width of help texts, in columns.
@@ -69,13 +69,14 @@ Examples:
 
 Ctrl-C stops all nodes.")]
     Dev(Dev),
-    /// Inject a fault into a test cluster under load, and check that no acknowledged write is lost
-    #[command(after_help = values::<Scenario>("--scenario") + "\n\n" + &values::<Service>("--service") + "
+    /// Inject faults into a test cluster under load, and check that no acknowledged write is lost
+    #[command(after_help = "Without --scenario, a shell takes commands such as kill 2, partition 1|2,3 and heal; help lists them.\n\n".to_owned() + &values::<Scenario>("--scenario") + "\n\n" + &values::<Service>("--service") + "
 
 Exit code: 0 if no acknowledged write was lost or applied twice and, for planned changes (add-remove, drain, move-hot, \
 replace, rolling-restart, rotate-credentials), clients saw no error; 1 otherwise.
 
 Examples:
+  clusterkit demo
   clusterkit demo --scenario kill-leader --trials 20
   clusterkit demo --scenario rolling-restart --rate 2000 --json
   clusterkit demo --scenario drain --raw-clients --json
@@ -95,6 +96,18 @@ Examples:
   clusterkit status --watch
   clusterkit status -o json --context prod")]
     Status(Status),
+    /// Show a live dashboard of health, requests, nodes and events in the terminal
+    #[command(
+        after_help = "q or Ctrl-C ends the dashboard. If the node fails, another node continues.\n\nExample:\n  clusterkit top --context prod"
+    )]
+    Top(Endpoint),
+    /// Check whether one node is ready for requests; for health checks of containers
+    #[command(after_help = "\
+Exit code: 0 ready, 1 not ready, 3 the node could not be reached.
+
+Example:
+  clusterkit ready --url http://127.0.0.1:8080")]
+    Ready(Endpoint),
     /// Show nodes, drain them and remove them from the cluster
     #[command(subcommand)]
     Node(Sent<Node, Remote>),
@@ -145,6 +158,21 @@ Examples:
   clusterkit events --follow
   clusterkit events --follow -o json | jq .kind")]
     Events(Events),
+    /// Print the completion script for a shell
+    #[command(after_help = "\
+Examples:
+  source <(clusterkit completions bash)
+  clusterkit completions fish > ~/.config/fish/completions/clusterkit.fish")]
+    Completions {
+        /// Shell that loads the script
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    #[command(after_help = "Example:\n  clusterkit man ~/.local/share/man/man1")]
+    Man {
+        /// Directory for the pages; it is created if it is missing
+        dir: PathBuf,
+    },
     /// Show the version of this program
     #[command(after_help = "Example:\n  clusterkit version -o json")]
     Version(Format),
@@ -210,21 +238,27 @@ pub(crate) struct Demo {
     /// Number of nodes, 1 to 9 [default: 3, or 4 for drain and move-hot]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: Option<u32>,
-    /// Fault or planned change; the values are listed below
+    /// Fault or planned change; the values are listed below [default: an interactive shell]
     #[arg(long, value_name = "NAME", hide_possible_values = true)]
-    pub(crate) scenario: Scenario,
+    pub(crate) scenario: Option<Scenario>,
     /// Service that the clients use during the test; the values are listed below
-    #[arg(long, default_value = "kv", value_name = "NAME", hide_possible_values = true)]
+    #[arg(
+        long,
+        default_value = "kv",
+        value_name = "NAME",
+        hide_possible_values = true,
+        requires = "scenario"
+    )]
     pub(crate) service: Service,
     /// Use plain HTTP clients without retries; each client uses one node while its /readyz reports ready, as
     /// behind a load balancer
-    #[arg(long)]
+    #[arg(long, requires = "scenario")]
     pub(crate) raw_clients: bool,
     /// Number of runs, each with a new cluster
-    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, value_name = "N", default_value = "1", requires = "scenario", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) trials: u32,
     /// Load, in writes or jobs per second
-    #[arg(long, value_name = "N", default_value = "500", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, value_name = "N", default_value = "500", value_parser = clap::value_parser!(u32).range(1..=i64::from(RATE_MAX)))]
     pub(crate) rate: u32,
     /// Seconds that the load continues after the fault
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u64).range(0..=3600))]
@@ -336,9 +370,16 @@ Examples:
     #[command(after_help = "\
 Exit code: 0 the node can be stopped, 1 it should not be stopped now.
 
-Example:
-  clusterkit node stop-check node-2 && ssh node-2 reboot")]
-    StopCheck(NodeName),
+Examples:
+  clusterkit node stop-check node-2 && ssh node-2 reboot
+  clusterkit node stop-check --wait 5m && systemctl restart clusterkit")]
+    StopCheck {
+        /// Node id [default: the node at --url]
+        node: Option<String>,
+        /// Wait at most this long until the node can be stopped, as in 30s or 5m
+        #[arg(long, value_name = "TIME")]
+        wait: Option<Span>,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -60,6 +60,15 @@ pub(crate) enum Failure {
     /// The user has no directory for contexts.
     #[error("there is no directory for contexts; set HOME or XDG_CONFIG_HOME")]
     NoHome,
+    /// No node of a test cluster responds.
+    #[error("no node of the test cluster responds; start a node, or see the logs of the nodes")]
+    NoNodeResponds,
+    /// `top` has no terminal.
+    #[error("the dashboard needs a terminal; in scripts, use clusterkit status")]
+    NoTerminal,
+    /// `--json` was combined with the interactive demo.
+    #[error("the interactive demo prints no JSON; add --scenario, or omit the output option")]
+    InteractiveJson,
     /// There is no context with this name.
     #[error("there is no context {name:?}; `clusterkit context list` shows all contexts")]
     UnknownContext { name: String },
@@ -191,7 +200,9 @@ impl Failure {
         match self {
             Self::Config(_)
             | Self::ImportOffset { .. }
+            | Self::InteractiveJson
             | Self::LogLevel { .. }
+            | Self::NoTerminal
             | Self::Load(Error::InvalidArgument { .. })
             | Self::RawClientsOfKeys
             | Self::TooFewNodes { .. }

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 
 use clusterkit::net::LinkFaults;
 use clusterkit_api::access::{CreatedToken, NewToken};
-use clusterkit_api::cluster::Topology;
+use clusterkit_api::cluster::{Status, Topology};
 use clusterkit_client::{Admin, Client, Error, Options};
-use futures_util::future::select_all;
+use futures_util::future::{join_all, select_all};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
+use crate::commands::status::has_controller;
 use crate::dev::child::{ClusterOptions, NodeProcess};
 use crate::dev::layout::{ANY_PORT, Home, NodePlan, plan};
 use crate::failure::{EXIT_FAILED, Failure, Result};
@@ -156,12 +157,16 @@ impl LocalCluster {
     }
 
     /// Sends each node the faults of its links to the other nodes.
-    async fn send_faults(&mut self, between: impl Fn(usize, usize) -> LinkFaults) -> Result {
+    pub(crate) async fn send_faults(&mut self, between: impl Fn(usize, usize) -> LinkFaults) -> Result {
         for (node, process) in self.nodes.iter_mut().enumerate() {
             let others = self.plans.iter().enumerate().filter(|(other, _)| *other != node);
             let links = others.map(|(other, plan)| (plan.node_addr.clone(), between(node, other))).collect();
             if let Some(input) = process.as_mut().and_then(|process| process.input.as_mut()) {
-                input.write_all(faults::line(&links).as_bytes()).await.map_err(Failure::Runtime)?;
+                match input.write_all(faults::line(&links).as_bytes()).await {
+                    // The process has just ended.
+                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+                    outcome => outcome.map_err(Failure::Runtime)?,
+                }
             }
         }
         Ok(())
@@ -225,6 +230,19 @@ impl LocalCluster {
         self.ask(async |admin| admin.topology().await).await
     }
 
+    /// Returns the status as seen by a node with a controller, or else by any node that responds.
+    pub(crate) async fn status(&self) -> Result<Status> {
+        let statuses =
+            join_all(self.running().into_iter().map(async |index| self.admin(index)?.status().await)).await;
+        let best = statuses.into_iter().flatten().min_by_key(|status| !has_controller(status));
+        best.ok_or(Failure::NoNodeResponds)
+    }
+
+    /// Returns the administration through a node.
+    pub(crate) fn admin(&self, index: usize) -> Result<Admin, Error> {
+        Admin::with_options(&self.plans[index].public_addr, &self.options.credentials())
+    }
+
     /// Returns the index of the controller.
     pub(crate) async fn controller(&self) -> Result<Option<usize>> {
         let status = self.ask(async |admin| admin.status().await).await?;
@@ -266,11 +284,9 @@ impl LocalCluster {
 
     /// Sends a request to one node after the other, and returns the first response.
     async fn ask<T>(&self, request: impl AsyncFn(Admin) -> Result<T, Error>) -> Result<T> {
-        let mut failure = waited("a node that responds");
+        let mut failure = Failure::NoNodeResponds;
         for index in self.running() {
-            match request(Admin::with_options(&self.plans[index].public_addr, &self.options.credentials())?)
-                .await
-            {
+            match request(self.admin(index)?).await {
                 Ok(response) => return Ok(response),
                 Err(error) => failure = error.into(),
             }

@@ -21,6 +21,8 @@ mod graph;
 mod kv;
 mod local_cluster;
 mod lock;
+mod monitoring;
+mod page;
 mod queue;
 mod routes;
 mod serve;
@@ -53,13 +55,14 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> Result {
-    if !matches!(command, Command::Version(_)) {
+    if !matches!(command, Command::Completions { .. } | Command::Version(_)) {
         let text = |text: OsString| text.to_string_lossy().into_owned();
         config::check_variables(std::env::vars_os().map(|(name, value)| (text(name), text(value))))?;
     }
     match command {
         Command::Bench(command) => wait(Box::pin(bench::run(&command))),
         Command::Ca(command) => wait(Box::pin(commands::access::ca(command))),
+        Command::Completions { shell } => commands::manual::completions(shell),
         Command::Context(command) => commands::context::run(command),
         Command::DataLoss(command) => wait(Box::pin(commands::data_loss::run(command))),
         Command::Demo(options) => wait(Box::pin(demo::run(&options))),
@@ -67,15 +70,18 @@ fn run(command: Command) -> Result {
         Command::Events(options) => wait(Box::pin(commands::events::run(&options))),
         Command::Graph(command) => wait(Box::pin(commands::graph::run(command))),
         Command::Kv(command) => wait(Box::pin(commands::kv::run(command))),
+        Command::Man { dir } => commands::manual::man_pages(&dir),
         Command::Node(command) => wait(Box::pin(commands::node::run(&command))),
         Command::Partition(command) => wait(Box::pin(commands::partition::run(&command))),
         Command::Queue(command) => wait(Box::pin(commands::queue::run(command))),
+        Command::Ready(endpoint) => wait(Box::pin(commands::status::ready(&endpoint))),
         Command::Recover(options) => commands::recover::run(&options),
         Command::Role(command) => wait(Box::pin(commands::access::role(command))),
         Command::Serve(options) => serve::run(*options),
         Command::Sidecar(options) => serve::sidecar::run(*options),
         Command::Status(options) => wait(Box::pin(commands::status::run(&options))),
         Command::Token(command) => wait(Box::pin(commands::access::token(command))),
+        Command::Top(endpoint) => wait(Box::pin(commands::top::run(&endpoint))),
         Command::User(command) => wait(Box::pin(commands::access::user(command))),
         Command::Version(format) => commands::version(format),
     }

@@ -4,7 +4,7 @@ use axum::Router;
 use clusterkit::http::Endpoint;
 
 use crate::service::Server;
-use crate::{compat, graph, kv, queue, sqs};
+use crate::{compat, graph, kv, monitoring, page, queue, sqs};
 
 /// Returns everything that the public port serves: HTTP and gRPC, for the cluster and the services.
 pub(crate) fn app(server: &Server) -> Router {
@@ -16,8 +16,15 @@ pub(crate) fn app(server: &Server) -> Router {
 
 /// Returns the HTTP routes of the services.
 pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
-    let groups =
-        [kv::endpoints(), queue::endpoints(), graph::endpoints(), compat::endpoints(), sqs::endpoints()];
+    let groups = [
+        kv::endpoints(),
+        queue::endpoints(),
+        graph::endpoints(),
+        compat::endpoints(),
+        sqs::endpoints(),
+        monitoring::endpoints(),
+        page::endpoints(),
+    ];
     let describe = |endpoint: Endpoint<Server>| {
         endpoint
             .path_parameter("cid", "Content identifier of a block.", "^b[a-z2-7]+$")

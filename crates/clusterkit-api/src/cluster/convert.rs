@@ -102,26 +102,33 @@ impl Partition {
     }
 }
 
-impl From<&topology::Health> for Health {
-    fn from(health: &topology::Health) -> Self {
+impl Health {
+    /// Describes the health of the cluster with this topology. All interfaces show the same sentence.
+    #[must_use]
+    pub fn new(health: &topology::Health, topology: &topology::Topology) -> Self {
         let reason = |reason: &topology::HealthReason| Reason {
             code: reason.code().to_owned(),
             severity: reason.severity().as_str().to_owned(),
             message: reason.to_string(),
         };
+        let members = topology.nodes.values().filter(|node| node.status() != topology::NodeStatus::Left);
         Self {
             state: health.state.as_str().to_owned(),
-            sentence: sentence(health),
+            sentence: sentence(health, members.count(), topology.partitions.len()),
             reasons: health.reasons.iter().map(reason).collect(),
         }
     }
 }
 
 /// Formats the health and its reasons as one line.
-fn sentence(health: &topology::Health) -> String {
+fn sentence(health: &topology::Health, node_count: usize, partition_count: usize) -> String {
+    let counted = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let reasons: Vec<_> = health.reasons.iter().map(ToString::to_string).collect();
     match reasons.is_empty() {
-        true => health.state.to_string(),
+        true => {
+            let (nodes, partitions) = (counted(node_count, "node"), counted(partition_count, "partition"));
+            format!("{}: {nodes}, {partitions}, all led and in sync", health.state)
+        }
         false => format!("{}: {}", health.state, reasons.join("; ")),
     }
 }
@@ -140,8 +147,11 @@ mod tests {
 
     #[test]
     fn health_sentence_contains_state_and_reasons() {
-        let health = |state, reasons| Health::from(&topology::Health { state, reasons }).sentence;
-        assert_eq!(health(HealthState::Healthy, Vec::new()), "healthy");
+        let health = |state, reasons| sentence(&topology::Health { state, reasons }, 1, 64);
+        assert_eq!(
+            health(HealthState::Healthy, Vec::new()),
+            "healthy: 1 node, 64 partitions, all led and in sync"
+        );
         let reasons = vec![HealthReason::NoController, HealthReason::Leaderless { partitions: 2 }];
         let expect = "unavailable: this node can't reach a majority of the voters, \
                       so it can't change the cluster; 2 partitions have no leader";

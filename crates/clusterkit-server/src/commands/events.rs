@@ -41,7 +41,7 @@ fn id(event: &Event) -> Option<EventId> {
     event.id.parse().ok()
 }
 
-fn line(event: &Event) -> String {
+pub(super) fn line(event: &Event) -> String {
     let named = |name: &str, value: &Option<String>| value.as_ref().map(|value| format!("{name} {value}"));
     let about = [
         event.partition.map(|partition| format!("partition-{partition}")),

@@ -10,7 +10,7 @@ use clusterkit_api::graph::json::{
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::graph::{ChangedElement, Edge, ElementId, Node, Properties, PropertyIndex, QueryLimit};
 use clusterkit_api::text::{Query, escaped};
-use clusterkit_client::Error;
+use clusterkit_client::{Admin, Error};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -243,18 +243,27 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
 /// Creates the nodes and edges of an import.
 async fn load(to: &KvRemote, input: LineReader) -> Result {
     let target = Target::new(to)?;
-    let create_all = async |lines: Vec<Line>| {
-        let (nodes, edges): (Vec<_>, Vec<_>) =
-            lines.into_iter().partition(|line| matches!(line, Line::Node { .. }));
-        let mut made = 0;
-        for lines in [nodes, edges] {
-            let created = stream::iter(lines).map(|line| create(&target, line));
-            let created: Vec<bool> = created.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await?;
-            made += created.into_iter().filter(|is_new| *is_new).count();
-        }
-        Ok(made)
-    };
-    import_lines(input, LINES_AT_ONCE, create_all, "line", "already existed", to.remote.output()).await
+    let create = async |lines| create_all(&target, lines).await;
+    import_lines(input, LINES_AT_ONCE, create, "line", "already existed", to.remote.output()).await
+}
+
+/// Creates the sample graph in the default namespace.
+pub(crate) async fn create_sample(admin: Admin) -> Result {
+    let lines = SAMPLE.lines().map(|line| serde_json::from_str(line).expect("the sample is valid"));
+    create_all(&Target { admin, ns: None }, lines.collect()).await.map(drop)
+}
+
+/// Creates nodes, and then edges. Returns how many of them are new.
+async fn create_all(target: &Target, lines: Vec<Line>) -> Result<usize> {
+    let (nodes, edges): (Vec<_>, Vec<_>) =
+        lines.into_iter().partition(|line| matches!(line, Line::Node { .. }));
+    let mut made = 0;
+    for lines in [nodes, edges] {
+        let created = stream::iter(lines).map(|line| create(target, line));
+        let created: Vec<bool> = created.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await?;
+        made += created.into_iter().filter(|is_new| *is_new).count();
+    }
+    Ok(made)
 }
 
 /// Creates a node or an edge. Returns false if it exists.

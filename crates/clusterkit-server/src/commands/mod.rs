@@ -7,12 +7,14 @@ mod drain;
 pub(crate) mod events;
 pub(crate) mod graph;
 pub(crate) mod kv;
+pub(crate) mod manual;
 pub(crate) mod node;
 pub(crate) mod partition;
 pub(crate) mod queue;
 pub(crate) mod recover;
 pub(crate) mod status;
 pub(crate) mod table;
+pub(crate) mod top;
 pub(crate) mod transfer;
 
 use std::io::{self, Read};

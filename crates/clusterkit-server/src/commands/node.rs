@@ -1,10 +1,17 @@
 //! `clusterkit node ...`
 
+use std::time::{Duration, Instant};
+
 use clusterkit_api::cluster::{Changed, Node, StopCheck};
+use clusterkit_client::Admin;
 
 use super::{admin, drain, print, status, table};
 use crate::cli::{self, NodeName, Output, Remote, Sent};
+use crate::config::Span;
 use crate::failure::{EXIT_FAILED, Failure, Result};
+
+/// Time between two requests of `stop-check --wait`.
+const STOP_CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(Sent { command, to }: &Sent<cli::Node, Remote>) -> Result {
     let (admin, output) = (admin(to)?, to.output());
@@ -29,11 +36,27 @@ pub(crate) async fn run(Sent { command, to }: &Sent<cli::Node, Remote>) -> Resul
             let changed = admin.remove_node(node, *force).await?;
             print_change(output, node, &changed, "is removed", "was already removed")
         }
-        cli::Node::StopCheck(NodeName { node }) => {
-            let check = admin.stop_check(node).await?;
-            print(output, &check, |check| verdict(node, check))?;
+        cli::Node::StopCheck { node, wait } => {
+            let node = match node {
+                Some(node) => node.clone(),
+                None => admin.status().await?.node,
+            };
+            let check = stop_check(&admin, &node, wait.map(|Span(wait)| wait).unwrap_or_default()).await?;
+            print(output, &check, |check| verdict(&node, check))?;
             if check.safe { Ok(()) } else { Err(Failure::Negative(EXIT_FAILED)) }
         }
+    }
+}
+
+/// Repeats the check until the node can be stopped, or `patience` is over.
+async fn stop_check(admin: &Admin, node: &str, patience: Duration) -> Result<StopCheck> {
+    let begun = Instant::now();
+    loop {
+        let check = admin.stop_check(node).await?;
+        if check.safe || begun.elapsed() >= patience {
+            return Ok(check);
+        }
+        tokio::time::sleep(STOP_CHECK_PAUSE).await;
     }
 }
 

@@ -1,18 +1,20 @@
-//! `clusterkit status`: shows the health of the cluster in one sentence, followed by tables.
+//! `clusterkit status`, which shows the health of the cluster in one sentence followed by tables, and `clusterkit ready`.
 
 use std::time::{Duration, Instant};
 
+use axum::http::Request;
 use clap::builder::styling::{AnsiColor, Style};
 use clusterkit_api::cluster::{Move, NodeStatus, PartitionCounts, Status};
-use clusterkit_client::Admin;
+use clusterkit_client::{Admin, Error};
 use tokio::time::sleep;
 
 use super::partition::direction;
 use super::table::{self, row};
-use super::{admin, print};
+use super::{EMPTY, admin, context, print};
 use crate::cli::{self, WaitFor};
-use crate::failure::{EXIT_UNREACHABLE, Failure, Result, is_unreachable};
-use crate::terminal::{self, counted};
+use crate::code;
+use crate::failure::{EXIT_FAILED, EXIT_UNREACHABLE, Failure, Result, is_unreachable};
+use crate::terminal;
 
 /// Time between two requests of `--wait`.
 const WAIT_PAUSE: Duration = Duration::from_millis(200);
@@ -35,6 +37,20 @@ pub(crate) async fn run(options: &cli::Status) -> Result {
     show(options, &status)?;
     let exit_code = exit_code(&status.health.state);
     if exit_code == 0 { Ok(()) } else { Err(Failure::Negative(exit_code)) }
+}
+
+/// Checks `/readyz`, for health checks in containers that have no HTTP client.
+pub(crate) async fn ready(endpoint: &cli::Endpoint) -> Result {
+    let (url, options) = context::resolve(endpoint)?;
+    let admin = Admin::with_options(&url, &options)?;
+    match admin.request(Request::get("/readyz").body(EMPTY).expect("a valid path")).await {
+        Ok(_) => Ok(terminal::print("ready")?),
+        Err(Error::Refused { .. }) => {
+            terminal::print(&format!("not ready; {}/readyz lists the failed checks", admin.url()))?;
+            Err(Failure::Negative(EXIT_FAILED))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn show(options: &cli::Status, status: &Status) -> Result {
@@ -62,6 +78,7 @@ async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<S
             Ok(status) if exit_code(&status.health.state) <= exit_max => return Ok(status),
             Ok(status) => (status.health.sentence, exit_code(&status.health.state)),
             Err(error) if is_unreachable(&error) => (Failure::from(error).to_string(), EXIT_UNREACHABLE),
+            Err(error) if is_starting(&error) => (Failure::from(error).to_string(), exit_code("unavailable")),
             Err(error) => return Err(error.into()),
         };
         if Instant::now() >= deadline {
@@ -70,6 +87,11 @@ async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<S
         }
         sleep(WAIT_PAUSE).await;
     }
+}
+
+/// Returns true if the node can't check the token yet, because it has no contact with a controller.
+fn is_starting(error: &Error) -> bool {
+    error.problem().is_some_and(|problem| problem.code() == code::NO_CONTROLLER.name())
 }
 
 /// Shows the status until Ctrl-C. Continues while the node cannot be reached.
@@ -81,14 +103,16 @@ async fn watch(options: &cli::Status, admin: &Admin) -> Result {
         }
         match status {
             Ok(status) => show(options, &status)?,
-            Err(error) if is_unreachable(&error) => terminal::print(&Failure::from(error).to_string())?,
+            Err(error) if is_unreachable(&error) || is_starting(&error) => {
+                terminal::print(&Failure::from(error).to_string())?
+            }
             Err(error) => return Err(error.into()),
         }
         sleep(WATCH_PAUSE).await;
     }
 }
 
-fn text(status: &Status, colours: bool) -> String {
+pub(crate) fn text(status: &Status, colours: bool) -> String {
     let (moves, late, obstacles) = (moves(status), late_hooks(status), obstacles(status));
     format!("{}\n\n{}\n{}{obstacles}{moves}{late}", sentence(status, colours), summary(status), nodes(status))
 }
@@ -130,17 +154,12 @@ fn listed(head: [&str; 3], rows: impl Iterator<Item = [String; 3]>, all: usize) 
 }
 
 fn sentence(status: &Status, colours: bool) -> String {
-    let (sentence, colour) = match status.health.state.as_str() {
-        "healthy" => {
-            let partitions = counted(status.partitions.total as usize, "partition");
-            let members = status.nodes.iter().filter(|node| node.status != "left").count();
-            let sentence =
-                format!("healthy: {}, {partitions}, all led and in sync", counted(members, "node"));
-            (sentence, AnsiColor::Green)
-        }
-        "degraded" => (status.health.sentence.clone(), AnsiColor::Yellow),
-        _ => (status.health.sentence.clone(), AnsiColor::Red),
+    let colour = match status.health.state.as_str() {
+        "healthy" => AnsiColor::Green,
+        "degraded" => AnsiColor::Yellow,
+        _ => AnsiColor::Red,
     };
+    let sentence = &status.health.sentence;
     let style = if colours { colour.on_default() } else { Style::new() };
     let (word, rest) = sentence.split_at(sentence.find(':').unwrap_or(sentence.len()));
     format!("{style}{word}{style:#}{rest}")
@@ -157,7 +176,7 @@ fn summary(status: &Status) -> String {
     ])
 }
 
-fn counts(counts: &PartitionCounts) -> String {
+pub(super) fn counts(counts: &PartitionCounts) -> String {
     let kinds = [
         (counts.ok, "ok"),
         (counts.under_replicated, "under-replicated"),
@@ -169,13 +188,21 @@ fn counts(counts: &PartitionCounts) -> String {
     if listed.is_empty() { counts.total.to_string() } else { format!("{}: {listed}", counts.total) }
 }
 
+/// Returns true if the node that reports `status` is in contact with a controller.
+pub(crate) fn has_controller(status: &Status) -> bool {
+    status.health.reasons.iter().all(|reason| reason.code != "no_controller")
+}
+
+/// Returns the status of a node. Without a controller, statuses are not updated, so those of other nodes may be outdated.
+pub(super) fn node_status(status: &Status, node: &NodeStatus) -> String {
+    let is_known = has_controller(status) || node.id == status.node;
+    if is_known { node.status.clone() } else { format!("was {}", node.status) }
+}
+
 pub(super) fn nodes(status: &Status) -> String {
-    let has_controller = status.health.reasons.iter().all(|reason| reason.code != "no_controller");
     let rows = status.nodes.iter().map(|node| {
-        // Without a controller, node statuses are not updated, so the known status may be outdated.
-        let is_known = has_controller || node.id == status.node;
         let raft = if node.is_controller { "controller" } else { &node.raft };
-        let status = if is_known { node.status.clone() } else { format!("was {}", node.status) };
+        let status = node_status(status, node);
         let NodeStatus { id, leaders, replicas, public_addr, node_addr, software, .. } = node;
         let zone = table::or_dash(node.zone.as_deref());
         row([id, &status, &raft, leaders, replicas, public_addr, node_addr, &zone, software])
@@ -221,8 +248,6 @@ mod tests {
 
     #[test]
     fn the_first_line_summarizes_the_health() {
-        let healthy = status("healthy", "healthy", [64, 64, 0, 0, 0]);
-        assert_eq!(sentence(&healthy, false), "healthy: 2 nodes, 64 partitions, all led and in sync");
         let degraded = status("degraded", "degraded: node-2 is dead", [64, 0, 64, 0, 0]);
         assert_eq!(sentence(&degraded, false), "degraded: node-2 is dead");
         assert_eq!(sentence(&degraded, true), "\x1b[33mdegraded\x1b[0m: node-2 is dead");

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use clusterkit_client::{Client, Error};
+use clusterkit_client::{Error, Kv};
 
 use crate::failure::{Failure, Result};
+
+/// Number of keys that are read together.
+const KEYS_PER_READ: usize = 1_024;
 
 /// The results of all writes of a load, as seen by its clients.
 #[derive(Debug, Default)]
@@ -66,6 +69,17 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
+    pub(super) fn add(&mut self, other: Self) {
+        self.acked += other.acked;
+        self.lost += other.lost;
+        self.duplicated += other.duplicated;
+        self.unknown += other.unknown;
+        self.redelivered += other.redelivered;
+        self.edges_out += other.edges_out;
+        self.edges_in += other.edges_in;
+        self.edges_differ |= other.edges_differ;
+    }
+
     /// Counts the result of a write. Returns whether the write was acknowledged, and must be there.
     pub(super) fn count(&mut self, outcome: Outcome) -> bool {
         self.acked += u64::from(outcome == Outcome::Acked);
@@ -88,16 +102,20 @@ impl Ledger {
 
     /// Reads all keys, and compares them with the recorded writes. A write with an even number has set a new key, the others
     /// have incremented the counter of their partition.
-    pub(super) async fn check_keys(&self, client: &Client) -> Result<Verdict> {
-        let (kv, mut verdict) = (client.kv(), Verdict::default());
+    pub(super) async fn check_keys(&self, kv: &Kv) -> Result<Verdict> {
+        let (mut verdict, mut keys) = (Verdict::default(), Vec::new());
         // The numbers of acknowledged and unknown writes of each counter.
         let mut counters = BTreeMap::<&String, Verdict>::new();
         for ((tag, number), outcome) in &self.writes {
             if !number.is_multiple_of(2) {
                 counters.entry(tag).or_default().count(*outcome);
             } else if verdict.count(*outcome) {
-                let key = format!("{tag}.{number}");
-                let found = kv.get(&key).await.map_err(Failure::Load)?;
+                keys.push(format!("{tag}.{number}"));
+            }
+        }
+        for keys in keys.chunks(KEYS_PER_READ) {
+            for (key, found) in keys.iter().zip(kv.get_many(keys).await) {
+                let found = found.map_err(Failure::Load)?;
                 verdict.lost += u64::from(found.is_none_or(|entry| entry.value != key.as_bytes()));
             }
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use clusterkit_client::{Client, Error};
+use clusterkit_client::{Client, Error, Kv};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -70,9 +70,14 @@ impl Load {
         load
     }
 
+    /// Sends no further requests.
+    pub(super) fn pause(&self) {
+        self.stop.cancel();
+    }
+
     /// Stops the load, waits for open requests, and returns the ledger.
     pub(super) async fn stop(self) -> Ledger {
-        self.stop.cancel();
+        self.pause();
         self.tasks.close();
         self.tasks.wait().await;
         std::mem::take(&mut *lock(&self.ledger))
@@ -80,8 +85,8 @@ impl Load {
 }
 
 /// Starts a load on keys. Half of the writes set a new key, the others increment the counter of a partition.
-pub(super) fn write_keys(client: &Client, rate: u32, partitions: u32) -> Load {
-    let (kv, tags) = (client.kv(), names(client, partitions, |number| format!("{{t{number}}}")));
+pub(super) fn write_keys(client: &Client, kv: Kv, rate: u32, partitions: u32) -> Load {
+    let tags = names(client, partitions, |number| format!("{{t{number}}}"));
     let twice = tags.into_iter().flat_map(|tag| [tag.clone(), tag]).collect();
     Load::start(rate, twice, move |tag, number| {
         let kv = kv.clone();

@@ -31,15 +31,7 @@ impl Trial {
 
     /// Adds the results of another trial.
     pub(super) fn with(mut self, other: Self) -> Self {
-        let (sum, verdict) = (&mut self.verdict, other.verdict);
-        sum.acked += verdict.acked;
-        sum.lost += verdict.lost;
-        sum.duplicated += verdict.duplicated;
-        sum.unknown += verdict.unknown;
-        sum.redelivered += verdict.redelivered;
-        sum.edges_out += verdict.edges_out;
-        sum.edges_in += verdict.edges_in;
-        sum.edges_differ |= verdict.edges_differ;
+        self.verdict.add(other.verdict);
         self.waits.extend(other.waits);
         for (error, count) in other.errors {
             *self.errors.entry(error).or_default() += count;

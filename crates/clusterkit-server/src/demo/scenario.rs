@@ -10,12 +10,11 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::load::HOT;
+use crate::dev::NODES_DEFAULT;
 use crate::failure::{Failure, Result};
 use crate::faults::Cut;
 use crate::local_cluster::{LocalCluster, count_led};
 
-/// Default number of nodes.
-const NODES_DEFAULT: u32 = 3;
 /// Minimum number of nodes if one is drained: one more than the default number of replicas.
 const NODES_OF_MOVE_MIN: u32 = 4;
 

@@ -37,6 +37,7 @@ impl fmt::Display for Banner<'_> {
         writeln!(out, " ✓ {:<22}{}", format!("{nodes} joined"), seconds(*joined))?;
         writeln!(out, " ✓ {:<22}{}   ({})", format!("{led} led"), seconds(*led_after), self.shares())?;
         writeln!(out)?;
+        writeln!(out, "   Admin     {url}/ui")?;
         writeln!(out, "   HTTP      {url}    curl '{url}/v1/route?key=hello'")?;
         writeln!(out, "   gRPC      {authority}           (same port)")?;
         writeln!(out, "   SQS       {url}/sqs")?;
@@ -48,24 +49,34 @@ impl fmt::Display for Banner<'_> {
             let (id, url, node_addr) = (&node.id, node.url(), &node.node_addr);
             writeln!(out, "   {id:<9} {url:<24}  nodes at {node_addr:<16}  pid {pid}")?;
         }
+        Ok(())
+    }
+}
+
+/// Commands to try with these nodes and their process ids.
+pub(super) struct NextSteps<'a>(pub(super) Vec<(&'a NodePlan, Option<u32>)>);
+
+impl fmt::Display for NextSteps<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(url) = self.0.first().map(|(first, _)| first.url()) else { return Ok(()) };
         writeln!(out, "\n Next, in another terminal:")?;
         if url != URL_DEFAULT {
             writeln!(out, "   export CK_URL={url}")?;
         }
-        if let Some((last, _)) = self.nodes.last() {
+        if let Some((last, _)) = self.0.last() {
             // The key is read through another node, to show that every node serves all keys.
             writeln!(out, "   curl -X PUT -d hello {url}/v1/kv/greeting")?;
             writeln!(out, "   curl {}/v1/kv/greeting", last.url())?;
         }
         writeln!(out, "   clusterkit status")?;
-        writeln!(out, "   clusterkit node list")?;
+        writeln!(out, "   clusterkit top")?;
         writeln!(out, "   clusterkit events --follow")?;
         writeln!(out, "   curl '{url}/v1/route?key=hello'")?;
-        if let [_, .., (last, Some(pid))] = self.nodes.as_slice() {
+        if let [_, .., (last, Some(pid))] = self.0.as_slice() {
             let id = &last.id;
             writeln!(out, "   kill -9 {pid}    ({id}: simulates a crash; then run clusterkit status)")?;
         }
-        writeln!(out, "\n Ctrl-C stops {}.", if self.nodes.len() == 1 { "it" } else { "all nodes" })
+        writeln!(out, "\n Ctrl-C stops {}.", if self.0.len() == 1 { "the node" } else { "all nodes" })
     }
 }
 
@@ -113,8 +124,9 @@ mod tests {
         let partitions = (0..64).map(partition).collect();
         let topology = Topology { partitions, replication_factor: Some(3), ..Topology::default() };
         let (joined, led) = (Duration::from_millis(640), Duration::from_millis(90));
-        let nodes = nodes.iter().map(|node| (node, Some(42))).collect();
-        Banner { home: &home, nodes, formed: &Formed { topology, joined, led } }.to_string()
+        let nodes: Vec<_> = nodes.iter().map(|node| (node, Some(42))).collect();
+        let next_steps = NextSteps(nodes.clone());
+        format!("{}{next_steps}", Banner { home: &home, nodes, formed: &Formed { topology, joined, led } })
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod banner;
 pub(crate) mod child;
 pub(crate) mod layout;
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use axum::http::Request;
@@ -12,7 +13,7 @@ use clusterkit_api::cluster::Topology;
 use clusterkit_client::{Admin, Error};
 use tokio::signal::unix::SignalKind;
 
-use self::banner::{Banner, Formed};
+use self::banner::{Banner, Formed, NextSteps};
 use self::child::ClusterOptions;
 use self::layout::{ANY_PORT, FIRST_PUBLIC, Home};
 use crate::cli::Dev;
@@ -23,7 +24,7 @@ use crate::terminal::{self, Signals, counted};
 /// Maximum number of nodes of a test cluster.
 pub(crate) const NODES_MAX: u32 = 9;
 /// Default number of nodes.
-const NODES_DEFAULT: u32 = 3;
+pub(crate) const NODES_DEFAULT: u32 = 3;
 /// Maximum time to form the cluster.
 const FORM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two requests for the topology while the cluster forms.
@@ -33,25 +34,33 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the cluster until Ctrl-C.
 pub(crate) async fn run(options: &Dev) -> Result {
-    let stops = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
-    let mut signals = Signals::listen(stops).map_err(Failure::Runtime)?;
-    match start(options, &mut signals).await? {
-        Some(cluster) => supervise(cluster, &mut signals).await,
-        None => Ok(()),
-    }
+    let (mut signals, data) = (stop_signals()?, options.data.as_deref());
+    // The nodes are counted before the first attempt, since a failed attempt may leave directories behind.
+    let count = Home::open(data)?.node_count(options.nodes)?;
+    let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
+    let Some(cluster) = start(data, &options, &mut signals).await? else { return Ok(()) };
+    terminal::print(&NextSteps(cluster.plans.iter().zip(cluster.pids()).collect()).to_string())?;
+    supervise(cluster, &mut signals).await
 }
 
-/// Starts the nodes, and waits until they have formed the cluster. Returns `None` if a signal has interrupted
-/// the start.
-async fn start(options: &Dev, signals: &mut Signals) -> Result<Option<LocalCluster>> {
-    let open = || Home::open(options.data.as_deref());
-    // The nodes are counted before the first attempt, since a failed attempt may leave directories behind.
-    let count = open()?.node_count(options.nodes)?;
-    let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
+/// Starts to listen for the signals that end a test cluster.
+pub(crate) fn stop_signals() -> Result<Signals> {
+    Signals::listen([SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])
+        .map_err(Failure::Runtime)
+}
+
+/// Starts the nodes, waits until they have formed the cluster, and prints their addresses. Returns `None` if a signal has
+/// interrupted the start.
+pub(crate) async fn start(
+    data: Option<&Path>,
+    options: &ClusterOptions,
+    signals: &mut Signals,
+) -> Result<Option<LocalCluster>> {
+    terminal::print(&format!("   starting {} on this machine", counted(options.count as usize, "node")))?;
     let (mut starts, mut first) = (1, FIRST_PUBLIC);
     loop {
         let begun = Instant::now();
-        let mut cluster = LocalCluster::spawn(open()?, first, options.clone())?;
+        let mut cluster = LocalCluster::spawn(Home::open(data)?, first, options.clone())?;
         let urls = cluster.urls();
         let formed = tokio::select! {
             formed = wait_until_formed(&urls, begun) => formed.map(Some),

@@ -14,9 +14,10 @@ use tokio::time::timeout;
 use tonic::codegen::Service as _;
 
 use super::split;
+use crate::monitoring::CallMetrics;
 use crate::queue::QueueMeasures;
 use crate::routes;
-use crate::service::{CallCounts, Services};
+use crate::service::Services;
 
 /// Number of inputs after which the node is replaced, because requests can fill it or change its cluster.
 const INPUTS_PER_NODE: usize = 2_000;
@@ -62,7 +63,7 @@ async fn start() -> Node {
     let builder = builder.insecure().expect(1).partitions(2).replication_factor(1);
     let ck = data.start(builder).await.expect("the node starts");
     ck.protocol().wait_until_serving().await;
-    let server = Services::new(&ck, &data, &QueueMeasures::default(), &CallCounts::default());
+    let server = Services::new(&ck, &data, &QueueMeasures::default(), &CallMetrics::default());
     Node { app: routes::app(&server), ck, input_count: 0, _home: home }
 }
 

@@ -7,6 +7,7 @@ mod parent;
 pub(crate) mod sidecar;
 mod stop;
 mod summary;
+mod systemd;
 
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use clusterkit::security::Security;
 use clusterkit::{Builder, ClusterKit, RaftRole, StartError};
 use clusterkit_data::{Data, Options};
 use clusterkit_services::Services;
+use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
@@ -26,9 +28,9 @@ use self::summary::Started;
 use crate::cli::Serve;
 use crate::config::{self, Cluster, Config, LOG_LEVEL_DEFAULT, LogFormat, Role, Size, Span};
 use crate::failure::{Failure, Result};
+use crate::monitoring::{self, CallMetrics};
 use crate::queue::QueueMeasures;
-use crate::service::{self, CallCounts};
-use crate::{compat, routes};
+use crate::{compat, routes, service};
 
 /// Maximum time to finish open requests before the node stops: as long as a change of the cluster may take.
 /// gRPC streams end only when the node stops.
@@ -70,6 +72,7 @@ async fn prepare(config: &Config, security: Option<Security>, parent: &Parent) -
     let format = logging::format(settings.log_format);
     logging::start(settings.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT), format)?;
     descriptors::raise()?;
+    systemd::feed_watchdog();
     let stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
     let hangups = signal(SignalKind::hangup()).map_err(Failure::Runtime)?;
     let (listener, http_local) = listen("--http-addr", &config.http_addr).await?;
@@ -97,7 +100,8 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
     let options = option(options, settings.copy_rate.map(bytes), Options::copy_rate);
     let options = option(options, settings.disk_reserve.map(bytes), Options::disk_reserve);
     let data = Data::new(options, Services::new());
-    let (measures, calls) = (QueueMeasures::default(), CallCounts::default());
+    let (measures, calls) = (QueueMeasures::default(), CallMetrics::default());
+    monitoring::report_calls(&data, calls.clone());
     let (of_queues, of_calls, of_data) = (measures.clone(), calls.clone(), data.clone());
     let metrics = move || {
         let queues = of_queues.measures();
@@ -131,6 +135,13 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
 
 /// Joins the cluster, and waits until the node has stopped, failed, or left the cluster.
 async fn until_ended(started: &Started<'_>, begun: Instant) -> Result {
+    tokio::select! {
+        outcome = join_and_run(started, begun) => outcome,
+        () = systemd::report_health(started.node) => unreachable!("the future never completes"),
+    }
+}
+
+async fn join_and_run(started: &Started<'_>, begun: Instant) -> Result {
     match started.node.ready().await {
         // The node was stopped before it was ready, or it had already left the cluster.
         Err(StartError::Left | StartError::Stopped) => {}
@@ -138,6 +149,7 @@ async fn until_ended(started: &Started<'_>, begun: Instant) -> Result {
             outcome?;
             started.node.protocol().wait_until_serving().await;
             started.ready(begun.elapsed())?;
+            systemd::notify(NotifyState::Ready);
         }
     }
     started.node.stopped().await.map_err(Failure::NodeFailed)
@@ -164,6 +176,7 @@ async fn handle_stop_requests(
         Some(_) => "SIGINT",
     };
     tracing::info!(%reason, "stopping: handing over leadership, then finishing open requests");
+    systemd::notify(NotifyState::Stopping);
     let mut patience = config.grace;
     // SIGTERM usually comes from a supervisor. Clients may use a load balancer, so the shutdown delay applies.
     if is_terminate {

@@ -4,15 +4,12 @@
 //! [`Caller::call`], and translate the [`Reply`](clusterkit_api::Reply) or the
 //! [`CallError`] back.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
 use clusterkit::PartitionId;
 use clusterkit::http::{ClientId, RequestMemory};
-use clusterkit::metrics::{Metric, MetricValue};
 use clusterkit::security::{Principal, Verb};
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
@@ -24,7 +21,7 @@ use super::error::{CallError, Result, invalid};
 use super::options::{grpc_options, session_signature};
 use super::{GrpcResult, Server};
 use crate::code;
-use crate::lock::lock;
+use crate::monitoring::{FinishedCall, unix_seconds};
 
 /// How a request is carried out.
 #[derive(Debug, Clone, Default)]
@@ -229,10 +226,13 @@ impl Caller {
     /// all parts of a request are in its namespace, and nodes forward only requests that have passed here.
     pub(crate) async fn call<O: Operation>(&self, operation: O, options: &CallOptions) -> Result<O::Output> {
         let (server, redirect) = (&self.server, &options.redirect);
-        let partition = operation.partition(server);
+        let (begun, partition) = (Instant::now(), operation.partition(server));
+        let is_read = operation.needs() == Needs::Verb(Verb::Read);
         let result = self.run(operation, partition, options).await;
         let result = result.map_err(|error| error.at(partition).explain(&server.ck, redirect.as_ref()));
-        server.calls.record(O::NAME, result.as_ref().err().map(|error| error.code().name()));
+        let error = result.as_ref().err().map(CallError::code);
+        let call = FinishedCall { operation: O::NAME, is_read, error, duration: begun.elapsed() };
+        server.calls.record(unix_seconds(), call);
         result
     }
 
@@ -293,58 +293,5 @@ fn check_session<O: Operation>(session: PartitionId, partition: Option<Partition
             Err(invalid(format!("the session is for {session}, not {other}; open a session for {other}")))
         }
         (OperationKind::Read | OperationKind::SessionWrite, _) => Ok(()),
-    }
-}
-
-/// A number of calls for each name.
-type Counts = Arc<Mutex<BTreeMap<&'static str, u64>>>;
-
-/// Counts the calls by operation, and those that failed also by error code.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct CallCounts {
-    operations: Counts,
-    errors: Counts,
-}
-
-impl CallCounts {
-    fn record(&self, operation: &'static str, code: Option<&'static str>) {
-        *lock(&self.operations).entry(operation).or_default() += 1;
-        if let Some(code) = code {
-            *lock(&self.errors).entry(code).or_default() += 1;
-        }
-    }
-
-    pub(crate) fn metrics(&self) -> Vec<Metric> {
-        let metric = |name, help, label, counts: &Counts| {
-            let rows = lock(counts).iter().map(|(value, count)| ((*value).into(), *count)).collect();
-            Metric { name, help, value: MetricValue::Counters { label, rows } }
-        };
-        vec![
-            metric(
-                "clusterkit_service_calls",
-                "Operations of the key-value store, the queues and the graph store that this node carried out for clients; a batch counts once.",
-                "operation",
-                &self.operations,
-            ),
-            metric("clusterkit_service_call_errors", "Those of them that failed.", "code", &self.errors),
-        ]
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn calls_are_counted_by_operation_and_errors_by_code() {
-        let counts = CallCounts::default();
-        counts.record("kv.get", None);
-        counts.record("kv.get", Some("unavailable"));
-        let rows = |metric: &Metric| match &metric.value {
-            MetricValue::Counters { rows, .. } => rows.clone(),
-            other => panic!("{other:?}"),
-        };
-        let shown: Vec<_> = counts.metrics().iter().map(rows).collect();
-        assert_eq!(shown, [vec![("kv.get".into(), 2)], vec![("unavailable".into(), 1)]]);
     }
 }

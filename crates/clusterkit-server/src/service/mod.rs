@@ -19,9 +19,7 @@ use clusterkit_services::queue::QueueStore;
 
 pub(crate) use self::admission::ReadSize;
 use self::admission::{ReadTurns, SessionOpenings};
-pub(crate) use self::call::{
-    Call, CallCounts, CallOptions, Caller, Needs, Operation, OperationKind, needs, operations,
-};
+pub(crate) use self::call::{Call, CallOptions, Caller, Needs, Operation, OperationKind, needs, operations};
 pub(crate) use self::error::{CallError, Result, invalid, missing, parse};
 pub(crate) use self::grpc::grpc_service;
 pub(crate) use self::options::{
@@ -29,6 +27,7 @@ pub(crate) use self::options::{
 };
 pub(crate) use self::position::{grpc_position, position_headers};
 use crate::kv::WATCHES_MAX;
+use crate::monitoring::CallMetrics;
 use crate::queue::{LeasePermits, QueueMeasures, WAITS_MAX};
 
 /// The services of this node, which HTTP and gRPC handlers share.
@@ -39,11 +38,12 @@ pub(crate) type GrpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
 
 pub(crate) struct Services {
     pub(crate) ck: ClusterKit,
+    pub(crate) data: Data,
     pub(crate) graph: GraphStore,
     pub(crate) kv: KvStore,
     pub(crate) queue: QueueStore,
     pub(crate) measures: QueueMeasures,
-    pub(crate) calls: CallCounts,
+    pub(crate) calls: CallMetrics,
     /// Permits for watches.
     pub(crate) watches: Arc<FairShares>,
     /// Permits for requests that wait for jobs.
@@ -56,9 +56,10 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    pub(crate) fn new(ck: &ClusterKit, data: &Data, measures: &QueueMeasures, calls: &CallCounts) -> Server {
+    pub(crate) fn new(ck: &ClusterKit, data: &Data, measures: &QueueMeasures, calls: &CallMetrics) -> Server {
         Arc::new(Self {
             ck: ck.clone(),
+            data: data.clone(),
             graph: GraphStore::new(data.clone()),
             kv: KvStore::new(data.clone()),
             queue: QueueStore::new(data.clone()),

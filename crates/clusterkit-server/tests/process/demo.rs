@@ -1,5 +1,6 @@
 //! `clusterkit demo`: no acknowledged write is lost during faults under load.
 
+use std::fs::{self, File};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -71,6 +72,30 @@ fn planned_changes_cause_no_errors_for_simple_clients() {
         assert_eq!((demo.code, report["lost"].as_u64()), (Some(0), Some(0)), "{report}");
         assert!(report["acked"].as_u64().is_some_and(|acked| acked > 25), "{report}");
     }
+}
+
+#[test]
+fn the_shell_checks_the_writes_after_each_fault_and_refuses_impossible_commands() {
+    let home = tempfile::tempdir().expect("a directory");
+    let script = home.path().join("script");
+    fs::write(&script, "kill 2\nkill 2\nstart 2\nslow 3 20ms\npartition 1|2,3\nheal\nkill 9\nstatus\n")
+        .expect("written");
+    let mut command = clusterkit(&["demo", "--rate", "50", "--seconds", "1"]);
+    command.stdin(File::open(script).expect("opened"));
+    let demo = finish_within(PATIENCE, command);
+    assert_eq!(demo.code, Some(0), "{demo:?}");
+    for (part, count) in [
+        ("writes:  ", 5),
+        ("checked: ", 5),
+        ("node-2 is not running; start 2 starts it", 1),
+        ("there is no node \"9\"; use a number from 1 to 3", 1),
+        ("NODE    STATUS", 1),
+    ] {
+        assert_eq!(demo.stdout.matches(part).count(), count, "{part:?} in\n{}", demo.stdout);
+    }
+    let checked =
+        demo.stdout.split("checked: 0 of ").skip(1).map(|rest| rest.split(' ').next()?.parse::<u64>().ok());
+    assert!(checked.flatten().sum::<u64>() > 25, "{}", demo.stdout);
 }
 
 #[test]

@@ -1,6 +1,13 @@
 //! A single node: start, settings, health and stop.
 
-use crate::harness::{NodePlan, eventually, free_addr, plans, run};
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::harness::{
+    DEADLINE, NodePlan, Running, clusterkit, eventually, finish, free_addr, plans, run, signal,
+};
 
 fn get(addr: &str, path: &str) -> Option<(u16, String)> {
     let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
@@ -111,4 +118,46 @@ fn an_unreachable_node_is_reported_with_its_url() {
     run(&["status", "--url", &addr]).assert_refused(3, &expect);
     run(&["node", "list", "--url", &addr]).assert_refused(3, &expect);
     run(&["status", "--url", "ftp://127.0.0.1:1"]).assert_refused(2, "invalid node URL");
+}
+
+#[test]
+fn systemd_learns_of_readiness_health_life_and_the_stop() {
+    let home = tempfile::tempdir().expect("a directory");
+    let path = home.path().join("notify");
+    let systemd = UnixDatagram::bind(&path).expect("a socket");
+    systemd.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+    let plan = NodePlan::new(home.path(), "node-1", &["--replication-factor=1", "--partitions=8"]);
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", r#"WATCHDOG_PID=$$ exec "$@""#, "sh", env!("CARGO_BIN_EXE_clusterkit")])
+        .args(plan.args());
+    command.args(["--config", concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/systemd/clusterkit.yaml")]);
+    command.env_clear().env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "3000000");
+    let mut node = Running::start(command, home.path(), "node-1");
+    let receive = |mut missing: Vec<&str>| {
+        eventually(&missing.join(", "), || {
+            let mut message = [0; 1_024];
+            let length = systemd.recv(&mut message).expect("a message");
+            missing.retain(|wanted| wanted.as_bytes() != message[..length].trim_ascii());
+            missing.is_empty().then_some(())
+        });
+    };
+    receive(vec!["READY=1", "STATUS=healthy: 1 node, 8 partitions, all led and in sync"]);
+    assert_eq!(plan.ask(&["ready"]).code, Some(0));
+    receive(vec!["WATCHDOG=1"]);
+    signal(node.pid(), Signal::TERM);
+    receive(vec!["STOPPING=1"]);
+    assert!(node.wait().success());
+}
+
+#[test]
+fn waiting_for_health_continues_while_the_node_cannot_check_the_token() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = plans(&home, 3, &[]).remove(0);
+    let _node = plan.start();
+    eventually("/livez", || get(&plan.http, "/livez"));
+    let mut command = clusterkit(&["status", "--wait", "healthy", "--timeout", "1s", "--url", &plan.http]);
+    command.env("CK_TOKEN", "not-known-yet");
+    finish(command).assert_refused(2, "not healthy after 1s: this node doesn't know the token");
+    assert_eq!(plan.ask(&["ready"]).code, Some(1));
 }

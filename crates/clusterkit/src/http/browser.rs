@@ -4,37 +4,90 @@
 //!   `host`, so the node answers only to names that it knows.
 //! - **Cross-site request forgery**: any page can send a `POST` to any address. Browsers name the page in `origin`.
 //!   They also send `sec-fetch-site`, but only to HTTPS and loopback addresses.
+//!
+//! The admin page of another member may use this node (CORS), so that the page survives the failure of its own node.
 
 use std::net::IpAddr;
 
 use axum::extract::Request;
-use axum::http::header::{HOST, ORIGIN};
+use axum::http::header::{self, HOST, ORIGIN};
 use axum::http::uri::Authority;
-use axum::http::{HeaderName, Method};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use clusterkit_core::topology::NodeStatus;
 
 use super::{Problem, code};
 use crate::builder::Settings;
+use crate::handle::ClusterKit;
 use crate::net::host_of;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Refuses a request that a foreign web page may have sent.
 pub(crate) fn check(settings: &Settings, request: &Request) -> Result<(), Problem> {
-    let authority = authority(request);
-    // Browsers always send a host.
-    if let Some(host) = authority.map(host_of).filter(|host| !is_own(settings, host)) {
-        let detail = format!(
-            "this node does not answer to the name {host:?}; use its advertised address or its IP address, or add the \
-             name to its setting `allowed_hosts`"
-        );
-        return Err(Problem::new(code::UNKNOWN_HOST, detail));
-    }
+    check_host(settings, request)?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    if !is_read && is_foreign(request, authority) {
+    if !is_read && is_foreign(request, authority(request)) {
         let detail = "a page of another web site sent this request; use the CLI or the cluster's own page";
         return Err(Problem::new(code::CROSS_SITE, detail));
     }
     Ok(())
+}
+
+/// Refuses a request for a host name that this node doesn't know. Browsers always send a host.
+pub(super) fn check_host(settings: &Settings, request: &Request) -> Result<(), Problem> {
+    let Some(host) = authority(request).map(host_of).filter(|host| !is_own(settings, host)) else {
+        return Ok(());
+    };
+    let detail = format!(
+        "this node does not answer to the name {host:?}; use its advertised address or its IP address, or add the \
+         name to its setting `allowed_hosts`"
+    );
+    Err(Problem::new(code::UNKNOWN_HOST, detail))
+}
+
+/// Returns the origin of a request if a page at the public address of a member has sent it.
+pub(super) fn member_origin(ck: &ClusterKit, request: &Request) -> Option<HeaderValue> {
+    let origin = request.headers().get(ORIGIN)?;
+    let (text, needs_tls, topology) = (origin.to_str().ok()?, ck.shared().tls.is_some(), ck.topology());
+    let mut members = topology.nodes.values().filter(|node| node.status() != NodeStatus::Left);
+    members.any(|node| is_page_of(text, &node.public_addr, needs_tls)).then(|| origin.clone())
+}
+
+/// Returns true if a page with this origin came from `public_addr`. Without TLS, anyone on the network can forge a page of
+/// another machine.
+fn is_page_of(origin: &str, public_addr: &str, needs_tls: bool) -> bool {
+    let canonical = |addr: &str| match addr.strip_prefix("localhost:") {
+        Some(port) => format!("127.0.0.1:{port}"),
+        None => addr.to_ascii_lowercase(),
+    };
+    let Some((scheme, page)) = origin.split_once("://") else { return false };
+    let page = canonical(page);
+    let is_loopback = host_of(&page).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    let default_port = match scheme {
+        "https" => 443,
+        "http" if is_loopback || !needs_tls => 80,
+        _ => return false,
+    };
+    let has_port = page.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    canonical(public_addr) == if has_port { page } else { format!("{page}:{default_port}") }
+}
+
+/// Returns the response to a browser that asks whether the page of a member may send a request.
+pub(super) fn preflight() -> Response {
+    let headers = [
+        (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, PUT, DELETE"),
+        (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, content-type, if-match, if-none-match"),
+        (header::ACCESS_CONTROL_MAX_AGE, "60"),
+    ];
+    (StatusCode::NO_CONTENT, headers).into_response()
+}
+
+/// Lets the page at `origin` read a response.
+pub(super) fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("etag, ck-expires-at"));
+    headers.append(header::VARY, HeaderValue::from_static("origin"));
 }
 
 /// Returns the host and port to which the client sent the request. HTTP/2 has them in the URI.
@@ -136,6 +189,23 @@ mod tests {
             assert_eq!(outcome("GET", "/", &[("host", host)]), "unknown_host", "{host}");
         }
         assert_eq!(outcome("GET", "http://evil.example/", &[("host", "localhost")]), "unknown_host");
+    }
+
+    #[test]
+    fn only_pages_that_cannot_be_forged_count_as_pages_of_a_member() {
+        let check = |origin, public_addr, secure: bool, insecure: bool| {
+            let found = [true, false].map(|needs_tls| is_page_of(origin, public_addr, needs_tls));
+            assert_eq!(found, [secure, insecure], "{origin} {public_addr}");
+        };
+        check("https://10.0.0.1:8080", "10.0.0.1:8080", true, true);
+        check("https://kv.example", "KV.example:443", true, true);
+        check("http://localhost:8080", "127.0.0.1:8080", true, true);
+        check("http://[::1]:8080", "[::1]:8080", true, true);
+        check("http://10.0.0.1:8080", "10.0.0.1:8080", false, true);
+        check("http://kv.example", "kv.example:443", false, false);
+        check("http://127.0.0.1:3000", "127.0.0.1:8080", false, false);
+        check("https://10.0.0.1:8080.evil.example", "10.0.0.1:8080", false, false);
+        check("null", "127.0.0.1:8080", false, false);
     }
 
     #[test]

@@ -7,12 +7,12 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 
 use super::limits::REQUEST_ID_BYTES_MAX;
 use super::metrics::HttpLabels;
 use super::problem::{Problem, render};
-use super::{Api, browser, code};
+use super::{Api, PAGE_PATH, browser, code, compat};
 use crate::handle::ClusterKit;
 use crate::node::StartWait;
 
@@ -35,11 +35,18 @@ pub(super) async fn edge(State(api): State<Api>, request: Request, next: Next) -
     let (uri, method) = (request.uri().clone(), method_label(request.method()));
     let route = request.extensions().get::<MatchedPath>().map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let request_id = request_id(request.headers(), &api.ck);
-    let response = match browser::check(&api.ck.shared().settings, &request) {
+    let member_origin = api.has_page.then(|| browser::member_origin(&api.ck, &request)).flatten();
+    let check = if member_origin.is_some() { browser::check_host } else { browser::check };
+    let response = match check(&api.ck.shared().settings, &request) {
         Err(problem) => problem.into_response(),
+        Ok(()) if member_origin.is_some() && request.method() == Method::OPTIONS => browser::preflight(),
+        Ok(()) if api.has_page && compat::asks_for_page(&request) => Redirect::to(PAGE_PATH).into_response(),
         Ok(()) => next.run(request).await,
     };
-    let response = finish(response, &api.ck, &uri, &request_id);
+    let mut response = finish(response, &api.ck, &uri, &request_id);
+    if let Some(origin) = member_origin {
+        browser::allow_origin(response.headers_mut(), origin);
+    }
     let labels = HttpLabels { route, method, code: response.status().as_u16() };
     api.metrics.observe_request(labels, api.ck.shared().now().since(start));
     response

@@ -361,6 +361,7 @@ fn tag(path: &str) -> &'static str {
         path if path.starts_with("/v1/") => "native",
         "/livez" | "/readyz" | "/healthz" | "/health" | "/health/detailed" | "/ready" => "health",
         path if path.starts_with("/metrics") => "metrics",
+        "/" | "/ui" | "/ui/" => "page",
         _ => "compatible",
     }
 }

@@ -240,7 +240,7 @@ struct HealthResponse {
 }
 
 async fn health(State(api): State<Api>) -> Json<HealthResponse> {
-    let health = Health::from(&api.ck.health());
+    let health = Health::new(&api.ck.health(), &api.ck.topology());
     Json(HealthResponse {
         success: true,
         message: health.state.clone(),
@@ -282,7 +282,7 @@ async fn detailed(State(api): State<Api>) -> Json<HealthDetailed> {
         partition_count: topology.partitions.len(),
         raft_state: control_plane.state,
         uptime: api.uptime(),
-        health: Health::from(&health),
+        health: Health::new(&health, &topology),
     })
 }
 

@@ -86,6 +86,10 @@ use self::limits::{DRAIN_PLANS_MAX, EVENT_STREAMS_MAX};
 use self::metrics::Metrics;
 use crate::handle::ClusterKit;
 
+/// Path of a program's admin page. If the program has an endpoint there, `/cluster` redirects browsers to the page, and the
+/// page may continue at other nodes when its own node fails.
+pub const PAGE_PATH: &str = "/ui";
+
 /// Returns the HTTP routes of `ck`, ready to be served, nested or merged.
 ///
 /// The router keeps the node running, as a handle does: drop the router or [`stop`](ClusterKit::stop) the
@@ -131,6 +135,7 @@ fn routes(ck: &ClusterKit, endpoints: Vec<Endpoint<Api>>, openapi: Bytes) -> Rou
         start: ck.shared().now(),
         event_streams: FairShares::new("event streams", EVENT_STREAMS_MAX),
         drain_plans: Arc::new(Semaphore::new(DRAIN_PLANS_MAX)),
+        has_page: endpoints.iter().any(|endpoint| endpoint.path == PAGE_PATH),
         openapi,
         ck: ck.clone(),
     });
@@ -174,6 +179,8 @@ struct ApiState {
     start: Instant,
     event_streams: Arc<FairShares>,
     drain_plans: Arc<Semaphore>,
+    /// True if the program has an endpoint at [`PAGE_PATH`].
+    has_page: bool,
     openapi: Bytes,
 }
 

@@ -77,7 +77,7 @@ async fn status(State(api): State<Api>) -> Json<cluster::Status> {
         cluster: topology.cluster.as_deref().map(Cluster::from),
         version: topology.version.0,
         route_version: topology.route_version.0,
-        health: Health::from(&status.health),
+        health: Health::new(&status.health, topology),
         control_plane: ControlPlane {
             state: control_plane.state.to_owned(),
             term: control_plane.term,

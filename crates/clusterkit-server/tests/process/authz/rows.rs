@@ -62,7 +62,7 @@ pub(super) const SQS_ACTIONS: &[(Needs, &str)] = &[
 /// Each line has a method, a path with its query, and maybe a body. Requests to change the cluster have none, so that they
 /// are refused after the authorization.
 pub(super) const ROUTES: &[(Needs, &str)] = &[
-    (Needs::Nothing, "GET /livez\nGET /healthz\nGET /readyz\nGET /ready\nGET /v1/discovery"),
+    (Needs::Nothing, "GET /livez\nGET /healthz\nGET /readyz\nGET /ready\nGET /v1/discovery\nGET /\nGET /ui\nGET /ui/"),
     (Needs::Credential, "GET /v1/topology\nGET /v1/route?key=k\nGET /v1/ca"),
     (Needs::AnyWrite, "POST /v1/kv/sessions?key=k"),
     (
@@ -73,7 +73,7 @@ pub(super) const ROUTES: &[(Needs, &str)] = &[
          GET /partitions/key\nGET /partitions/stats\nGET /v1/cluster/info\nGET /v1/cluster/members
          GET /v1/cluster/sharding\nGET /v1/cluster/stats\nGET /v1/data_loss\nGET /v1/events\nGET /v1/metrics
          GET /v1/nodes\nGET /v1/nodes/{node}\nGET /v1/nodes/{node}/stop-check\nGET /v1/openapi.json\nGET /v1/partitions
-         GET /v1/partitions/{partition}\nGET /v1/status",
+         GET /v1/partitions/{partition}\nGET /v1/partitions/{partition}/replicas\nGET /v1/status\nGET /v1/activity",
     ),
     (
         cluster(Admin),
@@ -263,17 +263,20 @@ pub(super) fn methods() -> Vec<(Needs, String, Vec<u8>)> {
     methods
 }
 
-/// Commands that send no request.
+/// Commands that send no request here. `top` needs a terminal.
 pub(super) const LOCAL_COMMANDS: &[&str] = &[
+    "completions",
     "context add",
     "context list",
     "context remove",
     "context use",
     "demo",
     "dev",
+    "man",
     "recover",
     "serve",
     "sidecar",
+    "top",
     "version",
 ];
 /// Commands that run for long if they are allowed. They are run only with credentials that lack the permission.
@@ -281,6 +284,7 @@ pub(super) const LONG_COMMANDS: &[&str] = &["bench", "kv watch", "queue worker"]
 
 /// Command lines, separated by commas, and the least that they need.
 pub(super) const COMMANDS: &[(Needs, &str)] = &[
+    (Needs::Nothing, "ready"),
     (Needs::Credential, "ca show, partition list, partition who k"),
     (
         cluster(Read),

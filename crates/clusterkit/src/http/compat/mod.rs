@@ -4,6 +4,9 @@ mod etcd;
 mod raft;
 mod rivetq;
 
+use axum::extract::Request;
+use axum::http::{Method, header};
+
 use super::metrics::{COUNTER, EventCounts, GAUGE, MetricsText, UNTYPED};
 use super::{Api, Endpoint};
 use crate::handle::ClusterKit;
@@ -24,6 +27,14 @@ const METRIC_ALIASES: [(&str, &str); 9] = [
 
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     [rivetq::endpoints(), raft::endpoints(), etcd::endpoints()].into_iter().flatten().collect()
+}
+
+/// Returns true if a browser asks for `/cluster`, where RivetQ has its admin page.
+pub(super) fn asks_for_page(request: &Request) -> bool {
+    let accepted = || request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    request.uri().path() == "/cluster"
+        && request.method() == Method::GET
+        && accepted().is_some_and(|accepted| accepted.starts_with("text/html,application/xhtml+xml"))
 }
 
 /// Writes the metrics that other products have under other names, or that only they have.

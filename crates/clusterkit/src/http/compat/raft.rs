@@ -159,7 +159,7 @@ fn hash_format(cluster: &Cluster) -> HashFormat {
 
 async fn cluster(State(api): State<Api>, headers: HeaderMap) -> Response {
     let topology = api.ck.topology();
-    cached(&headers, &topology, || {
+    let mut response = cached(&headers, &topology, || {
         let cluster = topology.cluster.as_deref();
         let name = cluster.map(|cluster| cluster.name.clone()).unwrap_or_default();
         let partitions = topology.partitions.iter();
@@ -177,7 +177,10 @@ async fn cluster(State(api): State<Api>, headers: HeaderMap) -> Response {
             config,
         };
         ClusterResponse { cluster: entry, hash_config: cluster.map(hash_format) }
-    })
+    });
+    // Browsers get the admin page at the same path.
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
+    response
 }
 
 fn cached<T: Serialize>(headers: &HeaderMap, topology: &Topology, answer: impl FnOnce() -> T) -> Response {

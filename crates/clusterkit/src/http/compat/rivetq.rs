@@ -181,7 +181,7 @@ async fn stats(State(api): State<Api>) -> Json<ClusterStats> {
         partition_count: topology.partitions.len(),
         replication_factor: topology.cluster.as_ref().map_or(0, |cluster| cluster.config.replication_factor),
         has_quorum: api.ck.shared().has_controller(),
-        health: Health::from(&api.ck.health()),
+        health: Health::new(&api.ck.health(), &topology),
     })
 }
 

@@ -201,7 +201,8 @@ async fn partitions_are_paged_and_found_by_number_and_by_name() {
 async fn status_contains_health_and_partitions() {
     let node = single().await;
     let status = get_json(node.addr, "/v1/status").await;
-    assert_eq!(status["health"], json!({"state": "healthy", "sentence": "healthy", "reasons": []}));
+    let sentence = "healthy: 1 node, 8 partitions, all led and in sync";
+    assert_eq!(status["health"], json!({"state": "healthy", "sentence": sentence, "reasons": []}));
     assert_eq!(status["control_plane"]["controller"], "node-1");
     assert_eq!(status["control_plane"]["state"], "leader");
     assert_eq!(status["partitions"]["total"], 8);

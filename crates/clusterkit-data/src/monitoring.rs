@@ -1,0 +1,141 @@
+//! Questions to other nodes for dashboards: how far their replicas are, and reports of their programs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clusterkit::messages::Lane;
+use clusterkit_core::id::{NodeId, PartitionId};
+use clusterkit_core::replica::ReplicaStatus;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use crate::data::Data;
+use crate::engine::Input;
+use crate::shared::Shared;
+use crate::wire::{self, Request, Response};
+
+/// Returns the report of a node's program for a request.
+pub(crate) type Reporter = Box<dyn Fn(&[u8]) -> Bytes + Send + Sync>;
+
+/// How far a replica is in the log of its partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplicaOffsets {
+    /// Offset up to which the log is on the replica's disk.
+    pub durable: u64,
+    /// Offset up to which records are applied to the replica's state.
+    pub applied: u64,
+}
+
+/// A question that every node answers from memory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MonitoringRequest {
+    Offsets(PartitionId),
+    Report(Bytes),
+}
+
+/// Response to a [`MonitoringRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MonitoringResponse {
+    Offsets(ReplicaOffsets),
+    Report(Bytes),
+}
+
+impl Data {
+    /// Asks the replicas of a partition for their offsets. Leaves out replicas whose node is dead or doesn't respond within
+    /// `timeout`. The replicas respond at slightly different times.
+    pub async fn replica_offsets(
+        &self,
+        partition: PartitionId,
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, ReplicaOffsets> {
+        let Some(topology) = self.node().map(clusterkit::ClusterKit::topology) else {
+            return BTreeMap::new();
+        };
+        let replicas = topology.partition(partition).into_iter().flat_map(|record| &record.replicas);
+        let nodes = replicas.map(|replica| &replica.node).filter(|node| topology.is_live(node)).collect();
+        let responses = self.ask_all(nodes, MonitoringRequest::Offsets(partition), timeout).await;
+        let offsets = responses.into_iter().filter_map(|(node, response)| match response {
+            MonitoringResponse::Offsets(offsets) => Some((node, offsets)),
+            MonitoringResponse::Report(_) => None,
+        });
+        offsets.collect()
+    }
+
+    /// Sets the function that answers [`reports`](Self::reports) on this node. The function must not block. Only the first
+    /// call has an effect.
+    pub fn set_reporter(&self, report: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
+        drop(self.shared().reporter.set(Box::new(report)));
+    }
+
+    /// Passes `request` to the [reporter](Self::set_reporter) of each live node, and returns the reports, for example
+    /// statistics for a dashboard. Leaves out nodes that have no reporter or don't respond within `timeout`.
+    pub async fn reports(&self, request: Bytes, timeout: Duration) -> BTreeMap<NodeId, Bytes> {
+        let Some(topology) = self.node().map(clusterkit::ClusterKit::topology) else {
+            return BTreeMap::new();
+        };
+        let nodes = topology.nodes.keys().filter(|node| topology.is_live(node)).collect();
+        let responses = self.ask_all(nodes, MonitoringRequest::Report(request), timeout).await;
+        let reports = responses.into_iter().filter_map(|(node, response)| match response {
+            MonitoringResponse::Report(report) => Some((node, report)),
+            MonitoringResponse::Offsets(_) => None,
+        });
+        reports.collect()
+    }
+
+    async fn ask_all(
+        &self,
+        nodes: Vec<&NodeId>,
+        request: MonitoringRequest,
+        timeout: Duration,
+    ) -> Vec<(NodeId, MonitoringResponse)> {
+        let asked = nodes.into_iter().map(|node| self.ask(node, request.clone(), timeout));
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    async fn ask(
+        &self,
+        to: &NodeId,
+        request: MonitoringRequest,
+        timeout: Duration,
+    ) -> Option<(NodeId, MonitoringResponse)> {
+        let node = self.node()?;
+        let response = if to == node.node_id() {
+            tokio::select! {
+                response = respond(self.shared(), request) => response,
+                () = self.sleep(timeout) => None,
+            }
+        } else {
+            let body = wire::encode(&Request::Monitoring(request));
+            match wire::decode(&node.request(to, Lane::Data, body, timeout).await.ok()?)? {
+                Response::Monitoring(response) => response,
+                _ => None,
+            }
+        };
+        Some((to.clone(), response?))
+    }
+}
+
+/// Answers a request of this node or another node. Returns `None` if this node has no such replica, or no reporter.
+pub(crate) async fn respond(shared: &Shared, request: MonitoringRequest) -> Option<MonitoringResponse> {
+    match request {
+        MonitoringRequest::Offsets(partition) => {
+            let status = replica_status(shared, partition).await?;
+            Some(MonitoringResponse::Offsets(ReplicaOffsets {
+                durable: status.durable,
+                applied: status.applied,
+            }))
+        }
+        MonitoringRequest::Report(request) => {
+            shared.reporter.get().map(|report| MonitoringResponse::Report(report(&request)))
+        }
+    }
+}
+
+pub(crate) async fn replica_status(shared: &Shared, partition: PartitionId) -> Option<ReplicaStatus> {
+    let (reply, status) = oneshot::channel();
+    shared.send_input(partition, Input::Status { partition, reply }).await;
+    status.await.ok().flatten()
+}

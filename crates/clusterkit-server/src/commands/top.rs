@@ -1,0 +1,257 @@
+//! `clusterkit top`: a dashboard in the terminal, with the same data as the overview of the admin page.
+
+use std::io::{self, IsTerminal as _};
+use std::time::{Duration, Instant};
+
+use axum::http::Request;
+use clusterkit_api::cluster::{Event, Status};
+use clusterkit_client::{Admin, Error};
+use ratatui::Frame;
+use ratatui::crossterm::event::{self, KeyCode, KeyModifiers};
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Color, Style};
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{EMPTY, context, events, status};
+use crate::cli::Endpoint;
+use crate::failure::{Failure, Result};
+use crate::monitoring::{Activity, ActivitySecond};
+use crate::terminal;
+
+/// Time between two updates.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which another node is asked.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two checks whether the dashboard has ended, while no key is pressed.
+const KEY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The responses of one node.
+#[derive(Debug)]
+struct Snapshot {
+    status: Status,
+    activity: Activity,
+    events: Vec<Event>,
+    at: Instant,
+}
+
+pub(crate) async fn run(endpoint: &Endpoint) -> Result {
+    let (url, options) = context::resolve(endpoint)?;
+    show(Admin::with_options(&url, &options)?).await
+}
+
+/// Shows the dashboard until the user quits. If the node of `admin` fails, another node continues.
+pub(crate) async fn show(admin: Admin) -> Result {
+    if !terminal::is_terminal() || !io::stdin().is_terminal() {
+        return Err(Failure::NoTerminal);
+    }
+    let snapshot = fetch(&admin).await?;
+    let ended = CancellationToken::new();
+    let _guard = (ended.clone().drop_guard(), RestoreTerminal);
+    let screen = ratatui::try_init()?;
+    tokio::select! {
+        _ = tokio::task::spawn_blocking(move || wait_for_quit(&ended)) => Ok(()),
+        failure = refresh(screen, admin, snapshot) => Err(failure.into()),
+    }
+}
+
+/// Leaves the raw mode and the alternate screen when it is dropped.
+struct RestoreTerminal;
+
+impl Drop for RestoreTerminal {
+    fn drop(&mut self) {
+        ratatui::restore();
+    }
+}
+
+fn wait_for_quit(ended: &CancellationToken) -> io::Result<()> {
+    while !ended.is_cancelled() {
+        if event::poll(KEY_INTERVAL)?
+            && let Some(key) = event::read()?.as_key_press_event()
+            && matches!(
+                (key.code, key.modifiers),
+                (KeyCode::Char('q') | KeyCode::Esc, _) | (KeyCode::Char('c'), KeyModifiers::CONTROL)
+            )
+        {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Updates the screen. Returns only if the terminal fails.
+async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, mut snapshot: Snapshot) -> io::Error {
+    let (mut admin, mut failures) = (first.clone(), 0);
+    loop {
+        let stale = (failures > 0).then(|| snapshot.at.elapsed());
+        if let Err(error) = screen.draw(|frame| draw(frame, &snapshot, stale)) {
+            return error;
+        }
+        sleep(REFRESH_INTERVAL).await;
+        if let Ok(Ok(newer)) = timeout(NODE_TIMEOUT, fetch(&admin)).await {
+            (snapshot, failures) = (newer, 0);
+            continue;
+        }
+        let others = snapshot.status.nodes.iter().filter(|node| node.id != snapshot.status.node);
+        let addrs: Vec<_> = others.map(|node| node.public_addr.as_str()).chain([first.addr()]).collect();
+        admin = first.at(addrs[failures % addrs.len()]);
+        failures += 1;
+    }
+}
+
+async fn fetch(admin: &Admin) -> Result<Snapshot, Error> {
+    let request = Request::get("/v1/activity?seconds=300").body(EMPTY).expect("a valid path");
+    let (status, activity, events) = tokio::join!(admin.status(), admin.json(request), admin.events());
+    // Sidecars and embedded nodes have no route for their activity.
+    Ok(Snapshot {
+        status: status?,
+        activity: activity.unwrap_or_default(),
+        events: events?,
+        at: Instant::now(),
+    })
+}
+
+/// Draws the dashboard. `stale` is the age of the snapshot if the last update has failed.
+fn draw(frame: &mut Frame<'_>, snapshot: &Snapshot, stale: Option<Duration>) {
+    let Snapshot { status, activity, .. } = snapshot;
+    let node_rows = u16::try_from(status.nodes.len()).unwrap_or(u16::MAX).min(frame.area().height / 3);
+    let [health, summary, charts, nodes, recent] = frame.area().layout(&Layout::vertical([
+        Constraint::Length(2),
+        Constraint::Length(1),
+        Constraint::Length(7),
+        Constraint::Length(node_rows + 3),
+        Constraint::Fill(1),
+    ]));
+    frame.render_widget(Paragraph::new(health_line(status, stale)).wrap(Wrap { trim: true }), health);
+    let (partitions, moves, node) = (status::counts(&status.partitions), status.moves, &status.node);
+    frame.render_widget(
+        format!("partitions {partitions} | moves {moves} | seen by {node} | q quits"),
+        summary,
+    );
+
+    let [left, right] = charts.layout(&Layout::horizontal([Constraint::Fill(1); 2]));
+    let latest = activity.seconds.last().copied().unwrap_or_default();
+    let title = format!("{} reads/s, {} writes/s, {} errors/s", latest.reads, latest.writes, latest.errors);
+    chart(frame, left, title, &activity.seconds, |second| second.reads + second.writes);
+    let title = format!("write p99 {}", milliseconds(latest.write_p99_us));
+    chart(frame, right, title, &activity.seconds, |second| second.write_p99_us.unwrap_or_default());
+
+    frame.render_widget(node_table(status, activity), nodes);
+    let lines =
+        snapshot.events.iter().rev().take(recent.height.into()).map(|event| events::line(event).into());
+    let block = Block::bordered().title("Events, newest first");
+    frame.render_widget(Paragraph::new(lines.collect::<Vec<Line<'_>>>()).block(block), recent);
+}
+
+fn health_line(status: &Status, stale: Option<Duration>) -> Line<'_> {
+    let colour = match status.health.state.as_str() {
+        _ if !terminal::has_colours() => Color::Reset,
+        "healthy" => Color::Green,
+        "degraded" => Color::Yellow,
+        _ => Color::Red,
+    };
+    let warning = stale.map(|age| format!("STALE: no response for {} s. Last known: ", age.as_secs()));
+    let sentence = Span::styled(&status.health.sentence, Style::new().fg(colour).bold());
+    Line::from_iter(warning.map(Span::from).into_iter().chain([sentence]))
+}
+
+fn chart(
+    frame: &mut Frame<'_>,
+    area: Rect,
+    title: String,
+    seconds: &[ActivitySecond],
+    value: fn(&ActivitySecond) -> u64,
+) {
+    let shown = &seconds[seconds.len().saturating_sub(area.width.saturating_sub(2).into())..];
+    let block = Block::bordered().title(title).title_bottom(format!("last {} s", shown.len()));
+    frame.render_widget(Sparkline::default().block(block).data(shown.iter().map(value)), area);
+}
+
+fn node_table(status: &Status, activity: &Activity) -> Table<'static> {
+    let rows = status.nodes.iter().map(|node| {
+        let latest = activity.nodes.iter().find(|active| active.node == node.id).map(|active| active.latest);
+        Row::new([
+            node.id.clone(),
+            status::node_status(status, node),
+            if node.is_controller { "controller".to_owned() } else { node.raft.clone() },
+            node.leaders.to_string(),
+            node.replicas.to_string(),
+            latest.map_or("-".to_owned(), |latest| (latest.reads + latest.writes).to_string()),
+            milliseconds(latest.and_then(|latest| latest.write_p99_us)),
+        ])
+    });
+    let head = Row::new(["NODE", "STATUS", "CONTROL", "LEADS", "HOLDS", "REQUESTS/S", "WRITE P99"]);
+    let widths = [4, 3, 3, 2, 2, 3, 3].map(Constraint::Fill);
+    Table::new(rows, widths).header(head.style(Style::new().bold())).block(Block::bordered().title("Nodes"))
+}
+
+fn milliseconds(micros: Option<u64>) -> String {
+    micros.map_or("-".to_owned(), |micros| format!("{:.1} ms", micros as f64 / 1_000.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use clusterkit_api::cluster::{Health, NodeStatus};
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+
+    use super::*;
+    use crate::monitoring::NodeActivity;
+
+    fn screen(width: u16, height: u16, stale: Option<Duration>) -> String {
+        let node = |id: &str, status: &str| NodeStatus {
+            id: id.into(),
+            status: status.into(),
+            ..NodeStatus::default()
+        };
+        let health = Health {
+            state: "degraded".into(),
+            sentence: "degraded: node-2 is dead".into(),
+            reasons: Vec::new(),
+        };
+        let latest =
+            ActivitySecond { reads: 7, writes: 500, write_p99_us: Some(2_560), ..ActivitySecond::default() };
+        let snapshot = Snapshot {
+            status: Status {
+                health,
+                nodes: vec![node("node-1", "alive"), node("node-2", "dead")],
+                ..Status::default()
+            },
+            activity: Activity {
+                seconds: vec![latest],
+                nodes: vec![NodeActivity { node: "node-1".into(), latest }],
+            },
+            events: vec![Event {
+                kind: "node_failed".into(),
+                node: Some("node-2".into()),
+                ..Event::default()
+            }],
+            at: Instant::now(),
+        };
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("a terminal");
+        terminal.draw(|frame| draw(frame, &snapshot, stale)).expect("drawn");
+        terminal.backend().to_string()
+    }
+
+    #[test]
+    fn the_dashboard_shows_health_rates_nodes_and_events() {
+        let text = screen(80, 24, None);
+        for part in [
+            "degraded: node-2 is dead",
+            "7 reads/s, 500 writes/s",
+            "write p99 2.6 ms",
+            " 507 ",
+            "node_failed",
+        ] {
+            assert!(text.contains(part), "{part:?} in\n{text}");
+        }
+        assert!(!text.contains("STALE"), "{text}");
+    }
+
+    #[test]
+    fn old_data_is_marked_even_on_a_tiny_terminal() {
+        assert!(screen(30, 8, Some(Duration::from_secs(4))).contains("STALE: no response for 4 s"));
+    }
+}

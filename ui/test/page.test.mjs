@@ -1,0 +1,239 @@
+// The admin page in Chromium, against real nodes. The tests of a cluster run in order, and end with its failure.
+
+import assert from "node:assert/strict";
+import { after, before, describe, test } from "node:test";
+import { audit, openPage, pressByKeyboard, shell, startBrowser, startCluster, tabTo } from "./harness.mjs";
+
+let browser;
+before(async () => (browser = await startBrowser()));
+after(() => browser.close());
+
+describe("three nodes", () => {
+  let cluster, page;
+  const button = (name) => page.getByRole("button", { name, exact: true });
+  const link = (name) => page.getByRole("link", { name, exact: true });
+  const shows = (text) => page.getByText(text).first().waitFor();
+  const visit = (route) => page.evaluate((route) => void (location.hash = route), `#/${route}`);
+
+  before(async () => {
+    cluster = await startCluster(3);
+    await cluster.run("graph sample");
+    await cluster.run(`kv put user:1 Ada && clusterkit kv put base64:/wA= binary && clusterkit kv put .. '<img src=x onerror=alert(1)>'`);
+    await cluster.run(`queue set emails --max-retries 0 && clusterkit queue enqueue emails '{"id":12345678901234567890}'`);
+    const [job] = JSON.parse(await cluster.run("queue lease emails --json")).jobs;
+    await cluster.run(`queue nack ${job.id} ${job.lease_id} --reason 'no such address' && clusterkit queue enqueue emails hello`);
+    page = await openPage(browser, `${cluster.nodes[0].url}/ui`);
+    await page.locator("#health").waitFor();
+  });
+  after(() => cluster.stop());
+
+  async function assertSameHealth(node) {
+    const sentence = await page.locator("#health").textContent();
+    assert.equal((await (await fetch(`${node.url}/v1/status`)).json()).health.sentence, sentence);
+    assert.equal((await cluster.run("status", node)).split("\n")[0], sentence);
+  }
+
+  test("the page, the command line and the API state the same health", async () => {
+    await shows("healthy: 3 nodes, 64 partitions, all led and in sync");
+    await assertSameHealth(cluster.nodes[0]);
+  });
+
+  test("browsers get the page at / and /cluster, and programs get JSON at /cluster", async () => {
+    for (const path of ["/", "/cluster"]) {
+      const other = await openPage(browser, cluster.nodes[1].url + path);
+      await other.getByText("seen by node-2").waitFor();
+      await other.close();
+    }
+    assert.equal((await (await fetch(`${cluster.nodes[1].url}/cluster`)).json()).cluster.name, "demo");
+  });
+
+  test("only the pages of members may use a node from another origin", async () => {
+    const allowed = async (origin) => {
+      const response = await fetch(`${cluster.nodes[1].url}/v1/kv/origin?ns=other`, { method: "PUT", headers: { origin } });
+      return [response.status, response.headers.get("access-control-allow-origin")];
+    };
+    assert.deepEqual(await allowed(cluster.nodes[0].url), [200, cluster.nodes[0].url]);
+    assert.deepEqual(await allowed("http://127.0.0.1:1"), [403, null]);
+  });
+
+  test("keys are added, changed and deleted by keyboard", async () => {
+    await pressByKeyboard(page, link("Keys"));
+    await shows("base64:/wA=");
+    await tabTo(page, page.getByLabel("Key", { exact: true }));
+    await page.keyboard.type("-a b");
+    await page.keyboard.press("Tab");
+    await page.keyboard.type("it's\n");
+    await shows("-a b is set.");
+    assert.equal((await cluster.run("kv get -- '-a b'")).trim(), "it's");
+
+    await pressByKeyboard(page, button("Open .."));
+    const value = page.getByRole("dialog").getByRole("textbox");
+    assert.equal(await value.inputValue(), "<img src=x onerror=alert(1)>");
+    await audit(page, "key");
+    await tabTo(page, value);
+    await page.keyboard.press("Control+A");
+    await page.keyboard.type("changed");
+    await pressByKeyboard(page, button("Save"));
+    await shows(".. is set.");
+    await page.keyboard.press("Escape");
+    assert.equal((await cluster.run("kv get ..")).trim(), "changed");
+
+    await pressByKeyboard(page, button("Delete base64:/wA="));
+    await pressByKeyboard(page, button("Delete the key"));
+    await button("Delete base64:/wA=").waitFor({ state: "detached" });
+    assert.doesNotMatch(await cluster.run("kv scan"), /base64/);
+  });
+
+  test("the command that an action shows has the same effect", async () => {
+    await page.getByLabel("Key", { exact: true }).fill("-$HOME");
+    await page.getByLabel("Value").fill(`it's "quoted"`);
+    await shell(await page.locator("code", { hasText: "quoted" }).textContent());
+    assert.equal((await cluster.run("kv get -- '-$HOME'")).trim(), `it's "quoted"`);
+  });
+
+  test("jobs are shown, published and retried by keyboard", async () => {
+    await pressByKeyboard(page, link("Queues"));
+    await pressByKeyboard(page, link("emails"));
+    await shows("no such address");
+    await shows('{"id":12345678901234567890}');
+    await audit(page, "queue");
+    await tabTo(page, page.getByLabel("Payload"));
+    await page.keyboard.type('{"to":"ann"}\n');
+    await shows("is added to emails.");
+    await pressByKeyboard(page, button("Retry the dead jobs of emails"));
+    await pressByKeyboard(page, button("Retry all"));
+    await shows("1 job will be tried again.");
+    await page.keyboard.press("Escape");
+    const { ready, dlq } = JSON.parse(await cluster.run("queue stats emails --json"));
+    assert.deepEqual({ ready, dlq }, { ready: 3, dlq: 0 });
+  });
+
+  test("a partition is found by its key, shows its lag, and is moved by keyboard", async () => {
+    const { partition, leader } = JSON.parse(await cluster.run("partition who user:1 --json"));
+    await pressByKeyboard(page, link("Partitions"));
+    await tabTo(page, page.getByLabel("Key", { exact: true }));
+    await page.keyboard.type("user:1\n");
+    await shows(`user:1 is in partition-${partition}, led by ${leader.id}`);
+    await pressByKeyboard(page, link(`partition-${partition}`));
+    const lags = page.getByRole("table", { name: "Replicas" }).locator("td:last-child", { hasText: /^0$/ });
+    await lags.nth(2).waitFor();
+    await pressByKeyboard(page, button("Move"));
+    await page.getByRole("cell", { name: "handover" }).first().waitFor();
+    await audit(page, "partition");
+  });
+
+  test("the stop check and the plan of a drain open by keyboard", async () => {
+    await pressByKeyboard(page, link("Nodes"));
+    await pressByKeyboard(page, button("Stop check of node-3"));
+    await shows("yes: node-3 can be stopped now");
+    await page.keyboard.press("Escape");
+    await pressByKeyboard(page, button("Drain node-3"));
+    await shows("64 partitions would have one replica less");
+    await audit(page, "drain");
+    await page.keyboard.press("Escape");
+  });
+
+  test("every page passes axe in both colour schemes, and fits a narrow window", async () => {
+    const views = {
+      overview: "highest p99",
+      nodes: "Stop check",
+      partitions: "partition-63",
+      moves: "leadership",
+      keys: "user:1",
+      queues: "emails",
+      "graph?start=ann": "Neighbourhood of ann",
+      events: "leader elected",
+      settings: "crc16-slots",
+    };
+    for (const [route, text] of Object.entries(views)) {
+      await visit(route);
+      await shows(text);
+      await audit(page, route.split("?")[0]);
+      await page.setViewportSize({ width: 320, height: 900 });
+      assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), route);
+      await page.setViewportSize({ width: 1280, height: 900 });
+    }
+  });
+
+  test("the health, the map and the events follow the death of a node", async (context) => {
+    await visit("overview");
+    await shows("all led and in sync");
+    const map = page.locator("canvas.map");
+    const drawn = await map.evaluate((canvas) => canvas.toDataURL());
+    const killedAt = performance.now();
+    await cluster.kill(cluster.nodes[2]);
+    await page.locator("#health", { hasText: "node-3 is dead" }).waitFor();
+    await page.locator("#events li", { hasText: "node failed node-3" }).waitFor();
+    await page.waitForFunction(([canvas, drawn]) => canvas.ariaLabel.includes("node-3 leads 0,") && canvas.toDataURL() !== drawn, [await map.elementHandle(), drawn]);
+    const delayMs = Math.round(performance.now() - killedAt);
+    context.diagnostic(`the page showed the death of a node after ${delayMs} ms`);
+    // CI doesn't depend on the speed of the machine; `cargo xtask ui test` sets the limit.
+    assert.ok(delayMs <= Number(process.env.DELAY_MAX_MS ?? Infinity), `${delayMs} ms`);
+
+    await shows("degraded: 64 partitions have fewer than 3 in-sync replicas; node-3 is dead");
+    await assertSameHealth(cluster.nodes[0]);
+    await page.getByRole("img", { name: /, [1-9]\d* failovers?$/ }).waitFor();
+    await audit(page, "degraded");
+    await link("Show the affected partitions").click();
+    await shows("2 of 3");
+  });
+
+  test("the console has no error", () => assert.deepEqual(page.errors, []));
+});
+
+describe("three nodes that need tokens", () => {
+  let cluster, page, founding;
+  const shows = (text) => page.getByText(text).first().waitFor();
+  const signIn = async (token) => {
+    await page.getByLabel("Token").fill(token.trim());
+    await page.keyboard.press("Enter");
+  };
+
+  before(async () => {
+    founding = (await shell("clusterkit token create --founding 2>/dev/null")).trim();
+    cluster = await startCluster(3, founding);
+    // The origin differs from the address that the node advertises.
+    page = await openPage(browser, cluster.nodes[0].url.replace("127.0.0.1", "localhost"));
+  });
+  after(() => cluster.stop());
+
+  test("a reader signs in, can't change anything, and is signed out by a revocation", async () => {
+    await signIn("wrong");
+    await shows("the token is unknown, expired or revoked");
+    await audit(page, "sign-in");
+    await cluster.run("user set ann --role reader");
+    const { info, token } = JSON.parse(await cluster.run("token create --user ann --json"));
+    await signIn(token);
+    await page.getByRole("link", { name: "Keys" }).click();
+    await page.getByLabel("Key", { exact: true }).fill("k");
+    await page.keyboard.press("Enter");
+    await page.getByRole("alert").getByText("kv:default:write").waitFor();
+    await cluster.run(`token revoke ${info.id}`);
+    await shows("This cluster needs a token");
+  });
+
+  test("the page continues at another node when its own node dies", async () => {
+    await signIn(founding);
+    await shows("seen by node-1");
+    await cluster.kill(cluster.nodes[0]);
+    await shows(/seen by node-[23]/);
+    await page.getByLabel("Key", { exact: true }).fill("after");
+    await page.keyboard.press("Enter");
+    await shows("after is set.");
+    await page.getByRole("link", { name: "Nodes" }).click();
+    await page.getByRole("button", { name: "Drain node-1" }).click();
+    await page.getByRole("button", { name: "Start the drain" }).click();
+    await shows(/node-1 (is leaving|has left)/);
+    await page.keyboard.press("Escape");
+  });
+
+  test("the page says that its data is stale when no node responds", async () => {
+    await Promise.all(cluster.nodes.map(cluster.kill));
+    await shows("This data is stale");
+    await audit(page, "stale");
+  });
+
+  test("the console reports only refused and failed requests", () => {
+    assert.deepEqual(page.errors.filter((error) => !/^Failed to load resource: .*(status of 40[13]|net::ERR_)/.test(error)), []);
+  });
+});
