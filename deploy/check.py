@@ -1,0 +1,232 @@
+"""Checks the deployment files without Docker, Kubernetes or a running systemd. `cargo xtask deploy check` runs it.
+
+As root on Linux, it also runs the containers of the Compose file and of the Helm chart: each in a network namespace, with
+the files of the image as its root directory, and with the user, variables, arguments and probes that the files give it.
+
+Usage: check.py BINARY [--distribution] [unittest options]. HELM and COMPOSE name these tools, if they are installed.
+"""
+
+import gzip
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import kubernetes_validate
+import yaml
+
+DEPLOY = Path(__file__).resolve().parent
+CHART = DEPLOY / "helm/clusterkit"
+BINARY_BYTES_MAX = 30_000_000
+DEADLINE_SECONDS = 120
+KUBERNETES_VERSION = "1.32"
+HELM, COMPOSE = os.environ.get("HELM"), os.environ.get("COMPOSE")
+BINARY = Path(sys.argv[1]).resolve()
+IS_DISTRIBUTION = "--distribution" in sys.argv
+IS_ISOLATED = "CHECK_IS_ISOLATED" in os.environ
+NOT_ISOLATED = "needs root, `ip`, and a kernel that allows namespaces"
+
+
+def run(*command, **options):
+    """Runs a command that must succeed, and returns its standard output."""
+    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=300, **options)
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def eventually(attempt):
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while True:
+        try:
+            return attempt()
+        except (AssertionError, OSError):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)
+
+
+def render(*values):
+    """Returns the objects of the chart, after checking them against the schema of Kubernetes."""
+    options = [word for value in ("tokenSecret=token", *values) for word in ("--set", value)]
+    run(HELM, "lint", "--strict", CHART, *options)
+    objects = [found for found in yaml.safe_load_all(run(HELM, "template", "kv", CHART, "-n", "shop", *options)) if found]
+    for found in objects:
+        kubernetes_validate.validate(found, KUBERNETES_VERSION, strict=True)
+    return {found["kind"]: found for found in objects}
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+
+class Files(Case):
+    @unittest.skipUnless(IS_DISTRIBUTION, "the binary for distribution was not built")
+    def test_the_binary_is_static_stripped_and_small(self):
+        print(f"{BINARY.stat().st_size:,} bytes", end=" ... ", file=sys.stderr)
+        self.assertLessEqual(BINARY.stat().st_size, BINARY_BYTES_MAX)
+        self.assertNotRegex(run("readelf", "--sections", "--dynamic", "--wide", BINARY), r"NEEDED|\.symtab|\.debug_info")
+
+    @unittest.skipUnless(shutil.which("systemd-analyze"), "systemd is not installed")
+    def test_systemd_accepts_the_unit(self):
+        unit = self.directory / "clusterkit.service"
+        unit.write_text((DEPLOY / "systemd" / unit.name).read_text().replace("/usr/bin/clusterkit", str(BINARY)))
+        # Unknown settings are only warnings.
+        done = subprocess.run(["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True)
+        self.assertEqual((done.returncode, [line for line in done.stderr.splitlines() if unit.name in line]), (0, []))
+
+    @unittest.skipUnless(shutil.which("dpkg-deb"), "dpkg is not installed")
+    def test_the_package_has_working_completions_and_man_pages(self):
+        package = run(DEPLOY / "debian/build.sh", BINARY, self.directory, env={**os.environ, "COMPRESSION_LEVEL": "1"})
+        files = self.directory / "files"
+        run("dpkg-deb", "--extract", package.strip(), files)
+        self.assertIn("clusterkit", run(files / "usr/bin/clusterkit", "version"))
+        self.assertTrue((files / "usr/lib/systemd/system/clusterkit.service").exists())
+        complete = 'source "$0"; COMP_WORDS=(clusterkit node dr); COMP_CWORD=2; _clusterkit clusterkit dr node; echo $COMPREPLY'
+        self.assertEqual(run("bash", "-c", complete, files / "usr/share/bash-completion/completions/clusterkit"), "drain\n")
+        page = gzip.decompress((files / "usr/share/man/man1/clusterkit-node-drain.1.gz").read_bytes())
+        self.assertIn(rb"\-\-dry\-run", page)
+
+    @unittest.skipUnless(HELM, "Helm is not installed")
+    def test_the_chart_is_valid_with_all_options(self):
+        objects = render("tls.publicSecret=tls", "tls.hosts={kv.example}", "storage.className=fast", "previousReplicas=5")
+        self.assertEqual(sorted(objects), ["ConfigMap", "Job", "PodDisruptionBudget", "Service", "StatefulSet"])
+        drains = objects["Job"]["spec"]["template"]["spec"]["initContainers"]
+        self.assertEqual([container["args"][2] for container in drains], ["kv-4", "kv-3"])
+        self.assertNotIn("Job", render("replicas=0", "previousReplicas=3"))
+
+
+@unittest.skipUnless(IS_ISOLATED, NOT_ISOLATED)
+class Containers(Case):
+    """Runs the image as a container engine would."""
+
+    def setUp(self):
+        super().setUp()
+        stage = (DEPLOY / "Dockerfile").read_text().split("FROM scratch\n")[1]
+        self.image = dict(line.split(" ", 1) for line in stage.splitlines())
+        self.hosts, self.containers = {}, {}
+        run(DEPLOY / "image-files.sh", BINARY, self.directory / "image")
+        if not IS_DISTRIBUTION:
+            run("cp", "--parents", "--dereference", *re.findall(r"(/\S+) \(", run("ldd", BINARY)), self.directory / "image")
+        run("ip", "link", "add", "bridge0", "up", "type", "bridge")
+        self.addCleanup(run, "ip", "link", "delete", "bridge0")
+        run("ip", "address", "add", "10.9.0.254/24", "dev", "bridge0")
+
+    def create(self, name, address, variables, files=()):
+        root = self.directory / name
+        run("cp", "--archive", "--link", self.directory / "image", root)
+        run("chown", self.image["USER"], root / "data")
+        hosts = "".join(f"{ip} {host}\n" for host, ip in self.hosts.items())
+        for path, text in {"/etc/hosts": hosts, **dict(files)}.items():
+            (root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+            (root / path[1:]).write_text(text)
+        run("ip", "netns", "add", name)
+        self.addCleanup(run, "ip", "netns", "delete", name)
+        run("ip", "link", "add", name, "up", "master", "bridge0", "type", "veth", "peer", "eth0", "netns", name)
+        run("ip", "-n", name, "-batch", "-", input=f"address add {address}/24 dev eth0\nlink set eth0 up\nlink set lo up\n")
+        variables = {**dict(word.split("=") for word in self.image["ENV"].split()), **variables}
+        environment = ["env", "-i", *(f"{key}={value}" for key, value in variables.items())]
+        chroot = [shutil.which("chroot"), f"--userspec={self.image['USER']}", root]
+        self.containers[name] = ["ip", "netns", "exec", name, *environment, *chroot]
+
+    def start(self, name, arguments=None):
+        command = self.containers[name] + json.loads(self.image["ENTRYPOINT"]) + (arguments or json.loads(self.image["CMD"]))
+        process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        return process
+
+    def execute(self, name, *command):
+        return run(*self.containers[name], *command)
+
+    def create_pod(self, name, address, pod, container, files):
+        variables = {}
+        for variable in container.get("env", []):
+            value = name if "valueFrom" in variable else variable["value"]
+            variables[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], value)
+        sources = {
+            volume["name"]: volume["secret"]["secretName"] if "secret" in volume else volume["configMap"]["name"]
+            for volume in pod["volumes"]
+        }
+        mounted = {
+            f"{mount['mountPath']}/{key}": text
+            for mount in container["volumeMounts"]
+            for key, text in files.get(sources.get(mount["name"]), {}).items()
+        }
+        self.create(name, address, variables, mounted)
+
+    @unittest.skipUnless(COMPOSE, "Docker Compose is not installed")
+    def test_the_nodes_of_the_compose_file_form_a_cluster(self):
+        configuration = run(COMPOSE, "--file", DEPLOY / "compose.yaml", "--profile", "monitoring", "config", "--format", "json")
+        services = json.loads(configuration)["services"]
+        for service in services.values():
+            self.assertEqual({port["host_ip"] for port in service["ports"]}, {"127.0.0.1"})
+            self.assertTrue(all(Path(volume["source"]).exists() for volume in service["volumes"] if volume["type"] == "bind"))
+        self.hosts = {name: f"10.9.0.{name[-1]}" for name in services if name.startswith("node-")}
+        health_command = json.loads(self.image["HEALTHCHECK"].split(" CMD ")[1])
+        for name, address in self.hosts.items():
+            self.create(name, address, services[name]["environment"])
+        self.start("node-1")
+        eventually(lambda: self.assertRaisesRegex(AssertionError, "not ready", self.execute, "node-1", *health_command))
+        self.start("node-2"), self.start("node-3")
+        for name in self.hosts:
+            eventually(lambda: self.execute(name, *health_command))
+        self.execute("node-1", "clusterkit", "kv", "put", "greeting", "hello", "--url", "http://node-2:8080")
+        self.assertEqual(self.execute("node-3", "clusterkit", "kv", "get", "greeting").strip(), "hello")
+
+    @unittest.skipUnless(HELM, "Helm is not installed")
+    def test_the_pods_of_the_chart_form_a_cluster_grow_restart_and_shrink(self):
+        self.hosts = {f"kv-{number}.kv-nodes.shop.svc.cluster.local": f"10.9.0.{number + 1}" for number in range(4)}
+        self.hosts["kv"] = "10.9.0.1"
+        secrets = {"token": {"token": run(BINARY, "token", "create", "--founding")}}
+        processes = {}
+        for replicas, numbers in [(3, [0, 1, 2]), (4, [3])]:
+            objects = render(f"replicas={replicas}", "settings.partitions=8", "settings.shutdown_delay=0s")
+            pod = objects["StatefulSet"]["spec"]["template"]["spec"]
+            (container,) = pod["containers"]
+            for number in numbers:
+                self.create_pod(f"kv-{number}", f"10.9.0.{number + 1}", pod, container, {"kv": objects["ConfigMap"]["data"], **secrets})
+                processes[number] = self.start(f"kv-{number}", container["args"])
+            for number in numbers:
+                self.wait_for_probes(f"10.9.0.{number + 1}", container)
+        self.assertRaisesRegex(AssertionError, "no token", self.execute, "kv-0", "clusterkit", "status")
+
+        eventually(lambda: self.execute("kv-1", *container["lifecycle"]["preStop"]["exec"]["command"]))
+        processes[1].terminate()
+        self.assertEqual(processes[1].wait(DEADLINE_SECONDS), 0)
+        self.start("kv-1", container["args"])
+        self.wait_for_probes("10.9.0.2", container)
+
+        job = render("previousReplicas=4")["Job"]["spec"]["template"]["spec"]
+        self.create_pod("job", "10.9.0.9", job, job["containers"][0], secrets)
+        outputs = [self.execute("job", "clusterkit", *step["args"]) for step in job["initContainers"] + job["containers"]]
+        self.assertIn("kv-3 has left the cluster", outputs[0])
+        self.assertEqual(processes[3].wait(DEADLINE_SECONDS), 0)
+
+    def wait_for_probes(self, address, container):
+        ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+        for name in ["startupProbe", "livenessProbe", "readinessProbe"]:
+            probe = container[name]["httpGet"]
+            url = f"http://{address}:{ports[probe['port']]}{probe['path']}"
+            eventually(lambda: build_opener(ProxyHandler({})).open(url, timeout=10).close())
+
+
+def isolate():
+    """Starts this program again with its own network and mounts, so that nothing outlives it. Returns if that isn't allowed."""
+    setup = 'mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up && exec "$@"'
+    isolated = ["unshare", "--net", "--mount", "sh", "-c", setup, "sh"]
+    if shutil.which("unshare") and subprocess.run([*isolated, "true"], capture_output=True).returncode == 0:
+        os.execvpe("unshare", [*isolated, sys.executable, *sys.argv], {**os.environ, "CHECK_IS_ISOLATED": "1"})
+
+
+if __name__ == "__main__":
+    if not IS_ISOLATED:
+        isolate()
+    unittest.main(argv=[sys.argv[0], *(word for word in sys.argv[2:] if word != "--distribution")], verbosity=2)

@@ -1,0 +1,36 @@
+{{- /* Before an upgrade to fewer replicas, drains the nodes that go away, one at a time. A preStop hook can't do that,
+because it can't tell a removal from a restart. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $before := int (.Values.previousReplicas | default (dig "spec" "replicas" 0 $running)) }}
+{{- $after := int .Values.replicas }}
+{{- if and (gt $before $after) (gt $after 0) }}
+{{- $options := list "--url" (printf "https://%s:8080" .Release.Name) "--token-file" "/etc/clusterkit/token/token" }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-drain
+  labels: {{- include "clusterkit.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 2
+  template:
+    spec:
+      {{- include "clusterkit.pod" . | nindent 6 }}
+      restartPolicy: Never
+      initContainers:
+        {{- range untilStep $after $before 1 | toJson | fromJsonArray | reverse }}
+        - name: drain-{{ . }}
+          {{- include "clusterkit.container" $ | nindent 10 }}
+          args: {{ concat (list "node" "drain" (printf "%s-%v" $.Release.Name .)) $options | toJson }}
+          volumeMounts: [{ name: token, mountPath: /etc/clusterkit/token, readOnly: true }]
+        {{- end }}
+      containers:
+        - name: list
+          {{- include "clusterkit.container" . | nindent 10 }}
+          args: {{ concat (list "node" "list") $options | toJson }}
+          volumeMounts: [{ name: token, mountPath: /etc/clusterkit/token, readOnly: true }]
+      volumes:
+        {{- include "clusterkit.tokenVolume" . | nindent 8 }}
+{{- end }}

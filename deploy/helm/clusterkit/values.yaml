@@ -1,0 +1,43 @@
+# Number of nodes. An upgrade to fewer nodes first drains those that go away; `kubectl scale` doesn't.
+replicas: 3
+
+# The number of nodes before this upgrade. Set it only for tools that don't let charts read the cluster, such as Argo CD.
+previousReplicas: null
+
+image:
+  # Build the image with deploy/Dockerfile, and push it to your registry.
+  repository: clusterkit
+  # Default: the version of the chart.
+  tag: ""
+  pullSecrets: []
+
+# Required: the name of a secret whose key `token` has a founding token. With it, the nodes use TLS with each other and with
+# clients. The chart also uses the token to drain nodes, and to check whether they can stop.
+tokenSecret: ""
+
+tls:
+  # A secret of the type kubernetes.io/tls with your own certificate for clients. Default: certificates of the cluster's CA.
+  publicSecret: ""
+  # Further host names under which clients reach the cluster.
+  hosts: []
+
+# Further settings of docs/configuration.md, such as `partitions: 256` or `cluster_id: "2d5dd10ae99a758b"`.
+settings: {}
+
+# Before a pod stops, it waits at most this long until no partition depends on it.
+stopWaitSeconds: 120
+
+storage:
+  size: 20Gi
+  # Default: the default storage class.
+  className: ""
+
+resources:
+  requests: { cpu: 500m, memory: 1Gi }
+  limits: { memory: 2Gi }
+
+clusterDomain: cluster.local
+nodeSelector: {}
+tolerations: []
+# Default: pods prefer different machines. In production, require that.
+affinity: {}

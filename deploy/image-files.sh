@@ -1,0 +1,9 @@
+#!/bin/sh
+# Usage: image-files.sh BINARY DIR
+# Puts the files of the container image into DIR.
+set -eu
+source=$(dirname "$0")/..
+
+install -D "$1" "$2/usr/bin/clusterkit"
+install -D -m 644 -t "$2/usr/share/doc/clusterkit" "$source/LICENSE-APACHE" "$source/LICENSE-MIT"
+install -d "$2/data"

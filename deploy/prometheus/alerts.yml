@@ -1,0 +1,81 @@
+# Each cluster needs its own job, whose name contains "clusterkit". docs/monitoring.md says what to do about each alert.
+groups:
+  - name: clusterkit
+    rules:
+      # A node that is cut off reports "unavailable" although the cluster works, so all nodes must agree.
+      - alert: ClusterKitUnavailable
+        expr: min by (job) (clusterkit_health{state="unavailable"}) == 1 or max by (job) (up{job=~".*clusterkit.*"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} refuses writes, or no node responds. Run clusterkit status."
+
+      # The counter exists only after the first event.
+      - alert: ClusterKitDataLoss
+        expr: >
+          count by (job) (
+            increase(clusterkit_events_total{kind="data_loss_possible"}[15m]) > 0
+            or (clusterkit_events_total{kind="data_loss_possible"} unless clusterkit_events_total{kind="data_loss_possible"} offset 15m)
+          )
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} may have lost acknowledged writes. Run clusterkit data-loss list."
+
+      - alert: ClusterKitErrors
+        expr: >
+          sum by (job) (rate(clusterkit_service_call_errors_total{code=~"internal|no_space|not_enough_replicas|outcome_unknown|overloaded|unavailable"}[5m]))
+          / sum by (job) (rate(clusterkit_service_calls_total[5m])) > 0.01
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Over 1 % of the requests to {{ $labels.job }} fail. Look at the error codes."
+
+      - alert: ClusterKitDegraded
+        expr: max by (job) (clusterkit_health{state="degraded"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} has been degraded for 10 minutes. Run clusterkit status."
+
+      - alert: ClusterKitNodeNotReady
+        expr: max by (job, instance) (clusterkit_ready or 0 * up{job=~".*clusterkit.*"}) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is down or not ready. Read its log and /readyz."
+
+      - alert: ClusterKitNodesFailOften
+        expr: max by (job) (increase(clusterkit_events_total{kind="node_failed"}[30m])) >= 3
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes of {{ $labels.job }} keep failing. Run clusterkit events."
+
+      - alert: ClusterKitDiskFillsUp
+        expr: >
+          clusterkit_data_disk_free_bytes < 4 * clusterkit_data_disk_reserve_bytes
+          or predict_linear(clusterkit_data_disk_free_bytes[1h], 6 * 3600) < clusterkit_data_disk_reserve_bytes
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full, or will be within 6 hours. Delete data, or enlarge it."
+
+      - alert: ClusterKitSlowDisk
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(clusterkit_data_sync_duration_seconds_bucket[5m]))) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Syncs of {{ $labels.instance }} take over 100 ms. Check its disk."
+
+      - alert: ClusterKitQueueBacklog
+        expr: max by (job, queue) (clusterkit_queue_oldest_ready_seconds) > 900
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A job of {{ $labels.queue }} has waited for over 15 minutes. Check its workers."
+
+      - alert: ClusterKitDeadJobs
+        expr: sum by (job, queue) (clusterkit_queue_dead_jobs) > 0
+        for: 15m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $labels.queue }} has dead jobs. Run clusterkit queue dlq list."

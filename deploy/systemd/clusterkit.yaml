@@ -1,0 +1,10 @@
+# Settings of the node; see clusterkit-serve(1). As it is, the node forms a cluster alone, and only this machine reaches it.
+# Choose the id and the cluster before the first start: the data directory keeps both.
+node_id: node-1
+
+# For a cluster of three machines:
+# listen: ":7000"
+# http_addr: ":8080"
+# expect: 3
+# seeds: ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"]
+# join_token_file: /etc/clusterkit/founding.token
