@@ -11,12 +11,15 @@
 //! | [`loc`] | counts lines of code per crate |
 //! | [`metadata`] | the output of `cargo metadata` |
 //! | [`no_std`] | checks with the compiler that `clusterkit-core` does not link std |
+//! | [`promlint`] | checks metrics, alert rules and the dashboard |
 //! | [`routing`] | measures what clients gain from the topology |
 //! | [`servers`] | installs the servers for the tests of an example |
+//! | [`site`] | builds and checks the documentation site |
 //! | [`source`] | a parsed Rust file |
 //! | [`spdx`] | parses licence expressions |
 //! | [`steps`] | runs steps in order until one fails |
 //! | [`tidy`] | the repository rules |
+//! | [`tools`] | installs other programs, and runs the checks of the admin page and the deployment files |
 //!
 //! To add a rule, write a function in [`tidy`] with a unit test that it fails, add it to [`tidy::RULES`], and
 //! name it in `tests/tidy.rs`.
@@ -33,9 +36,12 @@ pub mod loc;
 pub mod metadata;
 pub mod no_std;
 mod nodes;
+pub mod promlint;
 pub mod routing;
 pub mod servers;
+pub mod site;
 pub mod source;
 pub mod spdx;
 pub mod steps;
 pub mod tidy;
+pub mod tools;

@@ -16,11 +16,14 @@ use xtask::instructions;
 use xtask::loc;
 use xtask::metadata::{Metadata, cargo};
 use xtask::no_std;
+use xtask::promlint;
 use xtask::routing;
 use xtask::servers;
+use xtask::site;
 use xtask::steps::{self, Step, StepError};
 use xtask::tidy;
 use xtask::tidy::public_api::{self, Interface};
+use xtask::tools::{self, Workspace};
 
 const USAGE: &str = "\
 Runs the checks and tools of the ClusterKit repository.
@@ -49,6 +52,11 @@ Commands:
                         (or one of rust, go, node, python; then a part of the names of cases)
   sdk figures           Compare routing by topology with round robin, and conditional polling with full polling
   clients sqs           Run boto3, the AWS SDK for JavaScript, sqs-consumer and Celery against the SQS protocol
+  ui build              Bundle the admin page in ui/ into the files that the server embeds
+  ui test               Test the admin page in Chromium, and keep screenshots
+  promlint              Check the metrics, the alert rules and the Grafana dashboard with promtool
+  docs                  Build the documentation site, check its links, and run its commands
+  deploy check          Build the binary for distribution, and check the files in deploy/ with it (Linux)
   authz                 Try every route, gRPC method and command with every kind of credential
   abuse                 Attack a node with hostile clients for ten minutes (--seconds N; Linux)
   fuzz --seconds N      Run each fuzz target for N seconds
@@ -102,6 +110,11 @@ fn main() -> ExitCode {
         ["sdk", "figures"] => with_server(root, routing::measure),
         ["clients", "sqs"] => check_clients(root, &["sqs"]),
         ["sdk", options @ ..] => check_clients(root, options),
+        ["ui", "build"] => tools::run_page_script(root, "build").map(|()| true).map_err(Into::into),
+        ["ui", "test"] => with_programs(root, |workspace| tools::test_page(workspace, true)),
+        ["promlint"] => with_programs(root, promlint::run),
+        ["docs"] => with_programs(root, site::run),
+        ["deploy", "check"] => check_deployment(root),
         ["authz"] => check_permissions(root),
         ["abuse"] => with_server(root, |server| abuse::run(server, abuse::SECONDS_DEFAULT)),
         ["abuse", "--seconds", seconds] => {
@@ -152,7 +165,8 @@ fn code(status: ExitStatus) -> u8 {
 
 fn test(root: &Path) -> Outcome {
     let metadata = Metadata::of_members(root)?;
-    let summary = steps::run(test_steps(root, &metadata), &mut io::stdout())?;
+    let workspace = workspace(root, &metadata);
+    let summary = steps::run(test_steps(&workspace, &metadata), &mut io::stdout())?;
     Ok(summary.failed == 0)
 }
 
@@ -161,7 +175,8 @@ fn run_long_tests(root: &Path) -> Outcome {
     Ok(built.success() && single_build(root, TESTS).args(LONG_TESTS).status()?.success())
 }
 
-fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
+fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<'a>> {
+    let root = workspace.root.as_path();
     let cargo_step = |name, line: &str| Step::command(name, single_build(root, line));
     let mut doc = single_build(root, "doc --workspace --no-deps --all-features");
     doc.env("RUSTDOCFLAGS", "-D warnings");
@@ -194,6 +209,10 @@ fn test_steps<'a>(root: &'a Path, metadata: &'a Metadata) -> Vec<Step<'a>> {
         Step::command("faults", short_faults(root, metadata)),
         Step::command("clients", conformance(root, metadata, &["all", "--short"])),
         Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])),
+        Step::new("page", "test the admin page in Chromium", || tools::test_page(workspace, false)),
+        Step::new("monitoring", "check metrics, alert rules and the dashboard", || promlint::run(workspace)),
+        Step::new("site", "build the documentation site, and run its commands", || site::run(workspace)),
+        Step::new("deployment", "check the files in deploy/", || tools::check_deployment(workspace, false)),
     ];
     steps.extend(checks);
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
@@ -219,6 +238,24 @@ fn conformance(root: &Path, metadata: &Metadata, options: &[&str]) -> Command {
     command.args(options).args(["--clients", "clients", "--server"]).arg(programs.join("clusterkit"));
     command.arg("--build-dir").arg(metadata.target_directory.join("clients")).current_dir(root);
     command
+}
+
+/// Returns the workspace with the server that is built for the tests.
+fn workspace(root: &Path, metadata: &Metadata) -> Workspace {
+    let target = metadata.target_directory.clone();
+    Workspace { root: root.to_owned(), server: target.join("debug/clusterkit"), target }
+}
+
+/// Builds the programs for the tests, and runs a check. A check that is skipped counts as failed.
+fn with_programs(root: &Path, check: impl FnOnce(&Workspace) -> Result<(), StepError>) -> Outcome {
+    steps::run_command(&mut single_build(root, BUILD_PROGRAMS))?;
+    check(&workspace(root, &Metadata::of_members(root)?))?;
+    Ok(true)
+}
+
+fn check_deployment(root: &Path) -> Outcome {
+    tools::check_deployment(&workspace(root, &Metadata::of_members(root)?), true)?;
+    Ok(true)
 }
 
 fn check_clients(root: &Path, options: &[&str]) -> Outcome {

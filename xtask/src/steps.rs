@@ -29,7 +29,7 @@ impl<'a> Step<'a> {
     /// Creates a step that runs `command`. The command inherits standard output and standard error.
     pub fn command(name: &'static str, mut command: Command) -> Self {
         let description = command_line(&command);
-        Self::new(name, description, move || check(command.status().map_err(StepError::Spawn)?))
+        Self::new(name, description, move || run_command(&mut command))
     }
 
     /// Creates a step that starts `commands` in the background, and one step for each command, which waits for the
@@ -61,6 +61,11 @@ impl<'a> Step<'a> {
 /// Turns the exit status of a command into the result of its step.
 pub fn check(status: ExitStatus) -> Result<(), StepError> {
     if status.success() { Ok(()) } else { Err(StepError::Exit { status }) }
+}
+
+/// Runs a command that inherits standard output and standard error.
+pub fn run_command(command: &mut Command) -> Result<(), StepError> {
+    check(command.status().map_err(StepError::Spawn)?)
 }
 
 fn with_lowest_priority(command: &Command) -> Command {
@@ -97,6 +102,12 @@ pub enum StepError {
         /// Exit status of the command.
         status: ExitStatus,
     },
+    /// A file, a directory or a node could not be used.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The step has found these problems.
+    #[error("{}", .0.join("\n"))]
+    Problems(Vec<String>),
     /// `clusterkit-core` does not build without the standard library.
     #[error(transparent)]
     NoStd(#[from] NoStdError),
@@ -106,6 +117,13 @@ pub enum StepError {
     /// The command could not be started.
     #[error("could not start the command: {0}")]
     Spawn(#[source] io::Error),
+}
+
+impl StepError {
+    /// Fails if there are problems.
+    pub(crate) fn unless_empty(problems: Vec<String>) -> Result<(), Self> {
+        if problems.is_empty() { Ok(()) } else { Err(Self::Problems(problems)) }
+    }
 }
 
 /// The number of steps that passed and failed. At most one step fails, because none runs after it.
