@@ -28,6 +28,11 @@ export function setToken(token: string | null) {
   else sessionStorage.setItem(TOKEN_KEY, token);
 }
 
+/** Returns the URL in the form in which nodes advertise it. */
+export function canonical(base: string): string {
+  return new URL(base).origin.replace("//localhost:", "//127.0.0.1:");
+}
+
 /** Returns true if nobody on the network can read a request to `base`. */
 export function isPrivate(base: string): boolean {
   const { protocol, hostname } = new URL(base);
@@ -35,6 +40,8 @@ export function isPrivate(base: string): boolean {
 }
 
 interface RequestOptions {
+  /** Default: the node of `connection`. */
+  base?: string;
   method?: string;
   json?: unknown;
   bytes?: string;
@@ -42,8 +49,7 @@ interface RequestOptions {
 }
 
 /** Sends a request, and returns a successful response. Throws an `ApiError`. */
-export async function send(path: string, { method, json, bytes, signal }: RequestOptions = {}): Promise<Response> {
-  const { base } = connection;
+export async function send(path: string, { base = connection.base, method, json, bytes, signal }: RequestOptions = {}): Promise<Response> {
   const headers: Record<string, string> = {};
   const token = sessionStorage.getItem(TOKEN_KEY);
   if (token !== null && isPrivate(base)) headers["authorization"] = `Bearer ${token}`;

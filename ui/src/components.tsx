@@ -31,6 +31,7 @@ export function Card({ title, children }: { title: string; children: ComponentCh
 
 /** Shows the command line that does the same as the page. */
 export function Command({ line }: { line: string }) {
+  if (!line) return null;
   return (
     <p class="command">
       <span class="muted">Command: </span>

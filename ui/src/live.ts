@@ -2,8 +2,8 @@
 // that hangs. If the node fails, the page continues at another one.
 
 import { useEffect, useState } from "preact/hooks";
-import { ApiError, connection, request, send } from "./api";
-import type { Activity, ClusterEvent, Second, Status, Topology } from "./types";
+import { ApiError, canonical, connection, request, send } from "./api";
+import type { Activity, ClusterEvent, NodeStatus, Second, Status, Topology } from "./types";
 
 const POLL_MS = 1_000;
 /** Minimum time between two updates, so that a burst of events causes few requests. */
@@ -86,15 +86,18 @@ async function followCluster() {
   for (let failures = 0; ; ) {
     const woken = new Promise<void>((resolve) => (wake = resolve));
     if (!document.hidden && !isDenied()) {
+      const bases = candidates();
+      const base = bases[failures % bases.length]!;
       try {
-        await update();
+        await update(base);
         [failures, live.error] = [0, null];
       } catch (error) {
-        live.error = error instanceof ApiError ? error : new ApiError(0, "unreachable", "the response broke off");
         closeStream();
-        const bases = candidates();
-        if (!isDenied()) connection.base = bases[(bases.indexOf(connection.base) + 1) % bases.length]!;
-        if (++failures % bases.length !== 0) continue;
+        // Another server at the address of a member must not make the page ask for a token.
+        const isKnown = base === connection.base || base === location.origin;
+        live.error = isKnown && error instanceof ApiError ? error : new ApiError(0, "unreachable", "no node responds");
+        if (isDenied()) [failures, connection.base] = [0, base];
+        else if (++failures % bases.length !== 0) continue;
       }
       publish();
     }
@@ -102,19 +105,27 @@ async function followCluster() {
   }
 }
 
-/** Returns the URLs at which the cluster may respond. The page's origin may be a load balancer. */
+/**
+ * Returns the URLs to try, in order. Behind a load balancer or a tunnel, that is only the page's origin: the nodes would refuse
+ * the page, and their addresses may belong to other servers here.
+ */
 function candidates(): string[] {
-  const members = live.cluster?.status.nodes.filter((node) => node.status !== "left") ?? [];
-  return [...new Set([location.origin, ...members.map((node) => `${location.protocol}//${node.public_addr}`)])];
+  const nodes = live.cluster?.status.nodes ?? [];
+  const url = (node: NodeStatus) => `${location.protocol}//${node.public_addr}`;
+  const isDirect = nodes.some((node) => canonical(url(node)) === canonical(location.origin));
+  const members = isDirect ? nodes.filter((node) => node.status !== "left") : [];
+  return [...new Set([connection.base, location.origin, ...members.map(url)])];
 }
 
-async function update() {
-  const status = await request<Status>("/v1/status", { signal: AbortSignal.timeout(STATUS_TIMEOUT_MS) });
+/** Reads the state from the node at `base`. All requests go there from now on, if the node is a member of the cluster. */
+async function update(base: string) {
+  const status = await request<Status>("/v1/status", { base, signal: AbortSignal.timeout(STATUS_TIMEOUT_MS) });
   const known = live.cluster?.topology;
   const isOtherCluster = known !== undefined && known.cluster?.id !== status.cluster?.id;
-  if (isOtherCluster && known.cluster && (!status.cluster || connection.base !== location.origin)) {
-    throw new ApiError(0, "other_cluster", `${new URL(connection.base).host} is not a member of this cluster now`);
+  if (isOtherCluster && known.cluster && (!status.cluster || base !== location.origin)) {
+    throw new ApiError(0, "other_cluster", `${new URL(base).host} is not a member of this cluster now`);
   }
+  connection.base = base;
   if (isOtherCluster) {
     closeStream();
     Object.assign(live, { events: [], seconds: [] });

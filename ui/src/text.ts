@@ -1,6 +1,6 @@
 // Formats numbers, times, bytes, events and commands.
 
-import { connection } from "./api";
+import { canonical, connection } from "./api";
 import type { ClusterEvent } from "./types";
 
 /** Default of `--url` in the command line. */
@@ -47,16 +47,21 @@ export function fromBase64(base64: string): string | null {
   }
 }
 
-/** Returns the shell command that does the same as an action of the page. */
+/**
+ * Returns the shell command that does the same as an action of the page. Its words come from links and from stored data, so they
+ * are hostile. Returns an empty text if a word has control characters, which can end a paste in a terminal.
+ */
 export function command(verb: string, values: string[] = [], options: Record<string, string | true | undefined> = {}): string {
-  const quoted = (word: string) => (/^[\w./:,+@%=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
-  const url = connection.base.replace("//localhost:", "//127.0.0.1:") === URL_DEFAULT ? undefined : connection.base;
+  // In fish, a backslash escapes within single quotes, too.
+  const quoted = (word: string) => (/^[\w./:,+@-][\w./:,+@=-]*$/.test(word) ? word : `'${word.replace(/['\\]/g, "'\\$&'")}'`);
+  const url = canonical(connection.base) === URL_DEFAULT ? undefined : connection.base;
   const flags = Object.entries<string | true | undefined>({ ...options, url }).flatMap(([name, value]) => {
     if (value === undefined || (name === "ns" && value === "default")) return [];
     if (value === true) return [`--${name}`];
     return value.startsWith("-") ? [`--${name}=${value}`] : [`--${name}`, value];
   });
   const rest = values.some((value) => value.startsWith("-")) ? [...flags, "--", ...values] : [...values, ...flags];
+  if (rest.some((word) => /[^\P{Cc}\n\t]/u.test(word))) return "";
   return ["clusterkit", verb, ...rest.map(quoted)].join(" ");
 }
 

@@ -1,6 +1,8 @@
 // The admin page in Chromium, against real nodes. The tests of a cluster run in order, and end with its failure.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect, createServer } from "node:net";
 import { after, before, describe, test } from "node:test";
 import { audit, openPage, pressByKeyboard, shell, startBrowser, startCluster, tabTo } from "./harness.mjs";
 
@@ -89,6 +91,14 @@ describe("three nodes", () => {
     await page.getByLabel("Value").fill(`it's "quoted"`);
     await shell(await page.locator("code", { hasText: "quoted" }).textContent());
     assert.equal((await cluster.run("kv get -- '-$HOME'")).trim(), `it's "quoted"`);
+  });
+
+  test("a link can't smuggle shell code into a command", async () => {
+    await visit(`keys?prefix=${encodeURIComponent("\\';date;#")}`);
+    // Backslashes and quotes are outside of the quotes, where fish and sh agree.
+    await shows("clusterkit kv scan ''\\\\''\\'';date;#'");
+    await visit(`keys?prefix=${encodeURIComponent("\x1b[201~date\n")}`);
+    await page.getByText("clusterkit kv scan").waitFor({ state: "detached" });
   });
 
   test("jobs are shown, published and retried by keyboard", async () => {
@@ -210,6 +220,27 @@ describe("three nodes that need tokens", () => {
     await page.getByRole("alert").getByText("kv:default:write").waitFor();
     await cluster.run(`token revoke ${info.id}`);
     await shows("This cluster needs a token");
+  });
+
+  test("a page behind a tunnel sends its token to no other address", async () => {
+    const sockets = [];
+    const tunnel = createServer((socket) => {
+      const node = connect(new URL(cluster.nodes[1].url).port, "127.0.0.1");
+      sockets.push(...[socket, node].map((end) => end.on("error", () => {})));
+      socket.pipe(node).pipe(socket);
+    });
+    await once(tunnel.listen(0, "127.0.0.1"), "listening");
+    const origin = `http://127.0.0.1:${tunnel.address().port}`;
+    const [behind, asked] = [await openPage(browser, origin), new Set()];
+    behind.on("request", (request) => asked.add(new URL(request.url()).origin));
+    await behind.getByLabel("Token").fill(founding);
+    await behind.keyboard.press("Enter");
+    await behind.getByText("seen by node-2").waitFor();
+    tunnel.close();
+    sockets.forEach((socket) => socket.destroy());
+    await behind.getByText("This data is stale").waitFor();
+    await behind.close();
+    assert.deepEqual([...asked], [origin]);
   });
 
   test("the page continues at another node when its own node dies", async () => {

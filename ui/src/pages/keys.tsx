@@ -146,7 +146,7 @@ function Value({ ns, listed, onChange }: { ns: string; listed: Entry; onChange: 
       {value === null ? (
         <>
           <p>The value is too large to show, or is not text.</p>
-          <Command line={`${command("kv get", [key], { ns })} > value`} />
+          <Command line={command("kv get", [key], { ns })} />
         </>
       ) : (
         <Form label="Save" command={command("kv put", [key, value], { "if-version": version, "keep-ttl": true, ns })} run={save}>

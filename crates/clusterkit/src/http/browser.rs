@@ -14,7 +14,6 @@ use axum::http::header::{self, HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use clusterkit_core::topology::NodeStatus;
 
 use super::{Problem, code};
 use crate::builder::Settings;
@@ -46,12 +45,12 @@ pub(super) fn check_host(settings: &Settings, request: &Request) -> Result<(), P
     Err(Problem::new(code::UNKNOWN_HOST, detail))
 }
 
-/// Returns the origin of a request if a page at the public address of a member has sent it.
+/// Returns the origin of a request if a page at the public address of a member has sent it. A node that has left counts
+/// until it is removed, because operators drain the node whose page they have open.
 pub(super) fn member_origin(ck: &ClusterKit, request: &Request) -> Option<HeaderValue> {
     let origin = request.headers().get(ORIGIN)?;
     let (text, needs_tls, topology) = (origin.to_str().ok()?, ck.shared().tls.is_some(), ck.topology());
-    let mut members = topology.nodes.values().filter(|node| node.status() != NodeStatus::Left);
-    members.any(|node| is_page_of(text, &node.public_addr, needs_tls)).then(|| origin.clone())
+    topology.nodes.values().any(|node| is_page_of(text, &node.public_addr, needs_tls)).then(|| origin.clone())
 }
 
 /// Returns true if a page with this origin came from `public_addr`. Without TLS, anyone on the network can forge a page of
