@@ -55,8 +55,8 @@ def eventually(attempt):
 def render(*values):
     """Returns the objects of the chart, after checking them against the schema of Kubernetes."""
     options = [word for value in ("tokenSecret=token", *values) for word in ("--set", value)]
-    run(HELM, "lint", "--strict", CHART, *options)
     objects = [found for found in yaml.safe_load_all(run(HELM, "template", "kv", CHART, "-n", "shop", *options)) if found]
+    run(HELM, "lint", "--strict", CHART, *options)
     for found in objects:
         kubernetes_validate.validate(found, KUBERNETES_VERSION, strict=True)
     return {found["kind"]: found for found in objects}
@@ -96,7 +96,9 @@ class Files(Case):
 
     @unittest.skipUnless(HELM, "Helm is not installed")
     def test_the_chart_is_valid_with_all_options(self):
-        objects = render("tls.publicSecret=tls", "tls.hosts={kv.example}", "storage.className=fast", "previousReplicas=5")
+        render("tls.publicSecret=tls", "previousReplicas=5", "drainsNodes=false")
+        self.assertRaisesRegex(AssertionError, "drainsNodes=false", render, "tls.publicSecret=tls", "previousReplicas=5")
+        objects = render("tls.hosts={kv.example}", "storage.className=fast", "previousReplicas=5")
         self.assertEqual(sorted(objects), ["ConfigMap", "Job", "PodDisruptionBudget", "Service", "StatefulSet"])
         drains = objects["Job"]["spec"]["template"]["spec"]["initContainers"]
         self.assertEqual([container["args"][2] for container in drains], ["kv-4", "kv-3"])

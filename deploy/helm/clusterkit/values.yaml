@@ -1,5 +1,8 @@
-# Number of nodes. An upgrade to fewer nodes first drains those that go away; `kubectl scale` doesn't.
+# Number of nodes. An upgrade to fewer nodes first drains those that go away; `kubectl scale` and `helm rollback` don't.
 replicas: 3
+
+# Set it to false for one upgrade if you have drained these nodes yourself.
+drainsNodes: true
 
 # The number of nodes before this upgrade. Set it only for tools that don't let charts read the cluster, such as Argo CD.
 previousReplicas: null

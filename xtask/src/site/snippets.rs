@@ -70,10 +70,10 @@ fn snippets(text: &str) -> Vec<Snippet> {
             for line in lines.by_ref().take_while(|line| *line != "```") {
                 match (line.strip_prefix("$ "), snippets[first..].last_mut()) {
                     (Some(command), _) => {
-                        snippets.push(Snippet { command: command.to_owned(), output: Vec::new(), is_run })
+                        snippets.push(Snippet { command: command.to_owned(), output: Vec::new(), is_run });
                     }
                     (None, Some(last)) if last.command.ends_with('\\') => {
-                        last.command += &format!("\n{line}")
+                        last.command += &format!("\n{line}");
                     }
                     (None, Some(last)) if !line.is_empty() => last.output.push(line.to_owned()),
                     (None, _) => {}

@@ -104,7 +104,7 @@ async fn watch(options: &cli::Status, admin: &Admin) -> Result {
         match status {
             Ok(status) => show(options, &status)?,
             Err(error) if is_unreachable(&error) || is_starting(&error) => {
-                terminal::print(&Failure::from(error).to_string())?
+                terminal::print(&Failure::from(error).to_string())?;
             }
             Err(error) => return Err(error.into()),
         }

@@ -135,6 +135,8 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
 
 /// Joins the cluster, and waits until the node has stopped, failed, or left the cluster.
 async fn until_ended(started: &Started<'_>, begun: Instant) -> Result {
+    // The boot of the machine must not wait for a majority of the cluster, nor for a drained node.
+    systemd::notify(NotifyState::Ready);
     tokio::select! {
         outcome = join_and_run(started, begun) => outcome,
         () = systemd::report_health(started.node) => unreachable!("the future never completes"),
@@ -149,7 +151,6 @@ async fn join_and_run(started: &Started<'_>, begun: Instant) -> Result {
             outcome?;
             started.node.protocol().wait_until_serving().await;
             started.ready(begun.elapsed())?;
-            systemd::notify(NotifyState::Ready);
         }
     }
     started.node.stopped().await.map_err(Failure::NodeFailed)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{clusterkit, finish_within, run};
+use crate::harness::{Finished, clusterkit, finish_within, run};
 
 /// Time limit of a demonstration. It is longer than all time limits inside the demonstration.
 const PATIENCE: Duration = Duration::from_secs(400);
@@ -74,15 +74,25 @@ fn planned_changes_cause_no_errors_for_simple_clients() {
     }
 }
 
-#[test]
-fn the_shell_checks_the_writes_after_each_fault_and_refuses_impossible_commands() {
+fn run_shell(nodes: &str, lines: &str) -> Finished {
     let home = tempfile::tempdir().expect("a directory");
     let script = home.path().join("script");
-    fs::write(&script, "kill 2\nkill 2\nstart 2\nslow 3 20ms\npartition 1|2,3\nheal\nkill 9\nstatus\n")
-        .expect("written");
-    let mut command = clusterkit(&["demo", "--rate", "50", "--seconds", "1"]);
+    fs::write(&script, lines).expect("written");
+    let mut command = clusterkit(&["demo", "--nodes", nodes, "--rate", "50", "--seconds", "1"]);
     command.stdin(File::open(script).expect("opened"));
-    let demo = finish_within(PATIENCE, command);
+    finish_within(PATIENCE, command)
+}
+
+#[test]
+fn the_shell_fails_if_it_ends_with_writes_that_were_never_checked() {
+    let demo = run_shell("1", "heal\nkill 1\n");
+    demo.assert_refused(1, "some acknowledged writes were never checked");
+}
+
+#[test]
+fn the_shell_checks_the_writes_after_each_fault_and_refuses_impossible_commands() {
+    let demo =
+        run_shell("3", "kill 2\nkill 2\nstart 2\nslow 3 20ms\npartition 1|2,3\nheal\nkill 9\nstatus\n");
     assert_eq!(demo.code, Some(0), "{demo:?}");
     for (part, count) in [
         ("writes:  ", 5),

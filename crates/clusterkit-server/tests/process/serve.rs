@@ -1,6 +1,7 @@
 //! A single node: start, settings, health and stop.
 
 use std::os::unix::net::UnixDatagram;
+use std::path::Path;
 use std::process::Command;
 
 use rustix::process::Signal;
@@ -120,34 +121,49 @@ fn an_unreachable_node_is_reported_with_its_url() {
     run(&["status", "--url", "ftp://127.0.0.1:1"]).assert_refused(2, "invalid node URL");
 }
 
-#[test]
-fn systemd_learns_of_readiness_health_life_and_the_stop() {
-    let home = tempfile::tempdir().expect("a directory");
-    let path = home.path().join("notify");
+/// Starts a node as the unit of systemd does. Returns it with the socket for its messages.
+fn start_under_systemd(home: &Path, plan: &NodePlan) -> (Running, UnixDatagram) {
+    let path = home.join("notify");
     let systemd = UnixDatagram::bind(&path).expect("a socket");
     systemd.set_read_timeout(Some(DEADLINE)).expect("a timeout");
-    let plan = NodePlan::new(home.path(), "node-1", &["--replication-factor=1", "--partitions=8"]);
-    let mut command = Command::new("sh");
+    let mut command = Command::new("/bin/sh");
     command
         .args(["-c", r#"WATCHDOG_PID=$$ exec "$@""#, "sh", env!("CARGO_BIN_EXE_clusterkit")])
         .args(plan.args());
     command.args(["--config", concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/systemd/clusterkit.yaml")]);
     command.env_clear().env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "3000000");
-    let mut node = Running::start(command, home.path(), "node-1");
-    let receive = |mut missing: Vec<&str>| {
-        eventually(&missing.join(", "), || {
-            let mut message = [0; 1_024];
-            let length = systemd.recv(&mut message).expect("a message");
-            missing.retain(|wanted| wanted.as_bytes() != message[..length].trim_ascii());
-            missing.is_empty().then_some(())
-        });
-    };
-    receive(vec!["READY=1", "STATUS=healthy: 1 node, 8 partitions, all led and in sync"]);
-    assert_eq!(plan.ask(&["ready"]).code, Some(0));
-    receive(vec!["WATCHDOG=1"]);
+    (Running::start(command, home, &plan.id), systemd)
+}
+
+/// Waits until these messages have arrived, in any order.
+fn receive(systemd: &UnixDatagram, messages: &[&str]) {
+    let mut missing = messages.to_vec();
+    eventually(&messages.join(", "), || {
+        let mut message = [0; 1_024];
+        let length = systemd.recv(&mut message).expect("a message");
+        missing.retain(|wanted| wanted.as_bytes() != message[..length].trim_ascii());
+        missing.is_empty().then_some(())
+    });
+}
+
+#[test]
+fn systemd_learns_of_the_start_the_health_signs_of_life_and_the_stop() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = NodePlan::new(home.path(), "node-1", &["--replication-factor=1", "--partitions=8"]);
+    let (mut node, systemd) = start_under_systemd(home.path(), &plan);
+    receive(&systemd, &["READY=1", "STATUS=healthy: 1 node, 8 partitions, all led and in sync"]);
+    eventually("a ready node", || (plan.ask(&["ready"]).code == Some(0)).then_some(()));
+    receive(&systemd, &["WATCHDOG=1"]);
     signal(node.pid(), Signal::TERM);
-    receive(vec!["STOPPING=1"]);
+    receive(&systemd, &["STOPPING=1"]);
     assert!(node.wait().success());
+}
+
+#[test]
+fn a_boot_does_not_wait_for_other_nodes() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (_node, systemd) = start_under_systemd(home.path(), &plans(&home, 3, &[])[0]);
+    receive(&systemd, &["READY=1"]);
 }
 
 #[test]
@@ -156,7 +172,8 @@ fn waiting_for_health_continues_while_the_node_cannot_check_the_token() {
     let plan = plans(&home, 3, &[]).remove(0);
     let _node = plan.start();
     eventually("/livez", || get(&plan.http, "/livez"));
-    let mut command = clusterkit(&["status", "--wait", "healthy", "--timeout", "1s", "--url", &plan.http]);
+    let url = format!("http://{}", plan.http);
+    let mut command = clusterkit(&["status", "--wait", "healthy", "--timeout", "1s", "--url", &url]);
     command.env("CK_TOKEN", "not-known-yet");
     finish(command).assert_refused(2, "not healthy after 1s: this node doesn't know the token");
     assert_eq!(plan.ask(&["ready"]).code, Some(1));

@@ -3,7 +3,10 @@ because it can't tell a removal from a restart. */}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- $before := int (.Values.previousReplicas | default (dig "spec" "replicas" 0 $running)) }}
 {{- $after := int .Values.replicas }}
-{{- if and (gt $before $after) (gt $after 0) }}
+{{- if and .Values.drainsNodes (gt $before $after) (gt $after 0) }}
+{{- if .Values.tls.publicSecret }}
+{{- fail "the chart can't drain nodes that have your own certificate; run `clusterkit node drain` for each node that goes away, and upgrade with --set drainsNodes=false" }}
+{{- end }}
 {{- $options := list "--url" (printf "https://%s:8080" .Release.Name) "--token-file" "/etc/clusterkit/token/token" }}
 apiVersion: batch/v1
 kind: Job

@@ -38,7 +38,8 @@ const SAMPLE_KEYS: u32 = 1_000;
 /// Number of jobs in each sample queue.
 const SAMPLE_JOBS: u32 = 20;
 
-/// Runs the shell until the end of its input. Fails if an acknowledged write was lost or applied twice.
+/// Runs the shell until the end of its input. Fails if an acknowledged write was lost, applied twice, or can't be read
+/// by then.
 pub(super) async fn run(options: &cli::Demo) -> Result {
     if options.format.output() == Output::Json {
         return Err(Failure::InteractiveJson);
@@ -121,6 +122,9 @@ impl<'a> Shell<'a> {
                 say(&failure.to_string())?;
             }
         }
+        if self.traffic.is_check_due {
+            self.check().await?;
+        }
         if self.has_lost_writes { Err(Failure::WritesLost) } else { Ok(()) }
     }
 
@@ -166,7 +170,7 @@ impl<'a> Shell<'a> {
     async fn show_dashboard(&mut self) -> Result {
         let node = self.cluster.index_of(&self.cluster.status().await?.node);
         let admin = self.cluster.admin(node.unwrap_or_default())?;
-        self.under_load(top::show(admin)).await?
+        self.under_load(Box::pin(top::show(admin))).await?
     }
 
     /// Carries out a change, and prints its effect on writes and on the health of the cluster.
@@ -180,18 +184,20 @@ impl<'a> Shell<'a> {
         say(&done)?;
         sleep(self.observation).await;
         say(&format!("writes:  {}", self.traffic.measure(begun).await?))?;
-        match self.traffic.check().await {
-            Ok(Verdict { acked, lost, duplicated, .. }) => {
-                self.has_lost_writes |= lost + duplicated > 0;
-                say(&format!(
-                    "checked: {lost} of {acked} acknowledged writes lost, {duplicated} applied twice"
-                ))?;
-            }
-            Err(_) => {
-                say("checked: not yet, because some keys can't be read; the next change checks these writes")?
-            }
+        if self.check().await.is_err() {
+            say("checked: not yet, because some keys can't be read; the next change checks these writes")?;
         }
         say(&self.cluster.status().await?.health.sentence)
+    }
+
+    async fn check(&mut self) -> Result {
+        let Verdict { acked, lost, duplicated, .. } =
+            self.traffic.check().await.map_err(|failure| match failure {
+                Failure::Load(error) => Failure::WritesUnchecked(error),
+                other => other,
+            })?;
+        self.has_lost_writes |= lost + duplicated > 0;
+        say(&format!("checked: {lost} of {acked} acknowledged writes lost, {duplicated} applied twice"))
     }
 
     /// Returns why a change is not possible now.

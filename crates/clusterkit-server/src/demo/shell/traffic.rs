@@ -25,7 +25,7 @@ pub(super) struct Traffic {
     /// The finished rounds whose keys still exist, oldest first.
     finished: VecDeque<(Kv, Ledger)>,
     /// True if there was a change since the last complete check.
-    is_check_due: bool,
+    pub(super) is_check_due: bool,
     deletions: JoinSet<()>,
 }
 
