@@ -64,7 +64,8 @@ def render(*values):
 
 class Case(unittest.TestCase):
     def setUp(self):
-        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        # The system's temporary directory may allow neither programs nor devices.
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory(dir=BINARY.parent)))
 
 
 class Files(Case):
@@ -115,6 +116,8 @@ class Containers(Case):
         self.image = dict(line.split(" ", 1) for line in stage.splitlines())
         self.hosts, self.containers = {}, {}
         run(DEPLOY / "image-files.sh", BINARY, self.directory / "image")
+        # Engines provide these devices.
+        run("cp", "--parents", "--archive", "/dev/null", "/dev/random", "/dev/urandom", self.directory / "image")
         if not IS_DISTRIBUTION:
             run("cp", "--parents", "--dereference", *re.findall(r"(/\S+) \(", run("ldd", BINARY)), self.directory / "image")
         run("ip", "link", "add", "bridge0", "up", "type", "bridge")
