@@ -5,12 +5,6 @@ set -eu
 cd "$(dirname "$0")/.."
 
 target=$(rustc --print host-tuple)
-# Merges identical functions, mostly of generic types. That needs the linker lld, which Rust uses on x86-64.
-case $target in
-x86_64-*) merge=-Clink-arg=-Wl,--icf=all ;;
-*) merge= ;;
-esac
-# With --target, RUSTFLAGS doesn't apply to procedural macros, which can't be static.
-RUSTFLAGS="-C target-feature=+crt-static" \
-    cargo rustc --locked --profile dist --package clusterkit-server --bin clusterkit --target "$target" -- $merge
+# With --target, the flag doesn't apply to procedural macros, which can't be static.
+RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --package clusterkit-server --target "$target"
 realpath "${CARGO_TARGET_DIR:-target}/$target/dist/clusterkit"

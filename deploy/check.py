@@ -117,7 +117,8 @@ class Containers(Case):
         self.hosts, self.containers = {}, {}
         run(DEPLOY / "image-files.sh", BINARY, self.directory / "image")
         # Engines provide these devices.
-        run("cp", "--parents", "--archive", "/dev/null", "/dev/random", "/dev/urandom", self.directory / "image")
+        (self.directory / "image/dev").mkdir()
+        run("cp", "--archive", "/dev/null", "/dev/random", "/dev/urandom", self.directory / "image/dev")
         if not IS_DISTRIBUTION:
             run("cp", "--parents", "--dereference", *re.findall(r"(/\S+) \(", run("ldd", BINARY)), self.directory / "image")
         run("ip", "link", "add", "bridge0", "up", "type", "bridge")
