@@ -191,10 +191,8 @@ pub(crate) enum Failure {
     #[error("acknowledged writes were lost or applied twice; report this as a bug")]
     WritesLost,
     /// A demo ended while it couldn't read its acknowledged writes.
-    #[error(
-        "some acknowledged writes were never checked: {0}; start the nodes and heal the network before the end"
-    )]
-    WritesUnchecked(Error),
+    #[error("some acknowledged writes were never checked: {0}")]
+    WritesUnchecked(Box<Failure>),
     /// The cluster did not reach the awaited state in time.
     #[error("not {wanted} after {waited}: {last}; check the cluster with clusterkit status")]
     WaitTimedOut { wanted: &'static str, waited: String, last: String, exit: u8 },

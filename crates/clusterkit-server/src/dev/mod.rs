@@ -38,7 +38,7 @@ pub(crate) async fn run(options: &Dev) -> Result {
     // The nodes are counted before the first attempt, since a failed attempt may leave directories behind.
     let count = Home::open(data)?.node_count(options.nodes)?;
     let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
-    let Some(cluster) = start(data, &options, &mut signals).await? else { return Ok(()) };
+    let Some(cluster) = start(data, FIRST_PUBLIC, &options, &mut signals).await? else { return Ok(()) };
     terminal::print(&NextSteps(cluster.plans.iter().zip(cluster.pids()).collect()).to_string())?;
     supervise(cluster, &mut signals).await
 }
@@ -50,14 +50,15 @@ pub(crate) fn stop_signals() -> Result<Signals> {
 }
 
 /// Starts the nodes, waits until they have formed the cluster, and prints their addresses. Returns `None` if a signal has
-/// interrupted the start.
+/// interrupted the start. The first node gets the public address `first` if it is free.
 pub(crate) async fn start(
     data: Option<&Path>,
+    mut first: &str,
     options: &ClusterOptions,
     signals: &mut Signals,
 ) -> Result<Option<LocalCluster>> {
     terminal::print(&format!("   starting {} on this machine", counted(options.count as usize, "node")))?;
-    let (mut starts, mut first) = (1, FIRST_PUBLIC);
+    let mut starts = 1;
     loop {
         let begun = Instant::now();
         let mut cluster = LocalCluster::spawn(Home::open(data)?, first, options.clone())?;

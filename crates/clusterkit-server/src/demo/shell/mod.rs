@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use clusterkit::net::{DirectionFaults, LinkFaults};
 use clusterkit_client::{Client, LeaseOptions, NewJob};
+use futures_util::TryFutureExt as _;
 use tokio::time::{sleep, timeout};
 
 use self::command::{Change, Command, HELP};
@@ -18,6 +19,7 @@ use super::ledger::Verdict;
 use crate::cli::{self, Output};
 use crate::commands::{graph, status, top};
 use crate::dev::child::ClusterOptions;
+use crate::dev::layout::{ANY_PORT, FIRST_PUBLIC};
 use crate::dev::{self, NODES_DEFAULT, NODES_MAX};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, count_led};
@@ -52,7 +54,9 @@ pub(super) async fn run(options: &cli::Demo) -> Result {
         obeys_faults: true,
         ..ClusterOptions::default()
     };
-    let Some(mut cluster) = dev::start(None, &cluster, &mut signals).await? else { return Ok(()) };
+    // Scripts may run side by side, and would take the usual port from each other whenever a node is down.
+    let first = if io::stdin().is_terminal() { FIRST_PUBLIC } else { ANY_PORT };
+    let Some(mut cluster) = dev::start(None, first, &cluster, &mut signals).await? else { return Ok(()) };
     let outcome = tokio::select! {
         outcome = async { Shell::new(&mut cluster, options).await?.run().await } => outcome,
         _ = signals.next() => Err(Failure::Interrupted),
@@ -191,11 +195,10 @@ impl<'a> Shell<'a> {
     }
 
     async fn check(&mut self) -> Result {
+        // While no node responds, the client may have switched to another cluster that has taken a port.
+        let checked = self.cluster.status().and_then(|_| self.traffic.check()).await;
         let Verdict { acked, lost, duplicated, .. } =
-            self.traffic.check().await.map_err(|failure| match failure {
-                Failure::Load(error) => Failure::WritesUnchecked(error),
-                other => other,
-            })?;
+            checked.map_err(|cause| Failure::WritesUnchecked(cause.into()))?;
         self.has_lost_writes |= lost + duplicated > 0;
         say(&format!("checked: {lost} of {acked} acknowledged writes lost, {duplicated} applied twice"))
     }
