@@ -125,7 +125,7 @@ pub enum RequestError {
     #[error("there is no service {0}; check that all nodes run compatible versions")]
     ServiceUnknown(u8),
     /// A newer version of the program wrote the request. Has the version of the request.
-    #[error("the request has version {0}; this node reads version {VERSION}")]
+    #[error("the request has version {0}; this node reads version {VERSION}; upgrade this node")]
     VersionUnknown(u8),
 }
 

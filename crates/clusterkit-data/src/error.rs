@@ -76,7 +76,7 @@ pub enum WriteError {
     #[error("this node is stopping; try another node")]
     Stopped,
     /// The command is too large. Split it.
-    #[error("the command has {bytes} bytes, the limit is {limit}")]
+    #[error("the command has {bytes} bytes, the limit is {limit}; split the command")]
     TooLarge {
         /// Size of the command, in bytes.
         bytes: usize,
@@ -95,19 +95,21 @@ pub enum WriteError {
 #[non_exhaustive]
 pub enum LimitExceeded {
     /// The response is too large. Its size, in bytes.
-    #[error("the command's response has {0} bytes, the limit is {RESPONSE_BYTES_MAX}")]
+    #[error("the command's response has {0} bytes, the limit is {RESPONSE_BYTES_MAX}; return less data")]
     Response(u64),
     /// The changed keys and values are too large. A lower bound of their total size, in bytes.
-    #[error("the command changes at least {0} bytes, the limit is {COMMAND_BYTES_MAX}")]
+    #[error("the command changes at least {0} bytes, the limit is {COMMAND_BYTES_MAX}; split the command")]
     Bytes(u64),
     /// Too many entries are changed. A lower bound of their number.
-    #[error("the command changes at least {0} entries, the limit is {COMMAND_CHANGES_MAX}")]
+    #[error(
+        "the command changes at least {0} entries, the limit is {COMMAND_CHANGES_MAX}; split the command"
+    )]
     Changes(u64),
     /// A key is too large. Its size, in bytes.
-    #[error("the command changes a key of {0} bytes, the limit is {KEY_BYTES_MAX}")]
+    #[error("the command changes a key of {0} bytes, the limit is {KEY_BYTES_MAX}; use a shorter key")]
     Key(u64),
     /// A value is too large. Its size, in bytes.
-    #[error("the command writes a value of {0} bytes, the limit is {VALUE_BYTES_MAX}")]
+    #[error("the command writes a value of {0} bytes, the limit is {VALUE_BYTES_MAX}; split the value")]
     Value(u64),
 }
 

@@ -130,8 +130,8 @@ pub(crate) enum Failure {
         "the keys of the benchmark could not be removed; remove them with clusterkit kv del --ns {namespace} --prefix {prefix}"
     )]
     KeysLeft { namespace: &'static str, prefix: String },
-    /// The load of a demo or benchmark, or the check of its writes, failed.
-    #[error("the load failed: {0}")]
+    /// A request of a demo, a benchmark or a queue worker failed.
+    #[error("cannot use the cluster: {0}")]
     Load(Error),
     /// The log level is invalid.
     #[error("--log-level {text:?}: {reason}")]
@@ -172,9 +172,7 @@ pub(crate) enum Failure {
     )]
     StoppedAtOnce { reason: &'static str },
     /// A scenario needs more nodes. No node was started.
-    #[error(
-        "this scenario needs at least {least} nodes, so that others can take the replicas of the drained node"
-    )]
+    #[error("too few nodes to take the replicas of the drained node; use --nodes {least} or more")]
     TooFewNodes { least: u32 },
     /// `--raw-clients` was combined with another service than `kv`.
     #[error(
@@ -185,7 +183,7 @@ pub(crate) enum Failure {
     #[error("--batch cannot be used with --ack leader; omit one of them")]
     UnconfirmedBatch,
     /// A value is too large. No request was sent.
-    #[error("value too large; the maximum is {VALUE_BYTES_MAX} bytes ({} MiB)", VALUE_BYTES_MAX >> 20)]
+    #[error("value too large; the maximum is {VALUE_BYTES_MAX} bytes ({} MiB); split the value across several keys", VALUE_BYTES_MAX >> 20)]
     ValueTooLarge,
     /// A demo found acknowledged writes that are missing or were applied twice.
     #[error("acknowledged writes were lost or applied twice; report this as a bug")]

@@ -221,7 +221,7 @@ pub enum Refusal {
         name: String,
     },
     /// The nodes have no protocol version in common: their versions of ClusterKit are too far apart.
-    #[error("no common protocol version: the node supports {min} to {max}")]
+    #[error("no common protocol version: the node supports {min} to {max}; run compatible releases")]
     ProtocolUnknown {
         /// Lowest protocol version of the accepting node.
         min: u16,

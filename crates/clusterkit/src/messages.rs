@@ -147,7 +147,7 @@ pub enum MessageError {
     #[error("no response arrived in time; retry if the request is idempotent")]
     TimedOut,
     /// Nothing was sent: the body exceeds the size limit of the lane. Send less data per message.
-    #[error("the body has {bytes} bytes; at most {bytes_max} are allowed")]
+    #[error("the body has {bytes} bytes; at most {bytes_max} are allowed; send less data per message")]
     TooLarge {
         /// Size of the body, in bytes.
         bytes: usize,

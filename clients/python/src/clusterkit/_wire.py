@@ -46,7 +46,7 @@ def checked_prefix(prefix: Data) -> bytes:
 
 def checked_key(key: Data) -> bytes:
     if not (encoded := checked_prefix(key)):
-        raise InvalidArgumentError("a key has at least one byte")
+        raise InvalidArgumentError("the key is empty; use at least one byte")
     return encoded
 
 

@@ -70,7 +70,7 @@ pub enum GraphRefusal {
     #[error("a namespace has at most {INDEXES_MAX} indexes; drop one first")]
     IndexesFull,
     /// A label is empty, too long, or has control characters. A retry doesn't help.
-    #[error("a label has 1 to {LABEL_BYTES_MAX} bytes without control characters")]
+    #[error("invalid label; use 1 to {LABEL_BYTES_MAX} bytes without control characters")]
     LabelInvalid,
     /// The layout has no partitions. A retry doesn't help.
     #[error("the layout of a graph has at least one partition")]
@@ -82,7 +82,7 @@ pub enum GraphRefusal {
     #[error("too many messages to other partitions are undelivered; retry later")]
     OutboxFull,
     /// A limit is exceeded. A retry doesn't help.
-    #[error("{}, not {size}", what.sentence(*limit))]
+    #[error("{}, not {size}; {}", what.sentence(*limit), what.advice())]
     TooLarge {
         /// The limit that is exceeded.
         what: GraphLimit,
@@ -128,6 +128,14 @@ impl GraphLimit {
     pub fn check(self, size: usize, limit: usize) -> Result<(), GraphRefusal> {
         let (size, limit) = (size as u64, limit as u64);
         if size <= limit { Ok(()) } else { Err(GraphRefusal::TooLarge { what: self, size, limit }) }
+    }
+
+    fn advice(self) -> &'static str {
+        match self {
+            Self::BatchBytes | Self::Operations => "split the request",
+            Self::BlockBytes => "use fewer or smaller properties",
+            Self::PropertyBytes => "use a shorter name",
+        }
     }
 
     fn sentence(self, limit: u64) -> String {

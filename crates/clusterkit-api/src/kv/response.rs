@@ -127,7 +127,7 @@ pub enum KvRefusal {
     CursorInvalid,
     /// The time to live is 0 or above [`TTL_MAX`](super::limits::TTL_MAX), or the point in time is
     /// `u64::MAX`. A retry doesn't help.
-    #[error("the time to live must be above 0 and at most 1000 years")]
+    #[error("invalid time to live; use a duration above 0 and of at most 1000 years")]
     DeadlineInvalid,
     /// The entry should be missing, but exists. Read the entry and decide again.
     #[error("the key already exists, at version {}; use another key, or omit the condition", version.0)]
@@ -136,7 +136,7 @@ pub enum KvRefusal {
         version: Version,
     },
     /// The key is empty. A retry doesn't help.
-    #[error("a key has at least one byte")]
+    #[error("the key is empty; use at least one byte")]
     KeyEmpty,
     /// The value isn't the decimal text of an `i64`. A retry helps after the value was replaced.
     #[error(
@@ -150,7 +150,7 @@ pub enum KvRefusal {
     #[error("the result doesn't fit into a signed 64-bit number; use a smaller amount")]
     NumberOverflow,
     /// A limit is exceeded. A retry doesn't help, except for an append after the value became smaller.
-    #[error("{}, not {size}", what.sentence(*limit))]
+    #[error("{}, not {size}; {}", what.sentence(*limit), what.advice())]
     TooLarge {
         /// The limit that is exceeded.
         what: KvLimit,
@@ -169,8 +169,12 @@ pub enum KvRefusal {
 
 fn mismatch(current: Option<Version>) -> String {
     match current {
-        Some(Version(version)) => format!("the key has version {version}, not the expected version"),
-        None => "there is no such key, so it doesn't have the expected version".to_owned(),
+        Some(Version(version)) => {
+            format!("the key has version {version}, not the expected version; read the key again")
+        }
+        None => {
+            "there is no such key, so it doesn't have the expected version; read the key again".to_owned()
+        }
     }
 }
 
@@ -212,6 +216,17 @@ impl KvLimit {
         if size <= limit { Ok(()) } else { Err(KvRefusal::TooLarge { what: self, size, limit }) }
     }
 
+    fn advice(self) -> &'static str {
+        match self {
+            Self::BatchBytes | Self::BatchWrites | Self::BatchWrittenBytes | Self::Keys => {
+                "split the request"
+            }
+            Self::KeyBytes => "use a shorter key",
+            Self::ValueBytes => "split the value across several keys",
+            Self::OldValueBytes => "read the value, then write with its version as the condition",
+        }
+    }
+
     fn sentence(self, limit: u64) -> String {
         match self {
             Self::BatchBytes => format!("the keys and values of a batch have at most {limit} bytes together"),
@@ -233,9 +248,12 @@ mod tests {
     fn errors_name_the_limit_and_the_actual_value() {
         let check = |refusal: KvRefusal, expect: &str| assert_eq!(refusal.to_string(), expect);
         let too_large = KvRefusal::TooLarge { what: KvLimit::KeyBytes, size: 5_000, limit: 4_096 };
-        check(too_large, "a key has at most 4096 bytes, not 5000");
+        check(too_large, "a key has at most 4096 bytes, not 5000; use a shorter key");
         let current = Some(Version(17));
-        check(KvRefusal::VersionMismatch { current }, "the key has version 17, not the expected version");
+        check(
+            KvRefusal::VersionMismatch { current },
+            "the key has version 17, not the expected version; read the key again",
+        );
     }
 
     #[test]

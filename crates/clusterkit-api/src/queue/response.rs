@@ -59,7 +59,7 @@ pub enum SettleOutcome {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum QueueRefusal {
     /// The delay is above [`DELAY_MAX`].
-    #[error("the delay of a job is at most {} days", DELAY_MAX.as_secs() / 86_400)]
+    #[error("the delay of the job is too long; use at most {} days", DELAY_MAX.as_secs() / 86_400)]
     DelayInvalid,
     /// The idempotency key is empty.
     #[error("the idempotency key is empty; use at least one byte")]
@@ -94,7 +94,7 @@ pub enum QueueRefusal {
     )]
     RateInvalid,
     /// A limit is exceeded.
-    #[error("{}, not {size}", what.sentence(*limit))]
+    #[error("{}, not {size}; {}", what.sentence(*limit), what.advice())]
     TooLarge {
         /// The limit that is exceeded.
         what: QueueLimit,
@@ -146,6 +146,18 @@ impl QueueLimit {
     pub fn check(self, size: usize, limit: usize) -> Result<(), QueueRefusal> {
         let (size, limit) = (size as u64, limit as u64);
         if size <= limit { Ok(()) } else { Err(QueueRefusal::TooLarge { what: self, size, limit }) }
+    }
+
+    fn advice(self) -> &'static str {
+        match self {
+            Self::BatchBytes | Self::Jobs | Self::JobsAtOnce => "split the request",
+            Self::AttributesBytes | Self::KeyBytes | Self::ReasonBytes | Self::GroupBytes => {
+                "send fewer bytes"
+            }
+            Self::Headers => "use fewer headers",
+            Self::JobBytes => "store large data elsewhere, and put a reference into the job",
+            Self::Priority => "use a lower priority",
+        }
     }
 
     fn sentence(self, limit: u64) -> String {

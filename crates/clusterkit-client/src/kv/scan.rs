@@ -121,7 +121,7 @@ impl Kv {
 
 pub(super) fn checked_prefix(prefix: &[u8]) -> Result<Bytes, Error> {
     if prefix.len() > KEY_BYTES_MAX {
-        return Err(Error::too_large("a prefix has at most 4 KiB"));
+        return Err(Error::too_large("a prefix has at most 4 KiB; use a shorter prefix"));
     }
     Ok(Bytes::copy_from_slice(prefix))
 }

@@ -276,6 +276,6 @@ pub(super) fn checked_value(value: Bytes) -> Result<Bytes, Error> {
     if value.len() <= VALUE_BYTES_MAX {
         Ok(value)
     } else {
-        Err(Error::too_large("a value has at most 4 MiB"))
+        Err(Error::too_large("a value has at most 4 MiB; split the value across several keys"))
     }
 }

@@ -110,7 +110,7 @@ impl Http {
         head.uri = uri.map_err(|error| AttemptError::Unreachable(Arc::new(error)))?;
         if !self.may_ask(addr) {
             let refusal = std::io::Error::other(
-                "this cluster is reached at other addresses than loopback only with https://",
+                "addresses other than loopback are reached only with https://; use https:// in the seeds",
             );
             return Err(AttemptError::Unreachable(Arc::new(refusal)));
         }

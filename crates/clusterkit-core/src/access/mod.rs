@@ -192,7 +192,7 @@ pub enum AccessRefusal {
     #[error("the role {0} is built in and cannot be changed; use another name")]
     BuiltInRole(String),
     /// The name of a user or role is invalid.
-    #[error("the name of a user or role has 1 to 64 letters, digits, `.`, `_` and `-`")]
+    #[error("invalid name of a user or role; use 1 to 64 letters, digits, `.`, `_` and `-`")]
     InvalidName,
     /// The join token is unknown, has expired, or was used by another node.
     #[error(
@@ -207,7 +207,7 @@ pub enum AccessRefusal {
     RoleInUse(String),
     /// A limit is reached.
     #[error(
-        "too many entries; the limits are {ROLES_MAX} roles, {USERS_MAX} users, {TOKENS_MAX} tokens, and {ROLE_ENTRIES_MAX} permissions per role and roles per user"
+        "too many entries; the limits are {ROLES_MAX} roles, {USERS_MAX} users, {TOKENS_MAX} tokens, and {ROLE_ENTRIES_MAX} permissions per role and roles per user; remove unused ones"
     )]
     TooMany,
     /// There is no role with this name.
@@ -217,7 +217,7 @@ pub enum AccessRefusal {
     #[error("there is no user {0}; `clusterkit user list` shows all users")]
     UnknownUser(String),
     /// The token of the request was revoked, or has lost its permission.
-    #[error("the token may no longer administer the cluster")]
+    #[error("the token was revoked or lost its permission; use the token of an administrator")]
     NoAdministrator,
 }
 

@@ -411,7 +411,9 @@ pub enum Rejected {
     },
     /// The in-sync set would fall below its minimum. For a proposal of a leader, the record gets a new
     /// version, so that a repeated proposal can't succeed later.
-    #[error("{partition} needs at least {min_in_sync} in-sync replicas")]
+    #[error(
+        "{partition} needs at least {min_in_sync} in-sync replicas; retry when more replicas are in sync"
+    )]
     BelowMinInSync {
         /// The partition.
         partition: PartitionId,

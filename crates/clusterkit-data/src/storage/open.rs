@@ -126,7 +126,7 @@ pub enum OpenError {
     #[error("the identity file of the storage could not be written; check the disk, then restart")]
     IdentityUnwritten(#[source] WriteFileError),
     /// Another process uses the directory, or it can't be locked.
-    #[error("the storage cannot be locked; another process may be using it")]
+    #[error("the storage cannot be locked; check that no other process uses the directory")]
     Lock(#[source] LockError),
     /// The log can't be opened.
     #[error("the log cannot be opened")]

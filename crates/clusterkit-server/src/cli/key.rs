@@ -89,11 +89,11 @@ pub(crate) fn is_visible(text: &str) -> bool {
 pub(crate) enum InvalidKey {
     #[error("invalid base64 after base64:; write a key as in base64:/wA=")]
     Base64,
-    #[error("a key has at least one byte")]
+    #[error("the key is empty; use at least one byte")]
     Empty,
     #[error("an empty prefix matches every key; to delete all keys, use --all")]
     EveryKey,
-    #[error("a key has at most {KEY_BYTES_MAX} bytes, not {0}")]
+    #[error("a key has at most {KEY_BYTES_MAX} bytes, not {0}; use a shorter key")]
     TooLong(usize),
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn security(settings: &Layer) -> Result<Option<Security>, ConfigError
         (None, None, None, _) => {}
         _ => {
             return Err(ConfigError::Security(
-                "--tls-cert, --tls-key and --tls-ca need each other, and replace the join token",
+                "--tls-cert, --tls-key and --tls-ca need each other; set all three, and no join token",
             ));
         }
     }
@@ -61,7 +61,7 @@ pub(crate) fn security(settings: &Layer) -> Result<Option<Security>, ConfigError
             security = security.public_certificate(CertificateFiles { certificate, key });
         }
         (None, None) => {}
-        _ => return Err(ConfigError::Security("--public-cert and --public-key need each other")),
+        _ => return Err(ConfigError::Security("--public-cert and --public-key need each other; set both")),
     }
     if settings.insecure != Some(true) {
         return Ok(Some(security));

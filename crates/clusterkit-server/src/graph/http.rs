@@ -195,7 +195,7 @@ fn create_node(request: &mut HttpRequest) -> Result<Execute> {
     let NewGraphNode { id, properties } = request.json()?;
     if id.is_none() && request.has_session() {
         // Each attempt would draw another id, and so create another node.
-        return Err(missing("a request of a session needs an `id`"));
+        return Err(missing("`id` is missing; set it, or send the request without a session"));
     }
     Ok(one(GraphOperation::CreateNode { id: id.unwrap_or_else(ElementId::random), properties }))
 }
@@ -230,7 +230,7 @@ fn element(request: &HttpRequest) -> Result<(ElementId, Option<Cid>)> {
 
 /// The response to a change of one node or edge.
 fn changed(reply: Reply<Vec<ChangedElement>>, _: &HttpRequest) -> Result<Response> {
-    let other = || invalid("this number of the session belongs to another request; use a new one");
+    let other = || invalid("the session already used this number for another request; use a new number");
     let changed = reply.value.into_iter().next().ok_or_else(other)?;
     let body = (position_headers(reply.position), Json(changed.clone()));
     Ok(with_etag(changed.cid, body))

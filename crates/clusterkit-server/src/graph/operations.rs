@@ -109,7 +109,7 @@ async fn block(cid: Cid, call: Call<'_>) -> Result<Bytes> {
 
 async fn query(run: RunQuery, call: Call<'_>) -> Result<GraphResults> {
     if !run.seen.is_empty() && call.options.read != ReadConsistency::Any {
-        return Err(invalid("`seen` requires that any replica may respond"));
+        return Err(invalid("`seen` doesn't apply to this read consistency; use READ_ANY, or omit `seen`"));
     }
     Ok(call.server.graph.query(&run, call.options).await?)
 }

@@ -25,7 +25,7 @@ pub(crate) use self::limits::WATCHES_MAX;
 
 /// Returns the routes of an empty key, which a client that builds paths by hand may ask for. They explain the mistake.
 pub(crate) fn keyless() -> Router {
-    let detail = "a key has at least one byte; GET /v1/kv?prefix= lists keys";
+    let detail = "the key is empty; use at least one byte, or list keys with GET /v1/kv?prefix=";
     let refuse = move || ready(Problem::new(code::INVALID_VALUE, detail));
     Router::new().route("/v1/kv/", any(refuse)).route("/v1/kv//{verb}", any(refuse))
 }

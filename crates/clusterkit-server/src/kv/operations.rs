@@ -117,7 +117,8 @@ async fn write_atomic(writes: Vec<Write>, call: Call<'_>) -> Result<Reply<Vec<Wr
 async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Result<BatchOutcome>>> {
     let count = operations.len();
     if count > OPERATIONS_MAX {
-        let detail = format!("a batch has at most {OPERATIONS_MAX} operations, not {count}");
+        let detail =
+            format!("a batch has at most {OPERATIONS_MAX} operations, not {count}; split the request");
         return Err(CallError::new(code::TOO_LARGE, detail));
     }
     let keys: Vec<_> = operations.iter().map(|operation| operation.key().clone()).collect();
@@ -178,7 +179,7 @@ async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_
         // A refusal is of the first command.
         ServiceError::Kv(_) => error.into(),
         _ => CallError::from(error)
-            .partial("a part of the keys may be deleted; send the same request again to delete the rest"),
+            .partial("some keys may already be deleted; send the same request again to delete the rest"),
     })
 }
 
@@ -203,7 +204,7 @@ mod tests {
             "operation 3: there is no such key; check the key and the namespace",
         );
         let too_many = KvRefusal::TooLarge { what: KvLimit::BatchWrites, size: 9, limit: 8 };
-        check(refused(0, too_many), "a batch has at most 8 writes, not 9");
+        check(refused(0, too_many), "a batch has at most 8 writes, not 9; split the request");
         assert_eq!(in_batch(refused(3, KvRefusal::NotFound)).code(), code::KEY_NOT_FOUND);
     }
 

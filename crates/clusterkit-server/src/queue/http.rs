@@ -288,7 +288,7 @@ fn removed(removed: u64, _: &HttpRequest) -> Json<QueueRemoved> {
 }
 
 fn enqueued(jobs: Vec<(JobHandle, bool)>, _: &HttpRequest) -> Result<Json<QueueEnqueued>> {
-    let other = || invalid("this number of the session belongs to another request; use a new one");
+    let other = || invalid("the session already used this number for another request; use a new number");
     Ok(Json(jobs.into_iter().next().ok_or_else(other)?.into()))
 }
 
@@ -300,8 +300,9 @@ fn popped(popped: Option<(JobHandle, LeasedJob)>, _: &HttpRequest) -> Response {
 
 fn settle(jobs: &[QueueHeldJob], action: SettleAction) -> Result<Settle> {
     let held = |QueueHeldJob { job_id, lease_id }: &QueueHeldJob| {
-        let wrong =
-            |_| invalid(format!("invalid `lease_id` \"{lease_id}\"; use the one of the response to `lease`"));
+        let wrong = |_| {
+            invalid(format!("invalid `lease_id` \"{lease_id}\"; use the `lease_id` that `lease` returned"))
+        };
         Ok(HeldJob { job: parse(job_id)?, lease: LeaseId(lease_id.parse().map_err(wrong)?) })
     };
     Ok(Settle { jobs: jobs.iter().map(held).collect::<Result<_>>()?, action })

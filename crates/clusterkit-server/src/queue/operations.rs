@@ -142,7 +142,9 @@ async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Cal
 
 async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
     if call.options.session.is_some() && request.partition(call.server).is_none() {
-        return Err(invalid("a request of a session is for jobs of one partition"));
+        return Err(invalid(
+            "the jobs are in several partitions; split the request, or send it without a session",
+        ));
     }
     let Settle { jobs, action } = request;
     // Jobs can be in several partitions, and no node leads all of them.
@@ -187,7 +189,7 @@ fn check_settled(outcome: SettleOutcome) -> Result<()> {
         )),
         SettleOutcome::Unknown => Err(CallError::new(
             code::JOB_NOT_FOUND,
-            "there is no such job: it was acknowledged, cancelled or purged",
+            "there is no such job: it was acknowledged, cancelled or purged; stop working on it",
         )),
     }
 }

@@ -287,7 +287,7 @@ impl Caller {
 fn check_session<O: Operation>(session: PartitionId, partition: Option<PartitionId>) -> Result<()> {
     match (O::KIND, partition.filter(|partition| *partition != session)) {
         (OperationKind::Write, _) => {
-            Err(invalid("this request can't be one of a session; send it without a session"))
+            Err(invalid("this request can't be part of a session; send it without a session"))
         }
         (OperationKind::SessionWrite, Some(other)) => {
             Err(invalid(format!("the session is for {session}, not {other}; open a session for {other}")))

@@ -264,7 +264,9 @@ impl Handler {
         if query.read == Some(ReadParam::Session)
             && !self.parameters.iter().any(|name| name == "min_index" || name == "seen")
         {
-            return Err(invalid("`read=session` is for reads of one partition; graph queries have `seen`"));
+            return Err(invalid(
+                "this route doesn't support `read=session`; omit `read`, or use another value",
+            ));
         }
         let name = match self.segment {
             Some((index, name)) => {
@@ -361,8 +363,10 @@ impl Route for Endpoint<Server> {
                 let output = request.caller.call(operation, &options).await;
                 let output = output.map_err(|error| match error.code() {
                     // A missing key is a condition that doesn't hold, and no missing resource (RFC 9110, 13.1.1).
-                    code::KEY_NOT_FOUND if request.headers.contains_key(header::IF_MATCH) => error
-                        .instead(code::VERSION_MISMATCH, "there is no such key, so `if-match` doesn't hold"),
+                    code::KEY_NOT_FOUND if request.headers.contains_key(header::IF_MATCH) => error.instead(
+                        code::VERSION_MISMATCH,
+                        "there is no such key, so `if-match` fails; omit it to create the key",
+                    ),
                     _ => error,
                 })?;
                 Ok(respond(output, &request).into_response())

@@ -39,10 +39,11 @@ impl<T> Batch<T> {
         let (ids, entries): (Vec<_>, Vec<_>) =
             self.entries.into_iter().map(|it| (it.id, it.parameters)).unzip();
         if ids.is_empty() {
-            return Err(ErrorKind::EmptyBatchRequest.with("the batch has no entries"));
+            return Err(ErrorKind::EmptyBatchRequest.with("the batch has no entries; send at least one"));
         }
         if ids.len() > ENTRIES_MAX {
-            let message = format!("a batch has at most {ENTRIES_MAX} entries, not {}", ids.len());
+            let message =
+                format!("a batch has at most {ENTRIES_MAX} entries, not {}; split the batch", ids.len());
             return Err(ErrorKind::TooManyEntriesInBatchRequest.with(message));
         }
         if !ids.iter().all(|id| is_name(id, ID_BYTES_MAX, b"-_")) {

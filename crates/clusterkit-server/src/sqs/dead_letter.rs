@@ -93,11 +93,11 @@ async fn move_one(
         arn.ok_or_else(|| invalid("a message doesn't say which queue it came from; pass DestinationArn"));
     let moved = match arn.and_then(|arn| from.sqs.queue_of(arn)) {
         // A sender could otherwise have an administrator write to a namespace that is closed to the sender.
-        Ok(to) if to.options.request.namespace != from.options.request.namespace => {
-            Err(invalid("messages can only be moved within their namespace"))
-        }
+        Ok(to) if to.options.request.namespace != from.options.request.namespace => Err(invalid(
+            "messages can only be moved within their namespace; choose a destination in the same namespace",
+        )),
         Ok(to) if to.is_fifo() != from.is_fifo() => {
-            Err(invalid("both queues must be FIFO queues, or neither"))
+            Err(invalid("only one of the two queues is a FIFO queue; choose a destination of the same type"))
         }
         Ok(to) => transfer(from, &to, handle, job, without_origin(&job.headers)).await,
         Err(error) => Err(error),

@@ -34,7 +34,8 @@ pub(super) async fn send(queue: Queue<'_>, message: NewMessage) -> Result<Value>
 pub(super) async fn send_batch(queue: Queue<'_>, batch: Batch<NewMessage>) -> Result<Value> {
     let (ids, messages) = batch.split()?;
     if messages.iter().map(|message| message.message_body.len()).sum::<usize>() > JOB_BYTES_MAX {
-        let message = format!("the messages of a batch have at most {JOB_BYTES_MAX} bytes together");
+        let message =
+            format!("the messages of a batch have at most {JOB_BYTES_MAX} bytes together; split the batch");
         return Err(ErrorKind::BatchRequestTooLong.with(message));
     }
     Ok(ids.respond(send_all(&queue, messages).await?))
@@ -76,7 +77,9 @@ fn digests(message: &NewMessage) -> Value {
 
 fn to_job(message: NewMessage, queue: &Queue<'_>, settings: &Settings) -> Result<NewJob> {
     if message.message_body.is_empty() {
-        return Err(ErrorKind::MissingParameter.with("MessageBody is missing or empty"));
+        return Err(
+            ErrorKind::MissingParameter.with("MessageBody is missing or empty; send at least one character")
+        );
     }
     if !is_valid_text(&message.message_body) {
         let advice = "the body has a character that SQS doesn't allow; encode binary data as base64";
@@ -88,7 +91,9 @@ fn to_job(message: NewMessage, queue: &Queue<'_>, settings: &Settings) -> Result
         retries_max: Some(RETRIES_UNLIMITED),
         delay: match message.delay_seconds {
             Some(1..) if queue.is_fifo() => {
-                return Err(invalid("a FIFO queue has one delay for all messages"));
+                return Err(invalid(
+                    "a FIFO queue has one delay for all messages; set DelaySeconds on the queue",
+                ));
             }
             Some(seconds) if !queue.is_fifo() => DELAY.seconds(seconds)?,
             _ => settings.seconds(&DELAY).unwrap_or_default(),
@@ -99,7 +104,9 @@ fn to_job(message: NewMessage, queue: &Queue<'_>, settings: &Settings) -> Result
     for (name, value) in message.message_system_attributes {
         match value.string_value {
             Some(text) if name == TRACE_HEADER[1..] => job.headers.push((TRACE_HEADER.to_owned(), text)),
-            _ => return Err(invalid("the only system attribute is AWSTraceHeader, of the type String")),
+            _ => {
+                return Err(invalid("invalid system attribute; use only AWSTraceHeader, of the type String"));
+            }
         }
     }
     let group = check_id(GROUP_ID, message.message_group_id)?;
@@ -107,7 +114,7 @@ fn to_job(message: NewMessage, queue: &Queue<'_>, settings: &Settings) -> Result
     if queue.is_fifo() {
         order_and_deduplicate(&mut job, group.as_deref(), id, settings)?;
     } else if id.is_some() {
-        return Err(invalid("MessageDeduplicationId is only for FIFO queues"));
+        return Err(invalid("MessageDeduplicationId is only for FIFO queues; leave it out"));
     }
     job.headers.extend(group.map(|group| (GROUP_ID.to_owned(), group)));
     check_size(&job, JOB_BYTES_MAX)?;
@@ -120,11 +127,13 @@ fn order_and_deduplicate(
     id: Option<String>,
     settings: &Settings,
 ) -> Result<()> {
-    let group = group.ok_or_else(|| ErrorKind::MissingParameter.with("a FIFO queue needs MessageGroupId"))?;
+    let group = group.ok_or_else(|| {
+        ErrorKind::MissingParameter.with("MessageGroupId is missing; set it for each message of a FIFO queue")
+    })?;
     let Some(id) = id.or_else(|| settings.is_content_based().then(|| to_hex(&Sha256::digest(&job.payload))))
     else {
         return Err(invalid(
-            "a FIFO queue needs MessageDeduplicationId, or the attribute ContentBasedDeduplication",
+            "MessageDeduplicationId is missing; set it, or the queue attribute ContentBasedDeduplication",
         ));
     };
     // Neither id has a space. Together they could exceed the length of a key.
@@ -139,7 +148,7 @@ fn check_size(job: &NewJob, bytes_max: usize) -> Result<()> {
     let bytes = job_bytes(&job.payload, &job.headers);
     if bytes > bytes_max {
         return Err(invalid(format!(
-            "a message with its attributes has at most {bytes_max} bytes, not {bytes}"
+            "a message with its attributes has at most {bytes_max} bytes, not {bytes}; send less data"
         )));
     }
     Ok(())

@@ -38,12 +38,12 @@ fn errors_of_commands_say_how_to_continue() {
     let (plan, _node) = single(&home);
     done(&plan, &["kv", "put", "k", "text"]);
     let check = |code: i32, args: &[&str], part: &str| plan.ask(args).assert_refused(code, part);
-    check(2, &["kv", "get", ""], "a key has at least one byte");
-    check(2, &["kv", "watch", "--key", ""], "a key has at least one byte");
+    check(2, &["kv", "get", ""], "the key is empty; use at least one byte");
+    check(2, &["kv", "watch", "--key", ""], "the key is empty; use at least one byte");
     check(2, &["kv", "del", "--prefix", ""], "use --all");
     check(2, &["kv", "put", "k", "x", "--if-version", "new"], "a version is a number");
     check(2, &["kv", "incr", "k", "--by", "1.5"], "expected an integer");
-    check(1, &["kv", "put", "k", "x", "--ttl", "0s"], "the time to live must be above 0");
+    check(1, &["kv", "put", "k", "x", "--ttl", "0s"], "invalid time to live");
     check(1, &["kv", "put", "k", "x", "--if-version", "1"], "not the expected version");
     check(1, &["kv", "incr", "k"], "isn't a whole number");
     check(1, &["kv", "put", "none", "x", "--if-version", "1"], "there is no such key");

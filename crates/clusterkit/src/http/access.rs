@@ -253,7 +253,8 @@ async fn current_authority(api: &Api) -> Result<Authority, Problem> {
     access(api)?;
     let shared = api.ck.shared();
     if shared.tls.as_ref().is_some_and(|tls| tls.options.node_files.is_some()) {
-        let detail = "the nodes have your own certificates, so the cluster has no CA and no join tokens";
+        let detail = "the nodes have your own certificates, so the cluster has no CA and no join tokens; \
+            issue certificates with your own CA";
         return Err(Problem::new(code::REFUSED, detail));
     }
     let mut directories = shared.directory.subscribe();
@@ -264,8 +265,12 @@ async fn current_authority(api: &Api) -> Result<Authority, Problem> {
 
 fn access(api: &Api) -> Result<Arc<Access>, Problem> {
     let shared = api.ck.shared();
-    let insecure =
-        || Problem::new(code::REFUSED, "this node is insecure, so it has no users, tokens or certificates");
+    let insecure = || {
+        Problem::new(
+            code::REFUSED,
+            "this node is insecure and has no users, tokens or certificates; see docs/security.md",
+        )
+    };
     shared.tls.as_ref().map(|_| Arc::clone(&shared.directory().access)).ok_or_else(insecure)
 }
 

@@ -124,7 +124,8 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         response = handler(request) => finish(response)?,
         // Most requests end within the grace period, with a known outcome.
         () = async { revoked.cancelled().await; sleep(REVOCATION_GRACE).await } => {
-            let detail = "the credential was revoked or lost a permission during the request, which may have taken effect";
+            let detail = "the credential was revoked or lost a permission during the request, which may have \
+                taken effect; check the result with a valid credential";
             return Err(Problem::new(code::OUTCOME_UNKNOWN, detail));
         }
     };

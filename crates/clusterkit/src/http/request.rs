@@ -103,7 +103,8 @@ pub async fn read_body(
             format!("the request body is incomplete: {error}; send it again"),
         )),
         Err(_) => {
-            let detail = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
+            let detail =
+                format!("the body did not arrive within {} s; send it again", BODY_TIMEOUT.as_secs());
             Err(Problem::new(code::BODY_TOO_SLOW, detail))
         }
     }
@@ -207,7 +208,10 @@ fn key_of(query: &str) -> Result<Vec<u8>, Problem> {
     }
     match <[Vec<u8>; 1]>::try_from(keys) {
         Ok([key]) if key.len() <= KEY_BYTES_MAX => Ok(key),
-        Ok(_) => Err(Problem::new(code::INVALID_VALUE, format!("a key has at most {KEY_BYTES_MAX} bytes"))),
+        Ok(_) => Err(Problem::new(
+            code::INVALID_VALUE,
+            format!("the key is too long; use at most {KEY_BYTES_MAX} bytes"),
+        )),
         Err(keys) if keys.is_empty() => {
             Err(Problem::new(code::MISSING_PARAMETER, "`key` is missing; pass `?key=` or `?key_hex=`"))
         }
@@ -286,7 +290,8 @@ pub(super) fn find_node<'a>(topology: &'a Topology, node: &NodeId) -> Result<&'a
 /// Returns the error for a node that doesn't exist. It suggests the node with the most similar id.
 pub(super) fn unknown_node(topology: &Topology, node: &NodeId) -> Problem {
     let meant = nearest(node.as_str(), topology.nodes.keys().map(NodeId::as_str));
-    let hint = meant.map(|meant| format!("; did you mean `{meant}`?")).unwrap_or_default();
+    let hint = meant.map(|meant| format!("; did you mean `{meant}`?"));
+    let hint = hint.unwrap_or_else(|| "; check the id".to_owned());
     Problem::new(code::UNKNOWN_NODE, format!("there is no node \"{node}\"{hint}"))
 }
 

@@ -315,7 +315,8 @@ mod tests {
     #[test]
     fn a_seed_with_another_protocol_version_is_not_reported_as_silent() {
         let refusal = NotSent::Refused { reason: Refusal::ProtocolUnknown { min: 7, max: 9 } };
-        let reason = "no common protocol version: the node supports 7 to 9".to_owned();
+        let reason =
+            "no common protocol version: the node supports 7 to 9; run compatible releases".to_owned();
         assert_eq!(unreachable(refusal.into()), Ok(Unreachable::Declined { reason }));
     }
 }

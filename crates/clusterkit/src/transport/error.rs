@@ -37,7 +37,7 @@ pub enum CallError {
     #[error("no response arrived in time")]
     TimedOut,
     /// Nothing was sent: the request exceeds the frame size limit of its class. Send less data at once.
-    #[error("the request takes {bytes} bytes; at most {bytes_max} are allowed")]
+    #[error("the request takes {bytes} bytes; at most {bytes_max} are allowed; send less data")]
     TooLarge {
         /// Size of the frame, in bytes.
         bytes: usize,

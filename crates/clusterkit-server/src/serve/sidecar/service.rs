@@ -64,8 +64,11 @@ impl OwnerService for Owner {
     type AttachStream = BoxStream<'static, Result<Call, Status>>;
 
     async fn attach(&self, request: Request<Streaming<CallReply>>) -> GrpcResult<Self::AttachStream> {
-        let taken =
-            || Status::failed_precondition("a program has attached before; each needs a sidecar of its own");
+        let taken = || {
+            Status::failed_precondition(
+                "a program has attached before; start a separate sidecar for each program",
+            )
+        };
         let mut calls = self.program.attach().ok_or_else(taken)?;
         let (program, mut replies) = (self.program.clone(), request.into_inner());
         tokio::spawn(async move {
@@ -96,10 +99,13 @@ impl OwnerService for Owner {
 
     async fn replicate(&self, request: Request<v1::ReplicateRequest>) -> GrpcResult<v1::ReplicateResponse> {
         let v1::ReplicateRequest { lease, body } = request.into_inner();
-        let lease =
-            lease.ok_or_else(|| Status::invalid_argument("`lease` is missing; pass the one of FindOwner"))?;
+        let lease = lease.ok_or_else(|| {
+            Status::invalid_argument("`lease` is missing; pass the lease that FindOwner returned")
+        })?;
         if body.len() > WRITE_BYTES_MAX {
-            return Err(Status::invalid_argument(format!("a write has at most {WRITE_BYTES_MAX} bytes")));
+            return Err(Status::invalid_argument(format!(
+                "the write is too large; send at most {WRITE_BYTES_MAX} bytes"
+            )));
         }
         let permit = self.lease(lease)?.begin().map_err(no_lease)?;
         let sequence = self.write_count.fetch_add(1, Ordering::Relaxed);
@@ -112,7 +118,7 @@ impl OwnerService for Owner {
                 Err(Status::unknown(format!("the write may or may not have taken effect: {error}")))
             }
             _ => Err(Status::unknown(
-                "the write may or may not have taken effect: it did not complete in time",
+                "the write may or may not have taken effect: it timed out; repeat it if it is idempotent",
             )),
         }
     }
@@ -126,7 +132,9 @@ impl OwnerService for Owner {
         let to =
             node.parse::<NodeId>().map_err(|error| Status::invalid_argument(format!("`node`: {error}")))?;
         if body.len() > BODY_BYTES_MAX {
-            return Err(Status::invalid_argument(format!("a request has at most {BODY_BYTES_MAX} bytes")));
+            return Err(Status::invalid_argument(format!(
+                "the request is too large; send at most {BODY_BYTES_MAX} bytes"
+            )));
         }
         let message = encode(Kind::Request(ProgramRequest { sender: String::new(), body }));
         match self.node()?.request(&to, Lane::Bulk, message, ASK_TIMEOUT).await {
