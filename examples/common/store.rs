@@ -60,7 +60,7 @@ pub struct RouteVersion {
 pub struct Found {
     /// The key.
     pub key: String,
-    /// Its value.
+    /// The value of the key.
     pub value: String,
     /// Version of the value.
     pub version: ValueVersion,

@@ -96,7 +96,7 @@ async fn story(cluster: &mut Processes, client: &RetryingClient) -> Result<(), D
     check_guarantee("messages were first delivered in order", unordered)
 }
 
-/// What the workers have received of one topic.
+/// The messages of one topic that the workers have received.
 #[derive(Debug)]
 struct Work {
     topic: &'static str,

@@ -112,7 +112,7 @@ pub enum CheckoutError {
     /// `git ls-files` failed.
     #[error("`git ls-files` failed: {stderr}")]
     Git {
-        /// What git wrote to standard error.
+        /// Standard error of git.
         stderr: String,
     },
     /// `cargo metadata` failed.

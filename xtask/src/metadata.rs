@@ -106,7 +106,7 @@ pub enum MetadataError {
     /// Cargo failed, usually because of an invalid manifest or a missing network.
     #[error("`cargo metadata` failed: {stderr}")]
     Failed {
-        /// What cargo wrote to standard error.
+        /// Standard error of cargo.
         stderr: String,
     },
     /// The output has an unexpected format. A retry gives the same result.

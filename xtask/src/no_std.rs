@@ -121,7 +121,7 @@ pub enum NoStdError {
     /// The probe does not compile. If the output mentions a duplicate `panic_impl`, std is linked.
     #[error("{CORE} or one of its dependencies links std:\n{stderr}")]
     LinksStd {
-        /// What the compiler wrote to standard error.
+        /// Standard error of the compiler.
         stderr: String,
     },
     /// Cargo built core, but its output names no library.

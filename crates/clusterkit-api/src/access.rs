@@ -60,7 +60,7 @@ pub struct UserRoles {
     pub roles: Vec<String>,
 }
 
-/// What a token is for.
+/// The purpose of a token.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -79,7 +79,7 @@ pub enum TokenKind {
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct NewToken {
-    /// What the token is for. Default `user`.
+    /// Purpose of the token. Default `user`.
     pub kind: TokenKind,
     /// Name of an existing user, for the kind `user`.
     pub user: Option<String>,
@@ -93,7 +93,7 @@ pub struct NewToken {
 pub struct TokenInfo {
     /// Id of the token: the first 12 hexadecimal digits of its SHA-256 hash.
     pub id: String,
-    /// What the token is for.
+    /// Purpose of the token.
     pub kind: TokenKind,
     /// Name of the user, for the kind `user`.
     pub user: Option<String>,
@@ -117,7 +117,7 @@ pub struct TokenList {
 pub struct CreatedToken {
     /// The secret text of the token.
     pub token: String,
-    /// Its description.
+    /// Id, purpose and lifetime of the token.
     pub info: TokenInfo,
     /// The same credential for clients that sign requests as for AWS. Null for join tokens.
     pub access_key: Option<AccessKey>,
@@ -153,7 +153,7 @@ impl std::fmt::Debug for CreatedToken {
 pub struct CertificateAuthority {
     /// 1 for the first CA, and one more with each rotation.
     pub generation: u64,
-    /// Its certificate in PEM format, which clients need to verify nodes.
+    /// Certificate of the CA in PEM format, which clients need to verify nodes.
     pub certificate: String,
 }
 

@@ -54,7 +54,7 @@ pub trait ServiceRequest: Serialize + DeserializeOwned {
     }
 }
 
-/// What a service returns for a [`ServiceRequest`].
+/// The response of a service to a [`ServiceRequest`].
 pub trait ServiceResponse: Serialize + DeserializeOwned {
     /// The number of the service.
     const SERVICE: u8;

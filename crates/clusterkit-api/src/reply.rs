@@ -1,4 +1,4 @@
-//! What every operation returns beside its result.
+//! Metadata and errors that the responses of all operations share.
 
 use clusterkit_core::id::{Epoch, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ pub struct LogPosition {
 /// The result of an operation, and the position in the log that it reflects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply<T> {
-    /// The result.
+    /// Result of the operation.
     pub value: T,
     /// The position of the write, or the position up to which the read replica had applied the log.
     pub position: LogPosition,
@@ -58,7 +58,7 @@ impl<T> Reply<T> {
 pub struct Refused<R> {
     /// Position of the first operation that failed, counted from 0. Also 0 if the command as a whole was refused.
     pub position: u32,
-    /// The reason.
+    /// Reason for the refusal.
     #[source]
     pub refusal: R,
 }
@@ -83,6 +83,6 @@ impl<R> From<R> for Refused<R> {
 pub struct OperationError {
     /// The error code, as in the field `code` of a problem.
     pub code: String,
-    /// The reason, and what helps.
+    /// Description of what failed and what to do next.
     pub detail: String,
 }

@@ -190,7 +190,7 @@ pub fn is_name(name: &str, bytes_max: usize, others: &[u8]) -> bool {
     (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
-/// Implements what names and ids have in common: text that `new` checks.
+/// Implements the shared traits of names and ids: text that `new` checks.
 macro_rules! checked_text {
     ($name:ident, $error:ident) => {
         impl $name {

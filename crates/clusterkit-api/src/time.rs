@@ -12,7 +12,7 @@ pub fn rfc3339(at: LogTime) -> String {
     time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
-/// Parses what [`rfc3339`] wrote.
+/// Parses a time in the format of [`rfc3339`].
 #[must_use]
 pub fn parse_rfc3339(text: &str) -> Option<LogTime> {
     let time: DateTime<Utc> = text.parse().ok()?;

@@ -134,7 +134,7 @@ impl Admin {
         self.get(&node_path(node, "/stop-check")).await
     }
 
-    /// Returns what a drain of the node would do, and changes nothing.
+    /// Returns the plan for a drain of the node, and changes nothing.
     ///
     /// # Errors
     ///

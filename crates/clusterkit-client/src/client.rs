@@ -130,7 +130,7 @@ impl Client {
 pub struct Member {
     /// The id of the node.
     pub id: String,
-    /// Its public address, as `host:port`.
+    /// Public address of the node, as `host:port`.
     pub addr: String,
     /// False if the node is declared dead, or has stopped.
     pub is_up: bool,

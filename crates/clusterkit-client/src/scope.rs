@@ -1,4 +1,4 @@
-//! What the handles of all services have in common.
+//! State and settings that the handles of all services share.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -42,7 +42,7 @@ impl Language {
             .collect()
     }
 
-    /// Returns the client in the directory that the start of its name says.
+    /// Returns the client whose directory is the start of its name.
     pub(crate) fn new(options: &Options, name: &'static str, program: Option<&'static str>) -> Self {
         let directory = name.split('-').next().unwrap_or(name);
         let [build_dir, server] = [&options.build_dir.join(directory), &options.server]

@@ -55,7 +55,7 @@ struct Options {
     /// The directory with the clients
     #[arg(long)]
     clients: PathBuf,
-    /// Directory for what the clients build
+    /// Directory for the build outputs of the clients
     #[arg(long)]
     build_dir: PathBuf,
     /// Compare fewer keys, and run the scripted cases for only one variant of each client

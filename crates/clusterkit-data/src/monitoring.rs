@@ -1,4 +1,4 @@
-//! Questions to other nodes for dashboards: how far their replicas are, and reports of their programs.
+//! Requests to other nodes for dashboards: how far their replicas are, and reports of their programs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct ReplicaOffsets {
     pub applied: u64,
 }
 
-/// A question that every node answers from memory.
+/// A request that every node answers from memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MonitoringRequest {
     Offsets(PartitionId),

@@ -41,7 +41,7 @@ pub(crate) enum Request {
     Events { cursors: Vec<(PartitionId, Option<WatchPosition>)>, wait_ms: u32 },
     /// Reports the disk space of the sender.
     Space(DiskSpace),
-    /// A question for a dashboard.
+    /// A monitoring request for a dashboard.
     Monitoring(MonitoringRequest),
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum PartitionEvents {
     /// Some of the events are no longer kept, or were never received. All commands below `applied` are
     /// applied.
     Forgotten { applied: u64, epochs: EpochIndex },
-    /// The node has no replica of the partition, or one that has commands which an unclean election has
+    /// The node has no replica of the partition, or its replica has commands that an unclean election has
     /// undone.
     NotHeld,
     /// An unclean election has undone commands before the position. All commands below `applied` are applied.

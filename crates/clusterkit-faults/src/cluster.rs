@@ -396,7 +396,7 @@ impl Drop for Cluster {
 }
 
 impl Topology {
-    /// Describes what is missing.
+    /// Describes why the cluster isn't healthy yet.
     fn wants(&self) -> String {
         let alive = self.nodes.iter().filter(|node| node.status == "alive").count();
         let well = self.partitions.iter().filter(|partition| partition.health == "ok").count();

@@ -405,7 +405,7 @@ pub(crate) enum Partition {
     /// List all partitions with their leaders and replicas
     #[command(after_help = "Example:\n  clusterkit partition list")]
     List,
-    /// Show the leader, replicas, health and epochs of a partition, and what it waits for
+    /// Show the leader, replicas, health and epochs of a partition, and its pending hooks
     #[command(after_help = "Example:\n  clusterkit partition explain 17")]
     Explain {
         /// Partition, as 17 or partition-17

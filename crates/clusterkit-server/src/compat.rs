@@ -80,7 +80,7 @@ fn of_keys() -> Vec<Endpoint<Server>> {
             .summary("Sets the value of a key: `{\"key\": ..., \"value\": ...}`.")
             .body_bytes("application/json")
             .body_bytes_max(SET_BODY_BYTES_MAX)
-            .json::<CompatSet>("The key has the value.")
+            .json::<CompatSet>("The value is stored.")
             .fails(WRITE_CODES)
             .fails(&[code::MALFORMED_JSON, code::MISSING_PARAMETER, code::NOT_ALL_REPLICAS])
             .call(set, |reply, request| {
@@ -116,7 +116,7 @@ fn of_keys() -> Vec<Endpoint<Server>> {
             ),
         get("/kv/partitions")
             .summary("Lists the partitions of which this node has a replica.")
-            .json::<CompatPartitions>("The partitions.")
+            .json::<CompatPartitions>("The partitions of which this node has a replica.")
             .run(Box::new(|request| Box::pin(partitions(request))))
             .requires(Requirement::Cluster(Verb::Read)),
     ]
@@ -132,7 +132,7 @@ fn of_topics() -> Vec<Endpoint<Server>> {
             .fails(&[code::MISSING_PARAMETER, code::RATE_LIMITED])
             .call(publish, published),
         get("/consume")
-            .summary("Takes the next message of a topic for good.")
+            .summary("Removes the next message of a topic, and returns the message.")
             .accepts(&["topic"])
             .json::<CompatConsumed>("The message; null if the topic has no message.")
             .fails(WRITE_CODES)

@@ -158,13 +158,13 @@ impl Fault {
     }
 }
 
-/// What has to be done when a fault ends.
+/// The action that ends a fault.
 #[derive(Debug, Clone)]
 enum End {
     Copies,
     Delay(u32),
     DiskAway(u32, SimDisk),
-    /// These disks, whichever machines have them by then.
+    /// Frees these disks, even if they have moved to other machines.
     DisksFull(Vec<SimDisk>),
     Drain(u32),
     Heal,

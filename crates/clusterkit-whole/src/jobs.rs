@@ -74,7 +74,7 @@ enum Response {
     Unknown,
 }
 
-/// What clients know of the job with a number.
+/// The clients' knowledge of one numbered job.
 #[derive(Debug, Default)]
 struct Known {
     queue: Option<QueueName>,

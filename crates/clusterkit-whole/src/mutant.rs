@@ -11,7 +11,7 @@ use clusterkit_data::Options;
 
 use crate::faults::Fault;
 
-/// One of this number of commands in a log is ignored.
+/// One in this many commands in a log is ignored.
 const FORGOTTEN_OF: u64 = 40;
 /// The node whose state is to differ. It is one of the nodes that form the cluster.
 const DIFFERING_NODE: u32 = 2;

@@ -78,7 +78,7 @@ impl FromStr for OutputLine {
 /// this.
 const RUNS_THAT_MEET_ALL: u64 = 200;
 
-/// One of this number of runs may prove nothing, because its faults left clients no time.
+/// One in this many runs may prove nothing, because its faults left clients no time.
 const RUNS_PER_INVALID_ONE: u64 = 20;
 
 /// Summary of many runs.

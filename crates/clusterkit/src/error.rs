@@ -44,7 +44,7 @@ pub enum StartError {
     /// No seed has accepted the join token. Start the node again with a new token or other seeds.
     #[error("cannot join with the token: {reason}")]
     JoinToken {
-        /// What each seed has answered.
+        /// The response of each seed.
         reason: String,
     },
     /// The node was drained and has left its cluster. If it is started again with the same data directory, it
@@ -258,7 +258,7 @@ pub enum InvalidSettings {
     NodeId {
         /// The given id.
         name: String,
-        /// What is wrong with the id.
+        /// Reason why the id is invalid.
         source: InvalidNodeId,
     },
     /// A number is out of range.
@@ -301,7 +301,7 @@ pub enum DataDirError {
     Damaged {
         /// The damaged file.
         file: PathBuf,
-        /// What is wrong with the file.
+        /// Error from reading the file.
         source: ReadFileError,
     },
     /// The disk returned an error. A failed read changed nothing. If creating, syncing or repairing a file
@@ -351,7 +351,7 @@ pub enum DataDirError {
     /// A file was written by a newer release. Start that release.
     #[error("{} was written by a newer release, in version {version} of its format; start that release", file.display())]
     NewerRelease {
-        /// The file.
+        /// Path of the file.
         file: PathBuf,
         /// The format version of the file.
         version: u16,
@@ -361,7 +361,7 @@ pub enum DataDirError {
     LogDamaged {
         /// The directory of the control-plane log.
         dir: PathBuf,
-        /// What is wrong with the log.
+        /// Error from opening the log.
         source: OpenError,
     },
     /// The control-plane log is missing, although it was written before. The node can only start again if
@@ -428,7 +428,7 @@ pub enum DataDirError {
     /// with [`Damaged`](Self::Damaged), keep a copy for analysis.
     #[error("{} has inconsistent contents: {}; {ANEW}", file.display(), Chain(source))]
     State {
-        /// The file.
+        /// Path of the file.
         file: PathBuf,
         /// The inconsistency.
         source: InvalidState,
@@ -437,7 +437,7 @@ pub enum DataDirError {
     /// keep a copy for analysis.
     #[error("{} cannot be read: {}; {ANEW}", file.display(), Chain(source))]
     Unreadable {
-        /// The file.
+        /// Path of the file.
         file: PathBuf,
         /// The decoding error.
         source: DecodeError,
@@ -446,7 +446,7 @@ pub enum DataDirError {
     /// node again once the cause is fixed.
     #[error("cannot write {}: {}; check the disk, then restart", file.display(), Chain(source))]
     Write {
-        /// The file.
+        /// Path of the file.
         file: PathBuf,
         /// The error of the disk.
         source: WriteFileError,

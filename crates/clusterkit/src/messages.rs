@@ -127,7 +127,7 @@ pub enum MessageError {
     /// Nothing was sent. The reason says whether to retry.
     #[error("the message was not sent")]
     NotSent {
-        /// The reason.
+        /// Reason why the message was not sent.
         #[source]
         reason: NotSent,
     },

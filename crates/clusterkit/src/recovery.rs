@@ -81,7 +81,7 @@ impl Recovery {
         &self.files.state().topology
     }
 
-    /// Returns what the node has of each partition, as far as it knows. It cannot know about writes that
+    /// Returns the known state of the node's replica of each partition. It cannot know about writes that
     /// other nodes committed without it.
     #[must_use]
     pub fn partitions(&self) -> &BTreeMap<PartitionId, RecoveredData> {

@@ -167,11 +167,11 @@ pub(crate) struct View {
     /// did not lead.
     prepared: Option<Option<Epoch>>,
     pub(crate) attempted: Option<Result<Attempts, String>>,
-    /// What the node did as the leader, by epoch.
+    /// The node's writes as the leader, by epoch.
     pub(crate) led: BTreeMap<Epoch, Led>,
 }
 
-/// What a node did under one epoch.
+/// The writes of a node under one epoch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Led {
     /// Number of confirmed writes.
@@ -224,7 +224,7 @@ impl Led {
     }
 }
 
-/// The nodes did not do what the story needs.
+/// The nodes did not behave as the scenario requires.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum ClusterError {

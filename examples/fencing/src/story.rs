@@ -56,7 +56,7 @@ struct Story<'a> {
 /// The node that is stopped.
 struct Owner {
     number: usize,
-    /// Its epoch at that time.
+    /// The node's epoch at that time.
     epoch: Epoch,
 }
 
@@ -99,7 +99,7 @@ impl Story<'_> {
             until_takeover.as_secs_f64()
         ));
         sleep_until(stopped + self.options.stop_for).await;
-        // The order waits in the pipe, so that the owner reads it right after it resumes.
+        // The command waits in the pipe, so that the owner reads it right after it resumes.
         self.cluster.order(owner.number, &NodeCommand::Attempt).await?;
         let end = machine_time();
         processes::resume(self.cluster.pid(owner.number))?;
@@ -224,7 +224,7 @@ fn newest(views: &[View]) -> FencedValue {
     all.map(|led| &led.newest).max_by_key(|held| held.epoch).cloned().unwrap_or_default()
 }
 
-/// Returns what the owner did under the epoch in which it was stopped.
+/// Returns the owner's writes under the epoch in which it was stopped.
 fn led(views: &[View], owner: &Owner) -> Led {
     views[owner.number].led.get(&owner.epoch).cloned().unwrap_or_default()
 }

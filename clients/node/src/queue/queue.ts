@@ -33,7 +33,7 @@ export interface QueueStats {
   blocked: number;
   /** Leased jobs. */
   inflight: number;
-  /** Jobs that wait for their time. */
+  /** Jobs whose delay hasn't passed yet. */
   delayed: number;
   /** Dead jobs. */
   dlq: number;

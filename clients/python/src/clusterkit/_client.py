@@ -28,7 +28,7 @@ class AsyncClient(KeyValueCalls):
             scheme, the client uses TLS if it has a token or a CA. Only without seeds, it reads the variables `CK_URL`
             (default `http://127.0.0.1:8080`), `CK_TOKEN` and `CK_CA`.
         token: The token from `clusterkit token create`. Without TLS, it is sent only to loopback addresses.
-        ca: Certificate authorities in PEM format: the path of a file, or bytes. Default: those of the system.
+        ca: Certificate authorities in PEM format: the path of a file, or bytes. Default: the system's CAs.
         namespace: Each namespace has its own keys, queues and graph. Default: `default`.
         timeout: The deadline of each call, for all its attempts. Below 2 s, calls fail during an election.
         read: How recent reads of keys are. With `session`, they reflect all that this client has written or read.

@@ -1,4 +1,4 @@
-//! The JSON bodies of the routes of graphs. The server writes what the clients read, and the other way round.
+//! The JSON bodies of the routes of graphs. The server and the clients share these types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::LogPosition;
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewGraphNode {
-    /// The id; a random one by default. Nodes with the same tag, as in `{team1}ann`, are in one partition.
+    /// Id of the node; random by default. Nodes with the same tag, as in `{team1}ann`, are in one partition.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub id: Option<ElementId>,
     /// JSON, with `{"/": {"bytes": ".."}}` for bytes in base64.
@@ -29,10 +29,10 @@ pub struct NewGraphNode {
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewGraphEdge {
-    /// The id, with the tag of `from`; a random one by default.
+    /// Id of the edge, with the tag of `from`; random by default.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub id: Option<ElementId>,
-    /// The label, as in `KNOWS`.
+    /// Label of the edge, as in `KNOWS`.
     pub label: String,
     /// The source node.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
@@ -40,7 +40,7 @@ pub struct NewGraphEdge {
     /// The target node. It doesn't have to exist.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub to: ElementId,
-    /// The properties.
+    /// Properties, as a JSON object.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub properties: Properties,
@@ -51,7 +51,7 @@ pub struct NewGraphEdge {
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GraphProperties {
-    /// The properties.
+    /// Properties, as a JSON object.
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub properties: Properties,
 }
@@ -64,11 +64,11 @@ pub struct GraphExecuted {
     pub changed: Vec<ChangedElement>,
 }
 
-/// The names of blocks.
+/// The CIDs of the latest blocks of a node or edge.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct GraphHistory {
-    /// The names, the newest first.
+    /// The CIDs of the blocks, the newest first.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub cids: Vec<Cid>,
 }
@@ -77,7 +77,7 @@ pub struct GraphHistory {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct GraphResults {
-    /// The nodes. Those of a walk are sorted by distance, those of a path are in the order of the path.
+    /// The nodes that were found: sorted by distance for a walk, and in path order for a path.
     pub nodes: Vec<Node>,
     /// The edges that were found or followed.
     pub edges: Vec<Edge>,
@@ -88,7 +88,7 @@ pub struct GraphResults {
     pub groups: Vec<GraphGroup>,
     /// The start of the next page; null after the last page.
     pub next_cursor: Option<String>,
-    /// True if these are all results. Otherwise see `next_cursor`, `limits_reached` and `missing_partitions`.
+    /// True if no result is missing. Otherwise see `next_cursor`, `limits_reached` and `missing_partitions`.
     pub complete: bool,
     /// Limits that ended the query early.
     pub limits_reached: Vec<ReachedLimit>,
@@ -100,7 +100,7 @@ pub struct GraphResults {
     /// Indexes that the query used.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub indexes: BTreeSet<String>,
-    /// The position in the log of each partition that the results reflect. Together they are no snapshot of one moment.
+    /// Log position of each partition that the results reflect. The results are not a consistent snapshot.
     pub places: Vec<LogPosition>,
 }
 
@@ -108,7 +108,7 @@ pub struct GraphResults {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct GraphGroup {
-    /// The value; null if the query doesn't group by a property.
+    /// The property value that the group shares; null if the query doesn't group by a property.
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub value: PropertyValue,
     /// The number of elements in the group.
@@ -152,7 +152,7 @@ pub struct GraphIndexes {
 pub struct GraphIndexState {
     /// The label of the edges; null for an index of nodes.
     pub label: Option<String>,
-    /// The property.
+    /// Name of the indexed property.
     pub property: String,
     /// Number of partitions in which the index is complete.
     pub partitions_made: u32,
@@ -176,7 +176,7 @@ pub struct GraphCounts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct GraphCheck {
-    /// True if both are the same edges. During changes they may differ.
+    /// True if the outgoing and the incoming edges match. They may differ while edges are changed.
     pub equal: bool,
     /// Number of outgoing edges.
     pub out: u64,

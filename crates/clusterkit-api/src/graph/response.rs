@@ -27,7 +27,7 @@ pub struct ChangedElement {
     /// Id of the node or edge.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub id: ElementId,
-    /// CID of its current block, which is also its `ETag`, or of its last block if it was deleted.
+    /// CID of the current block of the node or edge, which is also the `ETag`. After a delete: the last CID.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub cid: Cid,
 }

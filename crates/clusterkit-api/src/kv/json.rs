@@ -1,4 +1,4 @@
-//! The JSON bodies of the routes below `/v1/kv`. The server writes what the clients read, and the other way round.
+//! The JSON bodies of the routes below `/v1/kv`. The server and the clients share these types.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -253,7 +253,7 @@ pub struct KvEntry {
     /// The time at which the key expires; left out if it doesn't.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// The same time in milliseconds since 1970.
+    /// The time at which the key expires, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
     /// The value in base64, if values were requested.

@@ -46,7 +46,7 @@ pub enum WriteOutcome {
     Checked,
     /// The entry doesn't exist any more.
     Deleted {
-        /// True if it existed before.
+        /// True if the entry existed before.
         existed: bool,
     },
     /// The expiry of the entry was set.

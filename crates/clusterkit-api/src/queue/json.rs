@@ -1,4 +1,4 @@
-//! The JSON bodies of the routes of queues and jobs. The server writes what the clients read, and the other way round.
+//! The JSON bodies of the routes of queues and jobs. The server and the clients share these types.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub struct QueueNewJob {
     pub priority: u8,
     /// Delay before the job is ready, in milliseconds.
     pub delay_ms: u64,
-    /// How often the job is retried after a failure; by default as the queue says. Expired leases don't count.
+    /// Maximum number of retries after a failure. Default: the queue's setting. Expired leases don't count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_retries: Option<u32>,
     /// For 24 hours no other job with this key is added, and the response names this job. Acknowledged and dead jobs keep their key,
@@ -67,7 +67,7 @@ impl TryFrom<QueueNewJob> for NewJob {
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct QueueNewJobs {
-    /// The jobs.
+    /// The jobs, in order.
     pub jobs: Vec<QueueNewJob>,
 }
 
@@ -95,7 +95,7 @@ pub struct QueueEnqueuedJobs {
     pub jobs: Vec<QueueEnqueued>,
 }
 
-/// Whether a job is ready.
+/// `ready` is true if a job can be leased now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct QueueReady {
@@ -111,7 +111,7 @@ pub struct QueueLease {
     /// Maximum number of jobs: 1 by default, 1,024 at most.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_jobs: Option<u32>,
-    /// Duration of the leases in milliseconds; by default as the queue says, which is 30 s unless configured.
+    /// Duration of the leases in milliseconds. Default: the setting of the queue, initially 30 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub visibility_ms: Option<u64>,
 }
@@ -145,7 +145,7 @@ pub struct QueueLeasedJob {
     pub priority: u8,
     /// How often the job was leased, including this time.
     pub tries: u32,
-    /// The lease, for `ack`, `nack` and `extend`. Each lease of a job has another id.
+    /// Id of the lease, for `ack`, `nack` and `extend`. Each lease of a job has a different id.
     pub lease_id: String,
     /// End of the lease, in milliseconds since 1970. No other worker gets the job before.
     pub leased_until_ms: u64,
@@ -173,7 +173,7 @@ impl QueueLeasedJob {
     }
 }
 
-/// Settings of a queue. Those that are left out stay.
+/// Settings of a queue. Omitted settings stay unchanged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(deny_unknown_fields, default)]
@@ -181,14 +181,14 @@ pub struct QueueSettings {
     /// True to stop leasing jobs. They can still be added.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
-    /// How often jobs are retried after a failure, unless a job says otherwise.
+    /// Maximum number of retries after a failure, for jobs that don't set their own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_retries: Option<u32>,
     /// Default duration of leases, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub visibility_ms: Option<u64>,
-    /// Number of partitions that share the jobs, at most 64: for a queue that is too much for one partition. It can be set once,
-    /// while the queue is empty and remembers no idempotency keys, and can never be changed again.
+    /// Number of partitions that share the jobs, at most 64, for more throughput than one partition has. The
+    /// number can be set only once, while the queue is empty and remembers no idempotency keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lanes: Option<u32>,
 }
@@ -276,7 +276,7 @@ pub struct Queue {
     pub stats: QueueStats,
     /// True if no jobs are leased.
     pub paused: bool,
-    /// How often jobs are retried after a failure, unless a job says otherwise.
+    /// Maximum number of retries after a failure, for jobs that don't set their own.
     pub max_retries: u32,
     /// Default duration of leases, in milliseconds.
     pub visibility_ms: u64,
@@ -319,7 +319,7 @@ pub struct QueueStats {
     pub blocked: u64,
     /// Leased jobs.
     pub inflight: u64,
-    /// Jobs that wait for their time.
+    /// Jobs whose delay hasn't passed yet.
     pub delayed: u64,
     /// Dead jobs.
     pub dlq: u64,
@@ -345,7 +345,7 @@ impl From<&QueueStatus> for QueueStats {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct QueueJobs {
-    /// The jobs.
+    /// The jobs, in order.
     pub items: Vec<QueueJob>,
     /// The start of the next page; null after the last page.
     pub next_cursor: Option<String>,
@@ -377,7 +377,7 @@ pub struct QueueJob {
     pub priority: u8,
     /// How often the job was leased.
     pub tries: u32,
-    /// How many of its leases expired. At 10 the job is dead.
+    /// Number of expired leases of the job. At 10 the job is dead.
     pub lost_leases: u32,
     /// How often the job is retried after a failure.
     pub max_retries: u32,
@@ -440,7 +440,7 @@ pub struct QueueNack {
     pub job_id: String,
     /// The id of the lease.
     pub lease_id: String,
-    /// The reason, for people who look at dead jobs.
+    /// Reason for the failure. Shown with dead jobs.
     #[serde(default)]
     pub reason: String,
     /// Delay of the retry in milliseconds; by default 100 ms, doubled with each failure.
@@ -455,7 +455,7 @@ pub struct QueueNack {
 pub struct QueueNackJobs {
     /// The jobs with their leases.
     pub jobs: Vec<QueueHeldJob>,
-    /// The reason, for people who look at dead jobs.
+    /// Reason for the failure. Shown with dead jobs.
     #[serde(default)]
     pub reason: String,
     /// Delay of the retry in milliseconds; by default 100 ms, doubled with each failure.

@@ -28,7 +28,7 @@ pub const ANSWERED_BYTES_MAX: usize = 4 << 20;
 pub const PRIORITY_MAX: u8 = 9;
 /// Number of retries after a failure, unless the job or its queue sets another.
 pub const RETRIES_DEFAULT: u32 = 3;
-/// As the number of retries: the job never becomes dead, neither by failures nor by expired leases.
+/// Number of retries with which a job never becomes dead, neither by failures nor by expired leases.
 pub const RETRIES_UNLIMITED: u32 = u32::MAX;
 /// Number of expired leases after which a job is dead. It is high enough for restarts of workers and nodes,
 /// and stops jobs that crash every worker.

@@ -28,7 +28,7 @@ pub struct Lease {
     pub wait: Duration,
 }
 
-/// Takes one job for good: leases it and acknowledges it. If the response is lost, so is the job.
+/// Removes one job: leases it and acknowledges it. If the response is lost, so is the job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pop {
     /// The queue.
@@ -62,7 +62,7 @@ pub enum SettleAction {
     Ack,
     /// The jobs failed. They are retried, or dead after too many failures.
     Nack {
-        /// The reason, for people who look at dead jobs.
+        /// Reason for the failure. Shown with dead jobs.
         reason: String,
         /// Delay of the retry; by default 100 ms, doubled with each failure.
         delay: Option<Duration>,

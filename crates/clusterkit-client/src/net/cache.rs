@@ -86,7 +86,7 @@ impl Cache {
         learned.max(self.routes().route(partition).map(|route| route.epoch))
     }
 
-    /// Returns the nodes that can serve a request for `partition`; all nodes if that is none.
+    /// Returns the nodes that can serve a request for `partition`; all nodes if `partition` is `None`.
     pub(super) fn candidates(&self, partition: Option<PartitionId>, needs_leader: bool) -> Candidates {
         let routes = self.routes();
         let leader = partition.filter(|_| needs_leader).and_then(|partition| self.leader(partition));

@@ -166,7 +166,7 @@ impl Queue {
         Ok(results.into_iter().map(|settled| settled.error.map_or(Ok(()), refused)).collect())
     }
 
-    /// Reports that a job has failed. The job is retried after `delay`; if that is none, after a delay that
+    /// Reports that a job has failed. The job is retried after `delay`; without `delay`, after a delay that
     /// doubles with each failure. After too many failures, the job is dead and is no longer retried. `reason`
     /// is stored with the job.
     ///

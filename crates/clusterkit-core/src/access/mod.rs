@@ -1,4 +1,4 @@
-//! Who may use a cluster: its certificate authorities, roles, users and tokens.
+//! Access control of a cluster: its certificate authorities, roles, users and tokens.
 //!
 //! [`Access`] is part of the control state, so all nodes have the same. This module stores keys, certificates and
 //! hashes, and never computes them.
@@ -66,14 +66,14 @@ pub struct Authority {
 pub struct User {
     /// Names of the user's roles.
     pub roles: BTreeSet<String>,
-    /// Signs what only this user may present later, such as the names of sessions. Never changes.
+    /// Key that signs values that only this user may present, such as session names. Never changes.
     pub key: Secret,
 }
 
-/// What the cluster knows about a token.
+/// The stored record of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// What the token is for.
+    /// Purpose of the token.
     pub purpose: TokenPurpose,
     /// Time of the creation, in milliseconds since 1970.
     pub created_at: u64,
@@ -89,7 +89,7 @@ impl Token {
     }
 }
 
-/// What a token is for.
+/// The purpose of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenPurpose {
     /// Authenticates requests of the user with this name.
@@ -141,7 +141,7 @@ pub enum AccessChange {
     SetRole {
         /// Name of the role.
         name: String,
-        /// All its permissions.
+        /// All permissions of the role.
         permissions: Vec<Permission>,
     },
     /// Deletes a role that no user has.
@@ -165,7 +165,7 @@ pub enum AccessChange {
     AddToken {
         /// Hash of the token.
         hash: TokenHash,
-        /// Its description.
+        /// Record of the token.
         token: Token,
     },
     /// Revokes a token.

@@ -1,4 +1,4 @@
-//! Permissions: what a role allows.
+//! Permissions: the operations that a role allows.
 
 use alloc::string::{String, ToString};
 use core::fmt;

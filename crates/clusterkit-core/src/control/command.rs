@@ -45,7 +45,7 @@ pub enum Command {
         /// The nodes whose liveness changed.
         changes: Vec<LivenessChange>,
     },
-    /// Elects a leader for a partition that has none.
+    /// Elects a leader for a leaderless partition.
     Elect {
         /// The partition.
         partition: PartitionId,
@@ -496,13 +496,13 @@ pub enum Rejected {
     /// The cluster has no node with this name.
     #[error("unknown node {node}; use a node of the current topology")]
     UnknownNode {
-        /// The name.
+        /// Id of the unknown node.
         node: NodeId,
     },
     /// The cluster has no partition with this number.
     #[error("{partition} does not exist; use a number below the partition count")]
     UnknownPartition {
-        /// The number.
+        /// Number of the unknown partition.
         partition: PartitionId,
     },
     /// Some partitions would lose their last complete copy.

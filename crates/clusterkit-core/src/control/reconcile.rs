@@ -19,7 +19,7 @@ use crate::placement::{
 };
 use crate::topology::{LateHook, Liveness, MembershipStage, Node, Partition, ReplicaMove, ReplicaPlacement};
 
-/// What the controller knows in addition to the replicated state.
+/// The controller's observations, in addition to the replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReconcileInput {
     /// Changes found by the failure detector that are not recorded yet.

@@ -30,7 +30,7 @@ pub struct ControlState {
     /// Highest incarnation of any removed node. A removed node that registers again starts above it, so that
     /// messages about its earlier runs can't be mistaken for messages about the new run.
     pub(super) incarnation_removed: Incarnation,
-    /// Who may use the cluster.
+    /// Certificate authorities, roles, users and tokens of the cluster.
     pub access: Arc<Access>,
 }
 

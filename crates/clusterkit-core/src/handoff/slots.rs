@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use crate::id::PartitionId;
 use crate::time::Instant;
 
-/// What a stage is needed for, the most urgent first.
+/// The purpose of a stage, the most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SlotPriority {
     /// The partition has no active leader until the stage is done.

@@ -11,7 +11,7 @@ use crate::time::{Instant, backoff};
 use crate::topology::{EpochOrigin, Partition};
 use core::time::Duration;
 
-/// What a partition's record requires of this node.
+/// The role that a partition's record assigns to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RequiredRole {
     /// The node should hold no replica.

@@ -7,7 +7,7 @@ use crate::id::Incarnation;
 use crate::time::Instant;
 use crate::topology::Liveness;
 
-/// What the detector knows about one node.
+/// The detector's state for one node.
 ///
 /// There are three values for the liveness of the node: `verdict` is the detector's own decision, `reported`
 /// is the value that it last reported (or found recorded), and `member.recorded` is the value in the control

@@ -1,4 +1,4 @@
-//! What a replica knows about its log: its end, its durable part and its newest records.
+//! A replica's view of its log: its end, its durable part and its newest records.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

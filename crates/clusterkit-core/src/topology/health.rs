@@ -157,7 +157,7 @@ pub enum HealthReason {
     },
     /// The node that reports this health is still starting and knows little about the cluster yet.
     NodeStarting {
-        /// What the node is waiting for, for example "waiting for a majority of the control plane".
+        /// Reason for the wait, for example "waiting for a majority of the control plane".
         waits_for: String,
     },
 }

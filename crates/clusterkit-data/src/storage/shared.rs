@@ -62,7 +62,7 @@ struct Table {
     damages: Vec<Damage>,
 }
 
-/// What every command and every query looks up.
+/// Per-replica data that every command and every query looks up.
 #[derive(Debug, Default)]
 struct ReplicaTable {
     damaged: BTreeSet<ReplicaKey>,

@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::load::LoadState;
 use crate::story::FaultLog;
 
-/// What a fault can use while it is injected.
+/// The resources that a fault can use while it is injected.
 pub(crate) struct FaultContext<'a> {
     pub(crate) cluster: &'a mut Cluster,
     pub(crate) chance: &'a mut Random,

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::limits::{FAILOVER_MAX, LOOK_PAUSE, QUESTION_TIMEOUT};
 use crate::system::run;
 
-/// One of this many cuts is longer than the time in which other nodes should take over. Not a multiple of
+/// One in this many cuts is longer than the time in which other nodes should take over. Not a multiple of
 /// the number of shapes, so that every shape gets long cuts.
 const STRIKES_PER_LONG_ONE: usize = 5;
 const HTTP_PORT: u16 = 8_080;

@@ -10,7 +10,7 @@ use super::{Fault, FaultContext, FaultTiming};
 use crate::failure::Failure;
 use crate::limits::FAILOVER_MAX;
 
-/// One of this many pauses is longer than the time in which other nodes should take over.
+/// One in this many pauses is longer than the time in which other nodes should take over.
 const PAUSES_PER_LONG_ONE: u64 = 20;
 const LONG: Range<Duration> = FAILOVER_MAX..Duration::from_secs(30);
 

@@ -1,4 +1,4 @@
-//! What error codes say about the outcome of a write.
+//! Maps error codes to the outcome of a write.
 
 use crate::http::Response;
 

@@ -12,7 +12,7 @@ use super::step::{Action, Outcome, Step};
 /// Size of the table from which actions are drawn.
 const DRAWS: usize = 2048;
 
-/// One of this many runs ends with a phase without faults, in which the cluster must recover.
+/// One in this many runs ends with a phase without faults, in which the cluster must recover.
 const HEALING_EVERY: u32 = 8;
 
 /// The result of a run.
@@ -198,7 +198,7 @@ pub(crate) enum Focus {
     Proposals,
     /// Disks that lose data, and unclean elections.
     Losses,
-    /// One of the others, drawn for each run.
+    /// A random focus for each run.
     Mixed,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Store {
 /// A snapshot on its way to another node.
 #[derive(Debug, Clone)]
 pub(super) struct Snapshot {
-    /// The replica whose state it is.
+    /// The replica that this state belongs to.
     pub(super) of: ReplicaKey,
     pub(super) header: SnapshotHeader,
     pub(super) machine: RegisterMachine,

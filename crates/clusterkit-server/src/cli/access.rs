@@ -151,7 +151,7 @@ Examples:
         /// Public address of any node of the cluster
         #[arg(long)]
         url: String,
-        /// Certificate of the cluster's certificate authority [default: those of the system]
+        /// Certificate of the cluster's certificate authority [default: the system's certificates]
         #[arg(long, value_name = "FILE")]
         ca: Option<PathBuf>,
         /// File with the token, or - for standard input

@@ -52,7 +52,7 @@ Examples:
         /// New properties, as a JSON object
         #[arg(value_parser = properties)]
         properties: Properties,
-        /// The id is that of an edge, not of a node
+        /// Treat the id as an edge id, not a node id
         #[arg(long)]
         edge: bool,
     },
@@ -126,7 +126,7 @@ Examples:
 pub(crate) struct OneElement {
     /// Id of the node or edge
     pub(crate) id: ElementId,
-    /// The id is that of an edge, not of a node
+    /// Treat the id as an edge id, not a node id
     #[arg(long)]
     pub(crate) edge: bool,
 }

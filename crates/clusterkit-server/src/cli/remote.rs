@@ -20,7 +20,7 @@ pub(crate) struct Endpoint {
     /// Saved address and credentials to use, instead of CK_URL, CK_CA and CK_TOKEN
     #[arg(long, value_name = "NAME", env = CONTEXT_VARIABLE, hide_env_values = true)]
     pub(crate) context: Option<String>,
-    /// Certificate of the cluster's certificate authority [default: CK_CA, or those of the system]
+    /// Certificate of the cluster's certificate authority [default: CK_CA, or the system's certificates]
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<String>,
     /// File with the token, or - for standard input; the token can also be in CK_TOKEN

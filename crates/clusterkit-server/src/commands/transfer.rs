@@ -1,4 +1,4 @@
-//! What the exports and imports of all services have in common: one JSON object per line.
+//! Shared code of the exports and imports of all services: one JSON object per line.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;

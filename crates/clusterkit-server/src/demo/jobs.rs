@@ -21,7 +21,7 @@ const JOBS_AT_ONCE: u32 = 16;
 const VISIBILITY: Duration = Duration::from_secs(2);
 /// Maximum number of retries of a job: high enough for workers that are too slow for their leases.
 const RETRIES: u32 = 1_000;
-/// One of this number of jobs is not acknowledged at its first delivery, as if its worker had crashed.
+/// One in this many jobs is not acknowledged at its first delivery, as if its worker had crashed.
 const DEADLY: u32 = 50;
 /// Time that a worker waits for jobs, and after an error.
 const WAIT: Duration = Duration::from_millis(500);

@@ -40,12 +40,15 @@ fn changes() -> Vec<Endpoint<Server>> {
     let change = |endpoint: Endpoint<Server>| {
         endpoint.writes().accepts(&["ack"]).in_session().fails(&[code::NOT_ALL_REPLICAS, code::TOO_BUSY])
     };
-    let create =
-        |endpoint| change(endpoint).json::<ChangedElement>("The new node or edge.").fails(&[code::EXISTS]);
+    let create = |endpoint| {
+        change(endpoint)
+            .json::<ChangedElement>("The id and CID of the new node or edge.")
+            .fails(&[code::EXISTS])
+    };
     let update = |endpoint| {
         change(endpoint)
             .header("if-match", IF_MATCH_NOTE)
-            .json::<ChangedElement>("The node or edge.")
+            .json::<ChangedElement>("The id and CID of the changed node or edge.")
             .fails(&[code::ELEMENT_NOT_FOUND, code::VERSION_MISMATCH])
     };
     vec![
@@ -95,7 +98,7 @@ fn reads() -> Vec<Endpoint<Server>> {
         endpoint.fails(&[code::ELEMENT_NOT_FOUND, code::MISSING_PARAMETER])
     };
     let many = |endpoint: Endpoint<Server>| endpoint.reads().fails(&[code::MISSING_PARAMETER]);
-    let history = |endpoint| one(endpoint).json::<GraphHistory>("The names, the newest first.");
+    let history = |endpoint| one(endpoint).json::<GraphHistory>("The CIDs of the blocks, the newest first.");
     vec![
         one(get("/v1/graph/nodes/{id}")).summary("Returns a node.").json::<Node>("The node.").call(
             |request| request.name().map(GetNode),
@@ -106,15 +109,15 @@ fn reads() -> Vec<Endpoint<Server>> {
             |reply, _| with_etag(reply.value.cid, json_at(reply, std::convert::identity)),
         ),
         history(get("/v1/graph/nodes/{id}/history"))
-            .summary("Lists the names of the latest blocks of a node.")
+            .summary("Lists the CIDs of the latest blocks of a node.")
             .call(|request| Ok(GetHistory { kind: ElementKind::Node, id: request.name()? }), cids),
         history(get("/v1/graph/edges/{id}/history"))
-            .summary("Lists the names of the latest blocks of an edge.")
+            .summary("Lists the CIDs of the latest blocks of an edge.")
             .call(|request| Ok(GetHistory { kind: ElementKind::Edge, id: request.name()? }), cids),
         many(get("/v1/graph/blocks/{cid}"))
-            .summary("Returns a block by its name.")
+            .summary("Returns a block by its content identifier (CID).")
             .fails(&[code::ELEMENT_NOT_FOUND])
-            .text(DAG_CBOR, "The bytes of the block. Its name has their hash.")
+            .text(DAG_CBOR, "The block in DAG-CBOR encoding. The CID contains the hash of these bytes.")
             .call(
                 |request| request.name().map(GetBlock),
                 |block, _| ([(header::CONTENT_TYPE, DAG_CBOR)], block),
@@ -135,10 +138,10 @@ fn reads() -> Vec<Endpoint<Server>> {
             .fails(&[code::CROSS_SITE, code::TOO_LARGE])
             .call(query, |results, _| Json(results)),
         many(post("/v1/graph/explain"))
-            .summary("Describes how a query would be carried out: with an index, or by examining everything.")
+            .summary("Describes how a query would be carried out: with an index, or with a full scan.")
             .body::<QueryBody>()
             .body_bytes_max(QUERY_BYTES_MAX)
-            .json::<GraphExplained>("The number of partitions for each way.")
+            .json::<GraphExplained>("The number of partitions that use each index or a full scan.")
             .fails(&[code::CROSS_SITE])
             .call(
                 |request| Ok(ExplainQuery(GraphQuery::from_json(&request.body)?)),
@@ -171,7 +174,7 @@ fn indexes() -> Vec<Endpoint<Server>> {
             .call(|_| Ok(CountElements), |counts, _| Json(counts)),
         read(get("/v1/graph/check"))
             .summary("Compares the outgoing with the incoming edges of all namespaces. Examines every edge.")
-            .json::<GraphCheck>("The comparison.")
+            .json::<GraphCheck>("The number of outgoing and incoming edges, and whether they match.")
             .call(|_| Ok(CheckEdges), |check, _| Json(check)),
     ]
 }

@@ -154,7 +154,7 @@ pub(super) struct WatchBatch {
     pub(super) is_position_due: bool,
 }
 
-/// What has happened since the client last got the complete position.
+/// Progress since the client last got the complete position.
 #[derive(Debug, Default)]
 struct Unreported {
     /// Number of changes that the client got.

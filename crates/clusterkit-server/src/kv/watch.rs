@@ -25,7 +25,7 @@ pub(super) fn endpoints() -> [Endpoint<Server>; 2] {
             .accepts(&["key", "prefix", "partition", "ns"])
             .text(
                 "text/event-stream",
-                "`put`, `deleted`, `expired` and `lost`, each with its fields as JSON.",
+                "Stream of the events `put`, `deleted`, `expired` and `lost`, each with its fields as JSON.",
             )
             .fails(&[code::INVALID_VALUE, code::MISSING_PARAMETER, code::NODE_STOPPED, code::NOT_FORMED])
             .fails(&[code::TOO_BUSY, code::UNAVAILABLE, code::UNKNOWN_FIELD])
@@ -40,7 +40,7 @@ pub(super) fn endpoints() -> [Endpoint<Server>; 2] {
             )
             .call(watch, |watch, _| response(watch, header_id)),
         both(post("/v1/kv/watch"))
-            .summary("Streams changes as `GET` does, after the position in the body, which may be empty.")
+            .summary("Streams changes like `GET /v1/kv/watch`, after the position in the body, which may be empty.")
             .body_bytes("text/plain")
             .body_bytes_max(WATCH_BODY_BYTES_MAX)
             .fails(&[code::CROSS_SITE])

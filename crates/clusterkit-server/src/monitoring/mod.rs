@@ -28,13 +28,13 @@ const SECONDS_DEFAULT: u64 = 60;
 pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
     vec![
         Endpoint::get("/v1/activity", activity)
-            .summary("Returns the requests of clients to all live nodes, for each of the last seconds.")
+            .summary("Returns recent request rates and latencies of all live nodes, second by second.")
             .query::<ActivityQuery>()
             .json::<Activity>("Rates and latencies of the cluster.")
             .fails(&[code::INVALID_VALUE, code::UNKNOWN_FIELD]),
         Endpoint::get("/v1/partitions/{partition}/replicas", replicas)
             .summary("Returns how far each replica of a partition is in the partition's log.")
-            .json::<ReplicaList>("Replicas that have responded.")
+            .json::<ReplicaList>("The log offsets of the replicas that have responded.")
             .fails(&[code::UNKNOWN_PARTITION]),
     ]
 }

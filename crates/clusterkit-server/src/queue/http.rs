@@ -69,7 +69,7 @@ fn reads() -> Vec<Endpoint<Server>> {
             .call(get_queue, |status, _| Json(QueueStats::from(&status))),
         of_queue(get("/v1/queues/{queue}/rate_limit"))
             .summary("Returns the rate limit of a queue.")
-            .json::<QueueRateLimit>("The limit.")
+            .json::<QueueRateLimit>("The rate limit of the queue.")
             .call(get_queue, |status, _| Json(QueueRateLimit::from(status.settings.rate))),
         page(get("/v1/queues/{queue}/jobs"))
             .summary("Lists all jobs of a queue, in the order in which they were added.")
@@ -95,8 +95,7 @@ fn reads() -> Vec<Endpoint<Server>> {
 /// The routes that change queues, or remove jobs.
 fn changes() -> Vec<Endpoint<Server>> {
     let change = |endpoint: Endpoint<Server>| endpoint.writes().fails(&[code::QUEUE_NOT_FOUND]);
-    let set =
-        |endpoint: Endpoint<Server>| endpoint.writes().json::<QueueSuccess>("The queue has the setting.");
+    let set = |endpoint: Endpoint<Server>| endpoint.writes().json::<QueueSuccess>("The setting is stored.");
     vec![
         set(put("/v1/queues/{queue}"))
             .summary("Changes settings of a queue, one after the other, and creates the queue if it doesn't exist.")
@@ -120,16 +119,16 @@ fn changes() -> Vec<Endpoint<Server>> {
             .call(|request| configure(request, vec![QueueSetting::Rate(None)]), success),
         change(delete("/v1/queues/{queue}"))
             .summary("Deletes a queue with all its jobs.")
-            .json::<QueueRemoved>("The number of jobs.")
+            .json::<QueueRemoved>("The number of removed jobs.")
             .call(|request| change_queue(request, QueueAction::Delete), removed),
         change(post("/v1/queues/{queue}/purge"))
             .summary("Removes all jobs of a queue, also leased ones. Its settings stay.")
-            .json::<QueueRemoved>("The number of jobs.")
+            .json::<QueueRemoved>("The number of removed jobs.")
             .call(|request| change_queue(request, QueueAction::Purge), removed),
         change(post("/v1/queues/{queue}/dlq/replay"))
             .summary("Makes dead jobs ready again, as if they had never been tried.")
             .body::<QueueDead>()
-            .json::<QueueReplayed>("The number of jobs.")
+            .json::<QueueReplayed>("The number of jobs that are ready again.")
             .call(|request| {
                 let jobs_max = request.json::<QueueDead>()?.max_jobs.unwrap_or(u32::MAX);
                 change_queue(request, QueueAction::Replay { jobs_max })
@@ -137,7 +136,7 @@ fn changes() -> Vec<Endpoint<Server>> {
         change(post("/v1/queues/{queue}/dlq/purge"))
             .summary("Removes dead jobs.")
             .body::<QueueDead>()
-            .json::<QueueRemoved>("The number of jobs.")
+            .json::<QueueRemoved>("The number of removed jobs.")
             .call(|request| {
                 let jobs_max = request.json::<QueueDead>()?.max_jobs.unwrap_or(u32::MAX);
                 change_queue(request, QueueAction::PurgeDead { jobs_max })
@@ -186,7 +185,7 @@ fn jobs() -> Vec<Endpoint<Server>> {
             .summary("Leases jobs: by priority, then by due time, then in the order in which they were added.")
             .writes()
             .body::<QueueLease>()
-            .json::<QueueLeased>("The jobs. No other worker gets them until their leases end.")
+            .json::<QueueLeased>("The leased jobs. No other worker gets a job until its lease ends.")
             .call(|request| {
                 let QueueLease { max_jobs, visibility_ms } = request.json()?;
                 let visibility = visibility_ms.map(Duration::from_millis);
@@ -198,14 +197,14 @@ fn jobs() -> Vec<Endpoint<Server>> {
                 Ok::<_, CallError>(Json(QueueLeased { jobs }))
             }),
         wait(post("/v1/queues/{queue}/pop"))
-            .summary("Takes a job for good; status 204 if none is ready. If the response is lost, so is the job: `lease` loses none.")
+            .summary("Removes and returns a job; status 204 if no job is ready. A lost response loses the job; `lease` is safe.")
             .writes()
             .text(BYTES, "The payload. The header `ck-job` has the job id.")
             .call(|request| Ok(Pop { queue: request.name()?, wait: request.wait()? }), popped),
         wait(get("/v1/queues/{queue}/ready"))
             .summary("Waits until a job is ready. Another worker may lease it first.")
             .reads()
-            .json::<QueueReady>("Whether a job is ready.")
+            .json::<QueueReady>("`ready` is true if a job can be leased now.")
             .call(|request| Ok(WaitForJob { queue: request.name()?, wait: request.wait()? }), |ready, _| {
                 Json(QueueReady { ready })
             }),
@@ -239,7 +238,7 @@ fn leases() -> Vec<Endpoint<Server>> {
             .body_bytes_max(HELD_BODY_BYTES_MAX)
             .call(nack_jobs, each_settled),
         one(post("/v1/extend"))
-            .summary("Extends a lease: it lasts for the given time from now on.")
+            .summary("Extends a lease to the given duration from now on.")
             .body::<QueueExtend>()
             .call(extend, settled),
         many(post("/v1/extend/batch"))

@@ -129,7 +129,7 @@ const GAUGES: [Family; 6] = [
     }),
     (
         "clusterkit_queue_delayed_jobs",
-        "Jobs that wait for their time, of queues that this node leads.",
+        "Jobs whose delay hasn't passed yet, of queues that this node leads.",
         |status| status.counts.delayed,
     ),
     ("clusterkit_queue_dead_jobs", "Dead jobs, of queues that this node leads.", |status| status.counts.dead),

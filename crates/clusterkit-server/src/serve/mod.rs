@@ -54,7 +54,7 @@ pub(crate) fn run(options: Serve) -> Result {
     outcome
 }
 
-/// What every node needs before it starts.
+/// The resources that every node needs before it starts.
 struct Prepared {
     builder: Builder,
     /// The public ports.

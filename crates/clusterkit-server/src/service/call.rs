@@ -27,7 +27,7 @@ use crate::monitoring::{FinishedCall, unix_seconds};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CallOptions {
     pub(crate) request: RequestOptions,
-    /// What the name of the request's session says about it.
+    /// The parsed name of the request's session.
     pub(crate) session: Option<SessionName>,
     /// If another node leads: redirect the client there.
     pub(crate) redirect: Option<Redirect>,
@@ -107,14 +107,14 @@ impl Call<'_> {
     }
 }
 
-/// What a session means for an operation.
+/// How an operation behaves in a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OperationKind {
-    /// It changes nothing, and ignores the session.
+    /// The operation changes nothing, and ignores the session.
     Read,
-    /// It is one command for one partition, which takes effect once in a session.
+    /// The operation is one command for one partition, which takes effect once in a session.
     SessionWrite,
-    /// It is several commands, or one whose result can't be kept, and is refused in a session.
+    /// The operation is refused in a session: it has several commands, or a result that can't be stored.
     Write,
 }
 

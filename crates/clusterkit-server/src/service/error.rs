@@ -1,4 +1,4 @@
-//! The error of a call, whatever its service, and what it is over HTTP and gRPC.
+//! The error type of calls to all services, and its conversion to HTTP and gRPC.
 
 use std::fmt;
 use std::str::FromStr;
@@ -33,12 +33,12 @@ pub(crate) struct CallError {
 
 #[derive(Debug, Clone, Default)]
 struct Details {
-    /// What is wrong and what helps, without a full stop.
+    /// What failed and what to do next, without a full stop.
     detail: String,
     partition: Option<PartitionId>,
     /// The leader as far as it is known, if the request has to go to another node.
     leader: Option<Leader>,
-    /// The `ETag` of what is there, if that is why the request failed.
+    /// The current `ETag`, if the request failed because of a condition.
     etag: Option<String>,
     retry_after: Option<Duration>,
     /// The position of the error in the request body, as a JSON pointer.

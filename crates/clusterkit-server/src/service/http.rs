@@ -37,9 +37,9 @@ use crate::code::{self, Code};
 
 /// Header that is `direct` if the request must not be forwarded.
 pub(crate) const CK_ROUTE: &str = "ck-route";
-/// Header with the session's request that a write is.
+/// Header with the session and the request number of a write.
 const CK_REQUEST: &str = "ck-request";
-const CK_REQUEST_NOTE: &str = "The name of a session, a dot and the number of the request, as in `16389.17.1`: sent again, the request takes effect once.";
+const CK_REQUEST_NOTE: &str = "The name of a session, a dot and the number of the request, as in `16389.17.1`. The request takes effect only once, even if it is sent again.";
 
 /// Codes that every read can fail with.
 pub(crate) const READ_CODES: &[Code] = &[
@@ -74,13 +74,13 @@ pub(crate) const WRITE_CODES: &[Code] = &[
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[serde(default)]
 pub(crate) struct QueryParams {
-    /// The key. Escape bytes that aren't text.
+    /// The key. Percent-encode bytes that aren't text.
     key: Option<String>,
-    /// The start of the keys. Escape bytes that aren't text.
+    /// Prefix of the keys. Percent-encode bytes that aren't text.
     prefix: Option<String>,
-    /// The topic.
+    /// Name of the topic.
     pub(crate) topic: Option<String>,
-    /// The message.
+    /// Text of the message.
     pub(crate) payload: Option<String>,
     /// With `prefix`: only keys of this partition.
     pub(crate) partition: Option<u32>,
@@ -112,7 +112,7 @@ pub(crate) struct QueryParams {
     /// The id of a node: search only its partition.
     #[param(value_type = Option<String>)]
     pub(crate) near: Option<ElementId>,
-    /// The id of the last event, for clients that can't set the header.
+    /// The id of the last received event, for clients that can't set the header `last-event-id`.
     pub(crate) after: Option<String>,
     /// The namespace, `default` by default.
     ns: Option<String>,
@@ -127,9 +127,9 @@ pub(crate) struct QueryParams {
     pub(crate) read: Option<ReadParam>,
     /// With `read=session`: the `ck-index` of the last response of this partition.
     min_index: Option<u64>,
-    /// The positions that partitions must have reached: those in `places` of earlier results, as in `3:170,5:12`.
+    /// Log positions that partitions must have reached, from `places` of earlier results, as in `3:170,5:12`.
     pub(crate) seen: Option<String>,
-    /// Maximum duration of the request, as in `500ms`; 5 s by default, 60 s at most. `wait` comes on top.
+    /// Timeout of the request in addition to `wait`, as in `500ms`; 5 s by default, 60 s at most.
     timeout: Option<String>,
     /// True to redirect to the leader (status 307) instead of forwarding the request.
     #[serde(deserialize_with = "flag")]
@@ -152,7 +152,7 @@ pub(crate) struct HttpRequest {
     pub(crate) query: QueryParams,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    /// What the path has for the parameter in braces. It can have any bytes.
+    /// Value of the path parameter in braces. It can have any bytes.
     pub(crate) name: Bytes,
     uri: Uri,
     scheme: &'static str,

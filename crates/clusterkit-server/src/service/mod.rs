@@ -1,4 +1,4 @@
-//! What the interfaces of all services share: the entry point for requests, its options, and errors.
+//! Code that the interfaces of all services share: the entry point for requests, its options, and errors.
 
 mod admission;
 mod call;

@@ -1,4 +1,4 @@
-//! A history without an order that is as short as possible, and its display as a chart.
+//! A shortest history that has no valid order, and its display as a chart.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -43,7 +43,7 @@ impl Service {
         Self { name: S::NAME, schema, routes: routes.into_axum_router(), requirement: Requirement::Node }
     }
 
-    /// Sets what the service requires of callers. Default [`Requirement::Node`].
+    /// Sets the credentials that callers need. Default [`Requirement::Node`].
     #[must_use]
     pub fn requires(mut self, requirement: Requirement) -> Self {
         self.requirement = requirement;

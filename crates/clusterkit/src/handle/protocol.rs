@@ -35,7 +35,7 @@ impl Protocol<'_> {
         matches!(*self.ck.shared.phase.borrow(), Phase::Ready)
     }
 
-    /// Returns what a starting node is waiting for. Returns `None` once the node serves the partitions that
+    /// Returns why a starting node isn't ready yet. Returns `None` once the node serves the partitions that
     /// it leads, and after it has stopped. The node becomes [ready](ClusterKit::ready) shortly before it
     /// serves its partitions.
     #[must_use]
@@ -226,7 +226,7 @@ impl Protocol<'_> {
         self.ck.shared.claims.set_health_warnings(reasons);
     }
 
-    /// Returns what prevents a drained node from leaving, if that won't resolve by itself. Returns `None` if
+    /// Returns why a drained node can't leave, if the obstacle won't resolve by itself. Returns `None` if
     /// the drain makes progress, and for nodes that are not being drained.
     #[must_use]
     pub fn drain_obstacle(self, node: &NodeId) -> Option<DrainBlocker> {

@@ -34,11 +34,11 @@ const PROXY_HEADERS: [HeaderName; 3] =
 /// Number of frames in the response of a gRPC call that is not a stream: the message and the trailers.
 const UNARY_FRAMES: u8 = 2;
 
-/// What a route or a gRPC service requires of the sender of a request.
+/// The credentials that a route or a gRPC service requires of the sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Requirement {
-    /// Nothing, not even TLS. For health probes.
+    /// No credentials, and no TLS. For health probes.
     Nothing,
     /// Any valid credential. The handler checks the permissions of the [`Principal`] in the extensions of the request.
     Credential,

@@ -4,7 +4,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clusterkit_core::id::RouteVersion;
 
-/// What the client already has, from the header `If-None-Match`.
+/// The versions that the client already has, from the header `If-None-Match`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct IfNoneMatch {
     /// True for `*`, which matches every version.

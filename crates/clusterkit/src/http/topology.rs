@@ -37,7 +37,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .fails(KEY_ERRORS)
             .requires(Requirement::Credential),
         Endpoint::get("/v1/discovery", discovery)
-            .summary("Returns the node address, for nodes that have the public address as a seed.")
+            .summary("Returns the address for other nodes, so that a public address can serve as a seed.")
             .json::<Discovery>("The address for other nodes.")
             .requires(Requirement::Nothing),
     ]

@@ -1,4 +1,4 @@
-//! Tells what a starting node is waiting for.
+//! Reports why a starting node isn't ready yet.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,7 +15,7 @@ use super::message::kind;
 use super::shared::{Phase, Shared, node_of_store};
 use crate::coordinator::raft::RaftGroup;
 
-/// What a starting node is waiting for before it serves requests.
+/// The condition that a starting node waits for before it serves requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StartWait {

@@ -50,7 +50,7 @@ pub(super) struct Credentials {
     pub(super) key: PrivateKeyDer<'static>,
 }
 
-/// What the certificate of a node says about it.
+/// The identity in the certificate of a node.
 #[derive(Debug, Clone)]
 pub(super) struct Subject {
     pub(super) node: String,

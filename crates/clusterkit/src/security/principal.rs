@@ -1,4 +1,4 @@
-//! Who sent a request, and what the sender may do.
+//! The sender of a request, and the sender's permissions.
 
 use std::fmt;
 use std::sync::Arc;

@@ -34,7 +34,7 @@ pub struct JoinToken {
     pub(crate) secret: JoinSecret,
 }
 
-/// What a join token contains.
+/// The contents of a join token.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum JoinSecret {
     /// The node sends the token to a member, whose certificate must lead to the CA with this key.

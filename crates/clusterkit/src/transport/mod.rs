@@ -267,7 +267,7 @@ struct Shared {
     connection_permits: Arc<Semaphore>,
     /// Incoming connections that have not completed the handshake, by host.
     handshakes: Arc<ConnectionSlots<String>>,
-    /// Number of those that were evicted.
+    /// Number of connections that were evicted during their handshake.
     shed: Arc<AtomicU64>,
     /// Established incoming connections, by the store that opened them.
     heard: Arc<ConnectionCounts<StoreId>>,

@@ -20,16 +20,16 @@ use super::{CallError, CallResult, Shared};
 use crate::net::Connection;
 use crate::security::{Authenticated, TLS_FIRST_BYTE};
 
-/// What is known about the other end of a connection before its hello.
+/// The trust in the peer of a connection before its hello.
 #[derive(Debug)]
 pub(super) enum PeerTrust {
-    /// It runs on this machine, or this node is insecure.
+    /// The peer runs on this machine, or this node is insecure.
     Trusted,
-    /// It has the certificate of a node.
+    /// The peer has the certificate of a node.
     Certified(Authenticated),
-    /// It uses TLS without a certificate, and may only present a join token.
+    /// The peer uses TLS without a certificate, and may only present a join token.
     Enrolling,
-    /// It uses no TLS, although it must.
+    /// The peer uses no TLS, although TLS is required.
     Untrusted,
 }
 

@@ -91,7 +91,7 @@ impl Object for List {
     }
 }
 
-/// What happens to an operation in the network.
+/// The effect of the network on an operation.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Fate {
     Known,

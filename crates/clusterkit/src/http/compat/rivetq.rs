@@ -28,7 +28,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .json::<Sharding>("Distribution of partitions."),
         Endpoint::get("/v1/cluster/stats", stats)
             .summary("Returns the number of nodes and partitions, and the health of the cluster.")
-            .json::<ClusterStats>("Numbers and health."),
+            .json::<ClusterStats>("Number of nodes and partitions, and the health of the cluster."),
         Endpoint::post("/v1/cluster/join", join)
             .summary("Checks that a node is a member. Doesn't add the node: nodes join by themselves.")
             .body::<RivetqJoinRequest>()
