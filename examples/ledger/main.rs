@@ -49,8 +49,8 @@ impl StateMachine for Ledger {
         Ok("done".into())
     }
 
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        Ok(balance(state.get(question.payload)?).to_string().into())
+    fn query(&self, request: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        Ok(balance(state.get(request.payload)?).to_string().into())
     }
 }
 

@@ -37,7 +37,7 @@ const LOSSES: u32 = 3;
 const SEEDS: u64 = 5;
 
 /// Result of an operation, as the client sees it: `None` if the outcome is unknown.
-type Told = Option<Result<RegisterOutput, Refused>>;
+type ClientOutcome = Option<Result<RegisterOutput, Refused>>;
 
 /// The operation was refused and had no effect.
 struct Refused;
@@ -62,7 +62,7 @@ async fn program<H: PartitionHandler>(
 
 /// Executes an operation on this node in the same way as the routes of `kv-store`. Refuses it if this node
 /// isn't the leader.
-async fn carry_out(node: Node, key: u64, input: RegisterInput) -> Told {
+async fn carry_out(node: Node, key: u64, input: RegisterInput) -> ClientOutcome {
     let key = format!("key-{key}");
     let Route::Local(lease) = node.route(&key).await else { return Some(Err(Refused)) };
     let RegisterInput::Write(value) = input else {
@@ -82,7 +82,7 @@ async fn carry_out(node: Node, key: u64, input: RegisterInput) -> Told {
 struct Clients {
     chance: Random,
     recorder: Recorder<RegisterInput, RegisterOutput>,
-    waiting: Vec<(u32, OperationId, Task<Told>)>,
+    waiting: Vec<(u32, OperationId, Task<ClientOutcome>)>,
     written: BTreeSet<u64>,
     moment: u64,
 }

@@ -26,10 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Deadline of calls, in milliseconds: long enough for a failover on a busy machine.
 const DEADLINE_MS: u64 = 60_000;
 
-type One = (Language, Arc<Cluster>);
-type All = (Vec<Language>, Arc<Cluster>);
+type OneClient = (Language, Arc<Cluster>);
+type AllClients = (Vec<Language>, Arc<Cluster>);
 
-pub(crate) const CASES: &[Case<One>] = cases![
+pub(crate) const CASES: &[Case<OneClient>] = cases![
     keys_are_read_and_written,
     many_keys_are_written_read_scanned_and_deleted,
     a_watch_reports_puts_deletes_and_expiries,
@@ -40,7 +40,7 @@ pub(crate) const CASES: &[Case<One>] = cases![
     tls_and_tokens_are_used,
 ];
 
-pub(crate) const JOINT_CASES: &[Case<All>] = cases![
+pub(crate) const JOINT_CASES: &[Case<AllClients>] = cases![
     all_clients_put_keys_into_the_same_partitions,
     a_value_of_one_client_is_read_by_all_others,
     killing_a_leader_loses_and_repeats_no_write,
@@ -119,7 +119,7 @@ async fn until(holds: impl AsyncFn() -> bool) {
 struct Scoped(Driver, &'static str);
 
 impl Scoped {
-    async fn connect((language, cluster): &One) -> Self {
+    async fn connect((language, cluster): &OneClient) -> Self {
         Self(cluster.connect(language).await, language.name)
     }
 
@@ -134,7 +134,7 @@ impl Scoped {
     }
 }
 
-async fn keys_are_read_and_written(with: One) {
+async fn keys_are_read_and_written(with: OneClient) {
     let client = Scoped::connect(&with).await;
     let key = || json!({"key": "k"});
     assert_eq!(
@@ -173,7 +173,7 @@ async fn keys_are_read_and_written(with: One) {
     client.fails("put", json!({"key": "k", "value": "x".repeat((4 << 20) + 1)}), "too_large").await;
 }
 
-async fn many_keys_are_written_read_scanned_and_deleted(with: One) {
+async fn many_keys_are_written_read_scanned_and_deleted(with: OneClient) {
     let client = Scoped::connect(&with).await;
     // One partition gets more keys than fit into a request.
     let key = |number: u32| format!("many:\u{ff}{}{number:03}", if number < 300 { "{tag}" } else { "" });
@@ -194,7 +194,7 @@ async fn many_keys_are_written_read_scanned_and_deleted(with: One) {
     assert_eq!(client.ok("scan", json!({"prefix": "many:"})).await, json!([]));
 }
 
-async fn a_watch_reports_puts_deletes_and_expiries(with: One) {
+async fn a_watch_reports_puts_deletes_and_expiries(with: OneClient) {
     let client = Scoped::connect(&with).await;
     client.ok("watch", json!({"prefix": "seen:"})).await;
     client.ok("put", json!({"key": "unseen", "value": "1"})).await;
@@ -210,7 +210,7 @@ async fn a_watch_reports_puts_deletes_and_expiries(with: One) {
     }
 }
 
-async fn jobs_are_leased_retried_and_acknowledged(with: One) {
+async fn jobs_are_leased_retried_and_acknowledged(with: OneClient) {
     let client = Scoped::connect(&with).await;
     let (queue, visibility_ms) = ("jobs", 600_000);
     // Bytes that are JSON must come back unchanged, too.
@@ -239,7 +239,7 @@ async fn jobs_are_leased_retried_and_acknowledged(with: One) {
     client.fails("stats", json!({"queue": "missing"}), "not_found").await;
 }
 
-async fn a_worker_processes_and_retries_jobs(with: One) {
+async fn a_worker_processes_and_retries_jobs(with: OneClient) {
     let (client, queue) = (Scoped::connect(&with).await, "work");
     // The queue doesn't exist yet.
     client.ok("worker_start", json!({"queue": queue, "concurrency": 2, "visibility_ms": 600_000})).await;
@@ -261,7 +261,7 @@ async fn a_worker_processes_and_retries_jobs(with: One) {
     assert_eq!(["ready", "inflight", "delayed", "dlq"].map(|name| stats[name].clone()), [0; 4]);
 }
 
-async fn graph_elements_are_created_and_found(with: One) {
+async fn graph_elements_are_created_and_found(with: OneClient) {
     let client = Scoped::connect(&with).await;
     let properties = json!({"age": 30, "name": "Ann"});
     let operations = json!([
@@ -279,7 +279,7 @@ async fn graph_elements_are_created_and_found(with: One) {
     assert_eq!(found, json!(["{a}/ann", "{a}ben"]));
 }
 
-async fn the_topology_is_that_of_the_cluster((language, cluster): One) {
+async fn the_topology_is_that_of_the_cluster((language, cluster): OneClient) {
     let client = cluster.connect(&language).await;
     assert_eq!(client.ok("nodes", json!({})).await, json!(NODES));
     for key in ["a", "b", "c", "{user:1}.name"] {
@@ -300,7 +300,7 @@ async fn the_topology_is_that_of_the_cluster((language, cluster): One) {
     client.fails("connect", json!({"seeds": cluster.seeds, "partitions": 32}), "invalid_argument").await;
 }
 
-async fn tls_and_tokens_are_used((language, cluster): One) {
+async fn tls_and_tokens_are_used((language, cluster): OneClient) {
     let Cluster { admin, seeds, .. } = &*cluster;
     let ca: CertificateAuthority =
         admin.json(Request::get("/v1/ca").body(Bytes::new()).unwrap()).await.unwrap();
@@ -325,7 +325,7 @@ async fn tls_and_tokens_are_used((language, cluster): One) {
     assert_eq!(client.ok("get", json!({"key": "secure", "ns": language.name})).await["value"], "1");
 }
 
-async fn all_clients_put_keys_into_the_same_partitions((languages, cluster): All) {
+async fn all_clients_put_keys_into_the_same_partitions((languages, cluster): AllClients) {
     let key = |number: u64| {
         let bytes = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
         match number % 3 {
@@ -351,7 +351,7 @@ async fn all_clients_put_keys_into_the_same_partitions((languages, cluster): All
     }
 }
 
-async fn a_value_of_one_client_is_read_by_all_others((languages, cluster): All) {
+async fn a_value_of_one_client_is_read_by_all_others((languages, cluster): AllClients) {
     let every_byte = latin1(&(0..=255).collect::<Vec<_>>());
     let keys = [".", "..", "batch", "watch", "sessions", "a/../b", "%2F", "a+b c?d=e#f", &every_byte];
     let clients = join_all(languages.iter().map(|language| cluster.connect(language))).await;
@@ -368,7 +368,7 @@ async fn a_value_of_one_client_is_read_by_all_others((languages, cluster): All) 
 }
 
 /// All clients count on keys of the partitions of one node, and watch them. Then that node is killed.
-async fn killing_a_leader_loses_and_repeats_no_write((languages, cluster): All) {
+async fn killing_a_leader_loses_and_repeats_no_write((languages, cluster): AllClients) {
     const WRITES: u64 = 20;
     let mut keys = Vec::new();
     for key in (0..64).map(|number| format!("count:{number}")) {

@@ -23,9 +23,9 @@ const HEALED_WITHIN: Duration = Duration::from_secs(8);
 const NAME: &str = "test";
 
 /// Small pseudo-random generator with a seed (splitmix64).
-struct Chance(u64);
+struct SeededRandom(u64);
 
-impl Chance {
+impl SeededRandom {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -74,7 +74,7 @@ struct Plan {
 
 impl Plan {
     fn random(seed: u64) -> Self {
-        let mut chance = Chance(seed);
+        let mut chance = SeededRandom(seed);
         let expect = 1 + chance.below(7);
         Self {
             seed,
@@ -122,7 +122,7 @@ struct Node {
 
 struct World {
     plan: Plan,
-    chance: Chance,
+    chance: SeededRandom,
     now: Instant,
     events: BTreeMap<(Instant, u64), Event>,
     event_count: u64,
@@ -143,7 +143,7 @@ fn index(addr: &str) -> Option<usize> {
 impl World {
     fn new(plan: Plan) -> Self {
         let mut world = Self {
-            chance: Chance(!plan.seed),
+            chance: SeededRandom(!plan.seed),
             now: Instant::ORIGIN,
             events: BTreeMap::new(),
             event_count: 0,

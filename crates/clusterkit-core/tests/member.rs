@@ -17,9 +17,9 @@ const KILLS_BEGIN: Duration = Duration::from_secs(40);
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
 /// Small pseudo-random generator with a seed (splitmix64).
-struct Chance(u64);
+struct Random(u64);
 
-impl Chance {
+impl Random {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -50,7 +50,7 @@ enum Event {
 }
 
 struct World {
-    chance: Chance,
+    chance: Random,
     now: Instant,
     events: BTreeMap<(Instant, u64), Event>,
     event_count: u64,
@@ -89,7 +89,7 @@ impl World {
         });
         detector.handle_members(now, members);
         let mut world = Self {
-            chance: Chance(seed),
+            chance: Random(seed),
             now,
             events: BTreeMap::new(),
             event_count: 0,

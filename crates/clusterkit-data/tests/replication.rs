@@ -35,12 +35,12 @@ impl StateMachine for Lists {
         Ok(count.to_be_bytes().to_vec().into())
     }
 
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        if question.payload == "count" {
+    fn query(&self, request: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        if request.payload == "count" {
             let count = state.get(b"count")?.map_or(0, |count| number(&count));
             return Ok(count.to_be_bytes().to_vec().into());
         }
-        Ok(state.get(question.payload)?.unwrap_or_default())
+        Ok(state.get(request.payload)?.unwrap_or_default())
     }
 }
 
@@ -122,8 +122,8 @@ async fn any_node_writes_and_reads_any_partition() {
         }
         for reader in &nodes {
             assert_eq!(count(&reader.data, partition, ReadConsistency::Linearizable).await, 3);
-            let (question, options) = (1_u64.to_be_bytes().to_vec(), read_options(ReadConsistency::Leader));
-            let second = within(reader.data.query(partition, question, &options)).await.unwrap();
+            let (payload, options) = (1_u64.to_be_bytes().to_vec(), read_options(ReadConsistency::Leader));
+            let second = within(reader.data.query(partition, payload, &options)).await.unwrap();
             assert_eq!(second.response, format!("{partition} 1"));
         }
     }
@@ -365,8 +365,8 @@ async fn the_data_of_a_stopped_node_can_be_opened_while_its_handles_exist() {
     within(node.data.write(partition, "b", &write_options())).await.unwrap();
     assert_eq!(count(&node.data, partition, ReadConsistency::Linearizable).await, 2);
     assert_eq!(within(old.write(partition, "c", &write_options())).await, Err(WriteError::Stopped));
-    let question = within(old.query(partition, "count", &read_options(ReadConsistency::Any))).await;
-    assert_eq!(question, Err(QueryError::Stopped));
+    let refused = within(old.query(partition, "count", &read_options(ReadConsistency::Any))).await;
+    assert_eq!(refused, Err(QueryError::Stopped));
     assert!(within(old.status(partition)).await.is_none() && within(watch.next()).await.is_none());
     stop(node).await;
 }

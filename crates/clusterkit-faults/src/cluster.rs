@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use crate::failure::Failure;
 use crate::http::{self, Request};
-use crate::limits::{HEAL_TIMEOUT, LOOK_PAUSE, QUESTION_TIMEOUT};
+use crate::limits::{HEAL_TIMEOUT, LOOK_PAUSE, STATUS_TIMEOUT};
 use crate::usage;
 
 /// First port for the nodes. The range is below the ports that operating systems assign to outgoing
@@ -287,9 +287,8 @@ impl Cluster {
 
     /// Requests `target` from all running nodes, and returns the valid responses.
     fn ask<T: for<'de> Deserialize<'de>>(&self, target: &'static str) -> impl Iterator<Item = T> {
-        let ask = move |index: usize| {
-            http::ask(self.sites[index].http, &Request::get(target), QUESTION_TIMEOUT).ok()
-        };
+        let ask =
+            move |index: usize| http::ask(self.sites[index].http, &Request::get(target), STATUS_TIMEOUT).ok();
         let answers = self.running().into_iter().filter_map(ask).filter(http::Response::is_ok);
         answers.filter_map(|answer| answer.json())
     }
@@ -370,7 +369,7 @@ impl Cluster {
     /// Returns true if every node reports that it is ready. Other nodes notice a lost node only after a
     /// while.
     fn is_ready(&self) -> bool {
-        let ask = |site: &NodeConfig| http::ask(site.http, &Request::get("/readyz"), QUESTION_TIMEOUT);
+        let ask = |site: &NodeConfig| http::ask(site.http, &Request::get("/readyz"), STATUS_TIMEOUT);
         self.sites.iter().all(|site| ask(site).is_ok_and(|answer| answer.is_ok()))
     }
 

@@ -23,7 +23,7 @@ pub(crate) const ENDING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for polling a condition.
 pub(crate) const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// Timeout of a request for the state of the cluster.
-pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout that clients send to the nodes with each request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

@@ -219,18 +219,18 @@ impl Simulation {
         &mut self,
         number: u32,
         key: u64,
-        wish: ReadConsistency,
+        consistency: ReadConsistency,
         is_wanted: impl Fn(&RegisterOutput) -> bool,
     ) -> Result<Option<RegisterOutput>, String> {
         let end = self.cluster.elapsed() + ANSWER_TIME_MAX;
         loop {
-            let reading = |node: Node| async move { read(&node.kv, &name(key), wish).await };
+            let reading = |node: Node| async move { read(&node.kv, &name(key), consistency).await };
             match self.cluster.run_on(number, reading) {
                 None => return Ok(None),
                 Some(Response::Known(found, _)) if is_wanted(&found) => return Ok(Some(found)),
                 Some(said) if self.cluster.elapsed() > end => {
                     return Err(format!(
-                        "node {number} keeps returning this for key {key}, read {wish:?}: {said}"
+                        "node {number} keeps returning this for key {key}, read {consistency:?}: {said}"
                     ));
                 }
                 Some(_) => self.step(true)?,

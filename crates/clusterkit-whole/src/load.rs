@@ -131,11 +131,11 @@ impl Load {
             cluster.running().into_iter().filter(|number| cluster.node(*number).is_some()).collect();
         let Some(number) = chance.pick(&up) else { return };
         let key = self.keys.start + chance.below(KEYS);
-        let ask = self.wish(chance, key);
+        let ask = self.draw_request(chance, key);
         self.send(cluster, (client, number), ask);
     }
 
-    fn wish(&mut self, chance: &mut Random, key: u64) -> Request {
+    fn draw_request(&mut self, chance: &mut Random, key: u64) -> Request {
         let value = Value(self.value_next);
         self.value_next += 1;
         let seen = self.seen.get(&key).copied();

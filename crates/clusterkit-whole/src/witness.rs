@@ -102,9 +102,9 @@ impl StateMachine for Machine {
         Services::new().is_quick(command)
     }
 
-    fn query(&self, question: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        if **question.payload != *DIGEST {
-            return Services::new().query(question, state);
+    fn query(&self, request: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        if **request.payload != *DIGEST {
+            return Services::new().query(request, state);
         }
         let (mut hasher, mut start) = (DefaultHasher::new(), Bound::Unbounded);
         loop {
@@ -116,7 +116,7 @@ impl StateMachine for Machine {
                 _ => break,
             }
         }
-        Ok(Bytes::from_owner([question.applied, hasher.finish()].map(u64::to_le_bytes).concat()))
+        Ok(Bytes::from_owner([request.applied, hasher.finish()].map(u64::to_le_bytes).concat()))
     }
 }
 

@@ -168,12 +168,12 @@ pub(crate) struct View {
     prepared: Option<Option<Epoch>>,
     pub(crate) attempted: Option<Result<Attempts, String>>,
     /// The node's writes as the leader, by epoch.
-    pub(crate) led: BTreeMap<Epoch, Led>,
+    pub(crate) led: BTreeMap<Epoch, EpochWrites>,
 }
 
 /// The writes of a node under one epoch.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Led {
+pub(crate) struct EpochWrites {
     /// Number of confirmed writes.
     pub(crate) writes: u64,
     /// The last value that is in every store.
@@ -207,12 +207,12 @@ impl View {
         }
     }
 
-    fn led(&mut self, epoch: Epoch) -> &mut Led {
+    fn led(&mut self, epoch: Epoch) -> &mut EpochWrites {
         self.led.entry(epoch).or_default()
     }
 }
 
-impl Led {
+impl EpochWrites {
     fn took_over(&mut self, held: FencedValue) {
         self.newest = held;
     }

@@ -8,7 +8,7 @@ use clusterkit::Epoch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::Options;
-use crate::cluster::{Cluster, ClusterError, Led, View, name};
+use crate::cluster::{Cluster, ClusterError, EpochWrites, View, name};
 use crate::limits::{DEADLINE, GOOD_WRITES_MIN, LOOK_PAUSE, NODES, PREPARATIONS_MAX, STOPS_MAX};
 use crate::outcome::{GoodWrites, Local, Outcome, StoreOutcome, Trial, seconds};
 use crate::pipe::{Attempts, NodeCommand, Tally, machine_time};
@@ -225,13 +225,13 @@ fn newest(views: &[View]) -> FencedValue {
 }
 
 /// Returns the owner's writes under the epoch in which it was stopped.
-fn led(views: &[View], owner: &Owner) -> Led {
+fn led(views: &[View], owner: &Owner) -> EpochWrites {
     views[owner.number].led.get(&owner.epoch).cloned().unwrap_or_default()
 }
 
 /// Returns the outcome of the write that was in progress in the owner's write loop when it was stopped, if
 /// there was one.
-fn in_flight(old: &Led, end: Duration) -> Tally {
+fn in_flight(old: &EpochWrites, end: Duration) -> Tally {
     let is_confirmed = old.looked > end;
     let is_refused = old.failure.as_ref().is_some_and(|failure| failure.in_flight);
     Tally { tried: u32::from(is_confirmed) + u32::from(is_refused), accepted: u32::from(is_confirmed) }

@@ -1,5 +1,5 @@
-//! The JSON bodies of the routes about the cluster: nodes, partitions, status, events and administration. The nodes and the
-//! clients share these types.
+//! The JSON bodies of the routes about the cluster: nodes, partitions, status, events and administration.
+//! The nodes and the clients share these types.
 //!
 //! These types know nothing of keys, queues and graphs: a program that embeds a node serves the same routes.
 //!

@@ -14,14 +14,14 @@ use crate::plan::{Candidates, Routes};
 pub(crate) struct Cache {
     seeds: Vec<String>,
     pub(super) routes: watch::Sender<Arc<Routes>>,
-    learned: Mutex<BTreeMap<PartitionId, Learned>>,
+    learned: Mutex<BTreeMap<PartitionId, LeaderHint>>,
     /// Notified to request a newer topology from the follower's task.
     pub(super) wanted: Notify,
 }
 
 /// The address of a leader from a response, with an epoch that is newer than the topology.
 #[derive(Debug, Clone)]
-struct Learned {
+struct LeaderHint {
     epoch: u64,
     leader: String,
 }
@@ -43,7 +43,7 @@ impl Cache {
         if is_newer {
             let routes = Arc::new(routes);
             self.routes.send_replace(routes.clone());
-            let is_ahead = |partition: &PartitionId, learned: &mut Learned| {
+            let is_ahead = |partition: &PartitionId, learned: &mut LeaderHint| {
                 routes.route(*partition).is_some_and(|route| route.epoch < learned.epoch)
             };
             lock(&self.learned).retain(is_ahead);
@@ -70,7 +70,7 @@ impl Cache {
         let is_newest = learned.get(&partition).is_none_or(|known| known.epoch < epoch);
         let has_room = learned.len() < LEARNED_MAX || learned.contains_key(&partition);
         if is_newer && is_newest && has_room {
-            learned.insert(partition, Learned { epoch, leader: leader.to_owned() });
+            learned.insert(partition, LeaderHint { epoch, leader: leader.to_owned() });
         }
     }
 

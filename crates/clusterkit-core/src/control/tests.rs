@@ -780,7 +780,7 @@ fn nodes_without_data_get_no_replicas() {
 #[test]
 fn the_cluster_recovers_from_random_sequences_of_failures() {
     for seed in 0..60 {
-        let mut chance = Chance(seed * 2 + 1);
+        let mut chance = Random(seed * 2 + 1);
         let mut world = World::formed(3 + seed % 3, 16, 1 + u32::try_from(seed % 4).unwrap());
         let mut stores: BTreeMap<u64, u64> = (1..=6).map(|number| (number, number)).collect();
         for step in 0..120 {
@@ -801,7 +801,7 @@ fn the_cluster_recovers_from_random_sequences_of_failures() {
     }
 }
 
-fn disturb(world: &mut World, chance: &mut Chance, stores: &mut BTreeMap<u64, u64>, step: u64) {
+fn disturb(world: &mut World, chance: &mut Random, stores: &mut BTreeMap<u64, u64>, step: u64) {
     let number = 1 + chance.below(6);
     match chance.below(10) {
         0..=2 if world.state.topology.node(&node(number)).is_some() => world.report(number, Liveness::Dead),
@@ -829,9 +829,9 @@ fn restart(world: &mut World, number: u64, store: u64, boot: u64) {
     }
 }
 
-struct Chance(u64);
+struct Random(u64);
 
-impl Chance {
+impl Random {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;

@@ -188,7 +188,7 @@ fn a_new_leader_does_not_wait_after_a_resignation() {
     lab.read("a");
     lab.settle();
     lab.resign("a");
-    assert!(matches!(lab.wishes().as_slice(), [ControlPlaneRequest::Resign { .. }]));
+    assert!(matches!(lab.control_requests().as_slice(), [ControlPlaneRequest::Resign { .. }]));
     lab.elect_yielded("b", "a");
     let write = lab.write("b", "x", Ack::InSync);
     lab.settle();
@@ -381,11 +381,17 @@ fn a_handover_refuses_writes_until_a_higher_version_is_known() {
     lab.settle();
     lab.record(|record| record.transfer_target = Some(node("b")));
     lab.settle();
-    let wishes = lab.wishes();
-    assert!(matches!(wishes.as_slice(), [ControlPlaneRequest::Handoff { log_end: 2, .. }]), "{wishes:?}");
+    let control_requests = lab.control_requests();
+    assert!(
+        matches!(control_requests.as_slice(), [ControlPlaneRequest::Handoff { log_end: 2, .. }]),
+        "{control_requests:?}"
+    );
     assert_eq!(lab.try_write("a", "y", Ack::InSync), Err(ProposeError::HandingOver));
     lab.pass(400);
-    assert!(lab.wishes().iter().all(|wish| wishes.contains(wish)), "the same request is repeated");
+    assert!(
+        lab.control_requests().iter().all(|request| control_requests.contains(request)),
+        "the same request is repeated"
+    );
     lab.record(|record| record.transfer_target = None);
     assert!(
         lab.try_write("a", "y", Ack::InSync).is_ok(),
@@ -396,7 +402,7 @@ fn a_handover_refuses_writes_until_a_higher_version_is_known() {
 /// Otherwise a client would not learn the result of its write in a planned change of leader.
 #[test]
 fn committed_writes_are_acknowledged_after_a_change_of_leader() {
-    let check = |leave: fn(&mut TestCluster), is_wish: fn(&ControlPlaneRequest) -> bool| {
+    let check = |leave: fn(&mut TestCluster), is_expected: fn(&ControlPlaneRequest) -> bool| {
         let mut lab = TestCluster::led_by("a", &["a", "b"]);
         lab.settle();
         lab.hold_states("a");
@@ -404,7 +410,7 @@ fn committed_writes_are_acknowledged_after_a_change_of_leader() {
         leave(&mut lab);
         lab.settle();
         assert!(
-            lab.wishes().iter().all(is_wish) && !lab.wishes().is_empty(),
+            lab.control_requests().iter().all(is_expected) && !lab.control_requests().is_empty(),
             "the request is sent without waiting for the state machine"
         );
         lab.elect("b", "a");
@@ -415,8 +421,8 @@ fn committed_writes_are_acknowledged_after_a_change_of_leader() {
         assert!(lab.is_done(&write));
     };
     let hand_over = |lab: &mut TestCluster| lab.record(|record| record.transfer_target = Some(node("b")));
-    check(hand_over, |wish| matches!(wish, ControlPlaneRequest::Handoff { log_end: 2, .. }));
-    check(|lab| lab.resign("a"), |wish| matches!(wish, ControlPlaneRequest::Resign { .. }));
+    check(hand_over, |request| matches!(request, ControlPlaneRequest::Handoff { log_end: 2, .. }));
+    check(|lab| lab.resign("a"), |request| matches!(request, ControlPlaneRequest::Resign { .. }));
 }
 
 #[test]
@@ -495,12 +501,12 @@ fn the_first_write_after_an_idle_period_is_not_reported_as_stalled_at_once() {
     lab.hold_disk("b");
     lab.write("a", "x", Ack::InSync);
     lab.pass(900);
-    let stalled = |wishes: &[ControlPlaneRequest]| {
-        wishes.iter().any(|wish| matches!(wish, ControlPlaneRequest::Stalled { .. }))
+    let stalled = |control_requests: &[ControlPlaneRequest]| {
+        control_requests.iter().any(|request| matches!(request, ControlPlaneRequest::Stalled { .. }))
     };
-    assert!(!stalled(&lab.wishes()));
+    assert!(!stalled(&lab.control_requests()));
     lab.pass(200);
-    assert!(stalled(&lab.wishes()), "nothing was committed for twice lag_max");
+    assert!(stalled(&lab.control_requests()), "nothing was committed for twice lag_max");
 }
 
 #[test]
@@ -559,12 +565,12 @@ fn a_damaged_replica_serves_nothing_and_does_not_lead() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
     lab.settle();
     lab.damage("a");
-    assert!(matches!(lab.wishes().as_slice(), [ControlPlaneRequest::Resign { .. }]));
+    assert!(matches!(lab.control_requests().as_slice(), [ControlPlaneRequest::Resign { .. }]));
     assert!(lab.status("a").damaged);
     lab.elect("b", "a");
     lab.elect("a", "b");
     assert!(
-        matches!(lab.wishes().as_slice(), [.., ControlPlaneRequest::Resign { .. }]),
+        matches!(lab.control_requests().as_slice(), [.., ControlPlaneRequest::Resign { .. }]),
         "a was elected although it is damaged"
     );
     assert_eq!(lab.status("a").role, RoleStatus::Idle);
@@ -620,11 +626,15 @@ fn a_leader_resigns_again_if_no_other_replica_could_take_over() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
     lab.settle();
     lab.resign("a");
-    assert_eq!(lab.wishes().len(), 1);
+    assert_eq!(lab.control_requests().len(), 1);
     lab.record(|_| {});
     assert!(lab.try_write("a", "x", Ack::InSync).is_ok(), "a still leads and accepts writes");
     lab.pass(1_000);
-    assert!(matches!(lab.wishes().as_slice(), [_, ControlPlaneRequest::Resign { .. }]), "{:?}", lab.wishes());
+    assert!(
+        matches!(lab.control_requests().as_slice(), [_, ControlPlaneRequest::Resign { .. }]),
+        "{:?}",
+        lab.control_requests()
+    );
 }
 
 #[test]

@@ -80,12 +80,12 @@ pub struct Sessions {
     answers_bytes: usize,
     /// Rows that changed since they were last written. `None` if changes aren't tracked.
     #[serde(skip)]
-    touched: Option<Touched>,
+    touched: Option<DirtyRows>,
 }
 
 /// Keys of rows that may differ from their stored version.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Touched {
+struct DirtyRows {
     sessions: BTreeSet<SessionId>,
     answers: BTreeSet<(SessionId, u64)>,
 }
@@ -144,7 +144,7 @@ impl Sessions {
         sessions: impl IntoIterator<Item = (SessionId, SessionRow)>,
         answers: impl IntoIterator<Item = ((SessionId, u64), Bytes)>,
     ) -> Self {
-        let mut restored = Self { touched: Some(Touched::default()), ..Self::default() };
+        let mut restored = Self { touched: Some(DirtyRows::default()), ..Self::default() };
         for (id, row) in sessions {
             restored.by_use.insert((row.used_at, id));
             restored.sessions.insert(id, Session { row, answers: BTreeMap::new() });

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 /// Small pseudo-random generator with a seed (splitmix64).
-pub(crate) struct Chance(u64);
+pub(crate) struct Random(u64);
 
-impl Chance {
+impl Random {
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed)
     }

@@ -28,7 +28,7 @@ pub(crate) struct Violation {
 
 /// History that the checks need.
 #[derive(Default)]
-pub(crate) struct Ghost {
+pub(crate) struct CheckerHistory {
     /// Node and run that led each epoch.
     given: BTreeMap<(PartitionId, Epoch), (usize, Incarnation)>,
     /// Epochs whose lease was open at some time.
@@ -72,7 +72,7 @@ struct Order {
     begun: BTreeSet<Epoch>,
 }
 
-impl Ghost {
+impl CheckerHistory {
     pub(crate) fn acknowledged_at(&self, partition: PartitionId) -> Option<Instant> {
         self.acknowledged_at.get(&partition).copied()
     }

@@ -33,7 +33,7 @@ pub(crate) enum ControllerMessage {
 /// Partitions whose positions are requested, each with the version of the record that the controller knows.
 type Asked = BTreeMap<PartitionId, PartitionVersion>;
 
-pub(crate) enum SeatEvent {
+pub(crate) enum ControllerEvent {
     /// A request for the positions of replicas reaches a node.
     Ask(NodeId, Asked),
     /// The state of the log changed.
@@ -100,7 +100,7 @@ impl World {
         }
         if let Some((term, token)) = by {
             let delay = self.chance.millis(0, 10);
-            self.after(delay, Event::Seat { term, event: SeatEvent::Proposed(token) });
+            self.after(delay, Event::Seat { term, event: ControllerEvent::Proposed(token) });
         }
         if self.topology().version != before {
             self.publish();
@@ -129,7 +129,7 @@ impl World {
         }
         if let Some(term) = self.seat.as_ref().map(|seat| seat.term) {
             let delay = self.chance.millis(0, 15);
-            self.after(delay, Event::Seat { term, event: SeatEvent::Learn });
+            self.after(delay, Event::Seat { term, event: ControllerEvent::Learn });
         }
     }
 
@@ -201,38 +201,38 @@ impl World {
         self.seat.as_ref().is_some_and(|seat| self.nodes[seat.node].paused_until > self.now)
     }
 
-    pub(crate) fn seat_step(&mut self, term: u64, event: SeatEvent) {
+    pub(crate) fn seat_step(&mut self, term: u64, event: ControllerEvent) {
         let Some(seat) = self.seat.as_ref().filter(|seat| seat.term == term) else { return };
         let paused_until = self.nodes[seat.node].paused_until;
         if paused_until > self.now {
             return self.at(paused_until, Event::Seat { term, event });
         }
         match event {
-            SeatEvent::Ask(node, partitions) => self.ask(term, node, partitions),
-            SeatEvent::Probe(node, token) => self.probe(term, node, token),
+            ControllerEvent::Ask(node, partitions) => self.ask(term, node, partitions),
+            ControllerEvent::Probe(node, token) => self.probe(term, node, token),
             event => self.tell_seat(event),
         }
     }
 
-    fn tell_seat(&mut self, event: SeatEvent) {
+    fn tell_seat(&mut self, event: ControllerEvent) {
         let (now, state) = (self.now, self.state.clone());
         let Some(seat) = &mut self.seat else { return };
         match event {
-            SeatEvent::Learn => seat.controller.handle_state(now, state),
-            SeatEvent::Ask(..) | SeatEvent::Probe(..) => {}
-            SeatEvent::Positions((node, run), asked, positions) => {
+            ControllerEvent::Learn => seat.controller.handle_state(now, state),
+            ControllerEvent::Ask(..) | ControllerEvent::Probe(..) => {}
+            ControllerEvent::Positions((node, run), asked, positions) => {
                 seat.controller.handle_positions(now, (&node, run), &asked, &positions);
             }
-            SeatEvent::Probed(node, token, outcome) => {
+            ControllerEvent::Probed(node, token, outcome) => {
                 seat.controller.handle_probe(now, &node, token, outcome);
             }
-            SeatEvent::Proposed(token) => seat.controller.handle_proposed(now, token, state),
-            SeatEvent::ProposalLost(token) => seat.controller.handle_proposal_lost(now, token),
-            SeatEvent::Timeout(timer) if seat.timer == timer => {
+            ControllerEvent::Proposed(token) => seat.controller.handle_proposed(now, token, state),
+            ControllerEvent::ProposalLost(token) => seat.controller.handle_proposal_lost(now, token),
+            ControllerEvent::Timeout(timer) if seat.timer == timer => {
                 seat.armed = None;
                 seat.controller.handle_timeout(now);
             }
-            SeatEvent::Timeout(_) => {}
+            ControllerEvent::Timeout(_) => {}
         }
         self.drive_seat();
     }
@@ -249,7 +249,7 @@ impl World {
             _ => ProbeOutcome::TimedOut,
         };
         let delay = self.latency(1, 20);
-        self.after(delay, Event::Seat { term, event: SeatEvent::Probed(node, token, outcome) });
+        self.after(delay, Event::Seat { term, event: ControllerEvent::Probed(node, token, outcome) });
     }
 
     /// Asks a node for the positions of its replicas. A node that doesn't know the requested version of a
@@ -278,7 +278,7 @@ impl World {
         let positions: BTreeMap<_, _> = asked.iter().filter_map(position).collect();
         self.trace(|| format!("{node}    has {positions:?}"));
         let delay = self.latency(1, 20);
-        let event = SeatEvent::Positions((node, run), asked, positions);
+        let event = ControllerEvent::Positions((node, run), asked, positions);
         self.after(delay, Event::Seat { term, event });
     }
 
@@ -289,11 +289,11 @@ impl World {
             match seat.controller.poll_action() {
                 Some(Action::AskPositions { node, partitions }) => {
                     let delay = self.latency(1, 20);
-                    self.after(delay, Event::Seat { term, event: SeatEvent::Ask(node, partitions) });
+                    self.after(delay, Event::Seat { term, event: ControllerEvent::Ask(node, partitions) });
                 }
                 Some(Action::Probe { node, token }) => {
                     let delay = self.latency(1, 20);
-                    self.after(delay, Event::Seat { term, event: SeatEvent::Probe(node, token) });
+                    self.after(delay, Event::Seat { term, event: ControllerEvent::Probe(node, token) });
                 }
                 Some(Action::Propose { token, commands }) => self.propose(term, token, commands),
                 None => break,
@@ -313,7 +313,7 @@ impl World {
         seat.timer += 1;
         let (term, timer) = (seat.term, seat.timer);
         if let Some(due) = due {
-            self.at(due, Event::Seat { term, event: SeatEvent::Timeout(timer) });
+            self.at(due, Event::Seat { term, event: ControllerEvent::Timeout(timer) });
         }
     }
 
@@ -323,7 +323,7 @@ impl World {
         let fate = self.fate();
         if fate < 2 {
             let delay = self.chance.millis(10, 1_000);
-            self.after(delay, Event::Seat { term, event: SeatEvent::ProposalLost(token) });
+            self.after(delay, Event::Seat { term, event: ControllerEvent::ProposalLost(token) });
         }
         if fate == 0 {
             return;

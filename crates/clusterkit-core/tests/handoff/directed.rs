@@ -103,15 +103,15 @@ fn seconds(seconds: u64) -> Instant {
 /// Moment of a move.
 #[derive(Debug, Clone, Copy)]
 enum Moment {
-    Begins(Who, Stage),
-    Done(Who, Stage),
+    Begins(NodeRole, Stage),
+    Done(NodeRole, Stage),
     /// The command was proposed but isn't in the log yet.
     Proposed(fn(&Command) -> bool),
     Recorded(fn(&Partition, usize) -> bool),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum NodeRole {
     Controller,
     Source,
     Target,
@@ -120,9 +120,9 @@ enum Who {
 impl Moment {
     fn has_come(self, world: &World, source: usize, target: usize) -> bool {
         let node = |who| match who {
-            Who::Controller => CONTROLLER,
-            Who::Source => source,
-            Who::Target => target,
+            NodeRole::Controller => CONTROLLER,
+            NodeRole::Source => source,
+            NodeRole::Target => target,
         };
         match self {
             Self::Begins(who, stage) => {
@@ -139,22 +139,22 @@ impl Moment {
 /// Crashes the source, the target and the controller at `moment` of a move, each for a second and for a
 /// minute.
 fn crash_everyone_at(moment: Moment) {
-    for victim in [Who::Source, Who::Target, Who::Controller] {
+    for victim in [NodeRole::Source, NodeRole::Target, NodeRole::Controller] {
         for down in [Duration::from_secs(1), Duration::from_secs(60)] {
             crash_at(moment, victim, down);
         }
     }
 }
 
-fn crash_at(moment: Moment, victim: Who, down: Duration) {
+fn crash_at(moment: Moment, victim: NodeRole, down: Duration) {
     let mut moving = Moving::at_rest(7);
     moving.begin();
     let (source, target) = (moving.source, moving.target);
     moving.run_until(Duration::from_secs(5), "the moment", |world| moment.has_come(world, source, target));
     let node = match victim {
-        Who::Controller => CONTROLLER,
-        Who::Source => source,
-        Who::Target => target,
+        NodeRole::Controller => CONTROLLER,
+        NodeRole::Source => source,
+        NodeRole::Target => target,
     };
     moving.world.break_something(Fault::Crash(node));
     moving.world.after(down, Event::Fault(Fault::Start(node)));
@@ -178,33 +178,33 @@ macro_rules! crashes {
 }
 
 crashes! {
-    a_crash_while_the_target_prepares: Moment::Begins(Who::Target, Stage::Prepare);
-    a_crash_once_the_target_is_prepared: Moment::Done(Who::Target, Stage::Prepare);
-    a_crash_while_the_target_catches_up: Moment::Begins(Who::Target, Stage::CatchUp);
-    a_crash_once_the_target_caught_up: Moment::Done(Who::Target, Stage::CatchUp);
+    a_crash_while_the_target_prepares: Moment::Begins(NodeRole::Target, Stage::Prepare);
+    a_crash_once_the_target_is_prepared: Moment::Done(NodeRole::Target, Stage::Prepare);
+    a_crash_while_the_target_catches_up: Moment::Begins(NodeRole::Target, Stage::CatchUp);
+    a_crash_once_the_target_caught_up: Moment::Done(NodeRole::Target, Stage::CatchUp);
     a_crash_before_the_target_is_in_sync: Moment::Proposed(|c| matches!(c, Command::SetInSync(_)));
     a_crash_once_the_target_is_in_sync: Moment::Recorded(|p, target| p.in_sync.contains(&name(target)));
     a_crash_before_the_transfer: Moment::Proposed(|c| matches!(c, Command::BeginTransfer { .. }));
     a_crash_once_the_transfer_began: Moment::Recorded(|p, _| p.transfer_target.is_some());
-    a_crash_while_the_source_seals: Moment::Begins(Who::Source, Stage::Seal);
-    a_crash_once_the_source_sealed: Moment::Done(Who::Source, Stage::Seal);
+    a_crash_while_the_source_seals: Moment::Begins(NodeRole::Source, Stage::Seal);
+    a_crash_once_the_source_sealed: Moment::Done(NodeRole::Source, Stage::Seal);
     a_crash_before_the_handoff: Moment::Proposed(|c| matches!(c, Command::Handoff { .. }));
     a_crash_once_the_target_leads: Moment::Recorded(|p, target| p.leader == Some(name(target)));
-    a_crash_while_the_target_activates: Moment::Begins(Who::Target, Stage::Activate);
-    a_crash_once_the_target_is_active: Moment::Done(Who::Target, Stage::Activate);
+    a_crash_while_the_target_activates: Moment::Begins(NodeRole::Target, Stage::Activate);
+    a_crash_once_the_target_is_active: Moment::Done(NodeRole::Target, Stage::Activate);
     a_crash_before_the_move_finishes: Moment::Proposed(|c| matches!(c, Command::FinishMove { .. }));
     a_crash_once_the_move_finished: Moment::Recorded(|p, target| {
         p.replica_move.is_none() && p.leader == Some(name(target))
     });
-    a_crash_while_the_source_releases: Moment::Begins(Who::Source, Stage::Release);
-    a_crash_once_the_source_released: Moment::Done(Who::Source, Stage::Release);
+    a_crash_while_the_source_releases: Moment::Begins(NodeRole::Source, Stage::Release);
+    a_crash_once_the_source_released: Moment::Done(NodeRole::Source, Stage::Release);
 }
 
 /// Lets the hook of `stage` hang on the source or target of a move, and waits until the hook is reported as
 /// late. Returns the move at that point.
-fn hang(who: Who, stage: Stage, manner: HookBehaviour) -> Moving {
+fn hang(who: NodeRole, stage: Stage, manner: HookBehaviour) -> Moving {
     let mut moving = Moving::at_rest(11);
-    let node = if who == Who::Source { moving.source } else { moving.target };
+    let node = if who == NodeRole::Source { moving.source } else { moving.target };
     moving.world.settings.manner = Some((node, stage, manner));
     moving.begin();
     let (source, target) = (moving.source, moving.target);
@@ -250,28 +250,28 @@ fn let_go(moving: &mut Moving) {
 
 #[test]
 fn a_hanging_prepare_is_reported_and_the_partition_stays_available() {
-    let mut moving = hang(Who::Target, Stage::Prepare, HookBehaviour::Endless);
+    let mut moving = hang(NodeRole::Target, Stage::Prepare, HookBehaviour::Endless);
     served_again(&mut moving);
     let_go(&mut moving);
 }
 
 #[test]
 fn a_hanging_catch_up_is_reported_and_the_partition_stays_available() {
-    let mut moving = hang(Who::Target, Stage::CatchUp, HookBehaviour::Endless);
+    let mut moving = hang(NodeRole::Target, Stage::CatchUp, HookBehaviour::Endless);
     served_again(&mut moving);
     let_go(&mut moving);
 }
 
 #[test]
 fn a_hanging_release_is_reported_and_the_partition_stays_available() {
-    let mut moving = hang(Who::Source, Stage::Release, HookBehaviour::Endless);
+    let mut moving = hang(NodeRole::Source, Stage::Release, HookBehaviour::Endless);
     served_again(&mut moving);
     let_go(&mut moving);
 }
 
 #[test]
 fn a_seal_that_hangs_until_it_is_cancelled_is_rolled_back() {
-    let mut moving = hang(Who::Source, Stage::Seal, HookBehaviour::HangsUntilCancelled);
+    let mut moving = hang(NodeRole::Source, Stage::Seal, HookBehaviour::HangsUntilCancelled);
     served_again(&mut moving);
     assert_eq!(moving.record().leader, Some(name(moving.source)), "the source continues to lead");
     let_go(&mut moving);
@@ -279,7 +279,7 @@ fn a_seal_that_hangs_until_it_is_cancelled_is_rolled_back() {
 
 #[test]
 fn a_seal_that_hangs_until_it_is_aborted_is_rolled_back() {
-    let mut moving = hang(Who::Source, Stage::Seal, HookBehaviour::HangsUntilAborted);
+    let mut moving = hang(NodeRole::Source, Stage::Seal, HookBehaviour::HangsUntilAborted);
     served_again(&mut moving);
     assert_eq!(moving.record().leader, Some(name(moving.source)), "the source continues to lead");
     let_go(&mut moving);
@@ -287,7 +287,7 @@ fn a_seal_that_hangs_until_it_is_aborted_is_rolled_back() {
 
 #[test]
 fn a_seal_that_never_ends_moves_the_leadership_to_another_node() {
-    let mut moving = hang(Who::Source, Stage::Seal, HookBehaviour::Endless);
+    let mut moving = hang(NodeRole::Source, Stage::Seal, HookBehaviour::Endless);
     served_again(&mut moving);
     assert_ne!(
         moving.record().leader,
@@ -302,7 +302,7 @@ fn a_hanging_activate_moves_the_leadership_to_another_node() {
     for manner in
         [HookBehaviour::HangsUntilCancelled, HookBehaviour::HangsUntilAborted, HookBehaviour::Endless]
     {
-        let mut moving = hang(Who::Target, Stage::Activate, manner);
+        let mut moving = hang(NodeRole::Target, Stage::Activate, manner);
         served_again(&mut moving);
         assert_ne!(moving.record().leader, Some(name(moving.target)));
         let_go(&mut moving);

@@ -8,7 +8,7 @@ use clusterkit_core::handoff::HookScheduler;
 use clusterkit_core::id::StoreId;
 use clusterkit_core::topology::{Liveness, MembershipStage, Node};
 
-use crate::chance::Chance;
+use crate::chance::Random;
 use crate::node::Disk;
 use crate::world::{Event, World, name};
 
@@ -57,7 +57,7 @@ const KINDS: [(Kind, u64); 11] = [
 ];
 
 impl FaultMix {
-    pub(crate) fn by(chance: &mut Chance) -> Self {
+    pub(crate) fn by(chance: &mut Random) -> Self {
         if chance.percent(15) {
             return Self::of_cuts();
         }

@@ -7,7 +7,7 @@ use clusterkit_core::control::{ControllerConfig, Limits};
 use clusterkit_core::handoff::HookConfig;
 use clusterkit_core::member;
 
-use crate::chance::Chance;
+use crate::chance::Random;
 use crate::faults::FaultMix;
 use crate::world::{Settings, World};
 
@@ -35,7 +35,7 @@ pub(crate) fn short_times() -> HookConfig {
 }
 
 pub(crate) fn chaos(seed: u64, chaos: Duration) -> Settings {
-    let mut chance = Chance::new(seed ^ 0x5eed);
+    let mut chance = Random::new(seed ^ 0x5eed);
     let nodes = chance.between(3, 5) as usize;
     let detector = member::Config { gone_after: Duration::from_secs(10), ..member::Config::default() };
     let controller = ControllerConfig {

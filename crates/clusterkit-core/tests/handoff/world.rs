@@ -13,9 +13,9 @@ use clusterkit_core::id::{BootId, NodeId};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 
-use crate::chance::Chance;
-use crate::checks::{Ghost, Violation};
-use crate::control::{ControllerMessage, ControllerTerm, SeatEvent, formed};
+use crate::chance::Random;
+use crate::checks::{CheckerHistory, Violation};
+use crate::control::{ControllerEvent, ControllerMessage, ControllerTerm, formed};
 use crate::faults::{Fault, FaultMix};
 use crate::hooks::HookBehaviour;
 use crate::node::{Node, ProcessEvent};
@@ -76,7 +76,7 @@ pub(crate) enum Event {
     },
     Seat {
         term: u64,
-        event: SeatEvent,
+        event: ControllerEvent,
     },
     /// Commands reach the log. `by` is the term and the token of a controller's proposal, or `None` for
     /// commands of an operator.
@@ -89,7 +89,7 @@ pub(crate) enum Event {
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) settings: Settings,
-    pub(crate) chance: Chance,
+    pub(crate) chance: Random,
     pub(crate) now: Instant,
     queue: BTreeMap<(Instant, u64), Event>,
     event_count: u64,
@@ -103,7 +103,7 @@ pub(crate) struct World {
     pub(crate) proposed: BTreeMap<(u64, u64), Vec<Command>>,
     pub(crate) nodes: Vec<Node>,
     pub(crate) write_last: u64,
-    pub(crate) ghost: Ghost,
+    pub(crate) ghost: CheckerHistory,
     /// True once the faults have stopped: hooks behave normally, and messages arrive.
     pub(crate) quiet: bool,
     pub(crate) violation: Option<Violation>,
@@ -124,7 +124,7 @@ impl World {
         let total = settings.nodes + settings.spares;
         let mut world = Self {
             seed,
-            chance: Chance::new(seed),
+            chance: Random::new(seed),
             now: Instant::at(Duration::from_secs(1)),
             queue: BTreeMap::new(),
             event_count: 0,
@@ -136,7 +136,7 @@ impl World {
             proposed: BTreeMap::new(),
             nodes: (0..total).map(|index| Node::new(index, settings.observer && index == 0)).collect(),
             write_last: 0,
-            ghost: Ghost::default(),
+            ghost: CheckerHistory::default(),
             quiet: settings.chaos.is_zero(),
             violation: None,
             trace: std::env::var_os("HANDOFF_TRACE").map(|_| Vec::new()),

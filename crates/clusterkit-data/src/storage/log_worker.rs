@@ -136,13 +136,13 @@ pub(crate) struct LogWorker {
     /// Number of records below a checkpoint that each replica keeps while there is room.
     pub(super) records_kept: u64,
     /// What the last checkpoint kept.
-    kept: Kept,
+    kept: RetainedRecords,
     tasks: Vec<BackgroundTask>,
 }
 
 /// Records that are kept although a checkpoint covers them.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Kept {
+struct RetainedRecords {
     /// Number of records of each replica.
     records: u64,
     /// Start of the log tails that are kept for followers.
@@ -176,7 +176,7 @@ impl LogWorker {
             is_upkeep_running: false,
             is_upkeep_deferred: false,
             records_kept: RECORDS_KEPT,
-            kept: Kept::default(),
+            kept: RetainedRecords::default(),
             tasks: Vec::new(),
         }
     }
@@ -465,7 +465,7 @@ impl LogWorker {
     /// Returns which records there is room for. Records can be large and replicas many, so without a limit
     /// the kept records would fill the log. When there are too many, all replicas keep fewer, so that none of
     /// them needs a complete copy because of the others.
-    fn kept(&self) -> Kept {
+    fn kept(&self) -> RetainedRecords {
         let level = self.shared.disk.space().level;
         // A full disk has no room for kept records.
         let is_full = self.is_upkeep_deferred || level >= SpaceLevel::Low;
@@ -474,7 +474,10 @@ impl LogWorker {
         let left = (2 * room).saturating_sub(segments).min(room);
         let records = (self.records_kept * left as u64).div_ceil(room as u64);
         let has_room = segments < TAILS_SEGMENTS_MAX;
-        Kept { records, tails: if has_room { self.shared.tails.starts() } else { BTreeMap::new() } }
+        RetainedRecords {
+            records,
+            tails: if has_room { self.shared.tails.starts() } else { BTreeMap::new() },
+        }
     }
 
     /// Returns the number of segments up to which the log keeps all records that it may: as many as the

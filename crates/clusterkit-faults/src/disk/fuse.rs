@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::cache::{Cache, DiskBehavior};
-use super::wire::{FILE, FuseRequest, FuseResponse, QUESTION_BYTES_MAX, ROOT, question};
+use super::wire::{FILE, FuseRequest, FuseResponse, REQUEST_BYTES_MAX, ROOT, parse_request};
 use crate::failure::Failure;
 
 /// Name of the file.
@@ -34,13 +34,13 @@ pub(super) fn serve(cache: Arc<Mutex<Cache>>, folder: &Path) -> Result<(), Failu
 }
 
 fn answer_all(cache: &Mutex<Cache>, mut kernel: File) {
-    let mut bytes = vec![0; QUESTION_BYTES_MAX];
+    let mut bytes = vec![0; REQUEST_BYTES_MAX];
     loop {
         match kernel.read(&mut bytes) {
             Ok(count) => {
-                let (unique, question) = question(&bytes[..count]);
+                let (unique, request) = parse_request(&bytes[..count]);
                 // The write fails if the kernel has interrupted the request in the meantime.
-                drop(answer(cache, question).map(|answer| kernel.write_all(&framed(unique, answer))));
+                drop(answer(cache, request).map(|answer| kernel.write_all(&framed(unique, answer))));
             }
             // The file system is not mounted yet.
             Err(error) if error.raw_os_error() == Some(Errno::PERM.raw_os_error()) => {
@@ -65,7 +65,7 @@ fn framed(unique: u64, answer: io::Result<FuseResponse>) -> Vec<u8> {
 }
 
 /// Returns the response to a request, if it needs one.
-fn answer(cache: &Mutex<Cache>, question: FuseRequest<'_>) -> Option<io::Result<FuseResponse>> {
+fn answer(cache: &Mutex<Cache>, request: FuseRequest<'_>) -> Option<io::Result<FuseResponse>> {
     let mut cache = loop {
         let cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.mood() != DiskBehavior::Silent {
@@ -75,7 +75,7 @@ fn answer(cache: &Mutex<Cache>, question: FuseRequest<'_>) -> Option<io::Result<
         thread::sleep(SILENCE_PAUSE);
     };
     let refused = |errno: Errno| Err(io::Error::from_raw_os_error(errno.raw_os_error()));
-    Some(match question {
+    Some(match request {
         FuseRequest::Attributes { node } => Ok(FuseResponse::about(node, cache.bytes())),
         FuseRequest::WithoutResponse => return None,
         FuseRequest::Flush => cache.flush().map(|()| FuseResponse::empty()),

@@ -18,7 +18,7 @@ use rustix::fs::{Advice, fadvise};
 
 use crate::chance::Random;
 use crate::failure::Failure;
-use crate::limits::{LOOK_PAUSE, QUESTION_TIMEOUT};
+use crate::limits::{LOOK_PAUSE, STATUS_TIMEOUT};
 use crate::system::{has, run_words};
 use cache::Cache;
 pub(crate) use cache::DiskBehavior;
@@ -79,7 +79,7 @@ impl Disk {
     fn until_served(&self) -> Result<(), Failure> {
         let begun = Instant::now();
         while fs::metadata(self.image()).is_err() {
-            if begun.elapsed() > QUESTION_TIMEOUT {
+            if begun.elapsed() > STATUS_TIMEOUT {
                 return Err(Failure::Lacking("FUSE does not work on this machine".to_owned()));
             }
             thread::sleep(LOOK_PAUSE);

@@ -38,7 +38,7 @@ pub(super) const FILE: u64 = 2;
 /// Maximum size of a write, in bytes.
 pub(super) const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Size of the read buffer that the kernel requires, in bytes.
-pub(super) const QUESTION_BYTES_MAX: usize = WRITE_BYTES_MAX + 4_096;
+pub(super) const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX + 4_096;
 
 const HEAD_BYTES: usize = 40;
 /// Flags for large writes, with as many pages as [`WRITE_BYTES_MAX`] has.
@@ -62,11 +62,11 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Parses a request, and returns it with its number.
-pub(super) fn question(bytes: &[u8]) -> (u64, FuseRequest<'_>) {
+pub(super) fn parse_request(bytes: &[u8]) -> (u64, FuseRequest<'_>) {
     let (code, unique, node) = (u32_at(bytes, 4), u64_at(bytes, 8), u64_at(bytes, 16));
     let body = bytes.get(HEAD_BYTES..).unwrap_or_default();
     let size = || usize::try_from(u32_at(body, 16)).expect("32 bits");
-    let question = match code {
+    let request = match code {
         1 => FuseRequest::Name { name: body.split(|byte| *byte == 0).next().unwrap_or_default() },
         2 | 36 | 42 => FuseRequest::WithoutResponse,
         // A request to change attributes gets the unchanged attributes as the response.
@@ -83,7 +83,7 @@ pub(super) fn question(bytes: &[u8]) -> (u64, FuseRequest<'_>) {
         26 => FuseRequest::Init,
         _ => FuseRequest::Unsupported,
     };
-    (unique, question)
+    (unique, request)
 }
 
 /// A response.
@@ -187,6 +187,6 @@ mod tests {
         bytes.extend(3_u32.to_ne_bytes());
         bytes.resize(HEAD_BYTES + 40, 0);
         bytes.extend(b"abc");
-        assert_eq!(question(&bytes), (9, FuseRequest::Write { offset: 4_096, bytes: b"abc" }));
+        assert_eq!(parse_request(&bytes), (9, FuseRequest::Write { offset: 4_096, bytes: b"abc" }));
     }
 }

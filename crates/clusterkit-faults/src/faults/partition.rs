@@ -11,7 +11,7 @@ use super::{Fault, FaultContext, FaultTiming};
 use crate::apart;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::limits::{FAILOVER_MAX, LOOK_PAUSE, QUESTION_TIMEOUT};
+use crate::limits::{FAILOVER_MAX, LOOK_PAUSE, STATUS_TIMEOUT};
 use crate::system::run;
 
 /// One in this many cuts is longer than the time in which other nodes should take over. Not a multiple of
@@ -102,7 +102,7 @@ fn until_apart(network: &str) -> Result<(), Failure> {
     let ours = std::fs::read_link("/proc/self/ns/net")?;
     let begun = Instant::now();
     while std::fs::read_link(network).is_ok_and(|found| found == ours) {
-        if begun.elapsed() > QUESTION_TIMEOUT {
+        if begun.elapsed() > STATUS_TIMEOUT {
             return Err(Failure::Lacking("cannot create a network namespace".to_owned()));
         }
         thread::sleep(LOOK_PAUSE);

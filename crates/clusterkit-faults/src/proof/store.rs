@@ -122,7 +122,7 @@ struct Asked {
 }
 
 /// Status, version and body of a response.
-type Told = (u16, Option<u64>, String);
+type RawResponse = (u16, Option<u64>, String);
 
 impl Store {
     pub(super) fn start(mistake: Mistake) -> io::Result<Self> {
@@ -166,7 +166,7 @@ fn serve(shared: &Shared, mut stream: TcpStream) -> io::Result<()> {
     while let Some(asked) = read(&mut reader)? {
         let (status, version, body) = shared.answer(&asked);
         let tag = version.map(|version| format!("etag: \"{version}\"\r\n")).unwrap_or_default();
-        let head = format!("HTTP/1.1 {status} Told\r\n{tag}content-length: {}\r\n\r\n", body.len());
+        let head = format!("HTTP/1.1 {status} Status\r\n{tag}content-length: {}\r\n\r\n", body.len());
         stream.write_all((head + &body).as_bytes())?;
     }
     Ok(())
@@ -194,7 +194,7 @@ fn read(reader: &mut impl BufRead) -> io::Result<Option<Asked>> {
     Ok(Some(Asked { method, path, query, headers, body }))
 }
 
-fn problem(status: u16, code: &str) -> Told {
+fn problem(status: u16, code: &str) -> RawResponse {
     (status, None, json!({ "code": code }).to_string())
 }
 
@@ -208,7 +208,7 @@ impl Shared {
         errs
     }
 
-    fn answer(&self, asked: &Asked) -> Told {
+    fn answer(&self, asked: &Asked) -> RawResponse {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let rest = asked.path.strip_prefix("/v1/kv").unwrap_or_default().trim_start_matches('/');
         match (asked.method.as_str(), rest) {
@@ -224,7 +224,7 @@ impl Shared {
         }
     }
 
-    fn get(&self, state: &State, key: &str, is_direct: bool) -> Told {
+    fn get(&self, state: &State, key: &str, is_direct: bool) -> RawResponse {
         let Some(entry) = state.entries.get(key) else { return problem(404, "not_found_key") };
         let is_stale =
             |_: &String| self.errs(Mistake::StaleRead) || is_direct && self.errs(Mistake::StaleLeader);
@@ -233,7 +233,7 @@ impl Shared {
     }
 
     /// Executes a put or a delete, if its condition is true.
-    fn change(&self, state: &mut State, key: &str, asked: &Asked) -> Told {
+    fn change(&self, state: &mut State, key: &str, asked: &Asked) -> RawResponse {
         let version = state.entries.get(key).map(|entry| format!("\"{}\"", entry.version));
         let holds = match (asked.headers.get("if-match"), asked.headers.get("if-none-match")) {
             (Some(tag), _) => version.as_ref() == Some(tag),
@@ -267,7 +267,7 @@ impl Shared {
         Some(version).filter(|_| !errs(Mistake::RefusedWrite))
     }
 
-    fn batch(&self, state: &mut State, body: &str) -> Told {
+    fn batch(&self, state: &mut State, body: &str) -> RawResponse {
         let asked: Value = serde_json::from_str(body).unwrap_or_default();
         let operations = asked["operations"].as_array().cloned().unwrap_or_default();
         let put = |one: Value| {
@@ -282,7 +282,7 @@ impl Shared {
         (200, None, json!({ "results": results }).to_string())
     }
 
-    fn increment(&self, state: &mut State, key: &str, asked: &Asked) -> Told {
+    fn increment(&self, state: &mut State, key: &str, asked: &Asked) -> RawResponse {
         let request = asked.headers.get("ck-request").cloned().unwrap_or_default();
         if let Some(number) = state.answered.get(&request) {
             return (200, None, json!({ "number": number }).to_string());
@@ -311,7 +311,7 @@ impl State {
 }
 
 /// Returns all keys with the prefix, as a single page.
-fn page(state: &State, query: &str) -> Told {
+fn page(state: &State, query: &str) -> RawResponse {
     let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix=")).unwrap_or_default();
     let entries = state.entries.iter().filter(|(key, _)| key.starts_with(prefix));
     let item = |(key, entry): (&String, &Entry)| {

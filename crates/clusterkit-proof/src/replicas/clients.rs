@@ -71,7 +71,7 @@ pub(super) enum ClientOperation {
 
 /// The response of a node to a request.
 #[derive(Debug, Clone)]
-pub(super) struct Answer {
+pub(super) struct ClientResponse {
     pub(super) node: usize,
     pub(super) op: u64,
     pub(super) attempt: u32,
@@ -248,7 +248,7 @@ impl World {
 
 // Responses.
 impl World {
-    pub(super) fn hear_answer(&mut self, client: usize, answer: &Answer) {
+    pub(super) fn hear_answer(&mut self, client: usize, answer: &ClientResponse) {
         let Some(operation) = self.clients[client].under_way.get(&answer.op).cloned() else { return };
         match answer.outcome {
             Outcome::Done { epoch, offset, effect } => {
@@ -265,7 +265,7 @@ impl World {
         }
     }
 
-    fn end(&mut self, client: usize, answer: &Answer, operation: &RunningOperation) {
+    fn end(&mut self, client: usize, answer: &ClientResponse, operation: &RunningOperation) {
         let state = &mut self.clients[client];
         state.under_way.remove(&answer.op);
         state.probe = state.probe.filter(|probe| *probe != answer.op);
@@ -280,7 +280,7 @@ impl World {
     fn hear_done(
         &mut self,
         client: usize,
-        answer: &Answer,
+        answer: &ClientResponse,
         (operation, place_in_log, effect): (&RunningOperation, SessionId, Option<Effect>),
     ) {
         self.end(client, answer, operation);
@@ -297,7 +297,12 @@ impl World {
         }
     }
 
-    fn hear_known(&mut self, client: usize, answer: &Answer, (operation, first): (&RunningOperation, u64)) {
+    fn hear_known(
+        &mut self,
+        client: usize,
+        answer: &ClientResponse,
+        (operation, first): (&RunningOperation, u64),
+    ) {
         self.end(client, answer, operation);
         self.check_known(operation.partition, answer.op, first);
         self.note_acknowledged(client, operation.partition, first + 1);
@@ -306,7 +311,7 @@ impl World {
     fn hear_refused(
         &mut self,
         client: usize,
-        answer: &Answer,
+        answer: &ClientResponse,
         (operation, leader): (&RunningOperation, Option<usize>),
     ) {
         if answer.attempt != operation.attempt {
@@ -329,7 +334,12 @@ impl World {
         }
     }
 
-    fn hear_value(&mut self, client: usize, answer: &Answer, (operation, applied): (&RunningOperation, u64)) {
+    fn hear_value(
+        &mut self,
+        client: usize,
+        answer: &ClientResponse,
+        (operation, applied): (&RunningOperation, u64),
+    ) {
         self.end(client, answer, operation);
         let ClientOperation::Read { consistency, .. } = operation.asked else { return };
         if consistency == ReadConsistency::Linearizable {

@@ -212,23 +212,23 @@ impl World {
 
 // Requests of the replicas.
 impl World {
-    pub(super) fn send_wish(&mut self, from: usize, wish: &ControlPlaneRequest) {
+    pub(super) fn send_control_request(&mut self, from: usize, request: &ControlPlaneRequest) {
         if self.trace.is_kept() {
-            self.tell(Some(partition_wished(wish)), || format!("n{from} requests {wish:?}"));
+            self.tell(Some(requested_partition(request)), || format!("n{from} requests {request:?}"));
         }
-        self.cover(Step::Wish);
+        self.cover(Step::ControlRequest);
         for delay in self.network.arrivals(&mut self.chance, self.now, (from, CONTROL)).into_iter().flatten()
         {
-            self.after(delay, Event::Wish { from, wish: wish.clone() });
+            self.after(delay, Event::ControlRequest { from, request: request.clone() });
         }
     }
 
-    pub(super) fn hear_wish(&mut self, from: usize, wish: &ControlPlaneRequest) {
+    pub(super) fn handle_control_request(&mut self, from: usize, request: &ControlPlaneRequest) {
         if !self.controller.is_seated() {
             return;
         }
         let node = self.nodes[from].name.clone();
-        let command = match wish.clone() {
+        let command = match request.clone() {
             ControlPlaneRequest::Handoff { partition, version, epoch, log_end } => {
                 self.cut_off_handover(from);
                 Command::Handoff { partition, version, epoch, from: node, log_end }
@@ -275,8 +275,8 @@ impl World {
     }
 }
 
-fn partition_wished(wish: &ControlPlaneRequest) -> PartitionId {
-    match wish {
+fn requested_partition(request: &ControlPlaneRequest) -> PartitionId {
+    match request {
         ControlPlaneRequest::Handoff { partition, .. }
         | ControlPlaneRequest::Resign { partition, .. }
         | ControlPlaneRequest::Stalled { partition, .. } => *partition,

@@ -23,7 +23,7 @@ const DROP_MAX: Duration = Duration::from_secs(3);
 /// Time that an election waits for the candidates' log positions.
 const POSITION_PATIENCE: Duration = Duration::from_millis(200);
 /// Pause after an unsuccessful election.
-const QUESTION_PAUSE: Duration = Duration::from_millis(500);
+const POSITION_REQUEST_PAUSE: Duration = Duration::from_millis(500);
 /// Time during which a leader that stalled is not elected again.
 const AVOID_TIME: Duration = Duration::from_secs(2);
 /// Time after which a handover is cancelled.
@@ -36,7 +36,7 @@ pub(super) struct Controller {
     seated: bool,
     /// For each node: the time of its last heartbeat, or of the start of this controller.
     heard: Vec<Instant>,
-    questions: BTreeMap<PartitionId, Election>,
+    elections: BTreeMap<PartitionId, Election>,
     avoided: BTreeMap<(PartitionId, usize), Instant>,
     transfers: BTreeMap<(PartitionId, PartitionVersion), Instant>,
 }
@@ -108,7 +108,7 @@ impl World {
         if record.leader.is_none() {
             return self.elect(topology, record);
         }
-        self.controller.questions.remove(&record.id);
+        self.controller.elections.remove(&record.id);
         if record.transfer_target.is_some() {
             return self.watch_transfer(topology, record);
         }
@@ -192,8 +192,8 @@ impl World {
 
     /// Taints a member that has reported damage, so that it cannot be elected.
     fn taint(&self, record: &Partition) -> Option<Command> {
-        let question = self.controller.questions.get(&record.id)?;
-        let mut votes = question.votes.iter();
+        let election = self.controller.elections.get(&record.id)?;
+        let mut votes = election.votes.iter();
         let (node, (incarnation, _)) =
             votes.find(|(node, (_, position))| position.damaged && record.is_electable(node))?;
         let (partition, version, node, incarnation) = (record.id, record.version, node.clone(), *incarnation);
@@ -201,17 +201,17 @@ impl World {
     }
 
     fn has_asked(&self, record: &Partition) -> bool {
-        let stands = |question: &Election| {
-            question.epoch == record.epoch
-                && self.now.since(question.asked_at) < POSITION_PATIENCE + QUESTION_PAUSE
+        let stands = |election: &Election| {
+            election.epoch == record.epoch
+                && self.now.since(election.asked_at) < POSITION_PATIENCE + POSITION_REQUEST_PAUSE
         };
-        self.controller.questions.get(&record.id).is_some_and(stands)
+        self.controller.elections.get(&record.id).is_some_and(stands)
     }
 
     fn ask_positions(&mut self, record: &Partition, candidates: &[NodeId]) {
         let (partition, epoch, term) = (record.id, record.epoch, self.controller.term);
-        let question = Election { epoch, asked_at: self.now, votes: BTreeMap::new() };
-        self.controller.questions.insert(partition, question);
+        let election = Election { epoch, asked_at: self.now, votes: BTreeMap::new() };
+        self.controller.elections.insert(partition, election);
         for node in candidates.iter().map(index) {
             let arrivals = self.network.arrivals(&mut self.chance, self.now, (CONTROL, node));
             for delay in arrivals.into_iter().flatten() {
@@ -240,17 +240,17 @@ impl World {
         if term != self.controller.term {
             return;
         }
-        let question = self.controller.questions.get_mut(&vote.partition);
-        if let Some(question) = question.filter(|question| question.epoch == vote.epoch)
+        let election = self.controller.elections.get_mut(&vote.partition);
+        if let Some(election) = election.filter(|election| election.epoch == vote.epoch)
             && let Some(position) = vote.position
         {
-            question.votes.insert(name(vote.node), (vote.incarnation, position));
+            election.votes.insert(name(vote.node), (vote.incarnation, position));
         }
     }
 
     /// Returns the reported log positions of the members.
     fn statuses(&self, record: &Partition) -> BTreeMap<NodeId, MemberStatus> {
-        let votes = self.controller.questions.get(&record.id).map(|question| &question.votes);
+        let votes = self.controller.elections.get(&record.id).map(|election| &election.votes);
         let status = |(node, (incarnation, position)): (&NodeId, &(Incarnation, Position))| {
             (node.clone(), MemberStatus { incarnation: *incarnation, position: Some(*position) })
         };
@@ -260,15 +260,15 @@ impl World {
     /// Returns the candidate with the longest log, once all have responded or the time has expired. An
     /// unclean election always waits for all candidates.
     fn furthest(&self, topology: &Topology, record: &Partition, candidates: &[NodeId]) -> Option<NodeId> {
-        let question = self.controller.questions.get(&record.id)?;
+        let election = self.controller.elections.get(&record.id)?;
         let is_unclean = record.lacks_data(topology);
         let of_run = |node: &&NodeId| {
             let known = topology.node(node).map(|node| node.incarnation);
-            question.votes.get(*node).filter(|(incarnation, _)| Some(*incarnation) == known)
+            election.votes.get(*node).filter(|(incarnation, _)| Some(*incarnation) == known)
         };
         let votes: Vec<_> = candidates.iter().filter_map(|node| Some((node, of_run(&node)?.1))).collect();
         let is_complete = votes.len() == candidates.len();
-        let is_late = self.now.since(question.asked_at) >= POSITION_PATIENCE;
+        let is_late = self.now.since(election.asked_at) >= POSITION_PATIENCE;
         if !is_complete && (is_unclean || !is_late) {
             return None;
         }

@@ -7,7 +7,7 @@ use clusterkit_core::id::{PartitionId, StoreId};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Liveness;
 
-use super::chance::Chance;
+use super::chance::Random;
 use super::clock::RATES;
 use super::network::CONTROL;
 use super::node::name;
@@ -44,7 +44,7 @@ pub(super) struct ActiveFaults {
 
 impl Kind {
     /// Draws the enabled kinds. Each run has only some of them, so that runs differ.
-    pub(super) fn draw(chance: &mut Chance) -> Vec<Self> {
+    pub(super) fn draw(chance: &mut Random) -> Vec<Self> {
         let permille = chance.pick(&[200, 350, 600]).unwrap_or(350);
         Self::ALL.iter().copied().filter(|_| chance.permille(permille)).collect()
     }

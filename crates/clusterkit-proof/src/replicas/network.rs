@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clusterkit_core::time::Instant;
 
-use super::chance::Chance;
+use super::chance::Random;
 
 /// Index of the control plane among the sites. The nodes have the indices 0 to 6.
 pub(super) const CONTROL: usize = 7;
@@ -58,7 +58,7 @@ impl Network {
     /// Returns the delays with which a message sent now arrives: none if it is lost, two if it is repeated.
     pub(super) fn arrivals(
         &self,
-        chance: &mut Chance,
+        chance: &mut Random,
         now: Instant,
         (from, to): (usize, usize),
     ) -> [Option<Duration>; 2] {
@@ -70,7 +70,7 @@ impl Network {
         [first, second]
     }
 
-    fn delay(&self, chance: &mut Chance, now: Instant, from: usize) -> Duration {
+    fn delay(&self, chance: &mut Random, now: Instant, from: usize) -> Duration {
         let jitter = self.jitter.as_micros() as u64;
         let late = match chance.permille(self.late_permille) {
             true if chance.permille(500) => chance.millis(5, 120),

@@ -11,7 +11,7 @@ use clusterkit_core::replica::{
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Partition;
 
-use super::chance::Chance;
+use super::chance::Random;
 use super::checkers::LastReplicaState;
 use super::clients::Request;
 use super::clock::{Clock, RATE_TRUE, RATES};
@@ -86,7 +86,7 @@ pub(super) fn index(node: &NodeId) -> usize {
 }
 
 impl Node {
-    pub(super) fn new(index: usize, settings: &Settings, chance: &mut Chance) -> Self {
+    pub(super) fn new(index: usize, settings: &Settings, chance: &mut Random) -> Self {
         let rate = if settings.rates { chance.between(RATES.0, RATES.1) } else { RATE_TRUE };
         Self {
             name: name(index),

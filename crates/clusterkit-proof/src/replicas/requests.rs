@@ -9,7 +9,7 @@ use clusterkit_core::replica::{
 };
 use clusterkit_core::time::Instant;
 
-use super::clients::{Answer, ClientOperation, Outcome, Request};
+use super::clients::{ClientOperation, ClientResponse, Outcome, Request};
 use super::coverage::Step;
 use super::machine::{KEYS, RegisterMachine};
 use super::node::index;
@@ -262,8 +262,8 @@ impl World {
         }
         let delay = self.chance.micros(100, 3_000);
         let (client, op, attempt) = (request.client, request.op, request.attempt);
-        let answer = Box::new(Answer { node, op, attempt, outcome });
-        self.after(delay, Event::Answer { client, answer });
+        let answer = Box::new(ClientResponse { node, op, attempt, outcome });
+        self.after(delay, Event::ClientResponse { client, answer });
     }
 
     /// Returns the status of a node's replica, including whether it considers itself the leader.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clusterkit_core::replica::{Config, DisabledRules, Mistake, SessionConfig};
 
-use super::chance::Chance;
+use super::chance::Random;
 use super::faults::Kind;
 
 /// Options of a run.
@@ -68,7 +68,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn draw(chance: &mut Chance, options: &Options) -> Self {
+    pub(super) fn draw(chance: &mut Random, options: &Options) -> Self {
         let nodes = chance.between(3, 7) as usize;
         let copies = if nodes >= 5 && chance.permille(250) { 5 } else { chance.between(2, 3) as u32 };
         let drawn = (nodes, chance.between(1, 6) as u32, copies);
@@ -119,7 +119,7 @@ impl Settings {
     }
 }
 
-fn config(chance: &mut Chance) -> Config {
+fn config(chance: &mut Random) -> Config {
     let small = chance.permille(600);
     let bytes = |normal: usize, small_bytes: usize| if small { small_bytes } else { normal };
     Config {

@@ -230,7 +230,7 @@ impl World {
             Action::Send { to, message } => self.send(node, index(&to), &message),
             Action::SendSnapshot { replica, to } => self.send_snapshot(node, replica, index(&to)),
             Action::Serve { replica, read, .. } => self.begin_evaluation(node, replica, read),
-            Action::RequestControlPlane(wish) => self.send_wish(node, &wish),
+            Action::RequestControlPlane(request) => self.send_control_request(node, &request),
         }
     }
 

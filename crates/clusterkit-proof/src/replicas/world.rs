@@ -18,9 +18,9 @@ use clusterkit_core::replica::{ControlPlaneRequest, FetchToken, Message, ReadId,
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 
-use super::chance::Chance;
+use super::chance::Random;
 use super::checkers::{TruePartition, Violation};
-use super::clients::{Answer, Client, Request};
+use super::clients::{Client, ClientResponse, Request};
 use super::control::Control;
 use super::controller::{Controller, PositionReport};
 use super::coverage::Coverage;
@@ -39,9 +39,9 @@ const STEPS_AT_ONCE_MAX: u64 = 5_000;
 #[derive(Debug)]
 pub(super) enum Event {
     /// A client receives the response to a request.
-    Answer {
+    ClientResponse {
         client: usize,
-        answer: Box<Answer>,
+        answer: Box<ClientResponse>,
     },
     /// The state machine has applied records.
     Applied {
@@ -151,9 +151,9 @@ pub(super) enum Event {
         partition: PartitionId,
         topology: Arc<Topology>,
     },
-    Wish {
+    ControlRequest {
         from: usize,
-        wish: ControlPlaneRequest,
+        request: ControlPlaneRequest,
     },
 }
 
@@ -161,7 +161,7 @@ pub(super) enum Event {
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) settings: Settings,
-    pub(super) chance: Chance,
+    pub(super) chance: Random,
     pub(super) now: Instant,
     queue: BinaryHeap<Scheduled>,
     sequence: u64,
@@ -193,7 +193,7 @@ struct Scheduled {
 impl World {
     /// Creates a cluster that has just formed, with all nodes running.
     pub(super) fn new(seed: u64, options: &Options) -> Self {
-        let mut chance = Chance::new(seed);
+        let mut chance = Random::new(seed);
         let settings = Settings::draw(&mut chance, options);
         let mut world = Self {
             now: Instant::at(Duration::from_secs(1)),
@@ -275,7 +275,7 @@ impl World {
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Answer { client, answer } => self.hear_answer(client, &answer),
+            Event::ClientResponse { client, answer } => self.hear_answer(client, &answer),
             Event::AppliedReported { node, run, key, end } => self.told_applied(node, run, (key, end)),
             Event::Applied { node, run, key, first, records } => {
                 self.applied(node, run, key, (first, records));
@@ -307,7 +307,7 @@ impl World {
             Event::Synced { node, run } => self.synced(node, run),
             Event::Timer { node, run, at } => self.timer(node, run, at),
             Event::Topology { node, partition, topology } => self.see_topology(node, partition, &topology),
-            Event::Wish { from, wish } => self.hear_wish(from, &wish),
+            Event::ControlRequest { from, request } => self.handle_control_request(from, &request),
         }
     }
 
@@ -355,7 +355,7 @@ impl Event {
 
     fn number(&self) -> u64 {
         match self {
-            Self::Answer { .. } => 1,
+            Self::ClientResponse { .. } => 1,
             Self::Applied { .. } => 2,
             Self::AppliedReported { .. } => 30,
             Self::Ask { .. } => 3,
@@ -379,7 +379,7 @@ impl Event {
             Self::Synced { .. } => 21,
             Self::Timer { .. } => 22,
             Self::Topology { .. } => 23,
-            Self::Wish { .. } => 24,
+            Self::ControlRequest { .. } => 24,
         }
     }
 }

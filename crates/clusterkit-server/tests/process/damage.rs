@@ -25,7 +25,7 @@ const TYPED: [u16; 4] = [421, 429, 503, 504];
 
 /// Damage to a stopped node.
 #[derive(Debug, Clone, Copy)]
-enum Harm {
+enum Corruption {
     /// Flips bits of a file.
     Flip(Part),
     /// Removes a file.
@@ -64,7 +64,7 @@ fn written_bytes(path: &Path) -> u64 {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)
 }
 
-impl Harm {
+impl Corruption {
     /// Damages a random file, and returns its path.
     fn apply(self, node: &NodePlan, chance: &mut u64) -> PathBuf {
         let (Self::Flip(part) | Self::Remove(part) | Self::Truncate(part)) = self;
@@ -127,11 +127,11 @@ impl World {
     /// Reads entries through a node, from its own replicas and with linearizable reads. Returns the number
     /// of values received. All other responses must be errors from [`TYPED`].
     fn read(&self, through: usize, entries: impl Iterator<Item = (String, String)>) -> usize {
-        let wishes =
+        let variants =
             [("read=any", "ck-route: direct"), ("read=any", "accept: */*"), ("timeout=2s", "accept: */*")];
         let mut right = 0;
         for (key, value) in entries {
-            for (query, header) in wishes {
+            for (query, header) in variants {
                 let target = format!("/v1/kv/{key}?{query}");
                 let Ok(reply) = try_ask(&self.plans[through].http, "GET", &target, &[header], "") else {
                     return right;
@@ -203,7 +203,7 @@ fn is_healthy(addr: &str) -> bool {
 }
 
 /// Damages each node in turn. Prints the seed and each round, so that a failure can be repeated.
-fn check(harms: &[Harm], prepare: impl Fn(&World)) {
+fn check(harms: &[Corruption], prepare: impl Fn(&World)) {
     let home = tempfile::tempdir().expect("a directory");
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let rounds = number("CLUSTERKIT_DAMAGE_ROUNDS").unwrap_or(ROUNDS_DEFAULT);
@@ -228,17 +228,24 @@ fn check(harms: &[Harm], prepare: impl Fn(&World)) {
 
 #[test]
 fn a_damaged_log_never_returns_wrong_data_and_is_repaired() {
-    check(&[Harm::Flip(Part::Log), Harm::Truncate(Part::Log)], |_| {});
+    check(&[Corruption::Flip(Part::Log), Corruption::Truncate(Part::Log)], |_| {});
 }
 
 #[test]
 fn damaged_states_never_return_wrong_data_and_are_repaired() {
-    check(&[Harm::Flip(Part::States), Harm::Remove(Part::States), Harm::Truncate(Part::States)], |_| {});
+    check(
+        &[
+            Corruption::Flip(Part::States),
+            Corruption::Remove(Part::States),
+            Corruption::Truncate(Part::States),
+        ],
+        |_| {},
+    );
 }
 
 #[test]
 fn a_missing_log_segment_is_repaired() {
-    check(&[Harm::Remove(Part::Log)], |world| {
+    check(&[Corruption::Remove(Part::Log)], |world| {
         let (bytes, times) = LARGE;
         let value = "x".repeat(bytes);
         for _ in 0..times {

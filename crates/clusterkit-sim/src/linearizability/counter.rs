@@ -26,11 +26,11 @@ pub enum CounterOutput {
 /// A 64-bit counter that starts at zero and wraps around.
 #[derive(Debug, Clone, Default)]
 pub struct Counter {
-    foresight: Option<Foresight>,
+    foresight: Option<OutputHints>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Foresight {
+struct OutputHints {
     /// Position of the last operation that returned the value of the counter.
     last_told: Option<usize>,
     /// True if the counter never decreases.
@@ -77,7 +77,7 @@ impl Specification for Counter {
                 sum = sum.filter(|_| *amount >= 0).and_then(|sum| sum.checked_add(*amount));
             }
         }
-        Self { foresight: Some(Foresight { last_told, is_growing: sum.is_some() }) }
+        Self { foresight: Some(OutputHints { last_told, is_growing: sum.is_some() }) }
     }
 
     fn last_use(&self, input: &CounterInput) -> Option<usize> {

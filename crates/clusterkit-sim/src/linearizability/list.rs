@@ -32,12 +32,12 @@ pub enum ListOutput {
 /// An append-only list, with append and read of all elements. It is empty at first.
 #[derive(Debug, Clone, Default)]
 pub struct List {
-    foresight: Option<Arc<Foresight>>,
+    foresight: Option<Arc<OutputHints>>,
 }
 
 /// Information about states from the outputs of a history.
 #[derive(Debug, Default)]
-struct Foresight {
+struct OutputHints {
     /// The longest list that was read. A list only grows, so every state begins with this list, or is a
     /// beginning of it.
     longest: Vec<Value>,
@@ -83,7 +83,7 @@ impl Specification for List {
         &self,
         operations: impl Iterator<Item = (&'a ListInput, Option<&'a ListOutput>)>,
     ) -> Self {
-        let mut foresight = Foresight::default();
+        let mut foresight = OutputHints::default();
         let outputs = operations.enumerate().filter_map(|(at, (_, output))| Some((at, output?)));
         outputs.for_each(|(at, output)| foresight.learn(at, output));
         foresight.other = Value::unlike(|value| foresight.elements.contains_key(&value));
@@ -127,7 +127,7 @@ impl List {
     }
 }
 
-impl Foresight {
+impl OutputHints {
     fn learn(&mut self, at: usize, output: &ListOutput) {
         match output {
             ListOutput::Done => {}

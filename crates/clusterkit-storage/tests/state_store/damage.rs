@@ -19,7 +19,7 @@ use crate::twin::{DIR, Held, contents, open, options, reopen};
 const CASES: u32 = 200;
 
 #[derive(Clone, Debug)]
-enum Harm {
+enum Corruption {
     /// Flips one bit of one byte.
     Flip(u64, u32),
     /// Truncates the file.
@@ -105,7 +105,7 @@ fn page_at(page: u64) -> std::ops::Range<usize> {
     page as usize * PAGE_BYTES..(page as usize + 1) * PAGE_BYTES
 }
 
-impl Harm {
+impl Corruption {
     fn happen(&self, sample: &Sample, disk: &SimDisk, path: &Path) {
         let file = disk.open(path, OpenMode::Write).unwrap();
         let now = bytes(disk, path);
@@ -114,15 +114,15 @@ impl Harm {
             |bytes: &[u8], page: u64| bytes.get(page_at(page)).map_or_else(Vec::new, <[u8]>::to_vec);
         let write = |page: u64, bytes: &[u8]| file.write_at(page * PAGE_BYTES as u64, bytes).unwrap();
         match self {
-            Harm::Flip(byte, bit) => disk.flip_bit(path, byte % now.len() as u64, *bit).unwrap(),
-            Harm::Cut(length) => file.set_length(length % now.len() as u64).unwrap(),
-            Harm::Lose(page) => disk.lose_page(path, page % pages).unwrap(),
-            Harm::Swap(one, other) => {
+            Corruption::Flip(byte, bit) => disk.flip_bit(path, byte % now.len() as u64, *bit).unwrap(),
+            Corruption::Cut(length) => file.set_length(length % now.len() as u64).unwrap(),
+            Corruption::Lose(page) => disk.lose_page(path, page % pages).unwrap(),
+            Corruption::Swap(one, other) => {
                 let (one, other) = (one % pages, other % pages);
                 write(one, &page_of(&now, other));
                 write(other, &page_of(&now, one));
             }
-            Harm::Stale(page) => {
+            Corruption::Stale(page) => {
                 let old = bytes(&sample.old, path);
                 write(page % pages, &page_of(&old, page % pages));
             }
@@ -186,13 +186,13 @@ fn check(disk: &SimDisk, held: &BTreeMap<ReplicaKey, Held>, context: &str) -> bo
     }
 }
 
-fn harm() -> impl Strategy<Value = Harm> {
+fn harm() -> impl Strategy<Value = Corruption> {
     prop_oneof![
-        4 => (any::<u64>(), 0_u32..8).prop_map(|(byte, bit)| Harm::Flip(byte, bit)),
-        1 => any::<u64>().prop_map(Harm::Cut),
-        2 => any::<u64>().prop_map(Harm::Lose),
-        2 => (any::<u64>(), any::<u64>()).prop_map(|(one, other)| Harm::Swap(one, other)),
-        2 => any::<u64>().prop_map(Harm::Stale),
+        4 => (any::<u64>(), 0_u32..8).prop_map(|(byte, bit)| Corruption::Flip(byte, bit)),
+        1 => any::<u64>().prop_map(Corruption::Cut),
+        2 => any::<u64>().prop_map(Corruption::Lose),
+        2 => (any::<u64>(), any::<u64>()).prop_map(|(one, other)| Corruption::Swap(one, other)),
+        2 => any::<u64>().prop_map(Corruption::Stale),
     ]
 }
 

@@ -123,8 +123,8 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self.path
     }
 
-    /// Sets the credentials that the sender needs. Default: the permission to read the cluster for `GET`, and to
-    /// administer it for other methods.
+    /// Sets the credentials that the sender needs. Default: the permission to read the cluster for `GET`,
+    /// and to administer it for other methods.
     pub fn requires(mut self, requirement: Requirement) -> Self {
         self.requirement = requirement;
         self

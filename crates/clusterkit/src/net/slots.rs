@@ -25,13 +25,13 @@ pub(crate) struct ConnectionSlots<K: Ord> {
 /// Invariants: every client has at least one connection, and `total` is the number of all connections.
 struct Table<K> {
     /// The connections of each client, by their number: the oldest comes first.
-    clients: BTreeMap<K, BTreeMap<u64, Occupant>>,
+    clients: BTreeMap<K, BTreeMap<u64, TrackedConnection>>,
     total: usize,
     next_number: u64,
     warned_at: Option<Instant>,
 }
 
-struct Occupant {
+struct TrackedConnection {
     is_idle: Box<dyn Fn() -> bool + Send>,
     evicted: CancellationToken,
 }
@@ -78,7 +78,7 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
             table.remove(&loser, number)?.evicted.cancel();
         }
         let (number, evicted) = (table.next_number, CancellationToken::new());
-        let occupant = Occupant { is_idle: Box::new(is_idle), evicted: evicted.clone() };
+        let occupant = TrackedConnection { is_idle: Box::new(is_idle), evicted: evicted.clone() };
         table.clients.entry(client.clone()).or_default().insert(number, occupant);
         table.total += 1;
         table.next_number += 1;
@@ -112,7 +112,7 @@ impl<K: Ord> Table<K> {
         Some((key.clone(), number))
     }
 
-    fn remove(&mut self, client: &K, number: u64) -> Option<Occupant> {
+    fn remove(&mut self, client: &K, number: u64) -> Option<TrackedConnection> {
         let connections = self.clients.get_mut(client)?;
         let occupant = connections.remove(&number)?;
         if connections.is_empty() {

@@ -15,7 +15,7 @@ const PARTITIONS: u32 = 2;
 
 /// Draws random commands, most of them for the current version of a record.
 struct Draw {
-    chance: Chance,
+    chance: Random,
     boots: u64,
 }
 
@@ -281,7 +281,7 @@ fn check_step(before: &ControlState, world: &World, command: &Command, accepted:
 fn invariants_hold_for_random_commands() {
     let (mut led, mut came_true) = (BTreeMap::new(), BTreeMap::<_, u32>::new());
     for seed in 0..SEEDS {
-        let mut draw = Draw { chance: Chance(seed * 2 + 1), boots: 0 };
+        let mut draw = Draw { chance: Random(seed * 2 + 1), boots: 0 };
         let mut world = World::formed(NODES, PARTITIONS, 3);
         for _ in 0..STEPS {
             let command = draw.command(&world);

@@ -107,7 +107,7 @@ impl Disks {
         self.write();
     }
 
-    fn disturb(&mut self, chance: &mut Chance) {
+    fn disturb(&mut self, chance: &mut Random) {
         let number = 1 + chance.below(NODES_MAX);
         let is_live = self.world.state.topology.is_live(&node(number));
         let store = self.stores.get(&number).and_then(|stores| stores.last()).copied();
@@ -194,7 +194,7 @@ impl Disks {
 fn no_acknowledged_write_is_lost_with_random_disks_and_complete_partitions_keep_working() {
     let (mut lacking, mut led) = (0, 0);
     for seed in 0..120 {
-        let mut chance = Chance(seed * 2 + 1);
+        let mut chance = Random(seed * 2 + 1);
         let mut disks = Disks::formed(2 + seed % 5, 1 + u32::try_from(seed % 4).unwrap());
         for _ in 0..60 {
             disks.disturb(&mut chance);

@@ -485,11 +485,11 @@ fn m5_the_source_of_a_move_does_not_raise_the_minimum() {
 
 #[test]
 fn m4_a_handover_to_a_replica_found_damaged_is_cancelled() {
-    type Doubt = fn(PartitionVersion, NodeId) -> Command;
-    let check = |doubt: Doubt| {
+    type DamageReport = fn(PartitionVersion, NodeId) -> Command;
+    let check = |report: DamageReport| {
         let (mut world, leader, others) = partition(3);
         begin_transfer(&mut world, &others[0]);
-        let command = doubt(world.record(0).version, others[0].clone());
+        let command = report(world.record(0).version, others[0].clone());
         assert_eq!(world.apply(&command), Ok(Applied::Changed));
         let record = world.record(0);
         assert_eq!((&record.transfer_target, &record.leader), (&None, &Some(leader)), "{command:?}");

@@ -65,14 +65,15 @@ struct Fair {
 impl Fair {
     fn new(nodes: &Nodes, partition_count: usize, factor: usize) -> Self {
         let staying = nodes.indices().filter(|&node| nodes[node].state != PlacementState::Leave);
-        let takers: Vec<_> = staying.map(|node| Taker::new(nodes, node, partition_count)).collect();
+        let takers: Vec<_> = staying.map(|node| WeightedNode::new(nodes, node, partition_count)).collect();
         let total = MILLI * (partition_count * factor.min(takers.len())) as u128;
-        let mut zones: BTreeMap<usize, Vec<Taker>> = BTreeMap::new();
+        let mut zones: BTreeMap<usize, Vec<WeightedNode>> = BTreeMap::new();
         takers.iter().for_each(|taker| zones.entry(nodes[taker.node].zone).or_default().push(*taker));
         let zone_max = if zones.len() >= factor { MILLI * partition_count as u128 } else { u128::MAX };
         let zones: Vec<_> = zones.into_values().collect();
         let replicas = fill_zones(nodes, &zones, total, zone_max);
-        let leading = takers.iter().map(|taker| Taker { max: u128::from(replicas[taker.node]), ..*taker });
+        let leading =
+            takers.iter().map(|taker| WeightedNode { max: u128::from(replicas[taker.node]), ..*taker });
         let mut leaders = nodes.per_node(0);
         fill(&leading.collect::<Vec<_>>(), MILLI * partition_count as u128, &mut leaders);
         Self { replicas, leaders }
@@ -81,13 +82,13 @@ impl Fair {
 
 /// Node that takes items in proportion to its weight until it is full.
 #[derive(Clone, Copy)]
-struct Taker {
+struct WeightedNode {
     node: NodeIndex,
     weight: u128,
     max: u128,
 }
 
-impl Taker {
+impl WeightedNode {
     fn new(nodes: &Nodes, node: NodeIndex, partition_count: usize) -> Self {
         let max = MILLI * partition_count as u128;
         Self { node, weight: u128::from(nodes[node].weight.unsigned_abs()), max }
@@ -98,12 +99,12 @@ impl Taker {
     }
 }
 
-fn sum_at(takers: &[Taker], level: u128) -> u128 {
+fn sum_at(takers: &[WeightedNode], level: u128) -> u128 {
     takers.iter().map(|taker| taker.at(level)).sum()
 }
 
 /// Water-filling: raises the level until `total` is distributed, with at most `zone_max` per zone.
-fn fill_zones(nodes: &Nodes, zones: &[Vec<Taker>], total: u128, zone_max: u128) -> PerNode<u64> {
+fn fill_zones(nodes: &Nodes, zones: &[Vec<WeightedNode>], total: u128, zone_max: u128) -> PerNode<u64> {
     let level = level_of(total, |level| zones.iter().map(|zone| sum_at(zone, level).min(zone_max)).sum());
     let mut shares = nodes.per_node(0);
     for zone in zones {
@@ -112,7 +113,7 @@ fn fill_zones(nodes: &Nodes, zones: &[Vec<Taker>], total: u128, zone_max: u128) 
     shares
 }
 
-fn fill(takers: &[Taker], total: u128, shares: &mut PerNode<u64>) {
+fn fill(takers: &[WeightedNode], total: u128, shares: &mut PerNode<u64>) {
     let level = level_of(total, |level| sum_at(takers, level));
     takers.iter().for_each(|taker| shares[taker.node] = u64::try_from(taker.at(level)).unwrap_or(u64::MAX));
 }

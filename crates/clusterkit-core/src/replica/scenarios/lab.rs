@@ -32,7 +32,7 @@ pub(super) struct TestCluster {
     mail: VecDeque<(NodeId, NodeId, Message)>,
     sent: usize,
     away: BTreeSet<NodeId>,
-    wishes: Vec<ControlPlaneRequest>,
+    control_requests: Vec<ControlPlaneRequest>,
     outcomes: BTreeMap<(NodeId, RequestId), WriteOutcome>,
     answers: BTreeMap<(NodeId, ReadId), Vec<String>>,
     holds_reads: bool,
@@ -72,7 +72,7 @@ impl TestCluster {
             mail: VecDeque::new(),
             sent: 0,
             away: BTreeSet::new(),
-            wishes: Vec::new(),
+            control_requests: Vec::new(),
             outcomes: BTreeMap::new(),
             answers: BTreeMap::new(),
             holds_reads: false,
@@ -385,7 +385,7 @@ impl TestCluster {
                     !yields || machine.lease.is_none(),
                     "{id} gives up the leadership with a published lease"
                 );
-                self.wishes.push(request);
+                self.control_requests.push(request);
             }
         }
     }
@@ -435,16 +435,16 @@ impl TestCluster {
         Some(self.answers.get(read)?.iter().map(String::as_str).collect())
     }
 
-    pub(super) fn wishes(&self) -> Vec<ControlPlaneRequest> {
-        self.wishes.clone()
+    pub(super) fn control_requests(&self) -> Vec<ControlPlaneRequest> {
+        self.control_requests.clone()
     }
 
     pub(super) fn proposals(&self) -> Vec<InSyncProposal> {
-        let proposal = |wish: &ControlPlaneRequest| match wish {
+        let proposal = |request: &ControlPlaneRequest| match request {
             ControlPlaneRequest::SetInSync(proposal) => Some(proposal.clone()),
             _ => None,
         };
-        self.wishes.iter().filter_map(proposal).collect()
+        self.control_requests.iter().filter_map(proposal).collect()
     }
 
     /// Returns the number of snapshots that were started.

@@ -1,10 +1,10 @@
-//! After a crash at any moment, the logs and states are among those that a simple model (`Twin`) allows.
+//! After a crash at any moment, the logs and states are among those that `ReferenceModel` allows.
 
 use super::*;
 
 /// Expected contents of a replica.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Twin {
+struct ReferenceModel {
     /// All records that its log ever had and did not lose.
     history: Vec<Record>,
     applied: u64,
@@ -31,9 +31,9 @@ enum Step {
 /// Runs scripts, and tracks which contents a crash may leave.
 struct Bench {
     node: Node,
-    twins: BTreeMap<u64, Twin>,
+    twins: BTreeMap<u64, ReferenceModel>,
     /// All contents that each replica may have after a crash.
-    possible: BTreeMap<u64, Vec<Option<Twin>>>,
+    possible: BTreeMap<u64, Vec<Option<ReferenceModel>>>,
     epoch: u64,
 }
 
@@ -82,7 +82,7 @@ impl Bench {
         match step {
             Step::Append(uid, count) => self.append(uid, count),
             Step::Create(uid) if !self.twins.contains_key(&uid) => {
-                self.twins.insert(uid, Twin::default());
+                self.twins.insert(uid, ReferenceModel::default());
                 vec![self.node.change(key(uid), LogChange::Create)]
             }
             Step::Install(uid, count) => self.install(uid, count),
@@ -133,7 +133,7 @@ impl Bench {
         }
         assert!(receiver.ready(reader.digest()));
         let header = header(key(uid), &history);
-        *self.twins.get_mut(&uid).unwrap() = Twin { history, applied: end, applied_durable: end };
+        *self.twins.get_mut(&uid).unwrap() = ReferenceModel { history, applied: end, applied_durable: end };
         vec![self.node.change(key(uid), LogChange::Install(header))]
     }
 
@@ -199,7 +199,7 @@ fn script(seed: u64, length: usize) -> Vec<Step> {
 }
 
 /// Checks that the replicas have one of their possible contents.
-fn check(disk: &SimDisk, possible: &BTreeMap<u64, Vec<Option<Twin>>>, context: &str) {
+fn check(disk: &SimDisk, possible: &BTreeMap<u64, Vec<Option<ReferenceModel>>>, context: &str) {
     let (mut node, recovered) = Node::open(disk);
     for (uid, possible) in possible {
         let found = recovered.get(&key(*uid)).map(|recovered| look(&mut node, key(*uid), recovered));
@@ -229,7 +229,7 @@ fn look(node: &mut Node, key: ReplicaKey, recovered: &RecoveredReplica) -> Found
 }
 
 impl Found {
-    fn is(&self, twin: &Twin) -> bool {
+    fn is(&self, twin: &ReferenceModel) -> bool {
         let RecoveredReplica { log_start, log_end, epochs: found, time_last, commit, applied, .. } =
             &self.recovered;
         let history = &twin.history;
@@ -250,12 +250,12 @@ fn digest_of(history: &[Record]) -> Digest {
 
 /// Runs a script until it ends or the disk stops. Returns true if the script ended, and the possible
 /// contents.
-fn run(disk: &SimDisk, script: &[Step]) -> (bool, BTreeMap<u64, Vec<Option<Twin>>>) {
+fn run(disk: &SimDisk, script: &[Step]) -> (bool, BTreeMap<u64, Vec<Option<ReferenceModel>>>) {
     let mut bench = Bench::open(disk);
     disk_runs(script, &mut bench)
 }
 
-fn disk_runs(script: &[Step], bench: &mut Bench) -> (bool, BTreeMap<u64, Vec<Option<Twin>>>) {
+fn disk_runs(script: &[Step], bench: &mut Bench) -> (bool, BTreeMap<u64, Vec<Option<ReferenceModel>>>) {
     let is_done = script.iter().all(|step| bench.run(*step));
     bench.remember();
     (is_done, std::mem::take(&mut bench.possible))

@@ -9,9 +9,9 @@ use crate::limits::{
 /// A state machine whose commands consist of four numbers: how many entries to put, the sizes of their keys
 /// and values, and the size of the response.
 #[derive(Debug)]
-struct Swells;
+struct SizedWrites;
 
-impl StateMachine for Swells {
+impl StateMachine for SizedWrites {
     fn apply(&self, entry: &Command<'_>, state: &mut Transaction<'_>) -> Result<Bytes, StateError> {
         let text = std::str::from_utf8(entry.command).expect("a command is text");
         let numbers: Vec<usize> =
@@ -85,7 +85,7 @@ fn replicas_refuse_the_same_commands_however_they_are_batched() {
     let tellers: Vec<u64> =
         (0..).zip(&expect).skip(1).filter(|(_, answer)| answer.is_ok()).map(|(at, _)| at).collect();
     let options = Options { state: StateOptions::Memory, ..options() };
-    let mut node = Node::with(open_with(&SimDisk::new(), &options).unwrap().storage, Swells);
+    let mut node = Node::with(open_with(&SimDisk::new(), &options).unwrap().storage, SizedWrites);
     let mut digests = Vec::new();
     for size in [1, 2, 3, 5, records.len()] {
         let replica = key(size as u64);
@@ -109,7 +109,7 @@ fn replicas_refuse_the_same_commands_however_they_are_batched() {
 #[test]
 fn a_refused_command_does_not_damage_a_state_on_a_disk() {
     let disk = SimDisk::new();
-    let mut node = Node::with(open(&disk).unwrap().storage, Swells);
+    let mut node = Node::with(open(&disk).unwrap().storage, SizedWrites);
     node.create(key(1));
     let records =
         [command(1, 6, VALUE_BYTES_MAX + 1, 0), command(1, 6, 4, 0)].map(|entry| record(1, 1, entry));

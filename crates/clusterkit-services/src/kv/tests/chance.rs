@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clusterkit_core::replica::LogTime;
 
 use super::lab::Lab;
-use super::twin::{Twin, Watcher};
+use super::twin::{ReferenceModel, Watcher};
 use crate::kv::{
     Change, Condition, Deadline, Expiry, KvCommand, KvQuery, KvQueryResult, KvResponse, KvStats, Scan,
     Version, Write,
@@ -19,9 +19,9 @@ const KEYS: [&str; 8] = ["a", "b", "ba", "bb", "b\u{ff}", "c", "ca", "cab"];
 const NAMESPACES: [&str; 3] = ["default", "a", "zz"];
 
 /// A small random number generator (SplitMix64).
-struct Chance(u64);
+struct Random(u64);
 
-impl Chance {
+impl Random {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -93,7 +93,7 @@ impl Chance {
     }
 }
 
-fn compare(lab: &Lab, twin: &Twin) {
+fn compare(lab: &Lab, twin: &ReferenceModel) {
     for name in NAMESPACES {
         let namespace = Namespace::new(name).expect("a name");
         let own = || twin.entries.iter().filter(|((space, _), _)| space == name);
@@ -121,8 +121,9 @@ fn compare(lab: &Lab, twin: &Twin) {
 #[test]
 fn random_commands_match_the_reference_model() {
     for seed in 0..SEEDS {
-        let (mut lab, mut twin, mut watcher) = (Lab::default(), Twin::default(), Watcher::default());
-        for (offset, (namespace, now, command)) in (0..).zip(Chance::story(seed)) {
+        let (mut lab, mut twin, mut watcher) =
+            (Lab::default(), ReferenceModel::default(), Watcher::default());
+        for (offset, (namespace, now, command)) in (0..).zip(Random::story(seed)) {
             let answer = lab.batch(&[(now, command.encode(&namespace))]).remove(0);
             let expect = twin.apply(&namespace, &command, (offset, now));
             assert_eq!(KvResponse::decode(&answer), Ok(expect), "seed {seed}, offset {offset}: {command:?}");
@@ -136,7 +137,7 @@ fn random_commands_match_the_reference_model() {
 #[test]
 fn the_batch_size_does_not_affect_state_responses_or_events() {
     for seed in 0..SEEDS {
-        let story: Vec<_> = Chance::story(seed)
+        let story: Vec<_> = Random::story(seed)
             .into_iter()
             .map(|(namespace, now, command)| (now, command.encode(&namespace)))
             .collect();

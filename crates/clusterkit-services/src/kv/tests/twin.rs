@@ -17,11 +17,11 @@ pub(super) type Held = (Bytes, u64, Option<u64>);
 pub(super) type Entries = BTreeMap<(String, Bytes), Held>;
 
 #[derive(Debug, Default)]
-pub(super) struct Twin {
+pub(super) struct ReferenceModel {
     pub(super) entries: Entries,
 }
 
-impl Twin {
+impl ReferenceModel {
     pub(super) fn apply(
         &mut self,
         namespace: &Namespace,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::lab::{Lab, name};
-use super::twin::Twin;
+use super::twin::ReferenceModel;
 use crate::queue::{
     JobId, JobLease, LeaseId, LeasedJob, Millis, NewJob, QueueCommand, QueueQuery, QueueQueryResult,
     QueueResponse,
@@ -15,12 +15,12 @@ const COMMANDS: u64 = 300;
 const QUEUES: [&str; 2] = ["a", "b"];
 
 /// A small random number generator (SplitMix64), and the latest leases.
-struct Chance {
+struct Random {
     seed: u64,
     held: Vec<JobLease>,
 }
 
-impl Chance {
+impl Random {
     fn below(&mut self, bound: u64) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.seed;
@@ -92,8 +92,8 @@ impl Chance {
 #[test]
 fn random_commands_match_the_reference_model() {
     for seed in 0..SEEDS {
-        let mut chance = Chance { seed, held: Vec::new() };
-        let (mut lab, mut twin, mut story) = (Lab::default(), Twin::default(), Vec::new());
+        let mut chance = Random { seed, held: Vec::new() };
+        let (mut lab, mut twin, mut story) = (Lab::default(), ReferenceModel::default(), Vec::new());
         for _ in 0..COMMANDS {
             lab.now += chance.below(4);
             let command = chance.command();
@@ -118,7 +118,7 @@ fn random_commands_match_the_reference_model() {
     }
 }
 
-fn compare(lab: &Lab, twin: &Twin) {
+fn compare(lab: &Lab, twin: &ReferenceModel) {
     for queue in QUEUES.map(name) {
         let found = match lab.ask(&QueueQuery::Status(queue.clone())) {
             QueueQueryResult::Status(status) => Some(status.counts),
@@ -129,7 +129,7 @@ fn compare(lab: &Lab, twin: &Twin) {
 }
 
 /// Replicas split the log into different batches, so the batch size must not affect the state.
-fn assert_batches_do_not_matter(lab: &Lab, story: &[(u64, bytes::Bytes)], chance: &mut Chance) {
+fn assert_batches_do_not_matter(lab: &Lab, story: &[(u64, bytes::Bytes)], chance: &mut Random) {
     let (mut other, mut rest) = (Lab::default(), story);
     while !rest.is_empty() {
         let count = usize::try_from(1 + chance.below(20)).expect("small").min(rest.len());

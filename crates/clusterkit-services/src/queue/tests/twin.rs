@@ -10,7 +10,7 @@ use crate::queue::{
 use clusterkit_api::codec::millis;
 
 #[derive(Debug, Default)]
-pub(super) struct Twin {
+pub(super) struct ReferenceModel {
     queues: Vec<(QueueName, QueueId)>,
     jobs: Vec<Job>,
     /// Idempotency keys with their jobs, and the times at which they expire.
@@ -57,7 +57,7 @@ enum At {
     Ready(u64),
 }
 
-impl Twin {
+impl ReferenceModel {
     /// Returns the expected response; for leases, only the ids of the jobs.
     pub(super) fn apply(
         &mut self,

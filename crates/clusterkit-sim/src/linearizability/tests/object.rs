@@ -93,7 +93,7 @@ impl Object for List {
 
 /// The effect of the network on an operation.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Fate {
+pub(super) enum NetworkOutcome {
     Known,
     Failed,
     /// The response is lost, and the operation takes effect later by this time.
@@ -110,7 +110,7 @@ pub(super) struct Plan {
     idle: u64,
     there: u64,
     back: u64,
-    fate: Fate,
+    fate: NetworkOutcome,
 }
 
 /// Returns operations of `processes` processes on `keys` objects. Up to a fifth of them have unknown
@@ -121,10 +121,10 @@ pub(super) fn plans(
     count: std::ops::Range<usize>,
 ) -> impl Strategy<Value = Vec<Plan>> {
     let fate = prop_oneof![
-        15 => Just(Fate::Known),
-        1 => Just(Fate::Failed),
-        3 => (0_u64..300).prop_map(Fate::Late),
-        1 => Just(Fate::Lost),
+        15 => Just(NetworkOutcome::Known),
+        1 => Just(NetworkOutcome::Failed),
+        3 => (0_u64..300).prop_map(NetworkOutcome::Late),
+        1 => Just(NetworkOutcome::Lost),
     ];
     let plan = (0..processes, 0..keys, any::<u8>(), 0_u64..10, 0_u64..20, 0_u64..20, fate).prop_map(
         |(process, key, choice, idle, there, back, fate)| Plan {
@@ -160,10 +160,10 @@ pub(super) fn run<S: Object>(plans: &[Plan]) -> Recording<S> {
         let id =
             recorder.invoke(Invocation { process, key, invoked: Timestamp(invoked), input: input.clone() });
         match plan.fate {
-            Fate::Known => effects.push((effect, id, key, input, Some(Timestamp(*clock)))),
-            Fate::Failed => recorder.fail(id, Timestamp(*clock)),
-            Fate::Late(later) => effects.push((effect + later, id, key, input, None)),
-            Fate::Lost => {}
+            NetworkOutcome::Known => effects.push((effect, id, key, input, Some(Timestamp(*clock)))),
+            NetworkOutcome::Failed => recorder.fail(id, Timestamp(*clock)),
+            NetworkOutcome::Late(later) => effects.push((effect + later, id, key, input, None)),
+            NetworkOutcome::Lost => {}
         }
     }
     effects.sort_by_key(|(effect, id, ..)| (*effect, *id));

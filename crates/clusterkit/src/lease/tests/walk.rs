@@ -48,7 +48,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Standing {
+enum ExpectedPhase {
     Closed(LeaseLost),
     Draining,
     Open,
@@ -61,7 +61,7 @@ struct Model {
     /// All times until which support was given.
     answers: Vec<u64>,
     stopped: bool,
-    standing: Standing,
+    standing: ExpectedPhase,
     epoch: u64,
     epochs_seen: Vec<u64>,
     version: u64,
@@ -77,7 +77,7 @@ impl Model {
             now: 0,
             answers: Vec::new(),
             stopped: false,
-            standing: Standing::Closed(LeaseLost::NotLeader),
+            standing: ExpectedPhase::Closed(LeaseLost::NotLeader),
             epoch: 0,
             epochs_seen: vec![0],
             version: 0,
@@ -104,24 +104,24 @@ impl Model {
             return Err(LeaseLost::Superseded { epoch: Epoch(self.epoch_seen()) });
         }
         match &self.standing {
-            Standing::Closed(why) => Err(why.clone()),
+            ExpectedPhase::Closed(why) => Err(why.clone()),
             _ if self.is_given_up() => Err(LeaseLost::NotLeader),
-            Standing::Draining | Standing::Open => Ok(()),
+            ExpectedPhase::Draining | ExpectedPhase::Open => Ok(()),
         }
     }
 
     fn may_begin(&self, epoch: u64) -> Result<(), LeaseLost> {
         self.may_end(epoch)?;
-        if self.standing == Standing::Draining { Err(LeaseLost::HandingOver) } else { Ok(()) }
+        if self.standing == ExpectedPhase::Draining { Err(LeaseLost::HandingOver) } else { Ok(()) }
     }
 
     fn may_lead(&self) -> Result<u64, LeaseLost> {
         self.supported()?;
         match self.standing {
             _ if self.is_given_up() => Err(LeaseLost::NotLeader),
-            Standing::Closed(_) => Err(LeaseLost::NotLeader),
-            Standing::Draining => Err(LeaseLost::HandingOver),
-            Standing::Open => Ok(self.epoch),
+            ExpectedPhase::Closed(_) => Err(LeaseLost::NotLeader),
+            ExpectedPhase::Draining => Err(LeaseLost::HandingOver),
+            ExpectedPhase::Open => Ok(self.epoch),
         }
     }
 
@@ -133,7 +133,7 @@ impl Model {
     }
 
     fn leads(&self, epoch: u64) -> bool {
-        !matches!(self.standing, Standing::Closed(_)) && self.epoch == epoch
+        !matches!(self.standing, ExpectedPhase::Closed(_)) && self.epoch == epoch
     }
 
     /// Returns the current result of a waiter, or `None` if it has to keep waiting.
@@ -264,7 +264,7 @@ impl Walk {
         if let LeaseLost::Superseded { epoch } = why {
             self.twin.epochs_seen.push(epoch.0);
         }
-        self.twin.standing = Standing::Closed(why);
+        self.twin.standing = ExpectedPhase::Closed(why);
     }
 
     fn confirm(&mut self, permit: usize) {
@@ -319,16 +319,16 @@ impl Walk {
         self.twin.epoch = (self.twin.epoch_seen() + epochs).max(self.twin.epoch + 1);
         self.twin.version += versions;
         self.twin.epochs_seen.push(self.twin.epoch);
-        self.twin.standing = Standing::Open;
+        self.twin.standing = ExpectedPhase::Open;
         self.house.open(self.twin.epoch, self.twin.version);
         self.lead();
     }
 
     fn reopen(&mut self, epoch: u64) {
-        let expect = self.twin.standing == Standing::Draining && self.twin.epoch == epoch;
+        let expect = self.twin.standing == ExpectedPhase::Draining && self.twin.epoch == epoch;
         assert_eq!(self.house.gate.reopen(Epoch(epoch)), expect);
         if expect {
-            self.twin.standing = Standing::Open;
+            self.twin.standing = ExpectedPhase::Open;
         }
     }
 
@@ -338,10 +338,10 @@ impl Walk {
     }
 
     fn suspend(&mut self, epoch: u64) {
-        let expect = self.twin.standing == Standing::Open && self.twin.epoch == epoch;
+        let expect = self.twin.standing == ExpectedPhase::Open && self.twin.epoch == epoch;
         assert_eq!(self.house.gate.suspend(Epoch(epoch)), expect);
         if expect {
-            self.twin.standing = Standing::Draining;
+            self.twin.standing = ExpectedPhase::Draining;
         }
     }
 

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::net::MemNet;
 
-/// The kinds of requests that [`Double`] handles.
+/// The kinds of requests that [`TestService`] handles.
 mod kinds {
     /// Returns the same body.
     pub(super) const ECHO: u8 = 0;
@@ -43,12 +43,12 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// A service whose behaviour depends on the kind of the request.
 #[derive(Debug)]
-struct Double {
+struct TestService {
     gate: watch::Receiver<bool>,
     told: mpsc::Sender<Bytes>,
 }
 
-impl Service for Double {
+impl Service for TestService {
     fn call(&self, peer: Peer, kind: u8, body: Bytes) -> BoxFuture<'static, ServiceResult> {
         let (mut gate, told) = (self.gate.clone(), self.told.clone());
         match kind {
@@ -128,7 +128,7 @@ async fn start_with(
         tls,
         listen_addr: listen_addr.to_owned(),
         identity: identity_seen,
-        service: Arc::new(Double { gate: gate_seen, told: tell }),
+        service: Arc::new(TestService { gate: gate_seen, told: tell }),
         tracker: TaskTracker::new(),
         stop: stop.clone(),
         limits,

@@ -114,16 +114,16 @@ async fn a_damaged_replica_is_replaced() {
 
 /// Handler without hooks. Necessary, because the node only stores its list of replicas if there is a
 /// handler.
-struct Keeper;
+struct NoHooks;
 
-impl PartitionHandler for Keeper {}
+impl PartitionHandler for NoHooks {}
 
 /// Starts three nodes with `partitions` partitions and waits until all replicas are in sync. Then restarts
 /// node 3, which reports all of its replicas as damaged. Returns the uids that these replicas had.
 async fn damaged_at_start(partitions: u32) -> (Cluster, BTreeMap<PartitionId, ReplicaUid>) {
     let mut cluster = Cluster::new();
     let configure =
-        |builder: clusterkit::Builder| builder.expect(3).partitions(partitions).handler(Arc::new(Keeper));
+        |builder: clusterkit::Builder| builder.expect(3).partitions(partitions).handler(Arc::new(NoHooks));
     cluster.launch(1..=3, configure).await;
     let topology = cluster.until(3, "all are in sync", is_whole).await;
     let ids = topology.partitions.iter().map(|record| record.id);

@@ -17,9 +17,9 @@ const FAULTS: u32 = 25;
 const LOOK: Duration = Duration::from_millis(7);
 
 /// A small random number generator with a seed (splitmix64).
-struct Chance(u64);
+struct Random(u64);
 
-impl Chance {
+impl Random {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -67,7 +67,7 @@ impl Seen {
     }
 }
 
-fn fault(cluster: &Cluster, chance: &mut Chance) {
+fn fault(cluster: &Cluster, chance: &mut Random) {
     let (one, other) = (chance.node(), chance.node());
     let name = |number| node(number).as_str().to_owned();
     match chance.below(4) {
@@ -85,7 +85,7 @@ fn fault(cluster: &Cluster, chance: &mut Chance) {
 
 async fn run(seed: u64) {
     let (cluster, _) = start(NODES, 3).await;
-    let mut chance = Chance(seed);
+    let mut chance = Random(seed);
     let mut seen = Seen::default();
     for _ in 0..FAULTS {
         fault(&cluster, &mut chance);

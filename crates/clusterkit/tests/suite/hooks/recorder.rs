@@ -22,11 +22,11 @@ pub(crate) enum Rule {
 /// Calls of the hooks on all nodes, in order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Recorders {
-    shared: Arc<Mutex<Book>>,
+    shared: Arc<Mutex<RecorderState>>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct RecorderState {
     calls: Vec<(u32, Call)>,
     answers: Vec<(u32, Stage)>,
     changed: watch::Sender<()>,
@@ -92,8 +92,9 @@ impl Recorders {
 
     /// Waits until the hook is called on any node, and returns the number of the node.
     pub(crate) async fn called(&self, stage: Stage) -> u32 {
-        let place =
-            |book: &Book| book.calls.iter().find(|(_, call)| call.stage() == stage).map(|(who, _)| *who);
+        let place = |book: &RecorderState| {
+            book.calls.iter().find(|(_, call)| call.stage() == stage).map(|(who, _)| *who)
+        };
         self.until(|book| place(book).is_some()).await;
         place(&self.book()).expect("the call was recorded")
     }
@@ -103,7 +104,7 @@ impl Recorders {
         self.until(|book| book.answers.contains(&(number, stage))).await;
     }
 
-    async fn until(&self, wanted: impl Fn(&Book) -> bool) {
+    async fn until(&self, wanted: impl Fn(&RecorderState) -> bool) {
         let mut changes = self.book().changed.subscribe();
         while !wanted(&self.book()) {
             changes.changed().await.expect("the recorder exists");
@@ -121,7 +122,7 @@ impl Recorders {
         book.calls.iter().filter(|(who, _)| *who == number).map(|(_, call)| call.clone()).collect()
     }
 
-    fn note(&self, change: impl FnOnce(&mut Book)) {
+    fn note(&self, change: impl FnOnce(&mut RecorderState)) {
         let mut book = self.book();
         change(&mut book);
         book.changed.send_replace(());
@@ -131,7 +132,7 @@ impl Recorders {
         self.book().rules.entry((number, stage)).or_insert_with(|| watch::Sender::new(Rule::Agree)).clone()
     }
 
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn book(&self) -> MutexGuard<'_, RecorderState> {
         self.shared.lock().expect("the lock is not poisoned")
     }
 }

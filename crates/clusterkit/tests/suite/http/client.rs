@@ -37,14 +37,14 @@ impl Reply {
 
 /// A request under construction.
 #[derive(Debug, Clone)]
-pub(crate) struct Ask {
+pub(crate) struct TestRequest {
     method: Method,
     path: String,
     headers: Vec<(HeaderName, String)>,
     body: Bytes,
 }
 
-impl Ask {
+impl TestRequest {
     pub(crate) fn new(method: &str, path: &str) -> Self {
         let method = method.parse().expect("a method");
         Self { method, path: path.to_owned(), headers: Vec::new(), body: Bytes::new() }
@@ -109,7 +109,7 @@ async fn read(response: Response<Incoming>) -> Reply {
 }
 
 pub(crate) async fn get(addr: SocketAddr, path: &str) -> Reply {
-    Ask::get(path).send(addr).await
+    TestRequest::get(path).send(addr).await
 }
 
 /// Returns the JSON body of a route that answers with status 200.
@@ -127,7 +127,7 @@ pub(crate) struct EventStream {
 }
 
 impl EventStream {
-    pub(crate) async fn open(ask: Ask, addr: SocketAddr) -> Self {
+    pub(crate) async fn open(ask: TestRequest, addr: SocketAddr) -> Self {
         let response = ask.open(addr).await;
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()[CONTENT_TYPE], "text/event-stream");

@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use self::client::{Ask, EventStream, Reply, get, get_json};
+use self::client::{EventStream, Reply, TestRequest, get, get_json};
 use self::lint::{Series, lint};
 use self::node::{TestNode, eventually, is_whole, launch, launch_with, single, start, three, wait_for};
 
@@ -96,13 +96,13 @@ async fn unchanged_topology_is_not_sent_again() {
         assert_eq!(tag, format!("\"{}\"", node.ck.topology().route_version), "{path}");
         assert_eq!(first.header("ck-topology"), tag.trim_matches('"'));
         for known in [tag.clone(), format!("W/{tag}"), format!("\"0\", {tag}"), "*".to_owned()] {
-            let again = Ask::get(path).header("if-none-match", &known).send(node.addr).await;
+            let again = TestRequest::get(path).header("if-none-match", &known).send(node.addr).await;
             assert_eq!((again.status.as_u16(), again.text.as_str()), (304, ""), "{path} {known}");
             assert_eq!(again.header("etag"), tag);
         }
-        let other = Ask::get(path).header("if-none-match", "\"0\"").send(node.addr).await;
+        let other = TestRequest::get(path).header("if-none-match", "\"0\"").send(node.addr).await;
         assert_eq!(other.status, 200, "{path}");
-        let head = Ask::new("HEAD", path).send(node.addr).await;
+        let head = TestRequest::new("HEAD", path).send(node.addr).await;
         assert_eq!((head.status.as_u16(), head.text.as_str(), head.header("etag")), (200, "", tag.as_str()));
     }
 }
@@ -111,7 +111,7 @@ async fn unchanged_topology_is_not_sent_again() {
 async fn a_long_poll_is_answered_as_soon_as_routes_change() {
     let node = single().await;
     let tag = get(node.addr, "/v1/topology").await.header("etag").to_owned();
-    let waiting = Ask::get("/v1/topology?wait=30s").header("if-none-match", &tag).send(node.addr);
+    let waiting = TestRequest::get("/v1/topology?wait=30s").header("if-none-match", &tag).send(node.addr);
     let waiting = tokio::spawn(waiting);
     let second = start("node-2", &[node.ck.protocol().node_addr()]).await;
     let answer = timeout(PATIENCE, waiting).await.expect("in time").expect("response");
@@ -127,7 +127,7 @@ async fn a_long_poll_without_changes_ends_at_its_timeout_or_when_the_port_closes
     let settled = node.ck.topology().route_version;
     let tag = format!("\"{settled}\"");
     let poll = |wait: &str, tag: &str| {
-        Ask::get(&format!("/v1/topology?wait={wait}")).header("if-none-match", tag).send(node.addr)
+        TestRequest::get(&format!("/v1/topology?wait={wait}")).header("if-none-match", tag).send(node.addr)
     };
     assert_eq!(poll("100ms", &tag).await.status, 304);
     let ahead = format!("\"{}\"", settled.0 + 100);
@@ -138,7 +138,7 @@ async fn a_long_poll_without_changes_ends_at_its_timeout_or_when_the_port_closes
     );
     assert_eq!(poll("60s", "\"0\"").await.status, 200, "an outdated client gets an immediate response");
     let waiting = tokio::spawn(poll("60s", &tag));
-    let streaming = EventStream::open(Ask::get("/v1/events"), node.addr).await;
+    let streaming = EventStream::open(TestRequest::get("/v1/events"), node.addr).await;
     node.close.cancel();
     timeout(PATIENCE, node.served).await.expect("the port closes in time").expect("no panic");
     assert_eq!(timeout(PATIENCE, waiting).await.expect("in time").expect("response").status, 304);
@@ -309,7 +309,8 @@ async fn the_routes_under_v1_cluster_keep_their_shapes() {
 #[tokio::test]
 async fn join_confirms_members_and_explains_how_other_nodes_can_join() {
     let node = single().await;
-    let post = |path: &str, body: Value| Ask::new("POST", path).json(&body.to_string()).send(node.addr);
+    let post =
+        |path: &str, body: Value| TestRequest::new("POST", path).json(&body.to_string()).send(node.addr);
     let joined =
         post("/v1/cluster/join", json!({"node_id": "node-1", "addr": "a:1", "raft_addr": "a:2"})).await;
     assert_eq!(joined.json(), json!({"status": "joined", "node_id": "node-1"}));
@@ -359,7 +360,11 @@ async fn a_node_without_a_cluster_reports_its_address() {
     check_problem(&get(node.addr, "/consensus/leader").await, 404, "controller_unknown");
     let topology = get(node.addr, "/v1/topology").await;
     assert_eq!((topology.json()["cluster"].clone(), topology.header("etag")), (Value::Null, "\"0\""));
-    check_problem(&Ask::new("POST", "/v1/nodes/node-2/drain").send(node.addr).await, 503, "no_controller");
+    check_problem(
+        &TestRequest::new("POST", "/v1/nodes/node-2/drain").send(node.addr).await,
+        503,
+        "no_controller",
+    );
     lint(&get(node.addr, "/metrics").await.text);
     check_every_route(&node).await;
 }
@@ -370,7 +375,7 @@ async fn health_routes_answer_in_all_formats() {
     for path in ["/livez", "/healthz", "/readyz"] {
         let plain = get(node.addr, path).await;
         assert_eq!((plain.status.as_u16(), plain.text.as_str()), (200, "ok"), "{path}");
-        let as_json = Ask::get(path).header("accept", "application/json").send(node.addr).await;
+        let as_json = TestRequest::get(path).header("accept", "application/json").send(node.addr).await;
         assert_eq!(as_json.header("content-type"), "application/json", "{path}");
     }
     let verbose = get(node.addr, "/readyz?verbose").await.text;
@@ -412,41 +417,42 @@ async fn health_routes_answer_in_all_formats() {
 #[tokio::test]
 async fn invalid_requests_get_a_helpful_error() {
     let node = single().await;
-    let check = async |ask: Ask, status: u16, code: &str, words: &str| {
+    let check = async |ask: TestRequest, status: u16, code: &str, words: &str| {
         let detail = check_problem(&ask.clone().send(node.addr).await, status, code);
         assert!(detail.contains(words), "{ask:?}: {detail}");
     };
-    let post = |path: &str, body: &str| Ask::new("POST", path).json(body);
-    check(Ask::get("/v1/nothing"), 404, "not_found", "/v1/nothing").await;
-    check(Ask::new("POST", "/livez"), 405, "method_not_allowed", "/livez").await;
+    let post = |path: &str, body: &str| TestRequest::new("POST", path).json(body);
+    check(TestRequest::get("/v1/nothing"), 404, "not_found", "/v1/nothing").await;
+    check(TestRequest::new("POST", "/livez"), 405, "method_not_allowed", "/livez").await;
     assert_eq!(
-        Ask::new("PATCH", "/v1/nodes/node-1").send(node.addr).await.header("allow"),
+        TestRequest::new("PATCH", "/v1/nodes/node-1").send(node.addr).await.header("allow"),
         "GET,HEAD,DELETE"
     );
-    check(Ask::get("/v1/nodes/nod-1"), 404, "unknown_node", "did you mean `node-1`?").await;
-    check(Ask::get("/v1/nodes/a%20b"), 404, "unknown_node", "a b").await;
-    check(Ask::get("/v1/nodes/other/stop-check"), 404, "unknown_node", "other").await;
-    check(Ask::new("POST", "/v1/nodes/other/drain"), 404, "unknown_node", "other").await;
-    check(Ask::new("POST", "/v1/nodes/other/drain?dry_run=true"), 404, "unknown_node", "other").await;
-    check(Ask::new("POST", "/v1/nodes/other/cancel-drain"), 404, "unknown_node", "other").await;
-    check(Ask::new("DELETE", "/v1/nodes/node-2"), 404, "unknown_node", "did you mean `node-1`?").await;
-    check(Ask::get("/v1/partitions/8"), 404, "unknown_partition", "from 0 to 7").await;
-    check(Ask::get("/v1/partitions/five"), 400, "invalid_value", "partition-5").await;
-    check(Ask::get("/cluster/leader?partition=99"), 404, "unknown_partition", "partition-99").await;
-    check(Ask::get("/cluster/leader"), 400, "missing_parameter", "`partition`").await;
-    check(Ask::get("/v1/topology?wait=soon"), 400, "invalid_value", "30s").await;
-    check(Ask::get("/v1/topology?wait=61s"), 400, "invalid_value", "60 s").await;
-    check(Ask::get("/v1/topology?wiat=1s"), 400, "unknown_field", "did you mean `wait`?").await;
-    check(Ask::get("/v1/route"), 400, "missing_parameter", "`key`").await;
-    check(Ask::get("/v1/route?kye=a"), 400, "unknown_field", "did you mean `key`?").await;
+    check(TestRequest::get("/v1/nodes/nod-1"), 404, "unknown_node", "did you mean `node-1`?").await;
+    check(TestRequest::get("/v1/nodes/a%20b"), 404, "unknown_node", "a b").await;
+    check(TestRequest::get("/v1/nodes/other/stop-check"), 404, "unknown_node", "other").await;
+    check(TestRequest::new("POST", "/v1/nodes/other/drain"), 404, "unknown_node", "other").await;
+    check(TestRequest::new("POST", "/v1/nodes/other/drain?dry_run=true"), 404, "unknown_node", "other").await;
+    check(TestRequest::new("POST", "/v1/nodes/other/cancel-drain"), 404, "unknown_node", "other").await;
+    check(TestRequest::new("DELETE", "/v1/nodes/node-2"), 404, "unknown_node", "did you mean `node-1`?")
+        .await;
+    check(TestRequest::get("/v1/partitions/8"), 404, "unknown_partition", "from 0 to 7").await;
+    check(TestRequest::get("/v1/partitions/five"), 400, "invalid_value", "partition-5").await;
+    check(TestRequest::get("/cluster/leader?partition=99"), 404, "unknown_partition", "partition-99").await;
+    check(TestRequest::get("/cluster/leader"), 400, "missing_parameter", "`partition`").await;
+    check(TestRequest::get("/v1/topology?wait=soon"), 400, "invalid_value", "30s").await;
+    check(TestRequest::get("/v1/topology?wait=61s"), 400, "invalid_value", "60 s").await;
+    check(TestRequest::get("/v1/topology?wiat=1s"), 400, "unknown_field", "did you mean `wait`?").await;
+    check(TestRequest::get("/v1/route"), 400, "missing_parameter", "`key`").await;
+    check(TestRequest::get("/v1/route?kye=a"), 400, "unknown_field", "did you mean `key`?").await;
     let long = "a".repeat(KEY_BYTES_MAX + 1);
-    check(Ask::get(&format!("/v1/route?key={long}")), 400, "invalid_value", "4096 bytes").await;
-    check(Ask::get("/v1/nodes?limit=0"), 400, "invalid_value", "between 1 and 1000").await;
-    check(Ask::get("/nodes?limit=1001"), 400, "invalid_value", "between 1 and 1000").await;
-    check(Ask::get("/v1/events?after=x"), 400, "invalid_value", "42.0").await;
-    check(Ask::get("/v1/events?follow=perhaps"), 400, "invalid_value", "").await;
+    check(TestRequest::get(&format!("/v1/route?key={long}")), 400, "invalid_value", "4096 bytes").await;
+    check(TestRequest::get("/v1/nodes?limit=0"), 400, "invalid_value", "between 1 and 1000").await;
+    check(TestRequest::get("/nodes?limit=1001"), 400, "invalid_value", "between 1 and 1000").await;
+    check(TestRequest::get("/v1/events?after=x"), 400, "invalid_value", "42.0").await;
+    check(TestRequest::get("/v1/events?follow=perhaps"), 400, "invalid_value", "").await;
     check(
-        Ask::new("POST", "/v1/nodes/node-1/drain?dryrun=true"),
+        TestRequest::new("POST", "/v1/nodes/node-1/drain?dryrun=true"),
         400,
         "unknown_field",
         "did you mean `dry_run`?",
@@ -461,17 +467,17 @@ async fn invalid_requests_get_a_helpful_error() {
     check(post("/v1/nodes/node-1/remove", "{\"forse\":true}"), 400, "unknown_field", "did you mean `force`?")
         .await;
     check(post("/v1/nodes/node-1/remove", "{}"), 409, "holds_replicas", "drain it first").await;
-    let text = Ask::new("POST", "/v1/cluster/leave").body("text/plain", "{}");
+    let text = TestRequest::new("POST", "/v1/cluster/leave").body("text/plain", "{}");
     check(text, 415, "unsupported_media_type", "application/json").await;
-    let large =
-        Ask::new("POST", "/v1/cluster/leave").body("application/json", vec![b' '; BODY_BYTES_MAX + 1]);
+    let large = TestRequest::new("POST", "/v1/cluster/leave")
+        .body("application/json", vec![b' '; BODY_BYTES_MAX + 1]);
     check(large, 413, "body_too_large", "1048576").await;
     let copies = |copies: u32| {
-        Ask::new("PUT", "/v1/cluster/replication_factor")
+        TestRequest::new("PUT", "/v1/cluster/replication_factor")
             .json(&json!({"replication_factor": copies}).to_string())
     };
     check(copies(0), 400, "invalid_value", "between 1 and 15").await;
-    let foreign = Ask::new("POST", "/v1/nodes/node-1/drain").header("sec-fetch-site", "cross-site");
+    let foreign = TestRequest::new("POST", "/v1/nodes/node-1/drain").header("sec-fetch-site", "cross-site");
     check(foreign, 403, "cross_site", "another web site").await;
     assert_eq!(
         node.ck.protocol().nodes_all()[0].status(),
@@ -490,9 +496,9 @@ async fn every_response_has_a_request_id_and_keeps_that_of_the_client() {
     ];
     let ids: BTreeSet<_> = ids.iter().map(|reply| reply.header("x-request-id").to_owned()).collect();
     assert!(ids.len() == 3 && !ids.contains(""), "{ids:?}");
-    let own = Ask::get("/livez").header("x-request-id", "abc-1").send(node.addr).await;
+    let own = TestRequest::get("/livez").header("x-request-id", "abc-1").send(node.addr).await;
     assert_eq!(own.header("x-request-id"), "abc-1");
-    let long = Ask::get("/livez").header("x-request-id", &"x".repeat(1_000)).send(node.addr).await;
+    let long = TestRequest::get("/livez").header("x-request-id", &"x".repeat(1_000)).send(node.addr).await;
     assert!(long.header("x-request-id").len() < 100);
 }
 
@@ -501,7 +507,7 @@ async fn replication_factor_can_be_changed_at_run_time() {
     let node = single().await;
     let put = |copies: u32| {
         let body = json!({"replication_factor": copies}).to_string();
-        Ask::new("PUT", "/v1/cluster/replication_factor").json(&body).send(node.addr)
+        TestRequest::new("PUT", "/v1/cluster/replication_factor").json(&body).send(node.addr)
     };
     assert_eq!(put(1).await.json(), json!({"changed": true}));
     assert_eq!(put(1).await.json(), json!({"changed": false}));
@@ -512,7 +518,7 @@ async fn replication_factor_can_be_changed_at_run_time() {
 #[tokio::test]
 async fn event_streams_resume_after_the_last_event() {
     let node = single().await;
-    let mut stream = EventStream::open(Ask::get("/v1/events"), node.addr).await;
+    let mut stream = EventStream::open(TestRequest::get("/v1/events"), node.addr).await;
     node.ck.admin().set_replication_factor(2).await.expect("changed");
     let (first, kind, body) = stream.next().await.expect("an event");
     assert_eq!(
@@ -522,7 +528,7 @@ async fn event_streams_resume_after_the_last_event() {
     assert!(body["at"].as_str().is_some_and(|at| at.ends_with('Z')), "{body}");
     drop(stream);
     node.ck.admin().set_replication_factor(3).await.expect("changed");
-    let resume = Ask::get("/v1/events").header("last-event-id", &first);
+    let resume = TestRequest::get("/v1/events").header("last-event-id", &first);
     let (second, kind, _) = EventStream::open(resume, node.addr).await.next().await.expect("an event");
     assert_eq!(kind, "config_changed");
     assert_ne!(first, second);
@@ -536,7 +542,7 @@ async fn event_streams_resume_after_the_last_event() {
 #[tokio::test]
 async fn event_stream_that_resumes_too_late_reports_lost_events() {
     let node = single().await;
-    let resume = Ask::get("/v1/events").header("last-event-id", "0.0");
+    let resume = TestRequest::get("/v1/events").header("last-event-id", "0.0");
     let (_, kind, body) = EventStream::open(resume, node.addr).await.next().await.expect("an event");
     assert_eq!((kind.as_str(), &body["count"]), ("lost", &Value::Null));
 }
@@ -716,7 +722,7 @@ async fn check_every_route(node: &TestNode) {
     for (path, methods) in paths {
         let path = path.replace("{node}", "node-1").replace("{partition}", "0");
         for (method, operation) in methods.as_object().expect("methods") {
-            let ask = Ask::new(&method.to_uppercase(), &(path.clone() + query(operation)));
+            let ask = TestRequest::new(&method.to_uppercase(), &(path.clone() + query(operation)));
             let ask = if operation.get("requestBody").is_some() { ask.json("{}") } else { ask };
             check_route(ask, node.addr, operation).await;
         }
@@ -737,7 +743,7 @@ fn query(operation: &Value) -> &'static str {
 }
 
 /// Checks that the status and the media type of the response are described.
-async fn check_route(ask: Ask, addr: SocketAddr, operation: &Value) {
+async fn check_route(ask: TestRequest, addr: SocketAddr, operation: &Value) {
     let response = ask.clone().open(addr).await;
     let status = response.status().as_u16();
     let described = &operation["responses"][status.to_string()];
@@ -751,9 +757,9 @@ async fn check_route(ask: Ask, addr: SocketAddr, operation: &Value) {
 #[tokio::test]
 async fn one_port_serves_http_1_and_http_2() {
     let node = single().await;
-    let reply = Ask::get("/v1/cluster/info").send_http2(node.addr).await;
+    let reply = TestRequest::get("/v1/cluster/info").send_http2(node.addr).await;
     assert_eq!((reply.status.as_u16(), &reply.json()["local_id"]), (200, &json!("node-1")));
-    check_problem(&Ask::get("/nothing").send_http2(node.addr).await, 404, "not_found");
+    check_problem(&TestRequest::get("/nothing").send_http2(node.addr).await, 404, "not_found");
 }
 
 #[tokio::test]
@@ -890,13 +896,13 @@ mod several {
         assert_eq!(ready.status, 503);
         assert!(ready.text.contains("[-]controller not reachable\n"), "{}", ready.text);
         assert_eq!(get(node.addr, "/readyz?exclude=controller").await.status, 200);
-        let refused = Ask::new("POST", "/v1/nodes/node-2/drain").send(node.addr).await;
+        let refused = TestRequest::new("POST", "/v1/nodes/node-2/drain").send(node.addr).await;
         assert!(matches!(refused.status.as_u16(), 503 | 504), "{}", refused.text);
     }
 
     /// Sends a change, and repeats it as long as the response is marked as retryable, as clients should do.
     /// That is the case while the control plane changes its voters.
-    async fn change(ask: Ask, addr: SocketAddr) -> Value {
+    async fn change(ask: TestRequest, addr: SocketAddr) -> Value {
         let trying = async {
             loop {
                 let answer = ask.clone().send(addr).await.json();
@@ -922,7 +928,7 @@ mod several {
             topology.nodes.values().filter(|node| node.status() == NodeStatus::Alive).count()
         };
         wait_for(&nodes[2].ck, |topology| alive(topology) == 4 && is_whole(topology, 3)).await;
-        let plan = Ask::new("POST", "/v1/nodes/node-2/drain?dry_run=true").send(addr).await.json();
+        let plan = TestRequest::new("POST", "/v1/nodes/node-2/drain?dry_run=true").send(addr).await.json();
         let held = nodes[2].ck.protocol().stats().nodes[nodes[1].ck.node_id()].replicas as usize;
         assert_eq!(plan["moves"].as_array().map(Vec::len), Some(held), "{plan}");
         assert_eq!((&plan["leaves"], &plan["drops"]), (&json!(true), &json!([])));
@@ -931,11 +937,11 @@ mod several {
             "alive",
             "planning must not start the drain"
         );
-        let begun = change(Ask::new("POST", "/v1/nodes/node-2/drain"), addr).await;
+        let begun = change(TestRequest::new("POST", "/v1/nodes/node-2/drain"), addr).await;
         assert!(begun["changed"].is_boolean(), "{begun}");
-        let called_off = change(Ask::new("POST", "/v1/nodes/node-2/cancel-drain"), addr).await;
+        let called_off = change(TestRequest::new("POST", "/v1/nodes/node-2/cancel-drain"), addr).await;
         assert!(called_off["changed"].is_boolean(), "{called_off}");
-        let leave = Ask::new("POST", "/v1/cluster/leave").json(r#"{"node_id":"node-2"}"#);
+        let leave = TestRequest::new("POST", "/v1/cluster/leave").json(r#"{"node_id":"node-2"}"#);
         assert_eq!(change(leave.clone(), addr).await, json!({"status": "leaving", "node_id": "node-2"}));
         let node = nodes[1].ck.node_id().clone();
         wait_for(&nodes[2].ck, |topology| {
@@ -946,7 +952,7 @@ mod several {
         nodes[1].ck.stopped().await.unwrap();
         let ready = get(nodes[1].addr, "/readyz").await;
         assert!(ready.text.contains("[-]staying the node is about to stop\n"), "{}", ready.text);
-        let gone = change(Ask::new("DELETE", "/v1/nodes/node-2"), addr).await;
+        let gone = change(TestRequest::new("DELETE", "/v1/nodes/node-2"), addr).await;
         assert!(gone["changed"].is_boolean(), "{gone}");
         wait_for(&nodes[2].ck, |topology| topology.nodes.len() == 3).await;
         check_moves(&nodes[2]).await;

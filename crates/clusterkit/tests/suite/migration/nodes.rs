@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::shelf::Shelf;
+use super::shelf::TestStore;
 
 /// Upper limit for every wait, so that a hanging test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ impl PartitionHandler for Handler {
 
 struct Node {
     kit: ClusterKit,
-    shelf: Arc<Shelf>,
+    shelf: Arc<TestStore>,
     migration: Migration,
 }
 
@@ -39,7 +39,7 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Starts a node whose public port is behind `proxy`, if there is one.
-async fn start(dir: &Path, number: u32, seeds: &[&Node], shelf: Shelf, proxy: Option<Proxy>) -> Node {
+async fn start(dir: &Path, number: u32, seeds: &[&Node], shelf: TestStore, proxy: Option<Proxy>) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own_addr = listener.local_addr().unwrap().to_string();
     let public_addr = proxy.map_or(own_addr.clone(), |proxy| proxy.run(own_addr));
@@ -80,9 +80,9 @@ fn check_copied(from: &Node, to: &Node) {
 #[tokio::test]
 async fn a_new_replica_has_the_same_entries_as_the_leader() {
     let dir = TempDir::new().unwrap();
-    let first = start(dir.path(), 1, &[], Shelf::with(PARTITIONS, KEYS), None).await;
+    let first = start(dir.path(), 1, &[], TestStore::with(PARTITIONS, KEYS), None).await;
     // Entries that the target had before must be removed, because some of them may have been deleted since.
-    let second = start(dir.path(), 2, &[&first], Shelf::with(PARTITIONS, KEYS + 7), None).await;
+    let second = start(dir.path(), 2, &[&first], TestStore::with(PARTITIONS, KEYS + 7), None).await;
     in_sync(&second, 2).await;
     check_copied(&first, &second);
 }
@@ -92,8 +92,8 @@ async fn an_interrupted_copy_resumes_after_the_last_received_key() {
     let dir = TempDir::new().unwrap();
     // About half of the data.
     let proxy = Proxy::cutting_after(KEYS * 65).await;
-    let first = start(dir.path(), 1, &[], Shelf::with(PARTITIONS, KEYS), Some(proxy)).await;
-    let second = start(dir.path(), 2, &[&first], Shelf::default(), None).await;
+    let first = start(dir.path(), 1, &[], TestStore::with(PARTITIONS, KEYS), Some(proxy)).await;
+    let second = start(dir.path(), 2, &[&first], TestStore::default(), None).await;
     in_sync(&second, 2).await;
     check_copied(&first, &second);
     let reads = first.shelf.read_after(PartitionId(0));
@@ -108,7 +108,7 @@ async fn an_interrupted_copy_resumes_after_the_last_received_key() {
 #[tokio::test]
 async fn copying_succeeds_after_temporary_storage_errors() {
     let dir = TempDir::new().unwrap();
-    let (source, target) = (Shelf::with(PARTITIONS, KEYS), Shelf::default());
+    let (source, target) = (TestStore::with(PARTITIONS, KEYS), TestStore::default());
     source.fail(2, 3);
     target.fail(3, 1);
     let first = start(dir.path(), 1, &[], source, None).await;
@@ -121,11 +121,11 @@ async fn copying_succeeds_after_temporary_storage_errors() {
 #[tokio::test]
 async fn a_partition_can_be_sent_to_another_replica() {
     let dir = TempDir::new().unwrap();
-    let first = start(dir.path(), 1, &[], Shelf::default(), None).await;
-    let second = start(dir.path(), 2, &[&first], Shelf::default(), None).await;
+    let first = start(dir.path(), 1, &[], TestStore::default(), None).await;
+    let second = start(dir.path(), 2, &[&first], TestStore::default(), None).await;
     in_sync(&first, 2).await;
     in_sync(&second, 2).await;
-    let sender = Migration::new(Arc::new(Shelf::with(1, KEYS)), Rate::default());
+    let sender = Migration::new(Arc::new(TestStore::with(1, KEYS)), Rate::default());
     second.shelf.fail(2, 1);
     within(sender.send(&first.kit, PartitionId(0), second.kit.node_id())).await.unwrap();
     assert_eq!(second.shelf.entries(PartitionId(0)).len() as u64, KEYS);

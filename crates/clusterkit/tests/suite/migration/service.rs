@@ -12,7 +12,7 @@ use futures_util::stream;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::shelf::Shelf;
+use super::shelf::TestStore;
 
 const P: PartitionId = PartitionId(0);
 const KEYS: u64 = 2_000;
@@ -23,19 +23,19 @@ type Client = MigrationServiceClient<axum::Router>;
 /// A leader and a follower, and a client of the migration service of one of them that needs no socket.
 struct World {
     cluster: Cluster,
-    shelf: Arc<Shelf>,
+    shelf: Arc<TestStore>,
     client: Client,
     fence: v1::Fence,
 }
 
 #[derive(Clone, Copy)]
-enum Serves {
+enum SourceRole {
     Leader,
     Follower,
 }
 
 impl World {
-    async fn new(serves: Serves, shelf: Shelf) -> Self {
+    async fn new(serves: SourceRole, shelf: TestStore) -> Self {
         let cluster = Cluster::start(3).await;
         let whole = |topology: &Topology| topology.health(true).is_healthy();
         let topology = cluster.until(1, "healthy", whole).await;
@@ -52,8 +52,8 @@ impl World {
         };
         let shelf = Arc::new(shelf);
         let served = match serves {
-            Serves::Leader => &source,
-            Serves::Follower => &target,
+            SourceRole::Leader => &source,
+            SourceRole::Follower => &target,
         };
         let routes = Migration::new(Arc::clone(&shelf), RATE).routes(cluster.node(number(served)));
         Self { cluster, shelf, client: Client::new(routes), fence }
@@ -81,7 +81,7 @@ fn number(node: &NodeId) -> u32 {
 
 #[tokio::test(start_paused = true)]
 async fn a_copy_is_no_faster_than_the_rate() {
-    let mut world = World::new(Serves::Leader, Shelf::with(1, KEYS)).await;
+    let mut world = World::new(SourceRole::Leader, TestStore::with(1, KEYS)).await;
     let begin = Instant::now();
     let mut messages = world.stream(world.fence.clone()).await.unwrap();
     let mut count = 0;
@@ -96,7 +96,7 @@ async fn a_copy_is_no_faster_than_the_rate() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_with_an_outdated_or_wrong_fence_are_refused() {
-    let mut world = World::new(Serves::Leader, Shelf::with(1, KEYS)).await;
+    let mut world = World::new(SourceRole::Leader, TestStore::with(1, KEYS)).await;
     let mut check = async |change: fn(&mut v1::Fence), expect| {
         let mut fence = world.fence.clone();
         change(&mut fence);
@@ -115,7 +115,7 @@ async fn requests_with_an_outdated_or_wrong_fence_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_running_copy_is_aborted_when_a_new_epoch_begins() {
-    let mut world = World::new(Serves::Leader, Shelf::with(1, KEYS)).await;
+    let mut world = World::new(SourceRole::Leader, TestStore::with(1, KEYS)).await;
     let mut messages = world.stream(world.fence.clone()).await.unwrap();
     messages.message().await.unwrap().unwrap();
     let source = NodeId::new(&world.fence.source).unwrap();
@@ -152,7 +152,7 @@ fn messages(fence: &v1::Fence, keys: u64) -> Vec<v1::KeyValue> {
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_without_its_end_marker_is_reported_as_failed() {
-    let mut world = World::new(Serves::Follower, Shelf::default()).await;
+    let mut world = World::new(SourceRole::Follower, TestStore::default()).await;
     assert_eq!(world.status().await.state(), v1::MigrationState::None);
     let whole = messages(&world.fence, KEYS);
     let answer = world.receive(whole[..=KEYS as usize].to_vec()).await.unwrap();
@@ -167,7 +167,7 @@ async fn a_stream_without_its_end_marker_is_reported_as_failed() {
 
 #[tokio::test(start_paused = true)]
 async fn storage_errors_are_reported_with_the_last_stored_key() {
-    let mut world = World::new(Serves::Follower, Shelf::default()).await;
+    let mut world = World::new(SourceRole::Follower, TestStore::default()).await;
     world.shelf.fail(1, 1);
     let answer = world.receive(messages(&world.fence, KEYS)).await.unwrap();
     assert!(!answer.success && answer.error.contains("the shelf broke"), "{answer:?}");
@@ -177,7 +177,7 @@ async fn storage_errors_are_reported_with_the_last_stored_key() {
 
 #[tokio::test(start_paused = true)]
 async fn data_sent_under_an_old_epoch_is_refused() {
-    let mut world = World::new(Serves::Follower, Shelf::default()).await;
+    let mut world = World::new(SourceRole::Follower, TestStore::default()).await;
     let old = v1::Fence { epoch: world.fence.epoch - 1, ..world.fence.clone() };
     let refused = world.receive(messages(&old, KEYS)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Aborted, "{refused}");

@@ -12,7 +12,7 @@ use clusterkit::migration::{Entry, Page, PartitionStore, Size};
 type Entries = BTreeMap<Bytes, Entry>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Shelf(Mutex<Inner>);
+pub(crate) struct TestStore(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -24,7 +24,7 @@ struct Inner {
     fails: usize,
 }
 
-impl Shelf {
+impl TestStore {
     /// Creates a storage with `keys` entries in each of `partitions` partitions.
     pub(crate) fn with(partitions: u32, keys: u64) -> Self {
         let entry = |number: u64| {
@@ -71,7 +71,7 @@ impl Inner {
     }
 }
 
-impl PartitionStore for Shelf {
+impl PartitionStore for TestStore {
     type Error = io::Error;
 
     async fn read(&self, page: &Page) -> io::Result<Vec<Entry>> {
