@@ -6,5 +6,5 @@ cd "$(dirname "$0")/.."
 
 target=$(rustc --print host-tuple)
 # With --target, the flag doesn't apply to procedural macros, which can't be static.
-RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --package clusterkit-server --target "$target"
+RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --package clusterkit-cli --target "$target"
 realpath "${CARGO_TARGET_DIR:-target}/$target/dist/clusterkit"

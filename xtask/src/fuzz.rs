@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::metadata::cargo;
 
 /// The directory that has one directory of inputs for each target.
-const CORPUS: &str = "crates/clusterkit-server/corpus";
+const CORPUS: &str = "crates/clusterkit-cli/corpus";
 /// Instrumentation for libFuzzer, which works with the stable compiler. The code is safe Rust, so checks of overflows and
 /// debug assertions take the place of a sanitizer.
 const RUSTFLAGS: &str = "--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 \
@@ -31,7 +31,7 @@ pub fn run(root: &Path, target_directory: &Path, seconds: u64, only: Option<&str
     let (home, host) = (target_directory.join("fuzz"), host()?);
     let mut build = cargo();
     // With an explicit target, build scripts and macros are not instrumented.
-    build.args(["build", "--package", "clusterkit-server", "--profile", "fuzz", "--target", &host]);
+    build.args(["build", "--package", "clusterkit-cli", "--profile", "fuzz", "--target", &host]);
     if !build.arg("--target-dir").arg(&home).env("RUSTFLAGS", RUSTFLAGS).current_dir(root).status()?.success()
     {
         return Ok(false);

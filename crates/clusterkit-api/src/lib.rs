@@ -17,6 +17,7 @@
 //! can still be decoded.
 
 pub mod access;
+pub mod activity;
 pub mod cluster;
 pub mod codec;
 mod envelope;

@@ -10,6 +10,7 @@
 //! - A refused request changes nothing; the [`KvRefusal`] has the reason. All limits are in [`limits`].
 
 mod command;
+mod cursor;
 mod event;
 pub mod json;
 pub mod limits;
@@ -20,6 +21,7 @@ mod response;
 use serde::{Deserialize, Serialize};
 
 pub use command::*;
+pub use cursor::ScanCursor;
 pub use event::*;
 pub use query::*;
 pub use request::*;

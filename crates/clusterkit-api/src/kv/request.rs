@@ -3,9 +3,8 @@
 //! A single write is a [`Write`].
 
 use bytes::Bytes;
-use clusterkit_core::id::PartitionId;
 
-use super::{StoredValue, Write, WriteOutcome};
+use super::{ScanCursor, StoredValue, Write, WriteOutcome};
 
 /// Reads the entry of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,15 +63,6 @@ pub struct ListKeys {
     pub limit: u32,
     /// True to return values, too.
     pub with_values: bool,
-}
-
-/// A position in a scan over all partitions.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScanCursor {
-    /// The partition.
-    pub partition: PartitionId,
-    /// The last key that was returned; none at the beginning of the partition.
-    pub key: Option<Bytes>,
 }
 
 /// Deletes all keys that begin with a prefix. Returns their number.

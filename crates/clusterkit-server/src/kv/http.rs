@@ -18,7 +18,7 @@ use clusterkit_data::{Ack, LogTime};
 use utoipa::IntoParams;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, PAGE_LIMIT_DEFAULT};
-use super::{batch, cursor, watch};
+use super::{batch, parse_cursor, watch};
 use crate::code;
 use crate::service::http::{CK_ROUTE, HttpRequest, Route, WRITE_CODES, delete, get, json_at, post, put};
 use crate::service::{CallError, Result, Server, invalid, missing, position_headers};
@@ -117,7 +117,7 @@ fn of_many_keys() -> Vec<Endpoint<Server>> {
             .fails(&[code::MISSING_PARAMETER, code::TOO_LARGE])
             .call(list, |page, _| Json(KvPage {
                 items: page.entries.into_iter().map(Into::into).collect(),
-                next_cursor: page.cursor.as_ref().map(cursor::encode),
+                next_cursor: page.cursor.as_ref().map(ToString::to_string),
             })),
         delete("/v1/kv")
             .summary("Deletes all keys that begin with a prefix.")
@@ -204,7 +204,7 @@ fn list(request: &mut HttpRequest) -> Result<ListKeys> {
     request.ignore_route();
     Ok(ListKeys {
         prefix: request.bytes("prefix")?.unwrap_or_default(),
-        cursor: cursor::decode(request.query.cursor.as_deref().unwrap_or_default())?,
+        cursor: parse_cursor(request.query.cursor.as_deref().unwrap_or_default())?,
         limit: request.query.limit.unwrap_or(PAGE_LIMIT_DEFAULT),
         with_values: request.query.values,
     })

@@ -1,7 +1,6 @@
 //! The key-value store over HTTP and gRPC: the routes below `/v1/kv`, and `clusterkit.kv.v1`.
 
 mod batch;
-mod cursor;
 mod follow;
 mod grpc;
 mod http;
@@ -15,10 +14,11 @@ use std::future::ready;
 use axum::Router;
 use axum::routing::any;
 use clusterkit::http::Problem;
+use clusterkit_api::kv::ScanCursor;
 
 use crate::code;
+use crate::service::{Result, invalid};
 
-pub(crate) use self::cursor::partition_of_cursor;
 pub(crate) use self::grpc::service;
 pub(crate) use self::http::{endpoints, not_found};
 pub(crate) use self::limits::WATCHES_MAX;
@@ -28,6 +28,16 @@ pub(crate) fn keyless() -> Router {
     let detail = "the key is empty; use at least one byte, or list keys with GET /v1/kv?prefix=";
     let refuse = move || ready(Problem::new(code::INVALID_VALUE, detail));
     Router::new().route("/v1/kv/", any(refuse)).route("/v1/kv//{verb}", any(refuse))
+}
+
+/// Parses the cursor of a scan; an empty text is the beginning.
+fn parse_cursor(text: &str) -> Result<Option<ScanCursor>> {
+    match ScanCursor::parse(text) {
+        None if !text.is_empty() => {
+            Err(invalid("invalid `cursor`; pass the `next_cursor` of the previous page"))
+        }
+        cursor => Ok(cursor),
+    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use axum::extract::{Path, State};
 use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit::http::{Endpoint, Problem, Query};
+use clusterkit_api::activity::{Activity, ActivitySecond, NodeActivity};
 use clusterkit_data::Data;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -62,47 +63,10 @@ struct ActivityQuery {
     seconds: Option<u64>,
 }
 
-/// Recent requests of clients to keys, queues and graphs.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Activity {
-    /// The last complete seconds, oldest first. Each is the sum over `nodes`.
-    pub(crate) seconds: Vec<ActivitySecond>,
-    /// The nodes that have responded.
-    pub(crate) nodes: Vec<NodeActivity>,
-}
-
-/// The requests that one node has received.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub(crate) struct NodeActivity {
-    /// Id of the node.
-    pub(crate) node: String,
-    /// The requests of the last complete second.
-    pub(crate) latest: ActivitySecond,
-}
-
-/// The requests that ended in one second. Latencies are rounded up by at most an eighth, and leave out leases of jobs.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct ActivitySecond {
-    /// Start of the second, in seconds since 1970.
-    pub(crate) at: u64,
-    /// Number of reads.
-    pub(crate) reads: u64,
-    /// Number of writes. A batch counts once.
-    pub(crate) writes: u64,
-    /// Number of requests that failed because of the cluster. A missing key or an invalid request doesn't count.
-    pub(crate) errors: u64,
-    /// Median latency of writes, in microseconds. Null without writes.
-    pub(crate) write_p50_us: Option<u64>,
-    /// 99th percentile of the latency of writes, in microseconds. Null without writes.
-    pub(crate) write_p99_us: Option<u64>,
-}
-
-impl ActivitySecond {
-    fn new(at: u64, second: &Second) -> Self {
-        let Second { reads, writes, errors, .. } = *second;
-        let (write_p50_us, write_p99_us) = (second.write_percentile(50), second.write_percentile(99));
-        Self { at, reads, writes, errors, write_p50_us, write_p99_us }
-    }
+fn summary(at: u64, second: &Second) -> ActivitySecond {
+    let Second { reads, writes, errors, .. } = *second;
+    let (write_p50_us, write_p99_us) = (second.write_percentile(50), second.write_percentile(99));
+    ActivitySecond { at, reads, writes, errors, write_p50_us, write_p99_us }
 }
 
 async fn activity(
@@ -122,10 +86,10 @@ async fn activity(
     {
         let seconds: Vec<Second> = serde_json::from_slice(&report).unwrap_or_default();
         sums.iter_mut().zip(&seconds).for_each(|(sum, second)| sum.add(second));
-        let latest = seconds.last().map(|second| ActivitySecond::new(now.saturating_sub(1), second));
+        let latest = seconds.last().map(|second| summary(now.saturating_sub(1), second));
         nodes.extend(latest.map(|latest| NodeActivity { node: node.to_string(), latest }));
     }
-    let seconds = (now.saturating_sub(count)..).zip(&sums).map(|(at, sum)| ActivitySecond::new(at, sum));
+    let seconds = (now.saturating_sub(count)..).zip(&sums).map(|(at, sum)| summary(at, sum));
     Ok(Json(Activity { seconds: seconds.collect(), nodes }))
 }
 

@@ -12,9 +12,9 @@ use clusterkit_wire::grpc::kv::v1::kv_service_server::{KvService, KvServiceServe
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use super::cursor;
 use super::follow::{Keys, WatchKeys};
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT};
+use super::parse_cursor;
 use crate::service::{
     CallError, CallOptions, Caller, GrpcResult, Result, Server, grpc_options, grpc_position, grpc_read,
     grpc_read_many, grpc_service, grpc_write, invalid,
@@ -168,11 +168,11 @@ grpc_service! {
 
     scan(ScanRequest { prefix, limit, cursor, values, namespace, options }) -> ScanResponse {
         let options = grpc_read_many(&namespace, options)?;
-        let (cursor, limit) = (cursor::decode(&cursor)?, limit.unwrap_or(PAGE_LIMIT_DEFAULT));
+        let (cursor, limit) = (parse_cursor(&cursor)?, limit.unwrap_or(PAGE_LIMIT_DEFAULT));
         let page = caller.call(ListKeys { prefix, cursor, limit, with_values: values }, &options).await?;
         v1::ScanResponse {
             entries: page.entries.into_iter().map(convert::entry).collect(),
-            next_cursor: page.cursor.as_ref().map(cursor::encode).unwrap_or_default(),
+            next_cursor: page.cursor.as_ref().map(ToString::to_string).unwrap_or_default(),
         }
     }
 

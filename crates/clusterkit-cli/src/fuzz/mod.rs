@@ -34,13 +34,14 @@ const TARGETS: &[(&str, Target)] = &[
     ("text", text),
 ];
 
+/// Runs the target that the environment variable `FUZZ_TARGET` names.
 #[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+pub fn fuzz(input: &[u8]) {
     static TARGET: std::sync::LazyLock<Target> = std::sync::LazyLock::new(|| {
         target(&std::env::var("FUZZ_TARGET").expect("FUZZ_TARGET names a target"))
     });
     TARGET(input);
-});
+}
 
 fn target(name: &str) -> Target {
     TARGETS.iter().find(|(known, _)| *known == name).expect("the target exists").1

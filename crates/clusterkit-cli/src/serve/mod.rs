@@ -2,7 +2,6 @@
 
 mod descriptors;
 mod disk_space;
-mod logging;
 mod parent;
 pub(crate) mod sidecar;
 mod stop;
@@ -14,8 +13,8 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use clusterkit::security::Security;
 use clusterkit::{Builder, ClusterKit, RaftRole, StartError};
-use clusterkit_data::{Data, Options};
-use clusterkit_services::Services;
+use clusterkit_data::Options;
+use clusterkit_server::{Stores, logging};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -26,11 +25,9 @@ use self::parent::Parent;
 use self::stop::StopRequests;
 use self::summary::Started;
 use crate::cli::Serve;
-use crate::config::{self, Cluster, Config, LOG_LEVEL_DEFAULT, LogFormat, Role, Size, Span};
+use crate::config::{self, Cluster, Config, LOG_LEVEL_DEFAULT, Layer, LogFormat, Role, Size, Span};
 use crate::failure::{Failure, Result};
-use crate::monitoring::{self, CallMetrics};
-use crate::queue::QueueMeasures;
-use crate::{compat, routes, service};
+use crate::terminal;
 
 /// Maximum time to finish open requests before the node stops: as long as a change of the cluster may take.
 /// gRPC streams end only when the node stops.
@@ -69,8 +66,7 @@ struct Prepared {
 /// Starts the log, and opens the public ports.
 async fn prepare(config: &Config, security: Option<Security>, parent: &Parent) -> Result<Prepared> {
     let settings = &config.settings;
-    let format = logging::format(settings.log_format);
-    logging::start(settings.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT), format)?;
+    let format = start_logging(settings)?;
     descriptors::raise()?;
     systemd::feed_watchdog();
     let stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
@@ -89,6 +85,22 @@ async fn prepare(config: &Config, security: Option<Security>, parent: &Parent) -
     Ok(Prepared { builder, listeners, http_local, format, stop_requests, hangups })
 }
 
+/// Returns the format of the log: the configured one, or text on a terminal and JSON otherwise.
+fn start_logging(settings: &Layer) -> Result<LogFormat> {
+    let format = settings.log_format.unwrap_or(if terminal::is_terminal() {
+        LogFormat::Text
+    } else {
+        LogFormat::Json
+    });
+    let output = match format {
+        LogFormat::Text => logging::Output::Text { has_colours: terminal::has_colours() },
+        LogFormat::Json => logging::Output::Json,
+    };
+    let level = settings.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT);
+    logging::start(level, output).map_err(|reason| Failure::LogLevel { text: level.to_owned(), reason })?;
+    Ok(format)
+}
+
 async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> Result {
     let (begun, settings) = (Instant::now(), &config.settings);
     let Prepared { builder, listeners, http_local, format, mut stop_requests, hangups } =
@@ -99,19 +111,12 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
     let options = option(options, settings.shards, Options::shards);
     let options = option(options, settings.copy_rate.map(bytes), Options::copy_rate);
     let options = option(options, settings.disk_reserve.map(bytes), Options::disk_reserve);
-    let data = Data::new(options, Services::new());
-    let (measures, calls) = (QueueMeasures::default(), CallMetrics::default());
-    monitoring::report_calls(&data, calls.clone());
-    let (of_queues, of_calls, of_data) = (measures.clone(), calls.clone(), data.clone());
-    let metrics = move || {
-        let queues = of_queues.measures();
-        [compat::metrics(&queues, of_data.log_size()), queues, of_calls.metrics()].concat()
-    };
-    let node = data.attach(builder).metrics(metrics).launch().await?;
-    data.run(&node);
+    let stores = Stores::new(options);
+    let node = stores.attach(builder).launch().await?;
+    let (app, background) = stores.run(&node);
+    let data = stores.data();
     let started = Started { config, node: &node, http_local: &http_local, format };
     started.announce()?;
-    let server = service::Services::new(&node, &data, &measures, &calls);
     let hurry = CancellationToken::new();
     // A node that cannot serve data anymore doesn't wait.
     let delay = shutdown_delay(config.shutdown_delay, hurry.run_until_cancelled(data.stopped()));
@@ -120,16 +125,13 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
         data.stopped().await.map_err(Failure::Storage)
     };
     tokio::select! {
-        outcome = async { tokio::try_join!(serve_clients(&node, routes::app(&server), listeners, delay), life) } => {
+        outcome = async { tokio::try_join!(serve_clients(&node, app, listeners, delay), life) } => {
             outcome?;
             Ok(started.ended().await?)
         }
         failure = handle_stop_requests(&mut stop_requests, &node, config, &hurry) => Err(failure),
         () = stop::ignore(hangups) => unreachable!("the future never completes"),
-        () = server.kv.expire() => unreachable!("the future never completes"),
-        () = server.queue.tick() => unreachable!("the future never completes"),
-        () = server.graph.deliver() => unreachable!("the future never completes"),
-        () = measures.clone().keep(data.clone()) => unreachable!("the future never completes"),
+        () = background => unreachable!("the future never completes"),
     }
 }
 

@@ -1,15 +1,13 @@
-//! The `clusterkit` binary: runs a node or a test cluster, and has the commands that operate a cluster.
+//! The command line of the `clusterkit` binary: runs a node or a test cluster, and operates a cluster.
 //!
 //! Results go to standard output. An error is a single line on standard error that begins with `error: `, and
 //! sets the exit code.
-
-#![cfg_attr(fuzzing, no_main, allow(dead_code, reason = "libFuzzer replaces `main`"))]
+//!
+//! Release builds don't optimize this crate. Code that a node runs for a request belongs in `clusterkit-server`.
 
 mod bench;
 mod cli;
-mod code;
 mod commands;
-mod compat;
 mod config;
 mod demo;
 mod dev;
@@ -17,17 +15,9 @@ mod failure;
 mod faults;
 #[cfg(any(test, fuzzing))]
 mod fuzz;
-mod graph;
-mod kv;
 mod local_cluster;
 mod lock;
-mod monitoring;
-mod page;
-mod queue;
-mod routes;
 mod serve;
-mod service;
-mod sqs;
 mod terminal;
 
 use std::ffi::OsString;
@@ -39,8 +29,12 @@ use clap::error::ErrorKind;
 
 use self::cli::{Cli, Command};
 use self::failure::{EXIT_USAGE, Failure, Result};
+#[cfg(fuzzing)]
+pub use self::fuzz::fuzz;
 
-fn main() -> ExitCode {
+/// Runs the command in the arguments of the process.
+#[must_use]
+pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return not_a_command(&error),

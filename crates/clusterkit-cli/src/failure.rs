@@ -8,6 +8,7 @@ use clusterkit::StartError;
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
 use clusterkit_client::{AttemptError, Error, FailedAttempt};
 use clusterkit_data::{OpenError, StorageError};
+use clusterkit_server::logging::InvalidLevel;
 
 use crate::commands::transfer::InvalidLine;
 use crate::config::ConfigError;
@@ -135,7 +136,7 @@ pub(crate) enum Failure {
     Load(Error),
     /// The log level is invalid.
     #[error("--log-level {text:?}: {reason}")]
-    LogLevel { text: String, reason: String },
+    LogLevel { text: String, reason: InvalidLevel },
     /// The node failed after its start.
     #[error("the node has failed: {0}")]
     NodeFailed(StartError),

@@ -12,7 +12,6 @@ use super::partition::direction;
 use super::table::{self, row};
 use super::{EMPTY, admin, context, print};
 use crate::cli::{self, WaitFor};
-use crate::code;
 use crate::failure::{EXIT_FAILED, EXIT_UNREACHABLE, Failure, Result, is_unreachable};
 use crate::terminal;
 
@@ -91,7 +90,7 @@ async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<S
 
 /// Returns true if the node can't check the token yet, because it has no contact with a controller.
 fn is_starting(error: &Error) -> bool {
-    error.problem().is_some_and(|problem| problem.code() == code::NO_CONTROLLER.name())
+    error.problem().is_some_and(|problem| problem.code() == clusterkit::http::code::NO_CONTROLLER.name())
 }
 
 /// Shows the status until Ctrl-C. Continues while the node cannot be reached.

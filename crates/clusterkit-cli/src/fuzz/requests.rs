@@ -7,17 +7,14 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use clusterkit::ClusterKit;
-use clusterkit_data::{Data, Options};
+use clusterkit_data::Options;
+use clusterkit_server::Stores;
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::time::timeout;
 use tonic::codegen::Service as _;
 
 use super::split;
-use crate::monitoring::CallMetrics;
-use crate::queue::QueueMeasures;
-use crate::routes;
-use crate::service::Services;
 
 /// Number of inputs after which the node is replaced, because requests can fill it or change its cluster.
 const INPUTS_PER_NODE: usize = 2_000;
@@ -58,13 +55,14 @@ pub(super) fn send(input: &[u8]) {
 async fn start() -> Node {
     let home = tempfile::tempdir().expect("a directory");
     let options = Options::new("partitions").in_memory().segment_bytes(SEGMENT_BYTES).shards(1);
-    let data = Data::new(options, clusterkit_services::Services::new());
+    let stores = Stores::new(options);
     let builder = ClusterKit::builder("node-1", "127.0.0.1:8080").listen("127.0.0.1:0").data_dir(home.path());
     let builder = builder.insecure().expect(1).partitions(2).replication_factor(1);
-    let ck = data.start(builder).await.expect("the node starts");
+    let ck = stores.attach(builder).launch().await.expect("the node starts");
+    let (app, _) = stores.run(&ck);
+    ck.ready().await.expect("the node forms a cluster");
     ck.protocol().wait_until_serving().await;
-    let server = Services::new(&ck, &data, &QueueMeasures::default(), &CallMetrics::default());
-    Node { app: routes::app(&server), ck, input_count: 0, _home: home }
+    Node { app, ck, input_count: 0, _home: home }
 }
 
 fn parse(bytes: &[u8]) -> Option<Request<Body>> {

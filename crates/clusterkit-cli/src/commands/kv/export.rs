@@ -6,6 +6,7 @@
 use std::io::{self, Write};
 
 use axum::http::Method;
+use clusterkit_api::kv::ScanCursor;
 use clusterkit_api::text::Query;
 
 use super::super::transfer::{Page, unless_interrupted};
@@ -16,7 +17,6 @@ use super::progress::{Plan, Progress, Steps};
 use super::resume::{command, resumable};
 use crate::cli::{KvExport, KvRemote, ReadMode, value_name};
 use crate::failure::Result;
-use crate::kv::partition_of_cursor;
 
 /// Number of keys per page.
 const PAGE_KEYS: u32 = 500;
@@ -112,7 +112,7 @@ pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
 
 /// Returns how many partitions are complete. A scan reads the partitions one after the other.
 fn partitions_done(cursor: Option<&str>) -> u64 {
-    cursor.and_then(partition_of_cursor).map_or(0, u64::from)
+    cursor.and_then(ScanCursor::parse).map_or(0, |cursor| cursor.partition.0.into())
 }
 
 /// Writes all pages. While a page is written, the next one is requested.

@@ -7,35 +7,40 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt;
 
-use crate::config::LogFormat;
-use crate::failure::{Failure, Result};
-use crate::terminal;
+/// How log lines are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Output {
+    /// Text for people.
+    Text {
+        /// True to use ANSI colours.
+        has_colours: bool,
+    },
+    /// One JSON object per line.
+    Json,
+}
 
-/// Starts logging.
-///
-/// Fails if the log level is invalid.
-pub(super) fn start(level: &str, format: LogFormat) -> Result {
+/// The log level can't be parsed. Logging was not started.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidLevel(String);
+
+/// Starts logging. `level` is a list of levels and of `module=level`, separated by commas.
+pub fn start(level: &str, output: Output) -> Result<(), InvalidLevel> {
     let builder = fmt().with_env_filter(filter(level)?).with_writer(io::stdout);
-    match format {
-        LogFormat::Text => builder.with_ansi(terminal::has_colours()).init(),
-        LogFormat::Json => {
+    match output {
+        Output::Text { has_colours } => builder.with_ansi(has_colours).init(),
+        Output::Json => {
             builder.json().flatten_event(true).with_current_span(false).with_span_list(false).init();
         }
     }
     Ok(())
 }
 
-/// Returns the configured format, or text on a terminal and JSON otherwise.
-pub(super) fn format(wanted: Option<LogFormat>) -> LogFormat {
-    wanted.unwrap_or(if terminal::is_terminal() { LogFormat::Text } else { LogFormat::Json })
-}
-
-fn filter(level: &str) -> Result<EnvFilter> {
-    let fault = |reason: String| Failure::LogLevel { text: level.to_owned(), reason };
+fn filter(level: &str) -> Result<EnvFilter, InvalidLevel> {
     let directives: Option<Vec<String>> = level.split(',').map(str::trim).map(directive).collect();
-    let unknown = || fault("use error, warn, info, debug, trace, off or module=level".to_owned());
+    let unknown = || InvalidLevel("use error, warn, info, debug, trace, off or module=level".to_owned());
     let directives = directives.ok_or_else(unknown)?.join(",");
-    EnvFilter::try_new(directives).map_err(|error| fault(error.to_string()))
+    EnvFilter::try_new(directives).map_err(|error| InvalidLevel(error.to_string()))
 }
 
 /// Converts one part of the log level to directives of the filter.

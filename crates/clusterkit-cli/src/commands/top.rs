@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::{EMPTY, context, events, status};
 use crate::cli::Endpoint;
 use crate::failure::{Failure, Result};
-use crate::monitoring::{Activity, ActivitySecond};
 use crate::terminal;
+use clusterkit_api::activity::{Activity, ActivitySecond};
 
 /// Time between two updates.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -198,7 +198,7 @@ mod tests {
     use ratatui::backend::TestBackend;
 
     use super::*;
-    use crate::monitoring::NodeActivity;
+    use clusterkit_api::activity::NodeActivity;
 
     fn screen(width: u16, height: u16, stale: Option<Duration>) -> String {
         let node = |id: &str, status: &str| NodeStatus {

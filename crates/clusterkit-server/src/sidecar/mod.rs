@@ -1,0 +1,104 @@
+//! Connects a node to a program in another process that keeps the data. docs/sidecar.md describes it.
+
+mod program;
+mod service;
+
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use axum::Router;
+use clusterkit::{Builder, ClusterKit};
+use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerServiceServer;
+use tokio::net::UnixListener;
+
+use self::program::Program;
+use self::service::{MESSAGE_BYTES_MAX, Owner};
+
+/// Interval between two pings of the program.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without the response to a ping after which the program counts as failed.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after a connection could not be accepted, for example for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The socket through which a program gets the hooks and messages of a node.
+pub struct Sidecar {
+    program: Arc<Program>,
+    node: Arc<OnceLock<ClusterKit>>,
+}
+
+impl Sidecar {
+    /// Creates a Unix socket that only this user can use, and serves it in a task. Fails if the socket is in use.
+    pub fn listen(socket: &Path) -> io::Result<Self> {
+        let (program, node) = (Arc::new(Program::default()), Arc::new(OnceLock::new()));
+        tokio::spawn(serve_program(bind(socket)?, Owner::new(program.clone(), node.clone())));
+        Ok(Self { program, node })
+    }
+
+    /// Waits until the program has attached.
+    pub async fn attached(&self) {
+        self.program.attached.cancelled().await;
+    }
+
+    /// Waits until the program has ended or hangs.
+    pub async fn detached(&self) {
+        self.program.detached.cancelled().await;
+    }
+
+    /// Forwards the hooks and messages of the node to the program.
+    pub fn attach(&self, builder: Builder) -> Builder {
+        builder.handler(self.program.clone()).messages(self.program.clone())
+    }
+
+    /// Lets the program use the node that the sidecar was attached to. Returns all routes of the public port.
+    pub fn run(&self, node: &ClusterKit) -> Router {
+        let node = self.node.get_or_init(|| node.clone());
+        clusterkit::http::router(node).merge(clusterkit::grpc::routes(node))
+    }
+}
+
+impl fmt::Debug for Sidecar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sidecar").finish_non_exhaustive()
+    }
+}
+
+/// Replaces the socket of an earlier run, but not a socket that is in use.
+fn bind(path: &Path) -> io::Result<UnixListener> {
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
+    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    if is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(is_refused) {
+        fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+async fn serve_program(listener: UnixListener, owner: Owner) {
+    let connections = futures_util::stream::unfold(listener, async |listener| {
+        loop {
+            match listener.accept().await {
+                // Another user could have connected before the socket had its permissions.
+                Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| is_own_user(peer.uid())) => {
+                    return Some((Ok::<_, io::Error>(stream), listener));
+                }
+                _ => tokio::time::sleep(ACCEPT_PAUSE).await,
+            }
+        }
+    });
+    let service = OwnerServiceServer::new(owner).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let server = tonic::transport::Server::builder()
+        .http2_keepalive_interval(Some(PING_INTERVAL))
+        .http2_keepalive_timeout(Some(PING_TIMEOUT));
+    if let Err(error) = server.serve_with_incoming(service, connections).await {
+        tracing::error!(%error, "the socket for the program has failed");
+    }
+}
+
+fn is_own_user(uid: u32) -> bool {
+    uid == 0 || uid == rustix::process::geteuid().as_raw()
+}
