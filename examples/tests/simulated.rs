@@ -14,7 +14,7 @@ use clusterkit::http::Connector;
 use clusterkit::migration::{Migration, Rate};
 use clusterkit::net::Net;
 use clusterkit::{PartitionId, Route};
-use clusterkit_sim::chance::Random;
+use clusterkit_sim::Random;
 use clusterkit_sim::cluster::{Cluster, NodeEnvironment, Progress, Task};
 use clusterkit_sim::linearizability::{
     Invocation, Key, Limits, OperationId, Process, Recorder, Register, RegisterInput, RegisterOutput, Report,
@@ -80,7 +80,7 @@ async fn carry_out(node: Node, key: u64, input: RegisterInput) -> ClientOutcome 
 
 /// Clients that run one operation at a time on each node, and the history that they record.
 struct Clients {
-    chance: Random,
+    random: Random,
     recorder: Recorder<RegisterInput, RegisterOutput>,
     waiting: Vec<(u32, OperationId, Task<ClientOutcome>)>,
     written: BTreeSet<u64>,
@@ -111,15 +111,15 @@ impl Clients {
         }
         for client in cluster.running() {
             let is_idle = self.waiting.iter().all(|(waiting, ..)| *waiting != client);
-            if is_idle && cluster.node(client).is_some() && self.chance.with_permille(100) {
+            if is_idle && cluster.node(client).is_some() && self.random.permille(100) {
                 self.ask(cluster, client);
             }
         }
     }
 
     fn ask(&mut self, cluster: &Cluster<Node>, client: u32) {
-        let (key, invoked) = (self.chance.below(KEYS), self.now());
-        let is_write = self.chance.with_permille(500);
+        let (key, invoked) = (self.random.below(KEYS), self.now());
+        let is_write = self.random.permille(500);
         let input = if is_write { RegisterInput::Write(Value(invoked.0)) } else { RegisterInput::Read };
         if is_write {
             self.written.insert(key);
@@ -158,8 +158,8 @@ fn look<H: PartitionHandler>(
     let mut cluster = Cluster::new(seed, move |seat| program(seat, hooks.clone()));
     cluster.form(NODES);
     let recorder = Recorder::new();
-    let (chance, written) = (Random::new(seed), BTreeSet::new());
-    let mut clients = Clients { chance, recorder, waiting: Vec::new(), written, moment: 0 };
+    let (random, written) = (Random::new(seed), BTreeSet::new());
+    let mut clients = Clients { random, recorder, waiting: Vec::new(), written, moment: 0 };
     for losses in 0..=LOSSES {
         let serves = cluster.elapsed() + Duration::from_secs(5);
         cluster.wait_until("all replicas are in sync after five seconds of load", |cluster| {
@@ -169,7 +169,7 @@ fn look<H: PartitionHandler>(
         if losses == LOSSES {
             break;
         }
-        let lost = clients.chance.between(1, u64::from(NODES)) as u32;
+        let lost = clients.random.between(1, u64::from(NODES)) as u32;
         cluster.kill(lost);
         cluster.start(lost);
     }

@@ -296,7 +296,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
 /// Returns what to do if the files of the partitions are damaged. The node has not changed them.
 fn remedy(error: &StartError) -> &'static str {
     match error {
-        StartError::Opening { source }
+        StartError::OpenStorage { source }
             if source.downcast_ref::<OpenError>().is_some_and(OpenError::is_damage) =>
         {
             "; if other nodes have replicas, move the directory away and start the node again, to copy the data from them"

@@ -77,10 +77,6 @@ pub(crate) const BREAKER_OPEN_FIRST: Duration = Duration::from_millis(250);
 /// Maximum time for which an open circuit breaker blocks requests.
 pub(crate) const BREAKER_OPEN_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum distance between the oldest and the newest request number in use in a session, both included. A
-/// partition keeps the latest 64 responses of a session; the difference is for requests that were given up
-/// and may still arrive.
-pub(crate) const SESSION_WINDOW: u64 = 48;
 /// Maximum number of open sessions with one partition.
 pub(crate) const SESSIONS_PER_PARTITION_MAX: usize = 4;
 
@@ -113,5 +109,4 @@ const _: () = assert!(SLOW_AFTER.as_millis() < ATTEMPT_TIMEOUT.as_millis());
 const _: () = assert!(REFRESH_WAIT.as_millis() < TOPOLOGY_TIMEOUT.as_millis());
 const _: () = assert!(BACKOFF_FIRST.as_millis() < BACKOFF_MAX.as_millis());
 const _: () = assert!(BREAKER_OPEN_FIRST.as_millis() < BREAKER_OPEN_MAX.as_millis());
-const _: () = assert!(SESSION_WINDOW < 64);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX <= RESPONSE_BYTES_MAX);

@@ -13,39 +13,39 @@ use clusterkit_core::id::PartitionId;
 /// `3:17,5:9`. Use it to send the token to another process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Token {
-    indices: BTreeMap<PartitionId, u64>,
+    offsets: BTreeMap<PartitionId, u64>,
 }
 
 impl Token {
     /// Extends this token so that it also covers everything that `other` covers.
     pub fn merge(&mut self, other: &Self) {
-        for (partition, index) in &other.indices {
-            self.note(*partition, *index);
+        for (partition, offset) in &other.offsets {
+            self.note(*partition, *offset);
         }
     }
 
     /// Returns the log offset in `partition`. None if nothing was written or read there.
     #[must_use]
-    pub fn index(&self, partition: PartitionId) -> Option<u64> {
-        self.indices.get(&partition).copied()
+    pub fn offset(&self, partition: PartitionId) -> Option<u64> {
+        self.offsets.get(&partition).copied()
     }
 
     /// Returns true if nothing has been written or read.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.indices.is_empty()
+        self.offsets.is_empty()
     }
 
-    pub(crate) fn note(&mut self, partition: PartitionId, index: u64) {
-        let newest = self.indices.entry(partition).or_default();
-        *newest = index.max(*newest);
+    pub(crate) fn note(&mut self, partition: PartitionId, offset: u64) {
+        let newest = self.offsets.entry(partition).or_default();
+        *newest = offset.max(*newest);
     }
 }
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let indices = self.indices.iter().map(|(partition, index)| format!("{}:{index}", partition.0));
-        f.write_str(&indices.collect::<Vec<_>>().join(","))
+        let offsets = self.offsets.iter().map(|(partition, offset)| format!("{}:{offset}", partition.0));
+        f.write_str(&offsets.collect::<Vec<_>>().join(","))
     }
 }
 
@@ -60,9 +60,9 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let mut token = Self::default();
         for part in text.split(',').filter(|_| !text.is_empty()) {
-            let (partition, index) = part.split_once(':').ok_or(InvalidToken)?;
+            let (partition, offset) = part.split_once(':').ok_or(InvalidToken)?;
             let partition = partition.parse().map_err(|_| InvalidToken)?;
-            token.note(PartitionId(partition), index.parse().map_err(|_| InvalidToken)?);
+            token.note(PartitionId(partition), offset.parse().map_err(|_| InvalidToken)?);
         }
         Ok(token)
     }
@@ -91,7 +91,7 @@ mod tests {
         let mut token: Token = "1:5,2:7".parse().unwrap();
         token.merge(&"2:6,3:1".parse().unwrap());
         assert_eq!(token.to_string(), "1:5,2:7,3:1");
-        assert_eq!(token.index(PartitionId(2)), Some(7));
-        assert_eq!(token.index(PartitionId(9)), None);
+        assert_eq!(token.offset(PartitionId(2)), Some(7));
+        assert_eq!(token.offset(PartitionId(9)), None);
     }
 }

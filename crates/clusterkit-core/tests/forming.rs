@@ -11,6 +11,7 @@ use std::time::Duration;
 use clusterkit_core::forming::{Action, Candidate, ClusterFormation, Config, Greeting, Unreachable, Vote};
 use clusterkit_core::id::{ClusterId, NodeId, StoreId};
 use clusterkit_core::time::Instant;
+use clusterkit_random::Random;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -21,30 +22,6 @@ const DOWN_MAX: Duration = Duration::from_secs(4);
 /// Time after the last fault within which every node has to belong to the cluster.
 const HEALED_WITHIN: Duration = Duration::from_secs(8);
 const NAME: &str = "test";
-
-/// Small pseudo-random generator with a seed (splitmix64).
-struct SeededRandom(u64);
-
-impl SeededRandom {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % bound as u64).expect("below a usize")
-    }
-
-    fn percent(&mut self, percent: usize) -> bool {
-        self.below(100) < percent
-    }
-
-    fn up_to(&mut self, max: Duration) -> Duration {
-        max / 1_000 * u32::try_from(self.below(1_001)).expect("small")
-    }
-}
 
 /// Which nodes know each other at the start.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +43,7 @@ struct Plan {
     joiners: usize,
     seeds: Seeds,
     faults_for: Duration,
-    loss_percent: usize,
+    loss_percent: u64,
     delay_max: Duration,
     /// Whether disks may be wiped. Then there is no guarantee that a cluster forms.
     wipes: bool,
@@ -74,17 +51,17 @@ struct Plan {
 
 impl Plan {
     fn random(seed: u64) -> Self {
-        let mut chance = SeededRandom(seed);
-        let expect = 1 + chance.below(7);
+        let mut random = Random::new(seed);
+        let expect = 1 + random.index(7);
         Self {
             seed,
             expect,
-            extra: if chance.percent(50) { chance.below(expect) } else { 0 },
-            joiners: if chance.percent(30) { chance.below(3) } else { 0 },
-            seeds: [Seeds::Chain, Seeds::Everybody, Seeds::First, Seeds::Random][chance.below(4)],
-            faults_for: chance.up_to(SECOND * 6),
-            loss_percent: if chance.percent(50) { chance.below(40) } else { 0 },
-            delay_max: [MILLISECOND * 5, MILLISECOND * 50, MILLISECOND * 1_500][chance.below(3)],
+            extra: if random.percent(50) { random.index(expect) } else { 0 },
+            joiners: if random.percent(30) { random.index(3) } else { 0 },
+            seeds: [Seeds::Chain, Seeds::Everybody, Seeds::First, Seeds::Random][random.index(4)],
+            faults_for: random.duration(&(Duration::ZERO..SECOND * 6)),
+            loss_percent: if random.percent(50) { random.below(40) } else { 0 },
+            delay_max: [MILLISECOND * 5, MILLISECOND * 50, MILLISECOND * 1_500][random.index(3)],
             wipes: false,
         }
     }
@@ -122,7 +99,7 @@ struct Node {
 
 struct World {
     plan: Plan,
-    chance: SeededRandom,
+    random: Random,
     now: Instant,
     events: BTreeMap<(Instant, u64), Event>,
     event_count: u64,
@@ -143,7 +120,7 @@ fn index(addr: &str) -> Option<usize> {
 impl World {
     fn new(plan: Plan) -> Self {
         let mut world = Self {
-            chance: SeededRandom(!plan.seed),
+            random: Random::new(!plan.seed),
             now: Instant::ORIGIN,
             events: BTreeMap::new(),
             event_count: 0,
@@ -156,12 +133,14 @@ impl World {
         for i in 0..world.plan.nodes() {
             let node = world.make_node(i);
             world.nodes.push(node);
-            let start = world.chance.up_to(STARTED_WITHIN);
+            let start = world.random.duration(&(Duration::ZERO..STARTED_WITHIN));
             world.after(start, Event::Start(i));
         }
-        for _ in 0..world.chance.below(world.plan.nodes() * 3) {
-            let (node, at) =
-                (world.chance.below(world.plan.nodes()), world.chance.up_to(world.plan.faults_for));
+        for _ in 0..world.random.index(world.plan.nodes() * 3) {
+            let (node, at) = (
+                world.random.index(world.plan.nodes()),
+                world.random.duration(&(Duration::ZERO..world.plan.faults_for)),
+            );
             world.after(at, Event::Crash(node));
         }
         world.after(world.plan.faults_for, Event::Heal);
@@ -197,8 +176,8 @@ impl World {
             // The random earlier node ensures that all nodes are connected. The second seed is an arbitrary
             // node, and the third doesn't exist.
             Seeds::Random => {
-                let earlier = if i == 0 { 0 } else { self.chance.below(i) };
-                vec![addr(earlier), addr(self.chance.below(nodes)), addr(99)]
+                let earlier = if i == 0 { 0 } else { self.random.index(i) };
+                vec![addr(earlier), addr(self.random.index(nodes)), addr(99)]
             }
         }
     }
@@ -247,7 +226,7 @@ impl World {
     }
 
     fn start(&mut self, i: usize) {
-        let (seed, now) = (self.chance.next(), self.now);
+        let (seed, now) = (self.random.next_u64(), self.now);
         let node = &mut self.nodes[i];
         if node.machine.is_none() {
             (node.run, node.due) = (node.run + 1, None);
@@ -258,13 +237,13 @@ impl World {
 
     fn crash(&mut self, i: usize) {
         self.nodes[i].machine = None;
-        if self.plan.wipes && self.chance.percent(30) {
+        if self.plan.wipes && self.random.percent(30) {
             self.stores += 1;
             let node = &mut self.nodes[i];
             node.config.me.store = StoreId(self.stores);
             (node.disk, node.joined, node.formed) = (None, None, None);
         }
-        let down = self.chance.up_to(DOWN_MAX);
+        let down = self.random.duration(&(Duration::ZERO..DOWN_MAX));
         self.after(down, Event::Start(i));
     }
 
@@ -275,7 +254,7 @@ impl World {
             let round = vote.round;
             assert!(node.disk.as_ref().is_none_or(|before| before.round < round), "{:?}", self.plan);
             node.disk = Some(vote);
-            if self.has_faults && self.chance.percent(5) {
+            if self.has_faults && self.random.percent(5) {
                 return self.crash(i);
             }
             self.tell(i, run, |machine, now| machine.handle_vote_durable(now, round));
@@ -341,8 +320,9 @@ impl World {
             Action::Greet { addr } => self.greet(i, run, addr),
             Action::Join { addr, cluster } => self.ask_to_join(i, run, &addr, cluster),
             Action::PersistVote(vote) => {
-                let takes =
-                    self.chance.up_to(if self.has_faults { MILLISECOND * 300 } else { MILLISECOND * 20 });
+                let takes = self.random.duration(
+                    &(Duration::ZERO..if self.has_faults { MILLISECOND * 300 } else { MILLISECOND * 20 }),
+                );
                 self.after(takes, Event::Durable { node: i, run, vote });
             }
             Action::Report(_) => {}
@@ -353,7 +333,7 @@ impl World {
         let greeting = self.greeting(i);
         match index(&addr) {
             Some(to) if to < self.nodes.len() => {
-                if !self.send(Event::Request { to, from: i, run, greeting }) && self.chance.percent(50) {
+                if !self.send(Event::Request { to, from: i, run, greeting }) && self.random.percent(50) {
                     let why = Unreachable::TimedOut;
                     self.after(SECOND, Event::Unreachable { to: i, run, addr, why });
                 }
@@ -372,14 +352,14 @@ impl World {
             self.after(MILLISECOND * 2, event);
             return true;
         }
-        if self.chance.percent(self.plan.loss_percent) {
+        if self.random.percent(self.plan.loss_percent) {
             return false;
         }
-        if self.chance.percent(5) {
-            let delay = self.chance.up_to(self.plan.delay_max);
+        if self.random.percent(5) {
+            let delay = self.random.duration(&(Duration::ZERO..self.plan.delay_max));
             self.after(delay, event.doubled());
         }
-        let delay = self.chance.up_to(self.plan.delay_max);
+        let delay = self.random.duration(&(Duration::ZERO..self.plan.delay_max));
         self.after(delay, event);
         true
     }
@@ -387,7 +367,7 @@ impl World {
     fn ask_to_join(&mut self, i: usize, run: u32, addr: &str, cluster: ClusterId) {
         let teller = &self.nodes[index(addr).expect("an address of a simulated node")];
         let belongs = teller.joined.or(teller.formed) == Some(cluster);
-        if belongs && !(self.has_faults && self.chance.percent(50)) {
+        if belongs && !(self.has_faults && self.random.percent(50)) {
             self.after(MILLISECOND * 10, Event::Joined { node: i, run, cluster });
         }
     }

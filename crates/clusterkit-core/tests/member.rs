@@ -9,6 +9,7 @@ use clusterkit_core::id::{Incarnation, NodeId};
 use clusterkit_core::member::{Action, Config, Detector, Member};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Liveness;
+use clusterkit_random::Random;
 
 const NODES: usize = 200;
 const KILLS: usize = 5;
@@ -16,25 +17,9 @@ const END: Duration = Duration::from_secs(100);
 const KILLS_BEGIN: Duration = Duration::from_secs(40);
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// Small pseudo-random generator with a seed (splitmix64).
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    fn pause(&mut self, max: Duration) -> Duration {
-        let millis = u64::try_from(max.as_millis()).expect("a short pause");
-        Duration::from_millis(100 + self.below(millis - 99))
-    }
+/// Returns the duration of a pause of a process.
+fn random_pause(random: &mut Random, max: Duration) -> Duration {
+    random.duration(&(Duration::from_millis(100)..max))
 }
 
 /// Events at the same instant happen in the order in which they were scheduled.
@@ -50,7 +35,7 @@ enum Event {
 }
 
 struct World {
-    chance: Random,
+    random: Random,
     now: Instant,
     events: BTreeMap<(Instant, u64), Event>,
     event_count: u64,
@@ -89,7 +74,7 @@ impl World {
         });
         detector.handle_members(now, members);
         let mut world = Self {
-            chance: Random(seed),
+            random: Random::new(seed),
             now,
             events: BTreeMap::new(),
             event_count: 0,
@@ -110,12 +95,12 @@ impl World {
 
     fn begin(&mut self) {
         for i in 0..NODES {
-            let (beat, pause) = (self.chance.below(200), self.chance.below(60_000));
+            let (beat, pause) = (self.random.below(200), self.random.below(60_000));
             self.after(Duration::from_millis(beat), Event::Beat(i));
             self.after(Duration::from_millis(pause), Event::PauseNode(i));
         }
         for _ in 0..KILLS {
-            let (node, delay) = (self.chance.below(NODES as u64), self.chance.below(40_000));
+            let (node, delay) = (self.random.below(NODES as u64), self.random.below(40_000));
             self.after(KILLS_BEGIN + Duration::from_millis(delay), Event::Kill(node as usize));
         }
         self.after(Duration::from_secs(5), Event::PauseDetector);
@@ -160,8 +145,8 @@ impl World {
             // A timer that expires during a pause fires when the process continues.
             return self.after(resume.since(self.now), Event::Beat(node));
         }
-        if self.chance.below(100) != 0 {
-            let latency = Duration::from_micros(200 + self.chance.below(800));
+        if self.random.below(100) != 0 {
+            let latency = Duration::from_micros(200 + self.random.below(800));
             self.after(latency, Event::Heartbeat(node));
         }
         self.after(Config::default().heartbeat, Event::Beat(node));
@@ -183,18 +168,18 @@ impl World {
     }
 
     fn pause_node(&mut self, node: usize) {
-        let pause = self.chance.pause(PAUSE_MAX);
+        let pause = random_pause(&mut self.random, PAUSE_MAX);
         self.node_paused_until[node] = self.now + pause;
-        let next = self.chance.below(120_000);
+        let next = self.random.below(120_000);
         self.after(pause + Duration::from_millis(next), Event::PauseNode(node));
     }
 
     fn pause_detector(&mut self) {
-        let pause = self.chance.pause(self.own_pause_max);
+        let pause = random_pause(&mut self.random, self.own_pause_max);
         self.detector_paused_until = self.now + pause;
         self.after(pause, Event::Resume);
         // The detector pauses far more often than a node, because this test is about its pauses.
-        let next = 1_000 + self.chance.below(4_000);
+        let next = 1_000 + self.random.below(4_000);
         self.after(pause + Duration::from_millis(next), Event::PauseDetector);
     }
 

@@ -113,9 +113,6 @@ pub(crate) const EVENTS_CURSORS_MAX: usize = PARTITIONS_MAX as usize;
 /// Size of the events after which no further partition is added to a response, in bytes. The last partition
 /// may exceed it.
 pub(crate) const EVENTS_RESPONSE_BYTES: usize = 4 << 20;
-/// Maximum distance between the sequence numbers that this node uses at the same time in one of its sessions.
-/// Must be less than the number of responses that a session keeps.
-pub(crate) const SESSION_WINDOW: u64 = 48;
 /// Maximum number of sessions that a node has open with a partition.
 pub(crate) const POOL_SESSIONS_MAX: usize = 64;
 /// How many sessions of this node a write tries before it fails.

@@ -123,7 +123,7 @@ fn storage_metrics(queues: &StorageHandles) -> [Metric; 6] {
     let (size, space) = (queues.log_metrics.size(), queues.disk.space());
     let rows = vec![
         ("log".into(), queues.log.bytes() as u64),
-        ("questions".into(), queues.query_queue.bytes() as u64),
+        ("queries".into(), queues.query_queue.bytes() as u64),
         ("states".into(), queues.states.bytes() as u64),
     ];
     [

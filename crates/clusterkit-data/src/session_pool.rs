@@ -5,23 +5,18 @@
 //! sessions of their own. For writes without a session, the node that received the write uses one of its own
 //! sessions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clusterkit_core::id::PartitionId;
-use clusterkit_core::replica::{SessionId, SessionRequest};
+use clusterkit_core::replica::{SequenceNumbers, SessionId, SessionRequest};
 use clusterkit_core::time::Instant;
 use tokio::sync::Mutex as AsyncMutex;
 
-use crate::limits::{POOL_SESSIONS_MAX, SESSION_IDLE_MAX, SESSION_WINDOW};
+use crate::limits::{POOL_SESSIONS_MAX, SESSION_IDLE_MAX};
 use crate::shards::Striped;
 
 /// The sessions that this node has open, by partition.
-///
-/// Invariants of each session:
-/// - each sequence number is used for one write only;
-/// - the sequence numbers in use span less than the window, so the session still keeps the response to each
-///   of them.
 #[derive(Debug, Default)]
 pub(crate) struct SessionPool {
     partitions: Striped<BTreeMap<PartitionId, Vec<Session>>>,
@@ -31,8 +26,7 @@ pub(crate) struct SessionPool {
 #[derive(Debug)]
 struct Session {
     id: SessionId,
-    last: u64,
-    in_use: BTreeSet<u64>,
+    numbers: SequenceNumbers,
     used_at: Instant,
 }
 
@@ -55,15 +49,12 @@ impl SessionPool {
         let mut partitions = self.partitions.lock(partition);
         let sessions = partitions.entry(partition).or_default();
         sessions
-            .retain(|session| !session.in_use.is_empty() || now.since(session.used_at) < SESSION_IDLE_MAX);
-        let has_room = |session: &&mut Session| {
-            session.in_use.first().is_none_or(|first| session.last + 1 - first < SESSION_WINDOW)
-        };
-        if let Some(session) = sessions.iter_mut().find(has_room) {
-            session.used_at = now;
-            session.last += 1;
-            session.in_use.insert(session.last);
-            return AcquireResult::Acquired(SessionRequest { session: session.id, sequence: session.last });
+            .retain(|session| !session.numbers.is_idle() || now.since(session.used_at) < SESSION_IDLE_MAX);
+        for session in sessions.iter_mut() {
+            if let Some(sequence) = session.numbers.claim() {
+                session.used_at = now;
+                return AcquireResult::Acquired(SessionRequest { session: session.id, sequence });
+            }
         }
         if sessions.len() < POOL_SESSIONS_MAX { AcquireResult::OpenAnother } else { AcquireResult::Exhausted }
     }
@@ -75,13 +66,8 @@ impl SessionPool {
 
     /// Adds a session that was opened for this node.
     pub(crate) fn opened(&self, now: Instant, partition: PartitionId, id: SessionId) {
-        let mut partitions = self.partitions.lock(partition);
-        partitions.entry(partition).or_default().push(Session {
-            id,
-            last: 0,
-            in_use: BTreeSet::new(),
-            used_at: now,
-        });
+        let session = Session { id, numbers: SequenceNumbers::default(), used_at: now };
+        self.partitions.lock(partition).entry(partition).or_default().push(session);
     }
 
     /// Releases the sequence number of a write whose result is final.
@@ -89,7 +75,7 @@ impl SessionPool {
         let mut partitions = self.partitions.lock(partition);
         let sessions = partitions.get_mut(&partition).into_iter().flatten();
         if let Some(session) = sessions.into_iter().find(|session| session.id == request.session) {
-            session.in_use.remove(&request.sequence);
+            session.numbers.release(request.sequence);
         }
     }
 
@@ -103,7 +89,10 @@ impl SessionPool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use clusterkit_core::id::Epoch;
+    use clusterkit_core::replica::SESSION_WINDOW;
 
     use super::*;
 

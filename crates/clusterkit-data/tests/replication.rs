@@ -619,7 +619,7 @@ async fn the_only_replica_is_not_set_aside() {
     lose_log(&home);
     let data = Data::new(Options::new("partitions"), Lists);
     let builder = ClusterKit::builder("node-1", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(&home);
-    let Err(clusterkit::StartError::Opening { source }) = within(data.start(builder)).await else {
+    let Err(clusterkit::StartError::OpenStorage { source }) = within(data.start(builder)).await else {
         panic!("the node started without its data")
     };
     assert!(source.downcast_ref::<clusterkit_data::OpenError>().unwrap().is_damage(), "{source}");

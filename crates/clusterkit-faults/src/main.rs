@@ -4,8 +4,6 @@
 //! [fault](mod@faults) is injected again and again. In the end the run checks that every response was
 //! correct.
 
-mod apart;
-mod chance;
 mod cluster;
 mod disk;
 mod failure;
@@ -13,6 +11,7 @@ mod faults;
 mod http;
 mod limits;
 mod load;
+mod namespaces;
 mod proof;
 mod report;
 mod run;
@@ -173,7 +172,7 @@ fn self_test(options: &Lin) -> ExitCode {
 
 fn faults(options: &Faults) -> ExitCode {
     let options = &if options.short { options.shortened() } else { options.clone() };
-    if let Err(error) = apart::enter() {
+    if let Err(error) = namespaces::enter() {
         eprintln!("error: {error}");
         return ExitCode::from(EXIT_INVALID);
     }

@@ -9,7 +9,6 @@ use clusterkit_sim::linearizability::{
     History, Limits, Register, RegisterInput, RegisterOutput, Verdict as Order, check,
 };
 
-use crate::chance::Random;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::faults::{self, Fault, FaultContext, FaultKind};
@@ -17,6 +16,7 @@ use crate::limits::{REST_MEASURED, REST_PERCENT_MAX, REST_TIMEOUT, STRIKES_TELLI
 use crate::load::{Load, LoadConfig, Operation, RecordedResponses};
 use crate::report::{Report, Verdict};
 use crate::story::FaultLog;
+use clusterkit_random::Random;
 
 type RegisterHistory = History<RegisterInput, RegisterOutput>;
 
@@ -74,13 +74,13 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     faults::prepare(fault.as_mut(), &mut cluster)?;
     cluster.start_all()?;
     cluster.wait_until_recovered()?;
-    let mut chance = Random::new(plan.seed);
+    let mut random = Random::new(plan.seed);
     let addrs: Vec<_> = cluster.sites.iter().map(|site| site.http).collect();
-    let load = Load::start(&addrs, &plan.load, &mut chance)?;
+    let load = Load::start(&addrs, &plan.load, &mut random)?;
     let (traffic, begun) = (load.traffic.clone(), Instant::now());
     story.begin(traffic.origin());
     let mut stage =
-        FaultContext { cluster: &mut cluster, chance: &mut chance, traffic: &traffic, story: &mut story };
+        FaultContext { cluster: &mut cluster, random: &mut random, traffic: &traffic, story: &mut story };
     let struck = strike(plan.strikes, fault.as_mut(), &mut stage, report);
     (report.seconds, report.writes) = (begun.elapsed().as_secs_f64(), traffic.answered().0);
     report.direct = traffic.all_answered_directly();
@@ -126,11 +126,11 @@ fn strike(
     for _ in 0..strikes {
         let begun = Instant::now();
         let struck = fault.strike(stage);
-        thread::sleep(stage.chance.time(&rhythm.lasts));
+        thread::sleep(stage.random.duration(&rhythm.lasts));
         fault.lift(stage)?;
         struck?;
         report.strikes += 1;
-        thread::sleep(stage.chance.time(&rhythm.rests));
+        thread::sleep(stage.random.duration(&rhythm.rests));
         let gap = stage.traffic.take_gap().as_secs_f64();
         stage.story.tell(format!("longest time without an acknowledged write in a partition: {gap:.2} s"));
         // A longer gap began during an earlier fault.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clusterkit_storage::limits::{PAGE_BYTES, SECTOR_BYTES};
 
-use super::chance::SimRng;
+use clusterkit_random::Random;
 
 /// One file.
 ///
@@ -108,13 +108,13 @@ impl Inode {
 
     /// Simulates a failed sync as on Linux: some pages reach the disk. The others are lost, although readers
     /// still see them.
-    pub(super) fn sync_fails(&mut self, chance: &mut SimRng) {
-        self.durable = self.survivor(chance);
+    pub(super) fn sync_fails(&mut self, random: &mut Random) {
+        self.durable = self.survivor(random);
         self.layers = vec![Layer::default()];
     }
 
-    pub(super) fn crash(&mut self, chance: &mut SimRng) {
-        self.durable = self.survivor(chance);
+    pub(super) fn crash(&mut self, random: &mut Random) {
+        self.durable = self.survivor(random);
         self.crash_clean();
     }
 
@@ -145,26 +145,26 @@ impl Inode {
         }
     }
 
-    fn survivor(&self, chance: &mut SimRng) -> Vec<u8> {
+    fn survivor(&self, random: &mut Random) -> Vec<u8> {
         let mut image = self.durable.clone();
-        let kept = 1 + chance.below(self.layers.len());
+        let kept = 1 + random.index(self.layers.len());
         for layer in &self.layers[..kept] {
-            layer.survive(&mut image, chance);
+            layer.survive(&mut image, random);
         }
         image
     }
 }
 
 impl Layer {
-    fn survive(&self, image: &mut Vec<u8>, chance: &mut SimRng) {
+    fn survive(&self, image: &mut Vec<u8>, random: &mut Random) {
         if let Some(cut) = self.cut {
             image.resize(cut, 0);
         }
-        if let Some(grown) = chance.below(self.lengths.len() + 1).checked_sub(1) {
+        if let Some(grown) = random.index(self.lengths.len() + 1).checked_sub(1) {
             image.resize(self.lengths[grown].max(image.len()), 0);
         }
         for (page, states) in &self.pages {
-            let state = survivor_of(states, page_of(image, *page), chance);
+            let state = survivor_of(states, page_of(image, *page), random);
             place(image, *page, &state);
         }
     }
@@ -172,15 +172,15 @@ impl Layer {
 
 /// Returns one of the page's states. One time in four, the page is torn between two states at a sector
 /// boundary.
-fn survivor_of(states: &[Vec<u8>], before: &[u8], chance: &mut SimRng) -> Vec<u8> {
-    let pick = |chance: &mut SimRng| match chance.below(states.len() + 1).checked_sub(1) {
+fn survivor_of(states: &[Vec<u8>], before: &[u8], random: &mut Random) -> Vec<u8> {
+    let pick = |random: &mut Random| match random.index(states.len() + 1).checked_sub(1) {
         Some(index) => states[index].clone(),
         None => before.to_vec(),
     };
-    let mut state = pick(chance);
-    if chance.one_in(4) {
-        let other = pick(chance);
-        let edge = (chance.below(PAGE_BYTES / SECTOR_BYTES) * SECTOR_BYTES).min(state.len());
+    let mut state = pick(random);
+    if random.one_in(4) {
+        let other = pick(random);
+        let edge = (random.index(PAGE_BYTES / SECTOR_BYTES) * SECTOR_BYTES).min(state.len());
         let length = state.len().max(other.len());
         state.resize(length, 0);
         let tail = edge.min(other.len())..other.len();
@@ -216,7 +216,7 @@ mod tests {
         (0..500)
             .map(|seed| {
                 let mut inode = inode.clone();
-                inode.crash(&mut SimRng::new(seed));
+                inode.crash(&mut Random::new(seed));
                 inode.seen
             })
             .collect()
@@ -271,7 +271,7 @@ mod tests {
         let lost = (0..100).filter(|seed| {
             let mut inode = Inode::new();
             inode.write(0, b"one");
-            inode.sync_fails(&mut SimRng::new(*seed));
+            inode.sync_fails(&mut Random::new(*seed));
             inode.sync();
             inode.crash_clean();
             inode.seen != b"one"

@@ -1,7 +1,6 @@
 //! A disk in memory that fails like a real disk, for tests of programs that use [`Disk`]. The same seed always
 //! gives the same failure.
 
-mod chance;
 mod inode;
 mod state;
 
@@ -14,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use clusterkit_storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation};
 use clusterkit_storage::limits::PAGE_BYTES;
 
-use self::chance::SimRng;
 use self::state::{InodeId, OperationOutcome, State};
+use clusterkit_random::Random;
 
 /// A disk in memory, for tests. Clones share the same disk; [`SimDisk::fork`] makes a copy.
 ///
@@ -124,7 +123,7 @@ impl SimDisk {
 
     /// Sets the seed that selects which part of a failing write or sync is still done.
     pub fn set_fault_seed(&self, seed: u64) {
-        self.state().chance = SimRng::new(seed);
+        self.state().random = Random::new(seed);
     }
 
     /// Limits the total size of all files, in bytes; `None` removes the limit. Pages that were never written
@@ -291,13 +290,13 @@ impl SimFile {
     fn sync(&self) -> Result<(), DiskError> {
         self.run(Operation::Sync, |state| {
             let fate = state.change(Operation::Sync)?;
-            let mut chance = state.chance.clone();
+            let mut random = state.random.clone();
             match fate {
                 OperationOutcome::Done => state.inode(self.inode).sync(),
-                OperationOutcome::Fails => state.inode(self.inode).sync_fails(&mut chance),
+                OperationOutcome::Fails => state.inode(self.inode).sync_fails(&mut random),
                 OperationOutcome::PowerGoes => {}
             }
-            state.chance = chance;
+            state.random = random;
             fate.answer()
         })
     }
@@ -317,7 +316,7 @@ impl DiskFile for SimFile {
             let growth = state.inode(self.inode).growth(offset, bytes.len()) as u64;
             let missing = growth.saturating_sub(state.free_bytes()) as usize;
             let fits = bytes.len().saturating_sub(missing);
-            let count = if fate == OperationOutcome::Fails { state.chance.below(fits + 1) } else { fits };
+            let count = if fate == OperationOutcome::Fails { state.random.index(fits + 1) } else { fits };
             state.inode(self.inode).write(offset, &bytes[..count]);
             fate.answer()?;
             if missing > 0 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use clusterkit_storage::disk::{OpenMode, Operation, parent};
 
 use super::SimFault;
-use super::chance::SimRng;
 use super::inode::Inode;
+use clusterkit_random::Random;
 
 pub(super) type InodeId = u64;
 
@@ -19,7 +19,7 @@ pub(super) type InodeId = u64;
 pub(super) struct State {
     pub(super) boot: u64,
     pub(super) capacity_bytes: Option<u64>,
-    pub(super) chance: SimRng,
+    pub(super) random: Random,
     pub(super) inodes: BTreeMap<InodeId, Inode>,
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) operations: u64,
@@ -66,7 +66,7 @@ impl State {
         State {
             boot: 0,
             capacity_bytes: None,
-            chance: SimRng::new(0),
+            random: Random::new(0),
             inodes: BTreeMap::new(),
             locks: BTreeSet::new(),
             operations: 0,
@@ -232,13 +232,13 @@ impl State {
 
     /// Simulates a power failure. The seed selects which unsynced changes survive.
     pub(super) fn crash(&mut self, seed: u64) {
-        let mut chance = SimRng::new(seed);
+        let mut random = Random::new(seed);
         for change in std::mem::take(&mut self.changes) {
-            if chance.one_in(2) {
+            if random.one_in(2) {
                 change.apply(&mut self.names_durable);
             }
         }
-        self.inodes.values_mut().for_each(|inode| inode.crash(&mut chance));
+        self.inodes.values_mut().for_each(|inode| inode.crash(&mut random));
         self.forget_names();
     }
 

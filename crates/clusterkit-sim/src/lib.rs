@@ -5,11 +5,10 @@
 //! | --- | --- |
 //! | [`cluster`] | runs whole nodes with your program, and injects faults |
 //! | [`linearizability`] | checks whether the responses that clients received are consistent |
-//! | [`chance`] | random numbers from a seed, for faults and loads |
+//! | [`Random`] | random numbers from a seed, for faults and loads |
 //!
 //! The guide is `docs/testing.md`.
 
-pub mod chance;
 pub mod cluster;
 pub mod linearizability;
 
@@ -17,3 +16,5 @@ pub mod linearizability;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/testing.md")]
 struct Guide;
+
+pub use clusterkit_random::Random;

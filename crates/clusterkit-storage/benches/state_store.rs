@@ -49,8 +49,8 @@ impl Filled {
     }
 
     fn apply(&mut self, replica: ReplicaKey) {
-        let (index, changes) = self.next_batch();
-        self.store.apply(replica, &changes, index).expect("the disk works");
+        let (offset, changes) = self.next_batch();
+        self.store.apply(replica, &changes, offset).expect("the disk works");
     }
 }
 
@@ -69,8 +69,8 @@ fn bench_store(criterion: &mut Criterion, name: &str, store: Box<dyn StateStore>
     group.bench_function("apply 1,000 puts of 16 + 100 bytes", |bencher| {
         let filled = RefCell::new(&mut filled);
         let next = || filled.borrow_mut().next_batch();
-        let apply = |(index, changes): (u64, Vec<Change>)| {
-            filled.borrow().store.apply(REPLICA, &changes, index).expect("the disk works");
+        let apply = |(offset, changes): (u64, Vec<Change>)| {
+            filled.borrow().store.apply(REPLICA, &changes, offset).expect("the disk works");
         };
         bencher.iter_batched(next, apply, BatchSize::PerIteration);
     });

@@ -6,6 +6,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use clusterkit_random::{INCREMENT, mix};
+
 /// State of the random number generator. Without a seed, the numbers are the same in every process. No code
 /// relies on this.
 static STATE: AtomicU64 = AtomicU64::new(0);
@@ -17,10 +19,7 @@ pub(crate) fn seed(seed: u64) {
 }
 
 fn next() -> u64 {
-    let state = STATE.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
-    let mixed = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
+    mix(STATE.fetch_add(INCREMENT, Ordering::Relaxed))
 }
 
 /// Fills `length` bytes from `buffer` on, like the function of the C library with this name.

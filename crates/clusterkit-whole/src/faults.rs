@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clusterkit_sim::chance::Random;
+use clusterkit_sim::Random;
 use clusterkit_sim::cluster::{Cluster, SKEW_MAX};
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::{Disk, OpenMode, Operation};
@@ -178,7 +178,7 @@ pub(crate) struct FaultTargets<'a> {
     pub(crate) cluster: &'a mut Cluster<Node>,
     pub(crate) supervisor: &'a mut Supervisor,
     pub(crate) operator: &'a mut Operator,
-    pub(crate) chance: &'a mut Random,
+    pub(crate) random: &'a mut Random,
 }
 
 /// The faults of a run.
@@ -216,12 +216,12 @@ pub(crate) struct Faults {
 
 impl Faults {
     /// Selects some of `kinds`, so that runs don't differ only in the order of the same faults.
-    pub(crate) fn new(chance: &mut Random, kinds: &[Fault]) -> Self {
-        let share = chance.between(150, 900);
-        let drawn: Vec<Fault> = kinds.iter().copied().filter(|_| chance.with_permille(share)).collect();
+    pub(crate) fn new(random: &mut Random, kinds: &[Fault]) -> Self {
+        let share = random.between(150, 900);
+        let drawn: Vec<Fault> = kinds.iter().copied().filter(|_| random.permille(share)).collect();
         let kinds = if drawn.is_empty() { kinds.to_vec() } else { drawn };
-        let (pause_max, latency) = (chance.between(500, 8_000), chance.millis(0, 3));
-        let sync_time = chance.millis(0, 5);
+        let (pause_max, latency) = (random.between(500, 8_000), random.millis(0, 3));
+        let sync_time = random.millis(0, 5);
         Self {
             kinds,
             pause_max,
@@ -281,8 +281,8 @@ impl Faults {
         if now < self.next_at {
             return None;
         }
-        self.next_at = now + scene.chance.millis(50, self.pause_max);
-        let fault = scene.chance.pick(&self.kinds)?;
+        self.next_at = now + scene.random.millis(50, self.pause_max);
+        let fault = scene.random.pick(&self.kinds)?;
         let said = self.begin(fault, scene)?;
         Some((fault, said))
     }
@@ -346,7 +346,7 @@ impl Faults {
     }
 
     /// Loses packets at random. A lost packet is sent again after 200 ms, and later data waits for it.
-    fn lose_packets(&mut self, FaultTargets { cluster, chance, .. }: &mut FaultTargets<'_>) {
+    fn lose_packets(&mut self, FaultTargets { cluster, random, .. }: &mut FaultTargets<'_>) {
         if self.loss_permille == 0 {
             return;
         }
@@ -354,7 +354,7 @@ impl Faults {
         for from in &running {
             for to in running.iter().filter(|to| *to != from) {
                 let resend_time =
-                    if chance.with_permille(self.loss_permille) { RESEND_TIME } else { Duration::ZERO };
+                    if random.permille(self.loss_permille) { RESEND_TIME } else { Duration::ZERO };
                 cluster.delay(*from, *to, self.latency_from(*from) + resend_time);
             }
         }
@@ -366,7 +366,7 @@ impl Faults {
         let running = scene.cluster.running();
         let number = match fault {
             Fault::KillController => controller(scene.cluster)?,
-            _ => scene.chance.pick(&running)?,
+            _ => scene.random.pick(&running)?,
         };
         if fault.harms() && *self.harmed.get_or_insert(number) != number {
             return None;
@@ -420,7 +420,7 @@ impl Faults {
             self.ordered.remove(&number);
         }
         if let Some(end) = end {
-            self.ongoing.push((scene.cluster.elapsed() + scene.chance.millis(50, 12_000), end));
+            self.ongoing.push((scene.cluster.elapsed() + scene.random.millis(50, 12_000), end));
         }
         Some(said)
     }
@@ -436,11 +436,11 @@ impl Faults {
                 let all = others.iter().chain([&number]);
                 self.disturbed.extend(all.clone());
                 let disks: Vec<_> = all.map(|number| scene.cluster.disk(*number).clone()).collect();
-                disks.iter().for_each(|disk| _ = fill(disk, scene.chance));
+                disks.iter().for_each(|disk| _ = fill(disk, scene.random));
                 ("all disks".to_owned(), Some(End::DisksFull(disks)))
             }
             Fault::ReplicationFactor => {
-                let copies = scene.chance.between(3, 5) as u32;
+                let copies = scene.random.between(3, 5) as u32;
                 scene.operator.set_copies(copies);
                 (format!("{copies}"), Some(End::Copies))
             }
@@ -475,17 +475,17 @@ impl Faults {
     ) -> Option<(String, Option<End>)> {
         match fault {
             Fault::Delay => {
-                let latency = scene.chance.millis(2, 150);
+                let latency = scene.random.millis(2, 150);
                 self.delayed.insert(number, latency);
                 delay(scene.cluster, number, latency);
                 Some((format!("node {number} by {latency:?}"), Some(End::Delay(number))))
             }
             Fault::PacketLoss => {
-                self.loss_permille = scene.chance.between(1, 40);
+                self.loss_permille = scene.random.between(1, 40);
                 Some((format!("{} of 1,000", self.loss_permille), Some(End::Loss)))
             }
             _ => {
-                let other = scene.chance.pick(others)?;
+                let other = scene.random.pick(others)?;
                 scene.cluster.reset(number, other);
                 Some((format!("nodes {number} and {other}"), None))
             }
@@ -494,22 +494,22 @@ impl Faults {
 }
 
 fn disturb_disk(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> Option<(String, Option<End>)> {
-    let FaultTargets { cluster, chance, .. } = scene;
+    let FaultTargets { cluster, random, .. } = scene;
     let disk = cluster.disk(number);
     match fault {
-        Fault::BitFlip => Some((format!("node {number}, {}", flip_bit(disk, chance)?), None)),
+        Fault::BitFlip => Some((format!("node {number}, {}", flip_bit(disk, random)?), None)),
         Fault::DiskFull => {
-            let left = fill(disk, chance)?;
+            let left = fill(disk, random)?;
             Some((format!("node {number}, {left} bytes are left"), Some(End::DisksFull(vec![disk.clone()]))))
         }
         Fault::SlowDisk => {
-            let time = chance.millis(5, 120);
+            let time = random.millis(5, 120);
             cluster.set_sync_time(number, time);
             Some((format!("node {number}, {time:?} for a sync"), Some(End::SlowDisk(number))))
         }
         _ => {
-            disk.set_fault_seed(chance.next_u64());
-            disk.fail(Operation::Sync, chance.below(20));
+            disk.set_fault_seed(random.next_u64());
+            disk.fail(Operation::Sync, random.below(20));
             Some((format!("node {number}"), None))
         }
     }
@@ -517,15 +517,15 @@ fn disturb_disk(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> Opti
 
 /// Cuts the connections between machines, whether their programs are running or not.
 fn cut(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (String, Option<End>) {
-    let FaultTargets { cluster, chance, .. } = scene;
+    let FaultTargets { cluster, random, .. } = scene;
     let others = (1..=NODES_MAX).filter(|other| *other != number);
     let said = match fault {
         Fault::Bridge => {
-            let (one, other): (Vec<u32>, Vec<u32>) = others.partition(|_| chance.with_permille(500));
+            let (one, other): (Vec<u32>, Vec<u32>) = others.partition(|_| random.permille(500));
             cluster.partition(&[&one, &other]);
             format!("{one:?} | {other:?}, node {number} reaches both")
         }
-        Fault::OneWay if chance.with_permille(500) => {
+        Fault::OneWay if random.permille(500) => {
             others.for_each(|other| cluster.block(number, other));
             format!("no node receives messages from node {number}")
         }
@@ -534,7 +534,7 @@ fn cut(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (String, Opti
             format!("node {number} receives no messages")
         }
         _ => {
-            let (mut one, other): (Vec<u32>, Vec<u32>) = others.partition(|_| chance.with_permille(400));
+            let (mut one, other): (Vec<u32>, Vec<u32>) = others.partition(|_| random.permille(400));
             one.push(number);
             cluster.partition(&[&one, &other]);
             format!("{one:?} | {other:?}")
@@ -544,15 +544,15 @@ fn cut(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (String, Opti
 }
 
 fn disturb_time(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (String, Option<End>) {
-    let FaultTargets { cluster, chance, .. } = scene;
+    let FaultTargets { cluster, random, .. } = scene;
     match fault {
         Fault::ClockJump => {
-            let by_ms = chance.between(0, 7_200_000) as i64 - 3_600_000;
+            let by_ms = random.between(0, 7_200_000) as i64 - 3_600_000;
             cluster.shift_wall_clock(number, by_ms);
             (format!("node {number} by {by_ms} ms"), None)
         }
         Fault::ClockSkew => {
-            let too_fast = chance.between(0, 2 * SKEW_MAX as u64) as i32 - SKEW_MAX;
+            let too_fast = random.between(0, 2 * SKEW_MAX as u64) as i32 - SKEW_MAX;
             cluster.set_clock_error_ppm(number, too_fast);
             (format!("node {number} by {too_fast} ppm"), None)
         }
@@ -564,14 +564,14 @@ fn disturb_time(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (Str
 }
 
 fn end_process(fault: Fault, (number, others): (u32, &[u32]), scene: &mut FaultTargets<'_>) -> String {
-    let FaultTargets { cluster, supervisor, chance, .. } = scene;
+    let FaultTargets { cluster, supervisor, random, .. } = scene;
     let all: Vec<u32> = others.iter().copied().chain([number]).collect();
     let hit = if fault == Fault::CutPowerOfAll { all } else { vec![number] };
     for number in &hit {
         match fault {
             Fault::CutPower | Fault::CutPowerOfAll => cluster.cut_power(*number),
             // The machine stops at a later write, and the cluster detects that.
-            Fault::CutPowerInWrite => return cut_power_in_write(cluster, *number, chance),
+            Fault::CutPowerInWrite => return cut_power_in_write(cluster, *number, random),
             _ => cluster.kill(*number),
         }
         match fault {
@@ -579,14 +579,14 @@ fn end_process(fault: Fault, (number, others): (u32, &[u32]), scene: &mut FaultT
             Fault::AddressChange => cluster.change_address(*number),
             _ => {}
         }
-        supervisor.start_at(*number, cluster.elapsed() + chance.millis(20, 15_000));
+        supervisor.start_at(*number, cluster.elapsed() + random.millis(20, 15_000));
     }
     format!("{hit:?}")
 }
 
-fn cut_power_in_write(cluster: &mut Cluster<Node>, number: u32, chance: &mut Random) -> String {
+fn cut_power_in_write(cluster: &mut Cluster<Node>, number: u32, random: &mut Random) -> String {
     // Often after very few changes, while the activity that attracted the fault still goes on.
-    let changes = if chance.with_permille(500) { chance.below(8) } else { chance.below(300) };
+    let changes = if random.permille(500) { random.below(8) } else { random.below(300) };
     cluster.cut_power_after(number, changes);
     format!("node {number}, after {changes} more changes of its disk")
 }
@@ -635,21 +635,21 @@ fn delay(cluster: &mut Cluster<Node>, number: u32, latency: Duration) {
 }
 
 /// Leaves little free space on a disk. Returns this space, in bytes.
-fn fill(disk: &SimDisk, chance: &mut Random) -> Option<u64> {
+fn fill(disk: &SimDisk, random: &mut Random) -> Option<u64> {
     disk.set_capacity_bytes(Some(u64::MAX));
     let used = u64::MAX - disk.free_bytes(Path::new("/")).ok()?;
     // With two of these, deletes still succeed. With one, only reads do. With none, only the log can write.
-    let reserve = chance.below(3) * STATE_HEADROOM_BYTES_DEFAULT;
-    let left = reserve + chance.below(LEFT_BYTES_MAX);
+    let reserve = random.below(3) * STATE_HEADROOM_BYTES_DEFAULT;
+    let left = reserve + random.below(LEFT_BYTES_MAX);
     disk.set_capacity_bytes(Some(used + left));
     Some(left)
 }
 
-fn flip_bit(disk: &SimDisk, chance: &mut Random) -> Option<String> {
-    let path = chance.pick(&files(disk, Path::new("/data")))?;
+fn flip_bit(disk: &SimDisk, random: &mut Random) -> Option<String> {
+    let path = random.pick(&files(disk, Path::new("/data")))?;
     let length = disk.open(&path, OpenMode::Read).ok()?.length().ok()?;
-    let byte = chance.below(length);
-    disk.flip_bit(&path, byte, chance.below(8) as u32).ok()?;
+    let byte = random.below(length);
+    disk.flip_bit(&path, byte, random.below(8) as u32).ok()?;
     Some(format!("byte {byte} of {}", path.display()))
 }
 

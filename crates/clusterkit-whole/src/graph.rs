@@ -8,7 +8,7 @@ use clusterkit_api::graph::{ElementId, GraphOperation, named};
 use clusterkit_data::WriteError;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::{RequestOptions, ServiceError};
-use clusterkit_sim::chance::Random;
+use clusterkit_sim::Random;
 use clusterkit_sim::cluster::{Cluster, Progress, Task};
 
 use crate::run::Node;
@@ -71,7 +71,7 @@ impl Graphs {
     pub(crate) fn step(
         &mut self,
         cluster: &Cluster<Node>,
-        chance: &mut Random,
+        random: &mut Random,
         ends: bool,
     ) -> Result<Vec<String>, String> {
         let mut told = Vec::new();
@@ -80,8 +80,8 @@ impl Graphs {
                 told.push(format!("graph client {client}: {ask:?} -> {reply:?}"));
                 self.note(ask, &reply)?;
             }
-            if self.clients[client].is_none() && !ends && chance.with_permille(ASKS_PERMILLE) {
-                self.ask(cluster, chance, client);
+            if self.clients[client].is_none() && !ends && random.permille(ASKS_PERMILLE) {
+                self.ask(cluster, random, client);
             }
         }
         Ok(told)
@@ -98,24 +98,24 @@ impl Graphs {
         Some((ask, reply))
     }
 
-    fn ask(&mut self, cluster: &Cluster<Node>, chance: &mut Random, client: usize) {
+    fn ask(&mut self, cluster: &Cluster<Node>, random: &mut Random, client: usize) {
         let up: Vec<u32> =
             cluster.running().into_iter().filter(|number| cluster.node(*number).is_some()).collect();
-        let Some(node) = chance.pick(&up) else { return };
+        let Some(node) = random.pick(&up) else { return };
         let there: Vec<u64> = self
             .known
             .iter()
             .filter(|(_, known)| **known == Known::There)
             .map(|(number, _)| *number)
             .collect();
-        let ask = match chance.pick(&there) {
-            Some(number) if chance.with_permille(250) => {
+        let ask = match random.pick(&there) {
+            Some(number) if random.permille(250) => {
                 self.known.insert(number, Known::Unclear);
                 Request::Remove { number }
             }
             _ => {
                 self.number_next += 1;
-                Request::Make { number: self.number_next, to: chance.below(self.number_next + 1) }
+                Request::Make { number: self.number_next, to: random.below(self.number_next + 1) }
             }
         };
         let task = cluster.spawn_on(node, move |node| carry_out(node.graph, ask));

@@ -16,7 +16,7 @@ use clusterkit_api::queue::{
 use clusterkit_data::{LogTime, WriteError};
 use clusterkit_services::queue::{LeaseRequest, QueueStore};
 use clusterkit_services::{RequestOptions, ServiceError};
-use clusterkit_sim::chance::Random;
+use clusterkit_sim::Random;
 use clusterkit_sim::cluster::{Cluster, Progress, Task};
 
 use crate::run::Node;
@@ -118,7 +118,7 @@ impl Jobs {
     pub(crate) fn step(
         &mut self,
         cluster: &Cluster<Node>,
-        chance: &mut Random,
+        random: &mut Random,
         ends: bool,
     ) -> Result<Vec<String>, String> {
         let mut told = Vec::new();
@@ -131,8 +131,8 @@ impl Jobs {
                 told.push(format!("worker {client}: {ask:?} -> {said}"));
                 self.note(&ask, &reply)?;
             }
-            if self.clients[client].is_none() && !ends && chance.with_permille(ASKS_PERMILLE) {
-                self.ask(cluster, chance, client);
+            if self.clients[client].is_none() && !ends && random.permille(ASKS_PERMILLE) {
+                self.ask(cluster, random, client);
             }
         }
         Ok(told)
@@ -149,21 +149,21 @@ impl Jobs {
         Some((ask, reply))
     }
 
-    fn ask(&mut self, cluster: &Cluster<Node>, chance: &mut Random, client: usize) {
+    fn ask(&mut self, cluster: &Cluster<Node>, random: &mut Random, client: usize) {
         let up: Vec<u32> =
             cluster.running().into_iter().filter(|number| cluster.node(*number).is_some()).collect();
-        let Some(node) = chance.pick(&up) else { return };
-        let number = chance.below(QUEUES);
+        let Some(node) = random.pick(&up) else { return };
+        let number = random.below(QUEUES);
         let queue = queue_name(number);
-        let ask = match chance.below(10) {
+        let ask = match random.below(10) {
             _ if number == QUEUES - 1 && !self.is_spread => Request::Spread { queue },
             0..4 => {
                 self.number_next += 1;
                 Request::Enqueue { queue, number: self.number_next }
             }
             4..7 if !self.held.is_empty() => {
-                let (number, job) = self.held.swap_remove(chance.below(self.held.len() as u64) as usize);
-                if chance.with_permille(NACKS_PERMILLE) {
+                let (number, job) = self.held.swap_remove(random.below(self.held.len() as u64) as usize);
+                if random.permille(NACKS_PERMILLE) {
                     Request::Nack { number, job }
                 } else {
                     Request::Ack { number, job }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use clusterkit_api::kv::Version;
-use clusterkit_sim::chance::Random;
+use clusterkit_sim::Random;
 use clusterkit_sim::cluster::{Cluster, Progress, Task};
 use clusterkit_sim::linearizability::{
     History, Invocation, Key, Limits, OperationId, Process, Recorder, Register, RegisterInput,
@@ -78,15 +78,15 @@ impl Load {
     pub(crate) fn step(
         &mut self,
         cluster: &Cluster<Node>,
-        chance: &mut Random,
+        random: &mut Random,
         ends: bool,
     ) -> Vec<CompletedRequest> {
         let mut told = Vec::new();
         for client in 0..CLIENTS {
             told.extend(self.hear(client));
             let is_idle = self.clients[client as usize].is_none();
-            if is_idle && !ends && chance.with_permille(ASKS_PERMILLE) {
-                self.ask(cluster, chance, client);
+            if is_idle && !ends && random.permille(ASKS_PERMILLE) {
+                self.ask(cluster, random, client);
             }
         }
         told
@@ -126,20 +126,20 @@ impl Load {
         }
     }
 
-    fn ask(&mut self, cluster: &Cluster<Node>, chance: &mut Random, client: u32) {
+    fn ask(&mut self, cluster: &Cluster<Node>, random: &mut Random, client: u32) {
         let up: Vec<u32> =
             cluster.running().into_iter().filter(|number| cluster.node(*number).is_some()).collect();
-        let Some(number) = chance.pick(&up) else { return };
-        let key = self.keys.start + chance.below(KEYS);
-        let ask = self.draw_request(chance, key);
+        let Some(number) = random.pick(&up) else { return };
+        let key = self.keys.start + random.below(KEYS);
+        let ask = self.draw_request(random, key);
         self.send(cluster, (client, number), ask);
     }
 
-    fn draw_request(&mut self, chance: &mut Random, key: u64) -> Request {
+    fn draw_request(&mut self, random: &mut Random, key: u64) -> Request {
         let value = Value(self.value_next);
         self.value_next += 1;
         let seen = self.seen.get(&key).copied();
-        let (input, version) = match (chance.below(100), seen) {
+        let (input, version) = match (random.below(100), seen) {
             (0..45, _) => (RegisterInput::Read, None),
             (45..50, _) => (RegisterInput::Delete, None),
             (50..65, Some((expected, version))) => {

@@ -9,7 +9,7 @@ use clusterkit_data::Data;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::kv::KvStore;
 use clusterkit_services::queue::QueueStore;
-use clusterkit_sim::chance::Random;
+use clusterkit_sim::Random;
 use clusterkit_sim::cluster::{Cluster, NodeEnvironment};
 
 use crate::coverage::{Activity, Coverage};
@@ -116,38 +116,38 @@ pub(crate) struct Simulation {
     pub(crate) jobs: Jobs,
     pub(crate) graphs: Graphs,
     witness: ApplyChecker,
-    chance: Random,
+    random: Random,
     report: Report,
     is_told: bool,
 }
 
 impl Simulation {
     fn new(seed: u64, options: &Options) -> Self {
-        let (mut chance, witness) = (Random::new(seed), ApplyChecker::default());
+        let (mut random, witness) = (Random::new(seed), ApplyChecker::default());
         let (seen, mutant) = (witness.clone(), options.mutant);
         Self {
-            cluster: Cluster::new(chance.next_u64(), move |seat| program(seat, seen.clone(), mutant)),
+            cluster: Cluster::new(random.next_u64(), move |seat| program(seat, seen.clone(), mutant)),
             supervisor: Supervisor::default(),
             operator: Operator::default(),
-            faults: Faults::new(&mut chance, &options.faults),
+            faults: Faults::new(&mut random, &options.faults),
             load: Load::new(),
             jobs: Jobs::default(),
             graphs: Graphs::default(),
             witness,
-            chance,
+            random,
             report: Report::default(),
             is_told: options.prints_trace,
         }
     }
 
     fn run(&mut self, options: &Options) -> Result<(), String> {
-        let founders = self.chance.between(3, 5) as u32;
+        let founders = self.random.between(3, 5) as u32;
         self.end_faults();
         self.cluster.form(founders);
         (1..=founders).for_each(|number| self.supervisor.watch(number));
         self.trace(&format!("{founders} nodes have formed a cluster"));
         while self.cluster.elapsed() < options.time {
-            let end = self.cluster.elapsed() + self.chance.millis(8_000, 40_000);
+            let end = self.cluster.elapsed() + self.random.millis(8_000, 40_000);
             while self.cluster.elapsed() < end {
                 self.inject_faults();
                 self.step(false)?;
@@ -174,21 +174,21 @@ impl Simulation {
     }
 
     fn end_faults(&mut self) {
-        let Self { cluster, supervisor, operator, chance, faults, .. } = self;
-        faults.end_all(&mut FaultTargets { cluster, supervisor, operator, chance });
+        let Self { cluster, supervisor, operator, random, faults, .. } = self;
+        faults.end_all(&mut FaultTargets { cluster, supervisor, operator, random });
     }
 
     fn inject_faults(&mut self) {
-        let Self { cluster, supervisor, operator, chance, .. } = self;
+        let Self { cluster, supervisor, operator, random, .. } = self;
         let steps = steps_of(cluster);
         for fault in self.faults.take_effective(cluster) {
             steps.iter().for_each(|step| self.report.coverage.count(fault, *step));
         }
         let attracted = steps.iter().map(|step| step.attracts_permille()).max().unwrap_or_default();
-        if chance.with_permille(attracted) {
+        if random.permille(attracted) {
             self.faults.hurry();
         }
-        let mut scene = FaultTargets { cluster, supervisor, operator, chance };
+        let mut scene = FaultTargets { cluster, supervisor, operator, random };
         if let Some((fault, said)) = self.faults.step(&mut scene) {
             if !fault.comes_later() {
                 steps.into_iter().for_each(|step| self.report.coverage.count(fault, step));
@@ -204,11 +204,11 @@ impl Simulation {
         let looked_after = self.supervisor.step(&mut self.cluster, &self.faults);
         let said = looked_after.map_err(|failed| format!("node {} {}", failed.number, failed.what))?;
         said.iter().for_each(|line| self.trace(line));
-        let told = self.load.step(&self.cluster, &mut self.chance, ends);
+        let told = self.load.step(&self.cluster, &mut self.random, ends);
         told.iter().for_each(|told| self.note(told));
-        let told = self.jobs.step(&self.cluster, &mut self.chance, ends)?;
+        let told = self.jobs.step(&self.cluster, &mut self.random, ends)?;
         told.iter().for_each(|line| self.trace(line));
-        let told = self.graphs.step(&self.cluster, &mut self.chance, ends)?;
+        let told = self.graphs.step(&self.cluster, &mut self.random, ends)?;
         told.iter().for_each(|line| self.trace(line));
         self.witness.breach().map_or(Ok(()), Err)
     }

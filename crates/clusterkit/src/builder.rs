@@ -507,7 +507,7 @@ impl Builder {
     ///
     /// The errors of [`start`](Self::start) that occur before the node listens:
     /// [`Settings`](StartError::Settings), [`Certificate`](StartError::Certificate), [`DataDir`](StartError::DataDir),
-    /// [`Opening`](StartError::Opening), [`Randomness`](StartError::Randomness) and
+    /// [`OpenStorage`](StartError::OpenStorage), [`Randomness`](StartError::Randomness) and
     /// [`Listen`](StartError::Listen).
     ///
     /// The future is boxed so that the code of a node is compiled once, in this crate, and not again in every

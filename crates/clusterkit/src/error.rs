@@ -90,7 +90,7 @@ pub enum StartError {
     /// The function passed to [`Builder::open_storage`](crate::Builder::open_storage) could not open the
     /// program's storage. The source says whether a restart can help.
     #[error("cannot open the storage in the data directory: {}", Chain(&**source))]
-    Opening {
+    OpenStorage {
         /// The error that the function returned.
         source: Arc<dyn Error + Send + Sync>,
     },

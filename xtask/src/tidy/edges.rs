@@ -12,10 +12,11 @@ use crate::tidy::Violation;
 /// no crate may use them.
 const EDGES: &[(&str, &[&str])] = &[
     ("clusterkit-core", &[]),
+    ("clusterkit-random", &[]),
     ("clusterkit-api", &["clusterkit-core"]),
     ("clusterkit-wire", &["clusterkit-core"]),
     ("clusterkit-storage", &["clusterkit-core", "clusterkit-wire"]),
-    ("clusterkit-sim-disk", &["clusterkit-storage"]),
+    ("clusterkit-sim-disk", &["clusterkit-random", "clusterkit-storage"]),
     ("clusterkit", &["clusterkit-api", "clusterkit-wire", "clusterkit-storage", "clusterkit-sim-disk"]),
     ("clusterkit-client", &["clusterkit-api", "clusterkit-wire"]),
     ("clusterkit-data", &["clusterkit", "clusterkit-storage"]),
@@ -24,7 +25,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("clusterkit-cli", &["clusterkit-server", "clusterkit-client"]),
     ("clusterkit-sim", &["clusterkit-data"]),
     ("clusterkit-whole", &["clusterkit-services", "clusterkit-sim"]),
-    ("clusterkit-proof", &["clusterkit-core"]),
+    ("clusterkit-proof", &["clusterkit-core", "clusterkit-random"]),
     ("clusterkit-faults", &["clusterkit-sim"]),
     ("clusterkit-conformance", &["clusterkit-client"]),
 ];
@@ -46,9 +47,10 @@ pub fn check(root: &Path, members: &[Package]) -> Vec<Violation> {
 }
 
 fn judge(package: &Package, edge: &Dependency, allowed: &BTreeSet<&str>) -> Option<Violation> {
-    // Tests of a crate may depend on the crate itself, with its testing feature, and on the simulated disk.
-    let is_own_test =
-        edge.kind == DependencyKind::Dev && (edge.name == package.name || edge.name == "clusterkit-sim-disk");
+    // Tests of a crate may depend on the crate itself, with its testing feature, and on the tools for tests.
+    let is_own_test = edge.kind == DependencyKind::Dev
+        && (edge.name == package.name
+            || ["clusterkit-random", "clusterkit-sim-disk"].contains(&edge.name.as_str()));
     let is_fine = is_own_test || allowed.contains(edge.name.as_str());
     (!is_fine).then(|| Violation::new(&package.name, format!("must not depend on {}", edge.name)))
 }

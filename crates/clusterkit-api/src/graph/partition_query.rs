@@ -122,7 +122,7 @@ pub enum GraphPartitionResult {
     },
     /// The result for each requested id, in order. The list may be shorter than the request, to limit its
     /// size, but has at least one element: send another request for the remaining ids.
-    Each(Vec<Each>),
+    ElementLookup(Vec<ElementLookup>),
     /// CIDs of all stored versions, the latest first. Empty if the node or edge doesn't exist.
     History(Vec<Cid>),
     /// Indexes of the namespace, each with true if it is complete.
@@ -156,7 +156,7 @@ pub enum GraphPartitionResult {
 
 /// The result for one id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Each {
+pub enum ElementLookup {
     /// The node or edge doesn't exist.
     Missing,
     /// The node or edge exists, but doesn't meet the condition.

@@ -71,7 +71,7 @@ pub enum QueueCommand {
         /// Delay before the retry, at most [`DELAY_MAX`]. None for exponential backoff.
         delay: Option<Millis>,
         /// Random number of the sender, for the jitter of the backoff.
-        chance: u64,
+        random: u64,
     },
     /// Removes all jobs of a queue, leased jobs included, and their idempotency keys. Takes effect
     /// immediately; disk space is freed later.

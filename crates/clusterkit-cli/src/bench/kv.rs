@@ -126,8 +126,8 @@ async fn parts<const N: usize>(options: &BenchKv, loads: [&Arc<Load>; N]) -> Res
 /// Returns whether the request with this number reads. A share of 0 never does, a share of 1 always does.
 fn is_read(read_share: f64, number: u64) -> bool {
     // The number is inverted, so that this choice is independent of the choice of the key.
-    let chance = mixed(!number) as f64 / u64::MAX as f64;
-    chance < read_share || read_share >= 1.0
+    let random = mixed(!number) as f64 / u64::MAX as f64;
+    random < read_share || read_share >= 1.0
 }
 
 async fn read(Load { kv, keys }: &Load, number: u64) -> Result<u32, Error> {

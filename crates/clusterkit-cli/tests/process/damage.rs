@@ -1,6 +1,7 @@
 //! Damaged files: a node whose files are damaged while it is stopped never returns wrong data, and
 //! recovers.
 
+use clusterkit_random::Random;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -8,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use crate::formation::next;
 use crate::harness::{NodePlan, Running, eventually, plans};
 use crate::http::{ask, serves, try_ask};
 
@@ -66,16 +66,16 @@ fn written_bytes(path: &Path) -> u64 {
 
 impl Corruption {
     /// Damages a random file, and returns its path.
-    fn apply(self, node: &NodePlan, chance: &mut u64) -> PathBuf {
+    fn apply(self, node: &NodePlan, random: &mut Random) -> PathBuf {
         let (Self::Flip(part) | Self::Remove(part) | Self::Truncate(part)) = self;
         let files = part.files(node);
-        let chosen = &files[usize::try_from(next(chance) % files.len() as u64).expect("small")];
+        let chosen = &files[random.index(files.len())];
         let written = written_bytes(chosen);
         let file = File::options().read(true).write(true).open(chosen).expect("opened");
         match self {
-            Self::Flip(_) => (0..FLIPS).for_each(|_| flip(&file, next(chance) % written, next(chance) % 8)),
+            Self::Flip(_) => (0..FLIPS).for_each(|_| flip(&file, random.below(written), random.below(8))),
             Self::Remove(_) => fs::remove_file(chosen).expect("removed"),
-            Self::Truncate(_) => file.set_len(next(chance) % written).expect("cut"),
+            Self::Truncate(_) => file.set_len(random.below(written)).expect("cut"),
         }
         chosen.clone()
     }
@@ -146,11 +146,11 @@ impl World {
 
     /// Restarts a node, and reads from it until all its replicas are in sync and have all entries. Until
     /// then, reads must return the right value or an error.
-    fn heal(&mut self, victim: usize, chance: &mut u64) {
+    fn heal(&mut self, victim: usize, random: &mut Random) {
         self.start(victim);
         eventually("all replicas in sync", || {
             assert!(self.nodes[victim].ended().is_none(), "{}", self.nodes[victim].stderr());
-            let skipped = usize::try_from(next(chance) % 50).expect("small");
+            let skipped = random.index(50);
             let some = self.entries.clone().into_iter().skip(skipped).step_by(50);
             self.read(victim, some);
             self.plans.iter().all(|plan| is_healthy(&plan.http)).then_some(())
@@ -209,20 +209,20 @@ fn check(harms: &[Corruption], prepare: impl Fn(&World)) {
     let rounds = number("CLUSTERKIT_DAMAGE_ROUNDS").unwrap_or(ROUNDS_DEFAULT);
     let seed = number("CLUSTERKIT_DAMAGE_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     let mut world = World::new(&home);
-    let mut chance = seed;
+    let mut random = Random::new(seed);
     prepare(&world);
     for (round, harm) in (0..rounds).flat_map(|_| harms).enumerate() {
         let (victim, other) = (round % 3, (round + 1) % 3);
         world.write(victim);
         // After a crash, the newest entries are only in the log.
-        match next(&mut chance) % 2 {
+        match random.below(2) {
             0 => world.nodes[victim].kill(),
             _ => drop(world.nodes[victim].terminate()),
         }
-        let file = harm.apply(&world.plans[victim], &mut chance);
+        let file = harm.apply(&world.plans[victim], &mut random);
         eprintln!("CLUSTERKIT_DAMAGE_SEED={seed}, round {round}: {harm:?} of {}", file.display());
         world.write(other);
-        world.heal(victim, &mut chance);
+        world.heal(victim, &mut random);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Nodes form a single cluster, regardless of the order in which they start.
 
+use clusterkit_random::Random;
 use std::collections::BTreeSet;
 
 use crate::harness::{Running, plans};
@@ -9,22 +10,12 @@ const NODES: usize = 5;
 /// Default number of clusters to form. `CLUSTERKIT_FORMATION_RUNS` overrides it.
 const RUNS_DEFAULT: u64 = 5;
 
-/// Returns the next random number (splitmix64, Steele 2014).
-pub(crate) fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut mixed = *state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
 /// Returns the random order in which nodes are started in the run `seed` (Fisher-Yates shuffle).
 fn order(seed: u64, nodes: usize) -> Vec<usize> {
-    let mut state = seed;
+    let mut random = Random::new(seed);
     let mut order: Vec<usize> = (0..nodes).collect();
     for last in (1..nodes).rev() {
-        let chosen = usize::try_from(next(&mut state) % (last as u64 + 1)).expect("small");
-        order.swap(last, chosen);
+        order.swap(last, random.index(last + 1));
     }
     order
 }

@@ -43,7 +43,7 @@ fn metrics_of_the_partitions_are_exported() {
     for series in zero {
         assert!(value(series).abs() < f64::EPSILON, "{series}");
     }
-    for queue in ["log", "questions", "states"] {
+    for queue in ["log", "queries", "states"] {
         value(&format!("clusterkit_data_queued_bytes{{queue=\"{queue}\"}}"));
     }
     value("clusterkit_data_inbox_messages");

@@ -121,8 +121,8 @@ impl Shared {
     fn read_query(&self, read: &Read, partition: Option<PartitionId>) -> Query {
         let session = |token: &crate::Token| match partition {
             Some(partition) => {
-                let index = token.index(partition).unwrap_or_default();
-                Query::new().set("read", "session").set("min_index", index)
+                let offset = token.offset(partition).unwrap_or_default();
+                Query::new().set("read", "session").set("min_index", offset)
             }
             None => Query::new(),
         };
@@ -300,7 +300,7 @@ impl RunningCall<'_> {
         self.shared.nodes.answered(addr);
         let number = |name: &str| response.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
         let partition = number("ck-partition").and_then(|id| u32::try_from(id).ok()).map(PartitionId);
-        let (partition, index) = (partition.or(self.partition), number("ck-index"));
+        let (partition, offset) = (partition.or(self.partition), number("ck-index"));
         self.shared.cache.saw(partition, number("ck-epoch"), number("ck-topology"));
         let is_overload = response.status() == StatusCode::TOO_MANY_REQUESTS;
         let is_sweep = self.call.kind == CallKind::Sweep;
@@ -341,8 +341,8 @@ impl RunningCall<'_> {
                 Err(AttemptResult::Unknown)
             }
             AttemptOutcome::Final(result) => {
-                if let Some((partition, index)) = partition.zip(index) {
-                    self.shared.cluster_state().token.note(partition, index);
+                if let Some((partition, offset)) = partition.zip(offset) {
+                    self.shared.cluster_state().token.note(partition, offset);
                 }
                 Ok(result)
             }

@@ -1,9 +1,9 @@
 //! The sessions of a client with one partition. A request number in a session makes a repeated write take
 //! effect once.
 
-use std::collections::BTreeSet;
+use clusterkit_core::replica::SequenceNumbers;
 
-use crate::limits::{SESSION_WINDOW, SESSIONS_PER_PARTITION_MAX};
+use crate::limits::SESSIONS_PER_PARTITION_MAX;
 
 /// The name of a session: two numbers, as in `1.10`, and for a user a third one that the node checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,38 +53,20 @@ pub(crate) enum Claim {
 
 /// The sessions with one partition, and the request numbers in use.
 ///
-/// Invariants:
-/// - each number is assigned once;
-/// - in each session, the distance between the oldest number in use and the newest is less than
-///   [`SESSION_WINDOW`];
-/// - there are at most [`SESSIONS_PER_PARTITION_MAX`] sessions, including the one that is being opened.
+/// Invariant: there are at most [`SESSIONS_PER_PARTITION_MAX`] sessions, including the one that is being opened.
 #[derive(Debug, Default)]
 pub(crate) struct SessionNumbers {
-    open: Vec<Session>,
+    open: Vec<(SessionId, SequenceNumbers)>,
     is_opening: bool,
-}
-
-#[derive(Debug)]
-struct Session {
-    id: SessionId,
-    next: u64,
-    in_use: BTreeSet<u64>,
-}
-
-impl Session {
-    fn has_room(&self) -> bool {
-        self.in_use.first().is_none_or(|oldest| self.next < oldest + SESSION_WINDOW)
-    }
 }
 
 impl SessionNumbers {
     /// Assigns a request number to a write.
     pub(crate) fn claim(&mut self) -> Claim {
-        if let Some(session) = self.open.iter_mut().find(|session| session.has_room()) {
-            let sequence = session.next;
-            session.next += 1;
-            session.in_use.insert(sequence);
-            return Claim::Ready(SessionRequest { session: session.id, sequence });
+        for (session, numbers) in &mut self.open {
+            if let Some(sequence) = numbers.claim() {
+                return Claim::Ready(SessionRequest { session: *session, sequence });
+            }
         }
         if self.is_opening || self.open.len() >= SESSIONS_PER_PARTITION_MAX {
             return Claim::Wait;
@@ -96,25 +78,27 @@ impl SessionNumbers {
     /// Adds the session that was opened; none if that failed.
     pub(crate) fn opened(&mut self, id: Option<SessionId>) {
         self.is_opening = false;
-        self.open.extend(id.map(|id| Session { id, next: 1, in_use: BTreeSet::new() }));
+        self.open.extend(id.map(|id| (id, SequenceNumbers::default())));
     }
 
     /// Releases the number of a write that has ended and is never sent again.
     pub(crate) fn release(&mut self, request: SessionRequest) {
-        if let Some(session) = self.open.iter_mut().find(|session| session.id == request.session) {
-            session.in_use.remove(&request.sequence);
+        if let Some((_, numbers)) = self.open.iter_mut().find(|(id, _)| *id == request.session) {
+            numbers.release(request.sequence);
         }
     }
 
     /// Removes an expired session. Other writes with numbers in this session get the same error from the
     /// partition.
     pub(crate) fn end(&mut self, id: SessionId) {
-        self.open.retain(|session| session.id != id);
+        self.open.retain(|(open, _)| *open != id);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use clusterkit_core::replica::SESSION_WINDOW;
+
     use super::*;
 
     const FIRST: SessionId = SessionId { epoch: 1, offset: 10, signature: None };

@@ -7,6 +7,7 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
+use clusterkit_random::Random;
 
 use super::*;
 use crate::id::{BootId, ClusterId, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId};
@@ -15,7 +16,6 @@ use crate::topology::{
     PartitionHealth, Topology, TopologyEvent,
 };
 
-mod chance;
 mod check;
 mod elections;
 mod entry;
@@ -23,6 +23,7 @@ mod form;
 mod hooks;
 mod losses;
 mod manual_move;
+mod random_commands;
 mod rules;
 mod stopping;
 
@@ -780,12 +781,12 @@ fn nodes_without_data_get_no_replicas() {
 #[test]
 fn the_cluster_recovers_from_random_sequences_of_failures() {
     for seed in 0..60 {
-        let mut chance = Random(seed * 2 + 1);
+        let mut random = Random::new(seed);
         let mut world = World::formed(3 + seed % 3, 16, 1 + u32::try_from(seed % 4).unwrap());
         let mut stores: BTreeMap<u64, u64> = (1..=6).map(|number| (number, number)).collect();
         for step in 0..120 {
-            disturb(&mut world, &mut chance, &mut stores, step);
-            world.settled = chance.below(2) == 0;
+            disturb(&mut world, &mut random, &mut stores, step);
+            world.settled = random.below(2) == 0;
             world.round();
         }
         world.settled = true;
@@ -801,9 +802,9 @@ fn the_cluster_recovers_from_random_sequences_of_failures() {
     }
 }
 
-fn disturb(world: &mut World, chance: &mut Random, stores: &mut BTreeMap<u64, u64>, step: u64) {
-    let number = 1 + chance.below(6);
-    match chance.below(10) {
+fn disturb(world: &mut World, random: &mut Random, stores: &mut BTreeMap<u64, u64>, step: u64) {
+    let number = 1 + random.below(6);
+    match random.below(10) {
         0..=2 if world.state.topology.node(&node(number)).is_some() => world.report(number, Liveness::Dead),
         3 | 4 => restart(world, number, stores[&number], 100 + step),
         5 if !world.state.topology.is_live(&node(number)) => {
@@ -812,8 +813,8 @@ fn disturb(world: &mut World, chance: &mut Random, stores: &mut BTreeMap<u64, u6
         }
         6 => drop(world.apply(&Command::Drain { node: node(number) })),
         7 => drop(world.apply(&Command::CancelDrain { node: node(number) })),
-        8 => drop(world.apply(&Command::RemoveNode { node: node(number), force: chance.below(2) == 0 })),
-        _ if chance.below(2) == 0 => drop(world.gone.insert(node(number))),
+        8 => drop(world.apply(&Command::RemoveNode { node: node(number), force: random.below(2) == 0 })),
+        _ if random.below(2) == 0 => drop(world.gone.insert(node(number))),
         _ => world.gone.clear(),
     }
 }
@@ -826,16 +827,5 @@ fn restart(world: &mut World, number: u64, store: u64, boot: u64) {
             registered.unwrap();
             world.report(number, Liveness::Alive);
         }
-    }
-}
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
     }
 }

@@ -38,6 +38,7 @@ mod mistake;
 mod record;
 #[cfg(test)]
 mod scenarios;
+mod sequence;
 mod session;
 mod shard;
 mod support;
@@ -65,6 +66,7 @@ pub use self::mistake::{DisabledRules, Mistake};
 pub use self::record::{
     EPOCHS_MAX, EpochIndex, LogTime, Operation, RECORD_BYTES, Record, SessionId, SessionRequest,
 };
+pub use self::sequence::{SESSION_WINDOW, SequenceNumbers};
 pub use self::session::{
     SESSIONS_ENDED_MAX, SessionChanges, SessionConfig, SessionDecision, SessionRow, Sessions,
 };

@@ -90,7 +90,7 @@ impl World {
             self.proposed.remove(&proposal);
             let term = self.seat.as_ref().map(|seat| seat.term);
             // Pending proposals of a deposed controller are lost or arrive late.
-            if term != Some(proposal.0) && self.chance.percent(50) {
+            if term != Some(proposal.0) && self.random.percent(50) {
                 return;
             }
         }
@@ -99,7 +99,7 @@ impl World {
             self.apply(command);
         }
         if let Some((term, token)) = by {
-            let delay = self.chance.millis(0, 10);
+            let delay = self.random.millis(0, 10);
             self.after(delay, Event::Seat { term, event: ControllerEvent::Proposed(token) });
         }
         if self.topology().version != before {
@@ -128,14 +128,14 @@ impl World {
             self.show(node);
         }
         if let Some(term) = self.seat.as_ref().map(|seat| seat.term) {
-            let delay = self.chance.millis(0, 15);
+            let delay = self.random.millis(0, 15);
             self.after(delay, Event::Seat { term, event: ControllerEvent::Learn });
         }
     }
 
     pub(crate) fn show(&mut self, node: usize) {
         let (lag, cut) = (self.nodes[node].lag, self.nodes[node].cut_until.since(self.now));
-        let delay = cut + self.chance.millis(1, 20) + lag.mul_f64(self.chance.below(100) as f64 / 100.0);
+        let delay = cut + self.random.millis(1, 20) + lag.mul_f64(self.random.below(100) as f64 / 100.0);
         let topology = self.topology().clone();
         self.tell_process(delay, node, ProcessEvent::See(topology));
     }
@@ -148,7 +148,7 @@ impl World {
     pub(crate) fn unseat(&mut self) {
         if let Some(seat) = self.seat.take() {
             self.trace(|| format!("ctl   term {} on n{} ends", seat.term, seat.node));
-            let delay = self.chance.millis(200, 1_200);
+            let delay = self.random.millis(200, 1_200);
             self.after(delay, Event::Elect);
         }
     }
@@ -164,7 +164,7 @@ impl World {
         };
         let fit: Vec<_> = (0..self.nodes.len()).filter(fit).collect();
         let fit = if self.settings.observer && fit.contains(&0) { vec![0] } else { fit };
-        let Some(node) = self.chance.pick(&fit) else {
+        let Some(node) = self.random.pick(&fit) else {
             return self.after(Duration::from_millis(300), Event::Elect);
         };
         self.term_last += 1;
@@ -260,7 +260,7 @@ impl World {
         if !self.is_awake(index(&node)) || keeper.cut_until > self.now || self.fate() == 0 {
             return;
         }
-        let damaged = !self.quiet && self.chance.percent(10);
+        let damaged = !self.quiet && self.random.percent(10);
         let Some(member) = self.nodes[index(&node)].member() else { return };
         let places = &self.nodes[index(&node)].disk.places;
         let run = member.incarnation;
@@ -322,13 +322,13 @@ impl World {
     fn propose(&mut self, term: u64, token: u64, commands: Vec<Command>) {
         let fate = self.fate();
         if fate < 2 {
-            let delay = self.chance.millis(10, 1_000);
+            let delay = self.random.millis(10, 1_000);
             self.after(delay, Event::Seat { term, event: ControllerEvent::ProposalLost(token) });
         }
         if fate == 0 {
             return;
         }
-        let delay = if fate < 3 { self.chance.millis(100, 3_500) } else { self.chance.millis(2, 25) };
+        let delay = if fate < 3 { self.random.millis(100, 3_500) } else { self.random.millis(2, 25) };
         self.proposed.insert((term, token), commands.clone());
         self.after(delay, Event::Write { by: Some((term, token)), commands });
     }

@@ -8,9 +8,9 @@ use clusterkit_core::handoff::HookScheduler;
 use clusterkit_core::id::StoreId;
 use clusterkit_core::topology::{Liveness, MembershipStage, Node};
 
-use crate::chance::Random;
 use crate::node::Disk;
 use crate::world::{Event, World, name};
+use clusterkit_random::Random;
 
 /// Time for which an operator waits for missing disks after all other faults have ended.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(4);
@@ -57,20 +57,20 @@ const KINDS: [(Kind, u64); 11] = [
 ];
 
 impl FaultMix {
-    pub(crate) fn by(chance: &mut Random) -> Self {
-        if chance.percent(15) {
+    pub(crate) fn by(random: &mut Random) -> Self {
+        if random.percent(15) {
             return Self::of_cuts();
         }
-        let sparse = chance.percent(60);
-        let mut weights = KINDS.map(|(_, weight)| if sparse && chance.percent(50) { 0 } else { weight });
+        let sparse = random.percent(60);
+        let mut weights = KINDS.map(|(_, weight)| if sparse && random.percent(50) { 0 } else { weight });
         // Changes of the replication factor always have a weight, so that the sum of the weights is never
         // zero.
         weights[KINDS.len() - 1] = weights[KINDS.len() - 1].max(1);
         Self {
             weights,
-            pause_max: [700, 2_000, 3_500, 8_000][chance.below(4) as usize],
-            hooks: [0, 5, 19, 19, 40][chance.below(5) as usize],
-            network: [0, 2, 9, 9][chance.below(4) as usize],
+            pause_max: [700, 2_000, 3_500, 8_000][random.below(4) as usize],
+            hooks: [0, 5, 19, 19, 40][random.below(5) as usize],
+            network: [0, 2, 9, 9][random.below(4) as usize],
         }
     }
 
@@ -106,9 +106,9 @@ impl World {
         if self.now.elapsed() >= self.settings.chaos {
             return self.after(Duration::ZERO, Event::Fault(Fault::Calm));
         }
-        let node = self.chance.below(self.nodes.len() as u64) as usize;
+        let node = self.random.below(self.nodes.len() as u64) as usize;
         let weights = self.settings.mischief.weights;
-        let mut drawn = self.chance.below(weights.iter().sum());
+        let mut drawn = self.random.below(weights.iter().sum());
         for ((kind, _), weight) in KINDS.iter().zip(weights) {
             if drawn < weight {
                 kind(self, node);
@@ -116,12 +116,12 @@ impl World {
             }
             drawn -= weight;
         }
-        let pause = self.chance.millis(100, self.settings.mischief.pause_max);
+        let pause = self.random.millis(100, self.settings.mischief.pause_max);
         self.after(pause, Event::Mischief);
     }
 
     fn slow_down(&mut self, node: usize) {
-        self.nodes[node].lag = self.chance.millis(0, 2_500);
+        self.nodes[node].lag = self.random.millis(0, 2_500);
     }
 
     /// Drains a node, if at least two others stay.
@@ -143,14 +143,14 @@ impl World {
             return;
         }
         self.crash(node);
-        match self.chance.below(100) {
+        match self.random.below(100) {
             0..=5 => self.wipe(node),
             6..=10 => self.damage(node),
             _ => {}
         }
-        let back = match self.chance.below(100) {
-            0..=49 => self.chance.millis(100, 2_000),
-            50..=84 => self.chance.millis(2_000, 15_000),
+        let back = match self.random.below(100) {
+            0..=49 => self.random.millis(100, 2_000),
+            50..=84 => self.random.millis(2_000, 15_000),
             _ => return,
         };
         self.after(back, Event::Fault(Fault::Start(node)));
@@ -166,8 +166,8 @@ impl World {
     }
 
     fn pause(&mut self, node: usize) {
-        let long = self.chance.percent(40);
-        let pause = if long { self.chance.millis(800, 6_000) } else { self.chance.millis(50, 800) };
+        let long = self.random.percent(40);
+        let pause = if long { self.random.millis(800, 6_000) } else { self.random.millis(50, 800) };
         self.trace(|| format!("n{node}    is paused for {pause:?}"));
         self.nodes[node].paused_until = self.nodes[node].paused_until.max(self.now + pause);
         let seated = self.seat.as_ref().is_some_and(|seat| seat.node == node);
@@ -178,8 +178,8 @@ impl World {
 
     /// Cuts a node off from the control plane, and sometimes also from the other nodes.
     fn cut(&mut self, node: usize) {
-        let cut = self.chance.millis(200, 8_000);
-        let alone = self.chance.percent(40);
+        let cut = self.random.millis(200, 8_000);
+        let alone = self.random.percent(40);
         self.trace(|| format!("n{node}    is cut off for {cut:?}, alone: {alone}"));
         self.nodes[node].cut_until = self.now + cut;
         self.nodes[node].alone = alone;
@@ -189,7 +189,7 @@ impl World {
     }
 
     fn fail_over(&mut self, _: usize) {
-        let cut = self.seat.as_ref().map(|seat| seat.node).filter(|_| self.chance.percent(30));
+        let cut = self.seat.as_ref().map(|seat| seat.node).filter(|_| self.random.percent(30));
         if let Some(node) = cut {
             self.nodes[node].paused_until = self.now + Duration::from_millis(900);
         }
@@ -201,14 +201,14 @@ impl World {
             return;
         }
         self.trace(|| format!("n{node}    is stopped"));
-        let patience = self.chance.millis(100, 4_000);
+        let patience = self.random.millis(100, 4_000);
         self.process_mut(node).stops_at = Some(self.now + patience);
         self.with_stages(node, HookScheduler::stop);
         self.drive(node);
     }
 
     fn remove(&mut self, node: usize) {
-        let force = self.chance.percent(70);
+        let force = self.random.percent(70);
         let down = self.topology().node(&name(node)).is_some_and(|node| !node.is_live());
         if down || !force {
             self.write(None, &[Command::RemoveNode { node: name(node), force }]);
@@ -217,13 +217,13 @@ impl World {
 
     fn join_a_spare(&mut self, _: usize) {
         let asleep = (0..self.nodes.len()).filter(|node| self.nodes[*node].boots == 0).collect::<Vec<_>>();
-        if let Some(node) = self.chance.pick(&asleep) {
+        if let Some(node) = self.random.pick(&asleep) {
             self.start(node);
         }
     }
 
     fn change_replication_factor(&mut self, _: usize) {
-        let replication_factor = self.chance.between(1, 4) as u32;
+        let replication_factor = self.random.between(1, 4) as u32;
         self.write(None, &[Command::SetReplicationFactor { replication_factor }]);
     }
 
@@ -250,7 +250,7 @@ impl World {
             self.release_hooks(node);
             self.show(node);
             if self.nodes[node].boots > 0 {
-                let delay = self.chance.millis(0, 2_000);
+                let delay = self.random.millis(0, 2_000);
                 self.after(delay, Event::Fault(Fault::Start(node)));
             }
         }

@@ -85,7 +85,7 @@ impl World {
         match manner {
             HookBehaviour::Ends => self.tell_hook(delay, node, token, HookEvent::Ready),
             HookBehaviour::Defers => {
-                let pause = self.chance.millis(0, 2_000);
+                let pause = self.random.millis(0, 2_000);
                 self.tell_hook(delay, node, token, HookEvent::Ends(Outcome::Deferred(pause)));
             }
             HookBehaviour::Refuses => {
@@ -96,7 +96,7 @@ impl World {
             | HookBehaviour::HangsUntilAborted
             | HookBehaviour::HangsUntilCancelled => {}
         }
-        if call.stage() == Stage::CatchUp && !self.quiet && self.chance.percent(30) {
+        if call.stage() == Stage::CatchUp && !self.quiet && self.random.percent(30) {
             self.tell_hook(Duration::from_secs(1), node, token, HookEvent::Progresses);
         }
     }
@@ -120,10 +120,10 @@ impl World {
         if let Some((_, _, manner)) = self.settings.manner.filter(|(n, s, _)| (*n, *s) == (node, stage)) {
             return manner;
         }
-        if self.quiet || !self.chance.percent(self.settings.mischief.hooks) {
+        if self.quiet || !self.random.percent(self.settings.mischief.hooks) {
             return HookBehaviour::Ends;
         }
-        match self.chance.below(19) {
+        match self.random.below(19) {
             0..=5 => HookBehaviour::Defers,
             6..=11 => HookBehaviour::Refuses,
             12..=14 => HookBehaviour::HangsUntilCancelled,
@@ -133,13 +133,13 @@ impl World {
     }
 
     fn hook_latency(&mut self, stage: Stage) -> Duration {
-        if !self.quiet && self.chance.percent(5) {
-            return self.chance.millis(500, 6_000);
+        if !self.quiet && self.random.percent(5) {
+            return self.random.millis(500, 6_000);
         }
         match stage {
-            Stage::CatchUp if !self.quiet => self.chance.millis(5, 800),
-            _ if !self.quiet => self.chance.millis(1, 120),
-            _ => self.chance.millis(10, 40),
+            Stage::CatchUp if !self.quiet => self.random.millis(5, 800),
+            _ if !self.quiet => self.random.millis(1, 120),
+            _ => self.random.millis(10, 40),
         }
     }
 
@@ -167,18 +167,18 @@ impl World {
         let (manner, stage) = (hook.manner, hook.call.stage());
         let listens = match manner {
             HookBehaviour::HangsUntilCancelled | HookBehaviour::Defers | HookBehaviour::Refuses => true,
-            HookBehaviour::Ends => self.chance.percent(50),
+            HookBehaviour::Ends => self.random.percent(50),
             HookBehaviour::Endless | HookBehaviour::HangsUntilAborted => false,
         };
         if !listens {
             return;
         }
-        let outcome = match self.chance.below(3) {
+        let outcome = match self.random.below(3) {
             0 if stage != Stage::CatchUp => Outcome::Done,
             1 => Outcome::Refused("cancelled".to_string()),
             _ => Outcome::Deferred(Duration::ZERO),
         };
-        let delay = self.chance.millis(1, 60);
+        let delay = self.random.millis(1, 60);
         self.tell_hook(delay, node, token, HookEvent::Ends(outcome));
     }
 
@@ -192,7 +192,7 @@ impl World {
         let Some(hook) = self.process_mut(node).hooks.get_mut(&token) else { return };
         hook.aborted = true;
         if hook.manner != HookBehaviour::Endless {
-            let delay = self.chance.millis(1, 40);
+            let delay = self.random.millis(1, 40);
             self.tell_hook(delay, node, token, HookEvent::Ends(Outcome::Aborted));
         }
     }
@@ -211,7 +211,7 @@ impl World {
         }
         for (token, aborted) in hanging {
             let event = if aborted { HookEvent::Ends(Outcome::Aborted) } else { HookEvent::Ready };
-            let delay = self.chance.millis(10, 500);
+            let delay = self.random.millis(10, 500);
             self.tell_hook(delay, node, token, event);
         }
     }
@@ -221,7 +221,7 @@ impl World {
         let (done, stage) = (outcome == Outcome::Done, hook.call.stage());
         self.trace(|| format!("n{node}    hook #{token:?} ends: {outcome:?}"));
         // An aborted hook may have completed its work nevertheless.
-        let works = outcome == Outcome::Aborted && stage != Stage::CatchUp && self.chance.percent(50);
+        let works = outcome == Outcome::Aborted && stage != Stage::CatchUp && self.random.percent(50);
         if done || works {
             self.take_effect(node, &hook.call);
         }
@@ -246,7 +246,7 @@ impl World {
         let from = self.nodes[source].process.as_ref().map(|process| process.boot);
         let hook = self.process_mut(node).hooks.get_mut(&token).expect("the hook exists");
         hook.copies_from = from;
-        let delay = if self.quiet { self.chance.millis(5, 60) } else { self.chance.millis(1, 600) };
+        let delay = if self.quiet { self.random.millis(5, 60) } else { self.random.millis(1, 600) };
         self.tell_hook(delay, node, token, HookEvent::Copied);
     }
 

@@ -15,7 +15,6 @@
 //!
 //! With `HANDOFF_TRACE=1`, a failing run prints all its events.
 
-mod chance;
 mod checks;
 mod control;
 mod directed;

@@ -149,7 +149,7 @@ impl World {
         if self.seat.as_ref().is_some_and(|seat| seat.node == node) {
             self.unseat();
         }
-        if self.chance.percent(60) {
+        if self.random.percent(60) {
             let delay = self.latency(1, 50);
             self.after(delay, Event::Letter(ControllerMessage::ConnectionLost(name(node))));
         }
@@ -173,14 +173,14 @@ impl World {
 
     /// Draws the fate of a message or proposal. 0, 1 and 2 stand for three kinds of faults, 3 for none.
     pub(crate) fn fate(&mut self) -> u64 {
-        let unlucky = !self.quiet && self.chance.percent(self.settings.mischief.network);
-        if unlucky { self.chance.below(3) } else { 3 }
+        let unlucky = !self.quiet && self.random.percent(self.settings.mischief.network);
+        if unlucky { self.random.below(3) } else { 3 }
     }
 
     /// Returns the latency of a message.
     pub(crate) fn latency(&mut self, least: u64, most: u64) -> Duration {
-        let slow = !self.quiet && self.chance.percent(self.settings.mischief.network / 4);
-        if slow { self.chance.millis(100, 700) } else { self.chance.millis(least, most) }
+        let slow = !self.quiet && self.random.percent(self.settings.mischief.network / 4);
+        if slow { self.random.millis(100, 700) } else { self.random.millis(least, most) }
     }
 }
 
@@ -290,7 +290,7 @@ impl World {
             return;
         }
         if let (1, ControllerMessage::Reports(reports)) = (fate, &letter) {
-            let delay = self.chance.millis(1, 2_000);
+            let delay = self.random.millis(1, 2_000);
             self.after(delay, Event::Letter(ControllerMessage::Reports(reports.clone())));
         }
         let delay = self.latency(1, 10);
@@ -411,7 +411,7 @@ impl World {
             let incarnation = member.incarnation;
             self.send(node, ControllerMessage::Stopped(name(node), incarnation));
             self.crash(node);
-            let back = self.chance.millis(500, 8_000);
+            let back = self.random.millis(500, 8_000);
             self.after(back, Event::Fault(Fault::Start(node)));
         }
     }
@@ -451,7 +451,7 @@ impl World {
         if self.makes(Mistake::SavedAtOnce) {
             self.with_stages(node, |stages, now| stages.handle_saved(now, token));
         }
-        let delay = if self.quiet { self.chance.millis(1, 10) } else { self.chance.millis(1, 120) };
+        let delay = if self.quiet { self.random.millis(1, 10) } else { self.random.millis(1, 120) };
         self.tell_process(delay, node, ProcessEvent::Saved(token, notes));
     }
 

@@ -7,9 +7,9 @@ use clusterkit_core::control::{ControllerConfig, Limits};
 use clusterkit_core::handoff::HookConfig;
 use clusterkit_core::member;
 
-use crate::chance::Random;
 use crate::faults::FaultMix;
 use crate::world::{Settings, World};
+use clusterkit_random::Random;
 
 /// Seeds of every test run.
 const SEEDS: Range<u64> = 0..60;
@@ -35,26 +35,26 @@ pub(crate) fn short_times() -> HookConfig {
 }
 
 pub(crate) fn chaos(seed: u64, chaos: Duration) -> Settings {
-    let mut chance = Random::new(seed ^ 0x5eed);
-    let nodes = chance.between(3, 5) as usize;
+    let mut random = Random::new(seed ^ 0x5eed);
+    let nodes = random.between(3, 5) as usize;
     let detector = member::Config { gone_after: Duration::from_secs(10), ..member::Config::default() };
     let controller = ControllerConfig {
         detector,
-        rebalance_delay: chance.millis(500, 5_000),
-        limits: Limits { moves_max: chance.between(1, 8) as u32, transfers_max: chance.between(1, 8) as u32 },
+        rebalance_delay: random.millis(500, 5_000),
+        limits: Limits { moves_max: random.between(1, 8) as u32, transfers_max: random.between(1, 8) as u32 },
         ..ControllerConfig::default()
     };
     Settings {
         nodes,
         spares: 6 - nodes,
-        partitions: chance.between(2, 6) as u32,
-        replication_factor: chance.between(1, 3) as u32,
-        stages: HookConfig { copies_max: chance.between(1, 6) as usize, ..short_times() },
+        partitions: random.between(2, 6) as u32,
+        replication_factor: random.between(1, 3) as u32,
+        stages: HookConfig { copies_max: random.between(1, 6) as usize, ..short_times() },
         controller,
         chaos,
-        mischief: FaultMix::by(&mut chance),
-        observer: chance.percent(20),
-        reports_position: chance.percent(50),
+        mischief: FaultMix::by(&mut random),
+        observer: random.percent(20),
+        reports_position: random.percent(50),
         leads_at_once: seed.is_multiple_of(4),
         mistake: None,
         manner: None,

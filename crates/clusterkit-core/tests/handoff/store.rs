@@ -91,9 +91,9 @@ pub(crate) struct StoreRequest {
 impl World {
     /// Lets a client write to a random partition, at every node that accepts the write.
     pub(crate) fn write_something(&mut self) {
-        let pause = self.chance.millis(20, 160);
+        let pause = self.random.millis(20, 160);
         self.after(pause, Event::Client);
-        let partition = PartitionId(self.chance.below(u64::from(self.settings.partitions)) as u32);
+        let partition = PartitionId(self.random.below(u64::from(self.settings.partitions)) as u32);
         self.note_writable(partition);
         for node in 0..self.nodes.len() {
             if self.is_awake(node) {
@@ -103,7 +103,7 @@ impl World {
     }
 
     fn begin_write(&mut self, node: usize, partition: PartitionId) {
-        let pace = match self.chance.below(100) {
+        let pace = match self.random.below(100) {
             0..=3 if !self.quiet => Pace::Lingers,
             4..=9 if !self.quiet => Pace::LeaderLast,
             _ => Pace::Swift,
@@ -123,15 +123,15 @@ impl World {
         for (holder, uid) in holders {
             let request = StoreRequest { write, from: node, partition, uid, epoch };
             if holder == node && pace == Pace::LeaderLast {
-                let delay = self.chance.millis(50, 1_500);
+                let delay = self.random.millis(50, 1_500);
                 self.tell_process(delay, node, ProcessEvent::Store(StoreEvent::Store(request)));
             } else {
                 self.tell_store((node, holder), StoreEvent::Store(request));
             }
         }
         let ends = match pace {
-            Pace::Swift => self.chance.millis(300, 900),
-            Pace::Lingers | Pace::LeaderLast => self.chance.millis(200, 4_000),
+            Pace::Swift => self.random.millis(300, 900),
+            Pace::Lingers | Pace::LeaderLast => self.random.millis(200, 4_000),
         };
         self.tell_process(ends, node, ProcessEvent::Store(StoreEvent::Ended(write)));
     }
@@ -215,7 +215,7 @@ impl World {
             process.permits.values().any(|permit| (permit.partition, permit.epoch) == (partition, epoch));
         let (GatePhase::Closing(token) | GatePhase::Ended(Some(token))) = gate.phase else { return };
         if !out || hasty {
-            let delay = self.chance.millis(0, 5);
+            let delay = self.random.millis(0, 5);
             self.tell_process(delay, node, ProcessEvent::Drained(partition, token));
         }
     }
@@ -381,7 +381,7 @@ impl World {
     pub(crate) fn damage(&mut self, node: usize) {
         let writes = self.nodes[node].disk.places.values_mut().map(|place| &mut place.writes);
         for writes in writes {
-            let kept = self.chance.below(100);
+            let kept = self.random.below(100);
             writes.retain(|write, _| (write * 7_919) % 100 < kept);
         }
         self.nodes[node].damaged = true;

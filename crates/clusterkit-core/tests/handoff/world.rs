@@ -13,13 +13,13 @@ use clusterkit_core::id::{BootId, NodeId};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 
-use crate::chance::Random;
 use crate::checks::{CheckerHistory, Violation};
 use crate::control::{ControllerEvent, ControllerMessage, ControllerTerm, formed};
 use crate::faults::{Fault, FaultMix};
 use crate::hooks::HookBehaviour;
 use crate::node::{Node, ProcessEvent};
 use crate::planted::Mistake;
+use clusterkit_random::Random;
 
 /// Maximum number of steps at the same instant. More than that indicates an endless loop.
 const STEPS_AT_ONCE_MAX: u64 = 20_000;
@@ -89,7 +89,7 @@ pub(crate) enum Event {
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) settings: Settings,
-    pub(crate) chance: Random,
+    pub(crate) random: Random,
     pub(crate) now: Instant,
     queue: BTreeMap<(Instant, u64), Event>,
     event_count: u64,
@@ -124,7 +124,7 @@ impl World {
         let total = settings.nodes + settings.spares;
         let mut world = Self {
             seed,
-            chance: Random::new(seed),
+            random: Random::new(seed),
             now: Instant::at(Duration::from_secs(1)),
             queue: BTreeMap::new(),
             event_count: 0,

@@ -258,7 +258,7 @@ impl LogWorker {
     fn execute(&mut self, input: LogInput) -> Result<(), StorageError> {
         match input {
             LogInput::Change { key, op, change } => self.change(key, op, change),
-            LogInput::Checkpointed(indexes) => self.handle_checkpoint(indexes),
+            LogInput::Checkpointed(offsets) => self.handle_checkpoint(offsets),
             LogInput::Fetch { key, token, range, bytes_max } => self.fetch(key, token, range, bytes_max),
             LogInput::Installed(installed) => self.finish_install(installed),
             LogInput::NoteCommit { key, commit } => {
@@ -431,7 +431,7 @@ impl LogWorker {
 
 // Work after a checkpoint.
 impl LogWorker {
-    fn handle_checkpoint(&mut self, mut indexes: BTreeMap<StateKey, u64>) -> Result<(), StorageError> {
+    fn handle_checkpoint(&mut self, mut offsets: BTreeMap<StateKey, u64>) -> Result<(), StorageError> {
         self.appended_bytes = 0;
         let kept = self.kept();
         self.is_upkeep_deferred = false;
@@ -439,13 +439,13 @@ impl LogWorker {
         self.kept = kept;
         let before = std::mem::take(&mut self.checkpointed);
         let mut refused = Vec::new();
-        for (state, index) in &indexes {
+        for (state, offset) in &offsets {
             // Idle replicas cost nothing, unless they have to release more records than before.
-            if is_kept_the_same && before.get(state) == Some(index) {
+            if is_kept_the_same && before.get(state) == Some(offset) {
                 continue;
             }
             if let Some(key) = self.shared.key_of(*state) {
-                let outcome = self.release(key, *index);
+                let outcome = self.release(key, *offset);
                 if matches!(outcome, Err(ChangeFailure::NoRoom(_))) {
                     refused.push(*state);
                 }
@@ -453,8 +453,8 @@ impl LogWorker {
             }
         }
         // The next checkpoint tries again.
-        indexes.retain(|state, _| !refused.contains(state));
-        self.checkpointed = indexes;
+        offsets.retain(|state, _| !refused.contains(state));
+        self.checkpointed = offsets;
         for (key, commit) in std::mem::take(&mut self.commits) {
             let outcome = self.note_commit(key, commit);
             self.check(key, outcome)?;
@@ -492,14 +492,14 @@ impl LogWorker {
 
     /// Releases the records that a durable state covers, except for those that other replicas may still
     /// request.
-    fn release(&mut self, key: ReplicaKey, index: u64) -> Result<(), ChangeFailure> {
-        let tail = self.kept.tails.get(&key).copied().unwrap_or(index);
-        let below = index.saturating_sub(self.kept.records).min(tail);
+    fn release(&mut self, key: ReplicaKey, offset: u64) -> Result<(), ChangeFailure> {
+        let tail = self.kept.tails.get(&key).copied().unwrap_or(offset);
+        let below = offset.saturating_sub(self.kept.records).min(tail);
         let Some(status) = self.log.stream(stream_of(key)).filter(|status| !status.damaged) else {
             return Ok(());
         };
         // If the state is ahead of the log, an installation is not complete yet.
-        if below <= status.records.start || index > status.records.end {
+        if below <= status.records.start || offset > status.records.end {
             return Ok(());
         }
         self.log.release(stream_of(key), below)?;

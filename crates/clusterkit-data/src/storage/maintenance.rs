@@ -56,7 +56,7 @@ impl Maintenance {
         let damages = [durable.damages, reclaimed.damages, found].concat();
         damages.into_iter().for_each(|damage| self.shared.note_damage(damage));
         self.shared.take_damages().iter().try_for_each(|damage| self.repair(damage))?;
-        inputs.push(LogInput::Checkpointed(durable.indexes));
+        inputs.push(LogInput::Checkpointed(durable.offsets));
         Ok(inputs)
     }
 

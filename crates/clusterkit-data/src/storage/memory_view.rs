@@ -34,8 +34,8 @@ impl<'a> MemoryView<'a> {
 }
 
 impl StateView for MemoryView<'_> {
-    fn applied_index(&self) -> u64 {
-        self.state.applied_index()
+    fn applied_offset(&self) -> u64 {
+        self.state.applied_offset()
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {

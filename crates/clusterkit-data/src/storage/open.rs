@@ -476,7 +476,7 @@ impl Opened {
     fn drop_orphaned_states(&mut self) -> Result<(), OpenError> {
         let found = self.storage.store.replicas().map_err(OpenError::State)?;
         self.storage.damages.extend(found.damages);
-        for StateKey(uid) in found.indexes.into_keys() {
+        for StateKey(uid) in found.offsets.into_keys() {
             if self.storage.log.stream(StreamId(uid)).is_none() {
                 match self.storage.store.drop_replica(StateKey(uid)) {
                     Err(StateError::Damaged(damage)) => self.storage.damages.push(damage),

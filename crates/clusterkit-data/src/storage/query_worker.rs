@@ -79,7 +79,7 @@ impl QueryWorker {
         }
         let mut result = None;
         self.shared.store.read_in_memory(state_of(key), &mut |state| {
-            if state.applied_index() >= applied_min {
+            if state.applied_offset() >= applied_min {
                 let state = MemoryView::new(state);
                 result = state.attempt(|| self.run(key, Some(&state), query, time));
             }
@@ -111,7 +111,7 @@ impl QueryWorker {
         time: LogTime,
     ) -> Result<QueryResult, RowError> {
         let logged = state.map(read_time).transpose()?.unwrap_or_default();
-        let applied = state.map_or(0, StateView::applied_index);
+        let applied = state.map_or(0, StateView::applied_offset);
         let now = time.max(logged);
         let query = QueryRequest::new(key.partition, applied, now, query).logged(logged);
         let response = self.machine.query(&query, &View::of(state))?;

@@ -53,7 +53,7 @@ pub(crate) enum RowError {
 impl Applied {
     /// Reads the rows `e` and `t`. A missing state has no applied records.
     pub(crate) fn read(store: &dyn StateStore, state: StateKey) -> Result<Self, RowError> {
-        let Some(end) = store.applied_index(state)? else { return Ok(Self::default()) };
+        let Some(end) = store.applied_offset(state)? else { return Ok(Self::default()) };
         let epochs = store.get(state, EPOCHS_KEY)?.map(|row| unversioned(&row)).transpose()?;
         let time = store.get(state, TIME_KEY)?.map(|row| unversioned(&row)).transpose()?;
         Ok(Self { end, epochs: epochs.unwrap_or_default(), time: time.unwrap_or_default() })

@@ -182,7 +182,8 @@ impl Shared {
         let keys: Vec<ReplicaKey> = lock(&self.table).keys.values().copied().collect();
         for key in keys {
             let is_affected = self.store.is_affected(state_of(key), &damage);
-            if is_affected || matches!(self.store.applied_index(state_of(key)), Err(StateError::Damaged(_))) {
+            if is_affected || matches!(self.store.applied_offset(state_of(key)), Err(StateError::Damaged(_)))
+            {
                 self.damage(key, &damage);
             }
         }
@@ -205,7 +206,7 @@ impl Shared {
             self.damage(key, &damage);
             return self.note_damage(damage);
         }
-        match self.store.applied_index(state_of(key)) {
+        match self.store.applied_offset(state_of(key)) {
             Err(StateError::Damaged(damage)) => {
                 self.damage(key, &error);
                 self.note_damage(damage);

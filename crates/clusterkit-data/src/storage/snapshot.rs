@@ -60,7 +60,7 @@ impl Snapshots {
         }
         let snapshot = self.shared.store.snapshot(state_of(key));
         let Some(snapshot) = noting_damage(&self.shared, key, snapshot)? else { return Ok(None) };
-        let end = snapshot.digest().applied_index;
+        let end = snapshot.digest().applied_offset;
         let reader = SnapshotReader { snapshot, shared: Arc::clone(&self.shared), key };
         Ok((end > 0).then_some((end, reader)))
     }
@@ -123,7 +123,7 @@ impl Receiver {
     #[must_use]
     pub(crate) fn ready(self, digest: Digest) -> bool {
         let Self { install, shared, key } = self;
-        shared.keep_received(key, digest.applied_index, Received { install, digest })
+        shared.keep_received(key, digest.applied_offset, Received { install, digest })
     }
 }
 
@@ -159,7 +159,7 @@ impl Installation {
             return Installed { key, op, outcome: Err(damaged(InstallFailed)) };
         }
         *slot = None;
-        let end = received.digest.applied_index;
+        let end = received.digest.applied_offset;
         let outcome = received.install.finish(received.digest).map(|()| end);
         drop(slot);
         let outcome = outcome.map_err(|error| match error {
@@ -176,7 +176,7 @@ impl Installation {
 impl Installed {
     /// Checks that a later checkpoint, `durable`, contains the new state.
     pub(super) fn after(mut self, durable: &Replicas) -> Self {
-        if self.outcome.as_ref().is_ok_and(|end| durable.indexes.get(&state_of(self.key)) != Some(end)) {
+        if self.outcome.as_ref().is_ok_and(|end| durable.offsets.get(&state_of(self.key)) != Some(end)) {
             self.outcome = Err(damaged(InstallFailed));
         }
         self

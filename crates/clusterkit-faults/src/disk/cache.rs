@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use crate::chance::Random;
+use clusterkit_random::Random;
 
 /// Block size of the file system, in bytes.
 pub(super) const BLOCK_BYTES: usize = 4_096;
@@ -141,14 +141,14 @@ impl Cache {
         Ok(())
     }
 
-    pub(super) fn cut(&mut self, chance: &mut Random) -> usize {
+    pub(super) fn cut(&mut self, random: &mut Random) -> usize {
         self.mood = DiskBehavior::Silent;
         let volatile = std::mem::take(&mut self.volatile);
-        let (count, kept, tears) = (volatile.len(), chance.below(101), chance.is_in(TEAR_PERCENT));
+        let (count, kept, tears) = (volatile.len(), random.below(101), random.percent(TEAR_PERCENT));
         for (number, block) in volatile {
-            let is_whole = chance.is_in(kept);
+            let is_whole = random.percent(kept);
             for (sector, bytes) in (0_u64..).zip(block.chunks(SECTOR_BYTES)) {
-                if if tears { chance.is_in(kept) } else { is_whole } {
+                if if tears { random.percent(kept) } else { is_whole } {
                     let offset = number * BLOCK_BYTES as u64 + sector * SECTOR_BYTES as u64;
                     self.image.write_all_at(bytes, offset).expect("the directory of the run has free space");
                 }

@@ -16,12 +16,12 @@ use std::time::Instant;
 
 use rustix::fs::{Advice, fadvise};
 
-use crate::chance::Random;
 use crate::failure::Failure;
 use crate::limits::{LOOK_PAUSE, STATUS_TIMEOUT};
 use crate::system::{has, run_words};
 use cache::Cache;
 pub(crate) use cache::DiskBehavior;
+use clusterkit_random::Random;
 
 /// Size of each disk, in bytes. The image is sparse, so only written blocks use space.
 const DISK_BYTES: u64 = 4 << 30;
@@ -114,8 +114,8 @@ impl Disk {
 
     /// Cuts the power: each sector that was not flushed is lost or kept at random. Requests get no response
     /// until [`fail_requests`](Self::fail_requests) is called. Returns the number of blocks that had not been flushed.
-    pub(crate) fn cut_power(&self, chance: &mut Random) -> usize {
-        self.cache().cut(chance)
+    pub(crate) fn cut_power(&self, random: &mut Random) -> usize {
+        self.cache().cut(random)
     }
 
     /// Fails all waiting and future requests, so that no process waits for the disk any more.

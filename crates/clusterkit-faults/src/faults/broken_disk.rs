@@ -67,7 +67,7 @@ impl Fault for BrokenDisk {
         let (mood, name) = MOODS[self.struck % MOODS.len()];
         self.struck += 1;
         self.last = Some((mood, name));
-        self.victim = stage.chance.place(self.disks.len());
+        self.victim = stage.random.index(self.disks.len());
         stage.story.tell(format!("{name} of {}", stage.cluster.sites[self.victim].id));
         stage.cluster.allow_end(self.victim, UnexpectedEnd::Restart);
         let disk = &self.disks[self.victim];
@@ -87,7 +87,7 @@ impl Fault for BrokenDisk {
         let (disk, victim) = (&self.disks[self.victim], self.victim);
         disk.fail_requests();
         stage.cluster.kill(victim)?;
-        disk.cut_power(stage.chance);
+        disk.cut_power(stage.random);
         disk.fail_requests();
         disk.restart()?;
         stage.story.tell(format!("start {}", stage.cluster.sites[victim].id));

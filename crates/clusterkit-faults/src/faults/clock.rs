@@ -13,10 +13,10 @@ use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{Fault, FaultContext, FaultTiming};
-use crate::chance::Random;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::system::{has, run_words};
+use clusterkit_random::Random;
 
 const LIBRARY: &str = include_str!("clock.c");
 /// Maximum deviation of a clock's rate, in millionths: 5 %, which the protocol has to tolerate.
@@ -78,9 +78,9 @@ pub(super) struct Clocks {
     clocks: Vec<Clock>,
 }
 
-fn between(chance: &mut Random, most: i64) -> i64 {
+fn between(random: &mut Random, most: i64) -> i64 {
     let span = 2 * most.unsigned_abs() + 1;
-    i64::try_from(chance.below(span)).expect("a small range") - most
+    i64::try_from(random.below(span)).expect("a small range") - most
 }
 
 /// Suspends the node that leads the most partitions for about as long as other nodes need to take over.
@@ -89,7 +89,7 @@ fn pause_leader(stage: &mut FaultContext<'_>) -> Result<(), Failure> {
     let Some(leader) = stage.cluster.leader() else { return Ok(()) };
     stage.story.tell(format!("suspend {} for a moment", stage.cluster.sites[leader].id));
     stage.cluster.signal(leader, Signal::STOP)?;
-    std::thread::sleep(stage.chance.time(&PAUSE));
+    std::thread::sleep(stage.random.duration(&PAUSE));
     stage.cluster.signal(leader, Signal::CONT)
 }
 
@@ -118,15 +118,15 @@ impl Fault for Clocks {
 
     /// Each clock gets a random rate. In half of the cases all rates deviate by the maximum.
     fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        let is_worst = stage.chance.is_in(50);
+        let is_worst = stage.random.percent(50);
         for (clock, site) in self.clocks.iter_mut().zip(&stage.cluster.sites) {
-            let rate = between(stage.chance, RATE_MAX);
+            let rate = between(stage.random, RATE_MAX);
             let rate = if is_worst { rate.signum() * RATE_MAX } else { rate };
-            let wall = if stage.chance.is_in(50) { between(stage.chance, HOUR) } else { clock.wall };
+            let wall = if stage.random.percent(50) { between(stage.random, HOUR) } else { clock.wall };
             stage.story.tell(format!("{}: rate {rate} ppm, wall {} s", site.id, wall / 1_000_000_000));
             clock.set(rate, wall)?;
         }
-        if stage.chance.is_in(70) {
+        if stage.random.percent(70) {
             pause_leader(stage)?;
         }
         Ok(())

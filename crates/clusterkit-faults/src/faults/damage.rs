@@ -8,9 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::{Fault, FaultContext, FaultTiming};
-use crate::chance::Random;
 use crate::cluster::UnexpectedEnd;
 use crate::failure::Failure;
+use clusterkit_random::Random;
 
 /// Maximum number of flipped bits in a file.
 const FLIPS_MAX: u64 = 8;
@@ -54,16 +54,16 @@ fn written_bytes(path: &Path) -> io::Result<u64> {
     Ok(fs::read(path)?.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1))
 }
 
-fn harm(path: &Path, chance: &mut Random) -> io::Result<String> {
+fn harm(path: &Path, random: &mut Random) -> io::Result<String> {
     let written = written_bytes(path)?;
     let file = File::options().read(true).write(true).open(path)?;
-    if chance.is_in(TRUNCATE_PERCENT) {
-        let left = chance.below(written);
+    if random.percent(TRUNCATE_PERCENT) {
+        let left = random.below(written);
         file.set_len(left)?;
         return Ok(format!("truncated from {written} to {left} bytes"));
     }
-    let flips = 1 + chance.below(FLIPS_MAX);
-    (0..flips).try_for_each(|_| flip(&file, chance.below(written), chance.below(8)))?;
+    let flips = 1 + random.below(FLIPS_MAX);
+    (0..flips).try_for_each(|_| flip(&file, random.below(written), random.below(8)))?;
     Ok(format!("{flips} bits flipped"))
 }
 
@@ -79,13 +79,13 @@ impl Fault for Damage {
     }
 
     fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.victim = stage.chance.place(stage.cluster.sites.len());
+        self.victim = stage.random.index(stage.cluster.sites.len());
         stage.cluster.allow_end(self.victim, UnexpectedEnd::RestartEmpty);
         stage.cluster.kill(self.victim)?;
         let site = &stage.cluster.sites[self.victim];
         let files = files(&site.dir)?;
-        let file = &files[stage.chance.place(files.len())];
-        let done = harm(file, stage.chance)?;
+        let file = &files[stage.random.index(files.len())];
+        let done = harm(file, stage.random)?;
         let name = file.strip_prefix(&site.dir).unwrap_or(file);
         stage.story.tell(format!("{}: {}: {done}", site.id, name.display()));
         Ok(())

@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use super::{Fault, FaultContext, FaultTiming};
-use crate::apart;
 use crate::cluster::{Cluster, UnexpectedEnd};
 use crate::failure::Failure;
+use crate::namespaces;
 use crate::system::run_words;
 
 /// Size of each node's disk, in MiB.
@@ -49,7 +49,7 @@ impl FullDisk {
 
 impl Fault for FullDisk {
     fn prepare(&mut self, cluster: &mut Cluster) -> Result<(), Failure> {
-        apart::require()?;
+        namespaces::require()?;
         for site in &mut cluster.sites {
             let (size, folder) = (format!("size={DISK_MEBIBYTES}m"), site.dir.display().to_string());
             run_words(&["mount", "-t", "tmpfs", "-o", &size, "clusterkit-faults", &folder])?;
@@ -65,9 +65,9 @@ impl Fault for FullDisk {
     }
 
     fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.victim = stage.chance.place(self.folders.len());
+        self.victim = stage.random.index(self.folders.len());
         // In half of the cases no space is left at all.
-        let left = if stage.chance.is_in(50) { 0 } else { stage.chance.below(LEFT_MEBIBYTES_MAX) };
+        let left = if stage.random.percent(50) { 0 } else { stage.random.below(LEFT_MEBIBYTES_MAX) };
         stage.story.tell(format!("{} has {left} MiB left", stage.cluster.sites[self.victim].id));
         stage.cluster.allow_end(self.victim, UnexpectedEnd::Restart);
         fill(&self.ballast(), left)?;

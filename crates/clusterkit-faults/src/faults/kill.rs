@@ -16,7 +16,7 @@ impl Fault for Kill {
     }
 
     fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.victim = stage.chance.place(stage.cluster.sites.len());
+        self.victim = stage.random.index(stage.cluster.sites.len());
         stage.story.tell(format!("kill {}", stage.cluster.sites[self.victim].id));
         stage.cluster.kill(self.victim)
     }

@@ -35,9 +35,9 @@ impl Fault for LyingDisk {
         stage.cluster.wait_until_recovered()?;
         let disk = &self.disks[VICTIM];
         disk.set(DiskBehavior::Lying);
-        std::thread::sleep(stage.chance.time(&self.rhythm().rests));
+        std::thread::sleep(stage.random.duration(&self.rhythm().rests));
         stage.cluster.allow_end(VICTIM, UnexpectedEnd::RestartEmpty);
-        let forgotten = disk.cut_power(stage.chance);
+        let forgotten = disk.cut_power(stage.random);
         self.forgotten += forgotten;
         let id = &stage.cluster.sites[VICTIM].id;
         stage.story.tell(format!("power cut of {id}, {forgotten} blocks lost"));

@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::chance::Random;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::load::LoadState;
 use crate::story::FaultLog;
+use clusterkit_random::Random;
 
 /// The resources that a fault can use while it is injected.
 pub(crate) struct FaultContext<'a> {
     pub(crate) cluster: &'a mut Cluster,
-    pub(crate) chance: &'a mut Random,
+    pub(crate) random: &'a mut Random,
     pub(crate) traffic: &'a LoadState,
     pub(crate) story: &'a mut FaultLog,
 }

@@ -8,10 +8,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Fault, FaultContext, FaultTiming};
-use crate::apart;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::limits::{FAILOVER_MAX, LOOK_PAUSE, STATUS_TIMEOUT};
+use crate::namespaces;
 use crate::system::run;
 
 /// One in this many cuts is longer than the time in which other nodes should take over. Not a multiple of
@@ -132,7 +132,7 @@ fn alone(node: usize, count: usize) -> Vec<(usize, usize)> {
 
 fn cuts(shape: Shape, stage: &mut FaultContext<'_>) -> Vec<(usize, usize)> {
     let count = stage.cluster.sites.len();
-    let first = stage.chance.place(count);
+    let first = stage.random.index(count);
     let in_turn = |place: usize| (place + count - first) % count;
     match shape {
         Shape::Bridge => {
@@ -152,7 +152,7 @@ fn cuts(shape: Shape, stage: &mut FaultContext<'_>) -> Vec<(usize, usize)> {
 
 impl Fault for Partition {
     fn prepare(&mut self, cluster: &mut Cluster) -> Result<(), Failure> {
-        apart::require()?;
+        namespaces::require()?;
         let refused = |error| Failure::Lacking(format!("cannot enable IP forwarding: {error}"));
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").map_err(refused)?;
         // With reverse path filtering, the kernel would also drop packets in the opposite direction of a

@@ -58,7 +58,7 @@ impl Fault for Pause {
         stage.story.tell(format!("suspend {}", stage.cluster.sites[self.victim].id));
         stage.cluster.signal(self.victim, Signal::STOP)?;
         if self.struck.is_multiple_of(PAUSES_PER_LONG_ONE) {
-            std::thread::sleep(stage.chance.time(&LONG));
+            std::thread::sleep(stage.random.duration(&LONG));
         }
         Ok(())
     }

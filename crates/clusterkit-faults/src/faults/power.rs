@@ -6,14 +6,14 @@ use std::fs;
 use rustix::process::Signal;
 
 use super::{Fault, FaultContext, FaultTiming};
-use crate::apart;
 use crate::cluster::Cluster;
 use crate::disk::{self, Disk};
 use crate::failure::Failure;
+use crate::namespaces;
 
 /// Creates a simulated disk for each node.
 pub(super) fn install(cluster: &mut Cluster) -> Result<Vec<Disk>, Failure> {
-    apart::require()?;
+    namespaces::require()?;
     disk::require()?;
     let mut disks = Vec::new();
     for site in &mut cluster.sites {
@@ -54,9 +54,9 @@ impl Fault for PowerCut {
 
     fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
         let all = 0..stage.cluster.sites.len();
-        self.victims = if self.is_common { all.collect() } else { vec![stage.chance.place(all.len())] };
+        self.victims = if self.is_common { all.collect() } else { vec![stage.random.index(all.len())] };
         for victim in &self.victims {
-            let volatile = self.disks[*victim].cut_power(stage.chance);
+            let volatile = self.disks[*victim].cut_power(stage.random);
             stage.story.tell(format!(
                 "power cut of {}, {volatile} blocks not flushed",
                 stage.cluster.sites[*victim].id

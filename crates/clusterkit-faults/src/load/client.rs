@@ -5,20 +5,20 @@ use std::sync::atomic::Ordering;
 use std::thread;
 
 use super::LoadState;
-use crate::chance::Random;
 use crate::http::{Connection, Request, RequestError, Response};
 use crate::limits::{ANSWER_TIMEOUT, RETRY_PAUSE};
+use clusterkit_random::Random;
 
 pub(super) struct Client {
     pub(super) traffic: Arc<LoadState>,
-    pub(super) chance: Random,
+    pub(super) random: Random,
     connections: Vec<Connection>,
 }
 
 impl Client {
-    pub(super) fn new(traffic: Arc<LoadState>, chance: Random) -> Self {
+    pub(super) fn new(traffic: Arc<LoadState>, random: Random) -> Self {
         let connections = traffic.nodes.iter().map(|node| Connection::new(node.addr)).collect();
-        Self { traffic, chance, connections }
+        Self { traffic, random, connections }
     }
 
     /// Sends a request to a random node, preferably one that has responded recently.
@@ -38,7 +38,7 @@ impl Client {
         let all = 0..self.connections.len();
         let near: Vec<usize> = all.clone().filter(|node| !self.traffic.is_avoided(*node)).collect();
         let choice = if near.is_empty() { all.collect() } else { near };
-        choice[self.chance.place(choice.len())]
+        choice[self.random.index(choice.len())]
     }
 
     pub(super) fn note_written(&self, count: u64) {

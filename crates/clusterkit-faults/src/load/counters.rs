@@ -7,7 +7,7 @@ use std::time::Instant;
 use serde::Deserialize;
 
 use super::client::Client;
-use super::fate::{self, WriteOutcome};
+use super::outcome::{self, WriteOutcome};
 use super::{LedgerResult, Pace};
 use crate::failure::Failure;
 use crate::http::{Request, Response};
@@ -111,7 +111,7 @@ impl Counter {
                     None => client.traffic.find("the response to an increment has no number"),
                 },
                 Ok(answer) if answer.code() == "session_expired" => return End::SessionOver,
-                Ok(answer) if fate::of_answer(&answer) == WriteOutcome::UnexpectedError => {
+                Ok(answer) if outcome::of_answer(&answer) == WriteOutcome::UnexpectedError => {
                     let body = String::from_utf8_lossy(&answer.body).into_owned();
                     client
                         .traffic

@@ -12,8 +12,8 @@ use clusterkit_sim::linearizability::{Operation as AnyOperation, Outcome, Proces
 
 use super::LoadState;
 use super::registers::{Keys, Operation, outcome, target, unexpected_response};
-use crate::chance::Random;
 use crate::http::{Connection, Request};
+use clusterkit_random::Random;
 
 /// Timeout of a read.
 const PATIENCE: Duration = Duration::from_millis(150);
@@ -24,14 +24,14 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub(super) fn run(
     traffic: &LoadState,
     keys: &Keys,
-    mut chance: Random,
+    mut random: Random,
     (process, node): (u32, usize),
 ) -> Vec<Operation> {
     let mut connection = Connection::new(traffic.nodes[node].addr);
     let mut operations = Vec::new();
     while !traffic.is_over() {
-        thread::sleep(chance.time(&(PAUSE..PAUSE * 3)));
-        let (key, input) = (keys.draw(&mut chance), RegisterInput::Read);
+        thread::sleep(random.duration(&(PAUSE..PAUSE * 3)));
+        let (key, input) = (keys.draw(&mut random), RegisterInput::Read);
         let (target, invoked) = (target(key), traffic.now());
         let headers = [("ck-route", "direct")];
         let answer = connection.ask(&Request { headers: &headers, ..Request::get(&target) }, PATIENCE);

@@ -7,8 +7,8 @@
 mod client;
 mod counters;
 mod direct;
-mod fate;
 mod gaps;
+mod outcome;
 mod puts;
 mod registers;
 
@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 
 use clusterkit_sim::linearizability::Timestamp;
 
-use crate::chance::Random;
 use crate::failure::Failure;
 use crate::limits::{AVOIDED, FINDINGS_MAX};
 use client::Client;
+use clusterkit_random::Random;
 use counters::Counter;
 use gaps::Gaps;
 use puts::Puts;
@@ -193,7 +193,7 @@ pub(crate) struct Load {
     puts: Vec<JoinHandle<Puts>>,
     counters: Vec<JoinHandle<Counter>>,
     probes: Vec<JoinHandle<()>>,
-    chance: Random,
+    random: Random,
 }
 
 /// The recorded responses.
@@ -203,7 +203,7 @@ pub(crate) struct RecordedResponses {
     keys: Arc<Keys>,
     puts: Vec<Puts>,
     counters: Vec<Counter>,
-    chance: Random,
+    random: Random,
 }
 
 /// The result of comparing the ledger with the data in the cluster.
@@ -232,7 +232,7 @@ impl Load {
     pub(crate) fn start(
         addrs: &[SocketAddr],
         shape: &LoadConfig,
-        chance: &mut Random,
+        random: &mut Random,
     ) -> Result<Self, Failure> {
         let traffic = Arc::new(LoadState::new(addrs, shape.partitions));
         let keys = Arc::new(Keys::new(shape.registers, shape.operations_per_key));
@@ -244,7 +244,7 @@ impl Load {
             puts: Vec::new(),
             counters: Vec::new(),
             probes: Vec::new(),
-            chance: chance.part(),
+            random: random.fork(),
         };
         // Half of all operations are puts, which are sent in batches.
         let each = |clients: u32, per_request: u32, percent: u32| {
@@ -272,7 +272,7 @@ impl Load {
     }
 
     fn client(&mut self) -> Client {
-        Client::new(self.traffic.clone(), self.chance.part())
+        Client::new(self.traffic.clone(), self.random.fork())
     }
 
     fn add_registers(&mut self, process: u32, every: Duration) {
@@ -281,8 +281,8 @@ impl Load {
     }
 
     fn add_direct(&mut self, process: u32, node: usize) {
-        let (traffic, keys, chance) = (self.traffic.clone(), self.keys.clone(), self.chance.part());
-        self.registers.push(thread::spawn(move || direct::run(&traffic, &keys, chance, (process, node))));
+        let (traffic, keys, random) = (self.traffic.clone(), self.keys.clone(), self.random.fork());
+        self.registers.push(thread::spawn(move || direct::run(&traffic, &keys, random, (process, node))));
     }
 
     /// Stops all clients, and returns the responses that they have recorded.
@@ -296,7 +296,7 @@ impl Load {
             counters: self.counters.into_iter().map(|one| one.join().expect(joined)).collect(),
             traffic: self.traffic,
             keys: self.keys,
-            chance: self.chance,
+            random: self.random,
         }
     }
 }
@@ -307,10 +307,10 @@ impl RecordedResponses {
     /// keys are also read from each node's own replicas.
     pub(crate) fn check_ledger(&mut self, asks_copies: bool) -> Result<LedgerResult, Failure> {
         let process = self.operations.iter().map(|one| one.process.0).max().map_or(0, |last| last + 1);
-        let client = Client::new(self.traffic.clone(), self.chance.part());
+        let client = Client::new(self.traffic.clone(), self.random.fork());
         let reader = Registers::new(client, self.keys.clone(), process);
         self.operations.extend(reader.read_all());
-        let mut client = Client::new(self.traffic.clone(), self.chance.part());
+        let mut client = Client::new(self.traffic.clone(), self.random.fork());
         let mut sum = LedgerResult::default();
         puts::check(&mut client, &self.puts, &mut sum)?;
         counters::check(&mut client, &self.counters, &mut sum)?;

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::client::Client;
-use super::fate::{self, WriteOutcome};
+use super::outcome::{self, WriteOutcome};
 use super::{LedgerResult, LoadState, Pace};
 use crate::failure::Failure;
 use crate::http::{Connection, Request, RequestError, Response, base64};
@@ -124,7 +124,7 @@ fn put_of(client: &Client, result: &OneResult) -> Put {
 }
 
 fn refusal(client: &Client, code: &str) -> Put {
-    match fate::of_code(code) {
+    match outcome::of_code(code) {
         WriteOutcome::UnexpectedError => {
             client.traffic.find(format!("unexpected response to a batch of puts: `{code}`"));
             Put::Unknown

@@ -10,10 +10,10 @@ use clusterkit_sim::linearizability::{
 
 use super::Pace;
 use super::client::Client;
-use super::fate::{self, WriteOutcome};
-use crate::chance::Random;
+use super::outcome::{self, WriteOutcome};
 use crate::http::{Request, RequestError, Response};
 use crate::limits::{REQUEST_TIMEOUT, RETRY_PAUSE};
+use clusterkit_random::Random;
 
 /// An operation on a register.
 pub(crate) type Operation = AnyOperation<RegisterInput, RegisterOutput>;
@@ -35,8 +35,8 @@ impl Keys {
     }
 
     /// Draws the register for the next operation.
-    pub(super) fn draw(&self, chance: &mut Random) -> Key {
-        let place = chance.place(self.drawn.len());
+    pub(super) fn draw(&self, random: &mut Random) -> Key {
+        let place = random.index(self.drawn.len());
         let drawn = self.drawn[place].fetch_add(1, Ordering::Relaxed);
         Key(place as u64 + drawn / self.operations_max * self.drawn.len() as u64)
     }
@@ -83,7 +83,7 @@ impl Registers {
     pub(super) fn run(mut self, mut pace: Pace) -> Vec<Operation> {
         while !self.client.traffic.is_over() {
             pace.wait();
-            let key = self.keys.draw(&mut self.client.chance);
+            let key = self.keys.draw(&mut self.client.random);
             let input = self.plan(key);
             self.do_one(key, input);
         }
@@ -114,7 +114,7 @@ impl Registers {
     fn plan(&mut self, key: Key) -> RegisterInput {
         let seen = self.seen[self.keys.place(key)].as_ref().filter(|seen| seen.key == key);
         let expected = seen.map(|seen| seen.value);
-        match (self.client.chance.below(100), expected) {
+        match (self.client.random.below(100), expected) {
             (0..45, _) => RegisterInput::Read,
             (45..65, Some(expected)) => RegisterInput::CompareAndSet { expected, value: self.value() },
             (65..70, _) => RegisterInput::Delete,
@@ -189,7 +189,7 @@ pub(super) fn outcome(
         (RegisterInput::CompareAndSet { .. }, 412) => known(RegisterOutput::Kept),
         (_, 200) => known(RegisterOutput::Done),
         (RegisterInput::Read, _) => Outcome::Failed { returned },
-        _ if fate::of_answer(answer) == WriteOutcome::Unwritten => Outcome::Failed { returned },
+        _ if outcome::of_answer(answer) == WriteOutcome::Unwritten => Outcome::Failed { returned },
         _ => Outcome::Unknown,
     }
 }
@@ -210,7 +210,7 @@ pub(super) fn unexpected_response(
         (input, answer.status),
         (_, 200) | (RegisterInput::Read, 404) | (RegisterInput::CompareAndSet { .. }, 412)
     );
-    let is_absurd = !is_expected && fate::of_answer(answer) == WriteOutcome::UnexpectedError;
+    let is_absurd = !is_expected && outcome::of_answer(answer) == WriteOutcome::UnexpectedError;
     is_absurd.then(|| {
         format!("unexpected response to {input}: {} {}", answer.status, String::from_utf8_lossy(&answer.body))
     })

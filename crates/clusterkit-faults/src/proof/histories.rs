@@ -7,8 +7,8 @@ use clusterkit_sim::linearizability::{
     Specification, Timestamp, Value,
 };
 
-use crate::chance::Random;
 use crate::load::Operation;
+use clusterkit_random::Random;
 
 pub(super) type RegisterHistory = History<RegisterInput, RegisterOutput>;
 
@@ -56,23 +56,23 @@ struct Planned {
 }
 
 /// Plans the operations of the clients. Each client waits for its last response.
-fn plan(chance: &mut Random, count: usize) -> Vec<Planned> {
+fn plan(random: &mut Random, count: usize) -> Vec<Planned> {
     let mut free = [0; PROCESSES];
     let mut planned: Vec<Planned> = Vec::new();
     for number in 0..count {
-        let process = chance.place(PROCESSES);
-        let invoked = free[process] + 1 + chance.below(LONGEST);
-        let effect = invoked + chance.below(LONGEST);
-        let returned = effect + 1 + chance.below(LONGEST);
+        let process = random.index(PROCESSES);
+        let invoked = free[process] + 1 + random.below(LONGEST);
+        let effect = invoked + random.below(LONGEST);
+        let returned = effect + 1 + random.below(LONGEST);
         free[process] = returned;
         let value = Value(number as u64 + 1);
-        let input = match chance.below(10) {
+        let input = match random.below(10) {
             0..5 => RegisterInput::Read,
-            5 => RegisterInput::CompareAndSet { expected: Some(Value(chance.below(value.0))), value },
+            5 => RegisterInput::CompareAndSet { expected: Some(Value(random.below(value.0))), value },
             6 => RegisterInput::Delete,
             _ => RegisterInput::Write(value),
         };
-        let is_unknown = chance.is_in(UNKNOWN_PERCENT);
+        let is_unknown = random.percent(UNKNOWN_PERCENT);
         planned.push(Planned { process, invoked, effect, returned, input, is_unknown });
     }
     planned.sort_by_key(|one| one.effect);
@@ -133,14 +133,14 @@ impl FaultyRegister {
 }
 
 /// Records the responses of a register that makes the given mistake in the middle of the history.
-fn record(chance: &mut Random, count: usize, anomaly: Option<Anomaly>) -> Vec<Operation> {
+fn record(random: &mut Random, count: usize, anomaly: Option<Anomaly>) -> Vec<Operation> {
     let mut register = FaultyRegister { state: None, past: Vec::new(), anomaly: None, lost: 0 };
     let mut operations = Vec::new();
-    for (number, one) in plan(chance, count).into_iter().enumerate() {
+    for (number, one) in plan(random, count).into_iter().enumerate() {
         if number == count / 2 {
             register.anomaly = anomaly;
         }
-        let takes_effect = !one.is_unknown || chance.is_in(50);
+        let takes_effect = !one.is_unknown || random.percent(50);
         let output = register.carry_out(&one.input, takes_effect);
         let returned = Timestamp(one.returned);
         let outcome = if one.is_unknown { Outcome::Unknown } else { Outcome::Known { returned, output } };
@@ -156,13 +156,13 @@ fn history(operations: Vec<Operation>) -> RegisterHistory {
 }
 
 /// Returns a history of an atomic register.
-pub(super) fn sound(chance: &mut Random, count: usize) -> RegisterHistory {
-    history(record(chance, count, None))
+pub(super) fn sound(random: &mut Random, count: usize) -> RegisterHistory {
+    history(record(random, count, None))
 }
 
 /// Returns a history with a mistake, or `None` if no client can have noticed the mistake.
-pub(super) fn planted(chance: &mut Random, count: usize, anomaly: Anomaly) -> Option<RegisterHistory> {
-    let operations = record(chance, count, Some(anomaly));
+pub(super) fn planted(random: &mut Random, count: usize, anomaly: Anomaly) -> Option<RegisterHistory> {
+    let operations = record(random, count, Some(anomaly));
     is_contradictory(&operations).then(|| history(operations))
 }
 

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use clusterkit_sim::linearizability::{History, Limits, Register, Verdict, check};
 use serde::Serialize;
 
-use crate::chance::Random;
 use crate::failure::Failure;
 use crate::limits::{HEAL_TIMEOUT, LOOK_PAUSE};
 use crate::load::{LedgerResult, Load, LoadConfig, LoadState};
+use clusterkit_random::Random;
 use histories::Anomaly;
 use store::{Mistake, Store};
 
@@ -90,10 +90,10 @@ fn planted(anomaly: Anomaly, seed: u64) -> Case {
 
 /// Checks that a long history on one register gets the right verdict in time.
 fn long(seed: u64, anomaly: Option<Anomaly>) -> Case {
-    let mut chance = Random::new(seed);
+    let mut random = Random::new(seed);
     let history = match anomaly {
-        Some(anomaly) => histories::planted(&mut chance, OPERATIONS_LONG, anomaly),
-        None => Some(histories::sound(&mut chance, OPERATIONS_LONG)),
+        Some(anomaly) => histories::planted(&mut random, OPERATIONS_LONG, anomaly),
+        None => Some(histories::sound(&mut random, OPERATIONS_LONG)),
     };
     let history = history.unwrap_or_else(|| History::new(Vec::new()).expect("an empty history is valid"));
     let begun = Instant::now();
@@ -138,7 +138,7 @@ fn noticed(mistake: Mistake, sum: &LedgerResult, history: &histories::RegisterHi
 /// Runs clients against a store that makes the mistake now and then, and checks what they record.
 fn recorded(mistake: Mistake, seed: u64) -> Result<Case, Failure> {
     let store = Store::start(mistake)?;
-    let mut chance = Random::new(seed);
+    let mut random = Random::new(seed);
     let shape = LoadConfig {
         processes: 6,
         registers: 4,
@@ -149,7 +149,7 @@ fn recorded(mistake: Mistake, seed: u64) -> Result<Case, Failure> {
         rate: 3_000,
         partitions: 0,
     };
-    let load = Load::start(&[store.addr()], &shape, &mut chance)?;
+    let load = Load::start(&[store.addr()], &shape, &mut random)?;
     until_asked(&store, &load.traffic)?;
     store.behave();
     let mut told = load.stop();

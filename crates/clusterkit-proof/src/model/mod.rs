@@ -23,7 +23,6 @@ mod heal;
 mod leader;
 mod limits;
 mod message;
-mod random;
 mod reads;
 mod record;
 mod report;

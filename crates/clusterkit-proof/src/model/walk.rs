@@ -3,17 +3,17 @@
 use super::heal::Healing;
 use super::limits::{IDLE_DRAWS_MAX, NODES_MAX, RUN_STEPS_MAX};
 use super::message::{Kind, Message};
-use super::random::{Random, run_seed};
 use super::rules::{DisabledRules, Invariant};
 use super::set::NodeSet;
 use super::state::{ModelState, Setting, Verdict};
 use super::step::{Action, Outcome, Step};
+use clusterkit_random::Random;
 
 /// Size of the table from which actions are drawn.
 const DRAWS: usize = 2048;
 
 /// One in this many runs ends with a phase without faults, in which the cluster must recover.
-const HEALING_EVERY: u32 = 8;
+const HEALING_EVERY: u64 = 8;
 
 /// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Walker {
         fill(&mut self.table, &mut random, focus);
         self.partitions = u8::from(random.below(2) == 0);
         self.lazy = NodeSet(random.below(256) as u8).and(NodeSet(random.below(256) as u8));
-        let steps_max = 40 + random.below(RUN_STEPS_MAX - 40);
+        let steps_max = random.between(40, u64::from(RUN_STEPS_MAX) - 1) as u32;
         self.counts.runs += 1;
         self.walk(&mut random, steps_max, &mut trace);
         let is_due = self.heals && random.below(HEALING_EVERY) == 0 && self.world.verdict == Verdict::Fine;
@@ -98,7 +98,7 @@ impl Walker {
     }
 
     fn healing(&self, random: &mut Random) -> Healing {
-        let node = random.below(self.world.setting.nodes as u32) as usize;
+        let node = random.index(self.world.setting.nodes);
         Healing { dead: (random.below(3) == 0).then_some(node) }
     }
 
@@ -106,7 +106,7 @@ impl Walker {
         let (mut taken, mut idle) = (0, 0);
         while taken < steps_max && idle < IDLE_DRAWS_MAX && self.world.verdict == Verdict::Fine {
             idle += 1;
-            let Some(step) = self.draw(random.next()) else { continue };
+            let Some(step) = self.draw(random.next_u64()) else { continue };
             let outcome = self.world.take_step(&step);
             if let Some(trace) = trace.as_mut().filter(|_| outcome != Outcome::Refused) {
                 trace.push(step);
@@ -128,11 +128,11 @@ impl Walker {
 
     /// Draws a step. Many drawn steps are not possible in the current state; the caller then draws another
     /// one.
-    fn draw(&self, chance: u64) -> Option<Step> {
-        let action = Action::ALL[usize::from(self.table[chance as usize % DRAWS])];
+    fn draw(&self, random: u64) -> Option<Step> {
+        let action = Action::ALL[usize::from(self.table[random as usize % DRAWS])];
         let world = &self.world;
-        let (partition, choice) = ((chance >> 11) as u8 & self.partitions, (chance >> 16) as u8);
-        let (first, second) = ((chance >> 24) as u16, (chance >> 40) as u16);
+        let (partition, choice) = ((random >> 11) as u8 & self.partitions, (random >> 16) as u8);
+        let (first, second) = ((random >> 24) as u16, (random >> 40) as u16);
         let (mut node, mut message) = (scaled(first, world.setting.nodes), Message::default());
         if action.carries_message() {
             let held = world.bag.all();
@@ -153,8 +153,8 @@ impl Walker {
 }
 
 /// Maps a random number to the range below `bound`, without a division.
-fn scaled(chance: u16, bound: usize) -> usize {
-    (usize::from(chance) * bound) >> 16
+fn scaled(random: u16, bound: usize) -> usize {
+    (usize::from(random) * bound) >> 16
 }
 
 impl Action {
@@ -204,8 +204,8 @@ pub(crate) enum Focus {
 
 impl Focus {
     /// Selects the focus of one run, with a random number below 8.
-    fn drawn(self, chance: u32) -> Self {
-        match (self, chance) {
+    fn drawn(self, random: u64) -> Self {
+        match (self, random) {
             (Self::Reads, 1..) | (Self::Mixed, 0..=1) => Self::Reads,
             (Self::Proposals, 1..) | (Self::Mixed, 3) => Self::Proposals,
             (Self::Losses, 1..) | (Self::Mixed, 2) => Self::Losses,
@@ -231,7 +231,7 @@ const THEMES: &[(&[Focus], &[Action])] = &[
 ];
 
 /// Returns the probability, in sixteenths, that a run of `focus` includes a theme needed by `owners`.
-fn theme_chance(owners: &[Focus], focus: Focus) -> u32 {
+fn theme_chance(owners: &[Focus], focus: Focus) -> u64 {
     let is_own = owners.contains(&focus);
     match focus {
         Focus::Any | Focus::Mixed => 8,
@@ -270,13 +270,18 @@ fn fill(table: &mut [u8; DRAWS], random: &mut Random, focus: Focus) {
     }
 }
 
+/// Returns the seed of run number `run`, so that each run can be repeated alone.
+fn run_seed(seed: u64, run: u64) -> u64 {
+    Random::new(seed ^ run.wrapping_mul(0xD6E8_FEB8_6659_FD93)).next_u64()
+}
+
 fn setting(random: &mut Random, without: DisabledRules) -> Setting {
-    let nodes = [3, 4, 4, 5][random.below(4) as usize];
-    let copies = [2, 2, 3, 3, 3][random.below(5) as usize];
+    let nodes = [3, 4, 4, 5][random.index(4)];
+    let copies = [2, 2, 3, 3, 3][random.index(5)];
     let minimum = if random.below(6) == 0 { 1 } else { 2 };
     let mut rates = [0_i8; NODES_MAX];
     for rate in &mut rates {
-        *rate = [-1, -1, 0, 1, 1][random.below(5) as usize];
+        *rate = [-1, -1, 0, 1, 1][random.index(5)];
     }
     let (is_synced, is_warm) = (random.below(5) < 3, random.below(4) > 0);
     Setting { nodes, copies, minimum, is_warm, is_synced, without, rates }

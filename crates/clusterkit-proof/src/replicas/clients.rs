@@ -131,13 +131,13 @@ impl Client {
 impl World {
     pub(super) fn client_tick(&mut self, client: usize) {
         let pause = self.settings.pause;
-        let delay = pause.mul_f64(0.2) + self.chance.micros(0, pause.as_micros() as u64 * 8 / 5);
+        let delay = pause.mul_f64(0.2) + self.random.micros(0, pause.as_micros() as u64 * 8 / 5);
         self.after(delay, Event::Client(client));
         self.repeat_late(client);
         if self.clients[client].under_way.len() < UNDER_WAY_MAX {
             self.begin_operation(client);
             // Sometimes a client starts several operations at once.
-            if self.chance.permille(100) {
+            if self.random.permille(100) {
                 (0..4).for_each(|_| self.begin_operation(client));
             }
         }
@@ -168,8 +168,8 @@ impl World {
     }
 
     fn begin_operation(&mut self, client: usize) {
-        let partition = PartitionId(self.chance.below(u64::from(self.settings.partitions)) as u32);
-        let asked = if self.chance.below(100) < self.settings.reads_percent {
+        let partition = PartitionId(self.random.below(u64::from(self.settings.partitions)) as u32);
+        let asked = if self.random.below(100) < self.settings.reads_percent {
             self.draw_read(client, partition)
         } else {
             self.draw_write(client, partition)
@@ -192,20 +192,20 @@ impl World {
 
     fn draw_read(&mut self, client: usize, partition: PartitionId) -> ClientOperation {
         let min_end = self.clients[client].places[partition.index()].seen;
-        let is_session = self.chance.permille(250);
+        let is_session = self.random.permille(250);
         let consistency =
             if is_session { ReadConsistency::Session { min_end } } else { ReadConsistency::Linearizable };
-        ClientOperation::Read { key: self.chance.index(KEYS), consistency }
+        ClientOperation::Read { key: self.random.index(KEYS), consistency }
     }
 
     fn draw_ack(&mut self) -> Ack {
-        self.chance.pick(&[Ack::InSync, Ack::InSync, Ack::InSync, Ack::Leader, Ack::All]).unwrap_or_default()
+        self.random.pick(&[Ack::InSync, Ack::InSync, Ack::InSync, Ack::Leader, Ack::All]).unwrap_or_default()
     }
 
     fn draw_write(&mut self, client: usize, partition: PartitionId) -> ClientOperation {
         let ack = self.draw_ack();
-        let is_plain = self.chance.permille(100);
-        let (key, padding) = (self.chance.index(KEYS), self.chance.below(self.settings.padding_max));
+        let is_plain = self.random.permille(100);
+        let (key, padding) = (self.random.index(KEYS), self.random.below(self.settings.padding_max));
         let place = &mut self.clients[client].places[partition.index()];
         if place.session.is_none() && !is_plain {
             return ClientOperation::Open { ack: Ack::InSync };
@@ -220,8 +220,8 @@ impl World {
 
     /// Sends a request to the node that the client believes to be the leader, and sometimes to any node.
     fn ask(&mut self, client: usize, op: u64) {
-        let anywhere = self.chance.permille(80);
-        let any = self.chance.index(self.settings.nodes);
+        let anywhere = self.random.permille(80);
+        let any = self.random.index(self.settings.nodes);
         let now = self.now;
         let state = &mut self.clients[client];
         let Some(operation) = state.under_way.get_mut(&op) else { return };
@@ -238,10 +238,10 @@ impl World {
         let node = if anywhere || is_session { any } else { place.leader };
         let (partition, attempt, asked) = (operation.partition, operation.attempt, operation.asked.clone());
         let request = Box::new(Request { client, op, attempt, partition, asked });
-        if !self.are_faults_stopped && self.chance.permille(self.settings.loss) {
+        if !self.are_faults_stopped && self.random.permille(self.settings.loss) {
             return;
         }
-        let delay = self.chance.micros(100, 3_000);
+        let delay = self.random.micros(100, 3_000);
         self.after(delay, Event::Ask { node, request });
     }
 }
@@ -327,7 +327,7 @@ impl World {
             _ => {
                 let record = self.control.state.topology.partition(operation.partition);
                 let leader = record.and_then(|record| record.leader.as_ref()).map(index);
-                let looks = self.chance.permille(500);
+                let looks = self.random.permille(500);
                 let place = &mut self.clients[client].places[operation.partition.index()];
                 place.leader = leader.filter(|_| looks).unwrap_or(place.leader);
             }

@@ -88,20 +88,20 @@ impl World {
         if self.are_faults_stopped {
             return self.after(Duration::from_millis(5), Event::Command(commands));
         }
-        if self.chance.permille(self.settings.control_loss) {
-            match self.chance.below(3) {
+        if self.random.permille(self.settings.control_loss) {
+            match self.random.below(3) {
                 0 => return,
                 1 => {
-                    let delay = self.chance.millis(100, 3_000);
+                    let delay = self.random.millis(100, 3_000);
                     self.after(delay, Event::Command(commands.clone()));
                 }
                 _ => {
-                    let delay = self.chance.millis(100, 3_000);
+                    let delay = self.random.millis(100, 3_000);
                     return self.after(delay, Event::Command(commands));
                 }
             }
         }
-        let delay = self.chance.millis(1, 20);
+        let delay = self.random.millis(1, 20);
         self.after(delay, Event::Command(commands));
     }
 
@@ -123,7 +123,7 @@ impl World {
     }
 
     fn send_registered(&mut self, node: usize, run: u64, incarnation: Incarnation) {
-        for delay in self.network.arrivals(&mut self.chance, self.now, (CONTROL, node)).into_iter().flatten()
+        for delay in self.network.arrivals(&mut self.random, self.now, (CONTROL, node)).into_iter().flatten()
         {
             self.after(delay, Event::Registered { node, run, incarnation });
         }
@@ -139,7 +139,7 @@ impl World {
     /// Sends the newest topology to every node. It may get lost, or arrive late.
     pub(super) fn publish(&mut self) {
         for node in 0..self.nodes.len() {
-            if self.are_faults_stopped || !self.chance.permille(self.settings.control_loss) {
+            if self.are_faults_stopped || !self.random.permille(self.settings.control_loss) {
                 self.show_topology(node);
             }
         }
@@ -164,7 +164,7 @@ impl World {
             self.nodes[node].disk.stores().filter(|(_, store)| broken(store)).map(|(key, _)| *key).collect();
         for key in keys {
             let is_known = self.status(node, key.partition).is_some_and(|status| status.damaged);
-            if !is_known && (self.are_faults_stopped || self.chance.permille(300)) {
+            if !is_known && (self.are_faults_stopped || self.random.permille(300)) {
                 self.act(node, key.partition, |replicas, now, wall_ms| {
                     replicas.handle_damage(now, wall_ms, key);
                 });
@@ -196,8 +196,8 @@ impl World {
 
     fn show_topology_to_shard(&mut self, node: usize, partition: PartitionId) {
         let lag_max = if self.chance_of_lag() { 400 } else { 8 };
-        let lag = self.chance.millis(0, lag_max);
-        for delay in self.network.arrivals(&mut self.chance, self.now, (CONTROL, node)).into_iter().flatten()
+        let lag = self.random.millis(0, lag_max);
+        for delay in self.network.arrivals(&mut self.random, self.now, (CONTROL, node)).into_iter().flatten()
         {
             let topology = Arc::clone(&self.control.topology);
             self.after(delay + lag, Event::Topology { node, partition, topology });
@@ -206,7 +206,7 @@ impl World {
 
     fn chance_of_lag(&mut self) -> bool {
         let permille = self.settings.control_loss;
-        !self.are_faults_stopped && self.chance.permille(permille * 2)
+        !self.are_faults_stopped && self.random.permille(permille * 2)
     }
 }
 
@@ -217,7 +217,7 @@ impl World {
             self.tell(Some(requested_partition(request)), || format!("n{from} requests {request:?}"));
         }
         self.cover(Step::ControlRequest);
-        for delay in self.network.arrivals(&mut self.chance, self.now, (from, CONTROL)).into_iter().flatten()
+        for delay in self.network.arrivals(&mut self.random, self.now, (from, CONTROL)).into_iter().flatten()
         {
             self.after(delay, Event::ControlRequest { from, request: request.clone() });
         }
@@ -253,10 +253,10 @@ impl World {
     /// member has promised to support it.
     fn replace_proposer(&mut self, node: usize, proposal: &InSyncProposal) {
         let is_on = !self.are_faults_stopped && self.settings.faults.contains(&Kind::Usurp);
-        if !is_on || proposal.added.is_empty() || !self.chance.permille(150) {
+        if !is_on || proposal.added.is_empty() || !self.random.permille(150) {
             return;
         }
-        let until = self.now + self.chance.millis(200, 1_500);
+        let until = self.now + self.random.millis(200, 1_500);
         self.network.block(CONTROL, node, until);
         proposal.added.keys().for_each(|member| self.network.block(node, index(member), until));
         self.declare_dead(node);
@@ -267,9 +267,9 @@ impl World {
     fn cut_off_handover(&mut self, node: usize) {
         if !self.are_faults_stopped
             && self.settings.faults.contains(&Kind::Transfer)
-            && self.chance.permille(200)
+            && self.random.permille(200)
         {
-            let lasts = self.chance.millis(50, 1_500);
+            let lasts = self.random.millis(50, 1_500);
             self.network.block(CONTROL, node, self.now + lasts);
         }
     }

@@ -78,7 +78,7 @@ impl World {
 
     /// Stops the controller. Another one takes over after a while.
     pub(super) fn stop_controller(&mut self) {
-        let delay = self.chance.millis(200, 2_000);
+        let delay = self.random.millis(200, 2_000);
         self.controller.seated = false;
         self.controller.term += 1;
         let term = self.controller.term;
@@ -123,7 +123,7 @@ impl World {
         for node in 0..self.nodes.len() {
             let state = &self.nodes[node];
             let beats = state.is_registered() && state.paused_until <= now;
-            if beats && self.network.is_open(now, node, CONTROL) && !self.chance.permille(loss) {
+            if beats && self.network.is_open(now, node, CONTROL) && !self.random.permille(loss) {
                 self.controller.heard[node] = now;
             }
         }
@@ -171,8 +171,8 @@ impl World {
         let candidates: Vec<NodeId> = living.cloned().collect();
         let electable: Vec<_> = candidates.iter().filter(|node| record.is_electable(node)).cloned().collect();
         // Any candidate would be safe, even if others have longer logs.
-        if !is_unclean && !self.are_faults_stopped && self.chance.permille(50) {
-            let leader = self.chance.pick(&electable)?;
+        if !is_unclean && !self.are_faults_stopped && self.random.permille(50) {
+            let leader = self.random.pick(&electable)?;
             return Some(Command::Elect { partition, version, leader, by_position: false });
         }
         if let Some(taint) = self.taint(record) {
@@ -213,7 +213,7 @@ impl World {
         let election = Election { epoch, asked_at: self.now, votes: BTreeMap::new() };
         self.controller.elections.insert(partition, election);
         for node in candidates.iter().map(index) {
-            let arrivals = self.network.arrivals(&mut self.chance, self.now, (CONTROL, node));
+            let arrivals = self.network.arrivals(&mut self.random, self.now, (CONTROL, node));
             for delay in arrivals.into_iter().flatten() {
                 self.after(delay, Event::AskPosition { node, term, partition, epoch });
             }
@@ -231,7 +231,7 @@ impl World {
             return self.refresh(node);
         }
         let vote = PositionReport { node, incarnation, partition, epoch, position };
-        if let [Some(delay), _] = self.network.arrivals(&mut self.chance, self.now, (node, CONTROL)) {
+        if let [Some(delay), _] = self.network.arrivals(&mut self.random, self.now, (node, CONTROL)) {
             self.after(delay, Event::Position { term, vote: Box::new(vote) });
         }
     }
@@ -309,7 +309,7 @@ impl World {
         let target = record.transfer_target.as_ref()?;
         let is_lost = !record.is_electable(target) || !topology.is_live(target);
         let is_late = self.now.since(since) >= TRANSFER_PATIENCE;
-        let by_chance = !self.are_faults_stopped && self.chance.permille(10);
+        let by_chance = !self.are_faults_stopped && self.random.permille(10);
         if is_lost || is_late || by_chance {
             self.controller.transfers.clear();
             return Some(Command::CancelTransfer { partition, version });
@@ -321,8 +321,8 @@ impl World {
         let (partition, version) = (record.id, record.version);
         let Some(movement) = &record.replica_move else { return self.tidy_copies(topology, record) };
         let hopeless = !record.in_sync.contains(&movement.target) && !topology.is_live(&movement.target);
-        let by_chance = !self.are_faults_stopped && self.chance.permille(5);
-        if hopeless && self.chance.permille(100) || by_chance {
+        let by_chance = !self.are_faults_stopped && self.random.permille(5);
+        if hopeless && self.random.permille(100) || by_chance {
             return Some(Command::AbortMove { partition, version });
         }
         if !record.in_sync.contains(&movement.target) {
@@ -378,9 +378,9 @@ impl World {
     /// Drops a replica, and places a new one on the same node.
     pub(super) fn renew_copy(&mut self) {
         let topology = Arc::clone(&self.control.topology);
-        let Some(record) = self.chance.pick(&topology.partitions) else { return };
+        let Some(record) = self.random.pick(&topology.partitions) else { return };
         let followers: Vec<_> = record.followers().cloned().collect();
-        let Some(node) = self.chance.pick(&followers) else { return };
+        let Some(node) = self.random.pick(&followers) else { return };
         // No intact replica may be dropped while another one is known to be lost.
         if self.nodes.iter().any(|node| node.lost_something) || !record.tainted.is_empty() {
             return;
@@ -396,11 +396,11 @@ impl World {
     /// Starts to move a replica.
     pub(super) fn start_move(&mut self) {
         let topology = Arc::clone(&self.control.topology);
-        let Some(record) = self.chance.pick(&topology.partitions) else { return };
+        let Some(record) = self.random.pick(&topology.partitions) else { return };
         let holders: Vec<_> = record.replicas.iter().map(|replica| replica.node.clone()).collect();
         let free: Vec<_> = topology.nodes.keys().filter(|node| !record.holds(node)).cloned().collect();
-        let Some(target) = self.chance.pick(&free) else { return };
-        let source = if self.chance.permille(100) { None } else { self.chance.pick(&holders) };
+        let Some(target) = self.random.pick(&free) else { return };
+        let source = if self.random.permille(100) { None } else { self.random.pick(&holders) };
         let (partition, version) = (record.id, record.version);
         let movement = ReplicaMove { source, target };
         self.propose_commands(vec![Command::StartMove { partition, version, movement }]);
@@ -409,9 +409,9 @@ impl World {
     /// Asks a leader to hand over.
     pub(super) fn start_transfer(&mut self) {
         let topology = Arc::clone(&self.control.topology);
-        let Some(record) = self.chance.pick(&topology.partitions) else { return };
+        let Some(record) = self.random.pick(&topology.partitions) else { return };
         let followers: Vec<_> = record.followers().cloned().collect();
-        let Some(target) = self.chance.pick(&followers) else { return };
+        let Some(target) = self.random.pick(&followers) else { return };
         let (partition, version) = (record.id, record.version);
         self.propose_commands(vec![Command::BeginTransfer { partition, version, target }]);
     }

@@ -7,11 +7,11 @@ use clusterkit_core::id::{PartitionId, StoreId};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Liveness;
 
-use super::chance::Random;
 use super::clock::RATES;
 use super::network::CONTROL;
 use super::node::name;
 use super::world::{Event, World};
+use clusterkit_random::Random;
 
 /// Time for which coverage still counts a fault after its end.
 const RECENT: Duration = Duration::from_millis(1_500);
@@ -44,9 +44,9 @@ pub(super) struct ActiveFaults {
 
 impl Kind {
     /// Draws the enabled kinds. Each run has only some of them, so that runs differ.
-    pub(super) fn draw(chance: &mut Random) -> Vec<Self> {
-        let permille = chance.pick(&[200, 350, 600]).unwrap_or(350);
-        Self::ALL.iter().copied().filter(|_| chance.permille(permille)).collect()
+    pub(super) fn draw(random: &mut Random) -> Vec<Self> {
+        let permille = random.pick(&[200, 350, 600]).unwrap_or(350);
+        Self::ALL.iter().copied().filter(|_| random.permille(permille)).collect()
     }
 }
 
@@ -79,7 +79,7 @@ impl World {
         self.network.loss_permille = settings.loss;
         self.network.repeat_permille = settings.repeats;
         self.network.late_permille = settings.late;
-        let delay = self.chance.millis(500, 2_000);
+        let delay = self.random.millis(500, 2_000);
         self.after(delay, Event::Fault);
     }
 
@@ -88,14 +88,14 @@ impl World {
             return;
         }
         let pause = self.settings.fault_pause;
-        let delay = pause.mul_f64(0.1) + self.chance.micros(0, pause.as_micros() as u64 * 2);
+        let delay = pause.mul_f64(0.1) + self.random.micros(0, pause.as_micros() as u64 * 2);
         self.after(delay, Event::Fault);
-        let Some(kind) = self.chance.pick(&self.settings.faults.clone()) else { return };
-        let node = self.chance.index(self.nodes.len());
-        let lasts = if self.chance.permille(800) {
-            self.chance.millis(50, 1_500)
+        let Some(kind) = self.random.pick(&self.settings.faults.clone()) else { return };
+        let node = self.random.index(self.nodes.len());
+        let lasts = if self.random.permille(800) {
+            self.random.millis(50, 1_500)
         } else {
-            self.chance.millis(1_000, 9_000)
+            self.random.millis(1_000, 9_000)
         };
         if !self.is_tolerated(kind, node) {
             return;
@@ -157,7 +157,7 @@ impl World {
 
     fn block_control(&mut self, node: usize, lasts: Duration) {
         let until = self.now + lasts;
-        let ways = self.chance.below(3);
+        let ways = self.random.below(3);
         if ways != 1 {
             self.network.block(node, CONTROL, until);
         }
@@ -168,8 +168,8 @@ impl World {
 
     /// Cuts off a node in one or both directions, sometimes with the exception of the control plane.
     fn isolate(&mut self, node: usize, lasts: Duration) {
-        let (until, ways) = (self.now + lasts, self.chance.below(4));
-        let with_control = self.chance.permille(700);
+        let (until, ways) = (self.now + lasts, self.random.below(4));
+        let with_control = self.random.permille(700);
         for other in
             self.sites().into_iter().filter(|site| *site != node && (with_control || *site != CONTROL))
         {
@@ -183,12 +183,12 @@ impl World {
     }
 
     fn block_one_way(&mut self, node: usize, lasts: Duration) {
-        let other = self.chance.index(self.nodes.len());
+        let other = self.random.index(self.nodes.len());
         self.network.block(node, other, self.now + lasts);
     }
 
     fn block_pair(&mut self, node: usize, lasts: Duration) {
-        let other = self.chance.index(self.nodes.len());
+        let other = self.random.index(self.nodes.len());
         self.network.block(node, other, self.now + lasts);
         self.network.block(other, node, self.now + lasts);
     }
@@ -196,7 +196,7 @@ impl World {
     /// Splits the network into two sides. The control plane is on one of them.
     fn halve(&mut self, lasts: Duration) {
         let until = self.now + lasts * 3;
-        let side = self.chance.next();
+        let side = self.random.next_u64();
         for from in self.sites() {
             for to in self.sites() {
                 if (side >> from ^ side >> to) & 1 == 1 {
@@ -211,12 +211,12 @@ impl World {
         let Some(leader) = self.some_leader() else { return };
         let until = self.now + lasts;
         self.network.block(CONTROL, leader, until);
-        if self.chance.permille(500) {
+        if self.random.permille(500) {
             self.network.block(leader, CONTROL, until);
         }
         self.declare_dead(leader);
         for other in (0..self.nodes.len()).filter(|other| *other != leader) {
-            match self.chance.below(10) {
+            match self.random.below(10) {
                 0..3 => self.restart_process(other),
                 3..6 => self.declare_dead_soon(other),
                 _ => {}
@@ -229,17 +229,17 @@ impl World {
         let Some(record) = self.control.topology.node(&name(node)) else { return };
         let (node, incarnation) = (record.id.clone(), record.incarnation);
         let change = LivenessChange { node, incarnation, liveness: Liveness::Dead };
-        let delay = self.chance.millis(30, 300);
+        let delay = self.random.millis(30, 300);
         self.after(delay, Event::Command(vec![Command::SetLiveness { changes: vec![change] }]));
     }
 
     fn slow_link(&mut self, node: usize, lasts: Duration) {
-        let by = self.chance.millis(5, 400);
+        let by = self.random.millis(5, 400);
         self.network.slow(node, self.now + lasts, by);
     }
 
     fn change_rate(&mut self, node: usize) {
-        let rate = self.chance.between(RATES.0, RATES.1);
+        let rate = self.random.between(RATES.0, RATES.1);
         self.nodes[node].clock.change_rate(self.now, rate);
         if let Some(process) = self.nodes[node].process.as_mut() {
             process.armed = None;
@@ -248,8 +248,8 @@ impl World {
     }
 
     fn jump(&mut self, node: usize) {
-        let hours = self.chance.between(0, 6) as i64 - 3;
-        let by_ms = hours * 3_600_000 + self.chance.between(0, 20_000) as i64 - 10_000;
+        let hours = self.random.between(0, 6) as i64 - 3;
+        let by_ms = hours * 3_600_000 + self.random.between(0, 20_000) as i64 - 10_000;
         self.nodes[node].clock.jump(by_ms);
     }
 }
@@ -268,16 +268,16 @@ impl World {
     }
 
     fn some_leader(&mut self) -> Option<usize> {
-        let partition = PartitionId(self.chance.below(u64::from(self.settings.partitions)) as u32);
+        let partition = PartitionId(self.random.below(u64::from(self.settings.partitions)) as u32);
         let record = self.control.topology.partition(partition)?;
         record.leader.as_ref().map(super::node::index)
     }
 
     /// Kills the process of a node, or cuts its power, and restarts it at once.
     fn restart_process(&mut self, node: usize) {
-        let lasts = self.chance.millis(1, 20);
+        let lasts = self.random.millis(1, 20);
         let bears = !self.settings.acks_before_sync || self.may_lose(node);
-        if bears && self.chance.permille(400) {
+        if bears && self.random.permille(400) {
             self.cut_power_for(node, lasts);
         } else {
             self.kill_for(node, lasts);
@@ -291,7 +291,7 @@ impl World {
 
     fn cut_all_power(&mut self, lasts: Duration) {
         for node in 0..self.nodes.len() {
-            let more = self.chance.millis(0, 500);
+            let more = self.random.millis(0, 500);
             self.cut_power_for(node, lasts / 2 + more);
         }
     }
@@ -327,7 +327,7 @@ impl World {
     fn damage(&mut self, node: usize, lasts: Duration) {
         self.kill(node);
         let keys: Vec<_> = self.nodes[node].disk.stores().map(|(key, _)| *key).collect();
-        if let Some(key) = self.chance.pick(&keys)
+        if let Some(key) = self.random.pick(&keys)
             && let Some(store) = self.nodes[node].disk.store_mut(key)
         {
             store.damaged = true;
@@ -342,7 +342,7 @@ impl World {
         let noted = |store: &super::store::Store| store.commit_noted > store.start();
         let keys: Vec<_> =
             self.nodes[node].disk.stores().filter(|(_, store)| noted(store)).map(|(key, _)| *key).collect();
-        if let Some(key) = self.chance.pick(&keys)
+        if let Some(key) = self.random.pick(&keys)
             && let Some(store) = self.nodes[node].disk.store_mut(key)
         {
             let end = store.commit_noted - 1;
@@ -366,14 +366,14 @@ impl World {
 // Requests of operators.
 impl World {
     fn drain(&mut self, node: usize) {
-        let drains = self.chance.permille(500);
+        let drains = self.random.permille(500);
         let node = name(node);
         let command = if drains { Command::Drain { node } } else { Command::CancelDrain { node } };
         self.propose_commands(vec![command]);
     }
 
     fn ask_to_resign(&mut self) {
-        let partition = PartitionId(self.chance.below(u64::from(self.settings.partitions)) as u32);
+        let partition = PartitionId(self.random.below(u64::from(self.settings.partitions)) as u32);
         let record = self.control.topology.partition(partition);
         if let Some(leader) = record.and_then(|record| record.leader.as_ref()).map(super::node::index) {
             self.act(leader, partition, |replicas, now, wall_ms| {

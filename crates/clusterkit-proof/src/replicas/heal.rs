@@ -46,7 +46,7 @@ impl World {
             state.paused_until = state.paused_until.min(self.now);
             state.slow_disk_until = Instant::ORIGIN;
             if state.process.is_none() {
-                let delay = self.chance.millis(0, 300);
+                let delay = self.random.millis(0, 300);
                 self.after(delay, Event::Start(node));
             }
         }

@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use clusterkit_core::replica::{Operation, Record, SessionConfig, SessionDecision, SessionRequest, Sessions};
 
-use super::chance::roll;
+use super::hash::roll;
 use super::requests::Evaluated;
 
 /// Number of registers of a partition.

@@ -15,7 +15,6 @@
 //! | `faults`, `heal`, `coverage` | the faults, the recovery, and which steps each fault affected |
 //! | `checkers` | the invariants, one per file |
 
-mod chance;
 mod checkers;
 mod clients;
 mod clock;
@@ -24,6 +23,7 @@ mod controller;
 mod coverage;
 mod disk;
 mod faults;
+mod hash;
 mod heal;
 mod machine;
 mod network;

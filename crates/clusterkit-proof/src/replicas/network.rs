@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clusterkit_core::time::Instant;
 
-use super::chance::Random;
+use clusterkit_random::Random;
 
 /// Index of the control plane among the sites. The nodes have the indices 0 to 6.
 pub(super) const CONTROL: usize = 7;
@@ -58,27 +58,27 @@ impl Network {
     /// Returns the delays with which a message sent now arrives: none if it is lost, two if it is repeated.
     pub(super) fn arrivals(
         &self,
-        chance: &mut Random,
+        random: &mut Random,
         now: Instant,
         (from, to): (usize, usize),
     ) -> [Option<Duration>; 2] {
-        if !self.is_open(now, from, to) || chance.permille(self.loss_permille) {
+        if !self.is_open(now, from, to) || random.permille(self.loss_permille) {
             return [None, None];
         }
-        let first = Some(self.delay(chance, now, from));
-        let second = chance.permille(self.repeat_permille).then(|| self.delay(chance, now, from) * 4);
+        let first = Some(self.delay(random, now, from));
+        let second = random.permille(self.repeat_permille).then(|| self.delay(random, now, from) * 4);
         [first, second]
     }
 
-    fn delay(&self, chance: &mut Random, now: Instant, from: usize) -> Duration {
+    fn delay(&self, random: &mut Random, now: Instant, from: usize) -> Duration {
         let jitter = self.jitter.as_micros() as u64;
-        let late = match chance.permille(self.late_permille) {
-            true if chance.permille(500) => chance.millis(5, 120),
-            true => chance.millis(10, 1_500),
+        let late = match random.permille(self.late_permille) {
+            true if random.permille(500) => random.millis(5, 120),
+            true => random.millis(10, 1_500),
             false => Duration::ZERO,
         };
         let slow = if self.slow_until[from] > now { self.slow_by } else { Duration::ZERO };
-        self.latency + chance.micros(0, jitter) + late + slow
+        self.latency + random.micros(0, jitter) + late + slow
     }
 
     /// Ends all faults of the network.

@@ -11,7 +11,6 @@ use clusterkit_core::replica::{
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Partition;
 
-use super::chance::Random;
 use super::checkers::LastReplicaState;
 use super::clients::Request;
 use super::clock::{Clock, RATE_TRUE, RATES};
@@ -22,6 +21,7 @@ use super::requests::Reading;
 use super::settings::Settings;
 use super::store::{Snapshot, Store};
 use super::world::{Event, World};
+use clusterkit_random::Random;
 
 /// A node.
 #[derive(Debug)]
@@ -86,11 +86,11 @@ pub(super) fn index(node: &NodeId) -> usize {
 }
 
 impl Node {
-    pub(super) fn new(index: usize, settings: &Settings, chance: &mut Random) -> Self {
-        let rate = if settings.rates { chance.between(RATES.0, RATES.1) } else { RATE_TRUE };
+    pub(super) fn new(index: usize, settings: &Settings, random: &mut Random) -> Self {
+        let rate = if settings.rates { random.between(RATES.0, RATES.1) } else { RATE_TRUE };
         Self {
             name: name(index),
-            clock: Clock::new(chance.millis(0, 1_000_000), rate),
+            clock: Clock::new(random.millis(0, 1_000_000), rate),
             disk: Disk::default(),
             store: StoreId(index as u64 + 1),
             boots: 1,
@@ -207,7 +207,7 @@ impl World {
         let mut process = Process::new(node.disk.run, node.clock.local(self.now));
         process.is_doubtful = node.lost_end;
         // Sometimes the damage is found later, when the data is read.
-        if self.chance.permille(800) || !may_hide {
+        if self.random.permille(800) || !may_hide {
             let damaged = node.disk.stores().filter(|(_, store)| is_damaged(store));
             process.damaged = damaged.map(|(key, _)| (key.partition, key.uid)).collect();
         }
@@ -218,7 +218,7 @@ impl World {
     }
 
     pub(super) fn send_registration(&mut self, index: usize, run: u64) {
-        let delay = self.chance.millis(1, 30);
+        let delay = self.random.millis(1, 30);
         self.after(delay, Event::Register { node: index, run });
     }
 
@@ -236,7 +236,7 @@ impl World {
 
     fn begin_run(&mut self, index: usize, incarnation: Incarnation) {
         let config = self.settings.config.clone();
-        let shard_count = self.chance.pick(&[1, 1, 2, 4]).unwrap_or(1);
+        let shard_count = self.random.pick(&[1, 1, 2, 4]).unwrap_or(1);
         let node = &mut self.nodes[index];
         let keys: Vec<_> = node.disk.stores().map(|(key, _)| *key).collect();
         keys.into_iter().for_each(|key| node.note_durable(key));
@@ -276,9 +276,9 @@ impl World {
         if self.nodes[index].process.is_some() {
             let unsynced = self.nodes[index].disk.unsynced();
             // Changes that the process has not written yet are lost with it.
-            let keeps_all = self.settings.acks_before_sync || self.chance.permille(700);
-            let kept = if keeps_all { unsynced } else { self.chance.index(unsynced + 1) };
-            let records = self.chance.below(4);
+            let keeps_all = self.settings.acks_before_sync || self.random.permille(700);
+            let kept = if keeps_all { unsynced } else { self.random.index(unsynced + 1) };
+            let records = self.random.below(4);
             self.crash(index, kept, records);
         }
     }
@@ -294,9 +294,9 @@ impl World {
     /// clock starts again.
     pub(super) fn cut_power(&mut self, index: usize) {
         let unsynced = self.nodes[index].disk.unsynced();
-        let kept = if self.chance.permille(600) { 0 } else { self.chance.index(unsynced + 1) };
+        let kept = if self.random.permille(600) { 0 } else { self.random.index(unsynced + 1) };
         self.lose_end_of_lazy(index);
-        let (records, local) = (self.chance.below(4), self.chance.millis(0, 100_000));
+        let (records, local) = (self.random.below(4), self.random.millis(0, 100_000));
         self.crash(index, kept, records);
         self.nodes[index].clock.restart(self.now, local);
     }

@@ -64,7 +64,7 @@ impl World {
     fn write(&mut self, node: usize, request: Request, (entry, ack): (Operation, Ack)) {
         if let Operation::Write { request: Some(session), .. } = &entry
             && ack != Ack::Leader
-            && self.chance.permille(500)
+            && self.random.permille(500)
             && let Some(first) = self.known_answer(node, &request, *session)
         {
             return self.answer_later(node, &request, Outcome::Known { first });
@@ -134,8 +134,8 @@ impl World {
 impl World {
     pub(super) fn begin_evaluation(&mut self, node: usize, key: ReplicaKey, read: ReadId) {
         let run = self.nodes[node].disk.run;
-        let is_slow = self.chance.permille(self.settings.slow_work);
-        let delay = if is_slow { self.chance.millis(1, 400) } else { self.chance.micros(10, 200) };
+        let is_slow = self.random.permille(self.settings.slow_work);
+        let delay = if is_slow { self.random.millis(1, 400) } else { self.random.micros(10, 200) };
         self.after(delay, Event::Evaluate { node, run, key, read });
     }
 
@@ -147,8 +147,8 @@ impl World {
         };
         let Some(machine) = process.machines.get(&key) else { return };
         let evaluated = machine.evaluated();
-        if self.chance.permille(self.settings.slow_work) {
-            let delay = self.chance.millis(1, 600);
+        if self.random.permille(self.settings.slow_work) {
+            let delay = self.random.millis(1, 600);
             return self.after(delay, Event::Finish { node, run, read, evaluated });
         }
         self.finish(node, run, read, &evaluated);
@@ -205,8 +205,8 @@ impl World {
     }
 
     fn continue_later(&mut self, node: usize, run: u64, read: DirectRead) {
-        let is_slow = self.chance.permille(self.settings.slow_work);
-        let delay = if is_slow { self.chance.millis(1, 400) } else { self.chance.micros(1, 50) };
+        let is_slow = self.random.permille(self.settings.slow_work);
+        let delay = if is_slow { self.random.millis(1, 400) } else { self.random.micros(1, 50) };
         self.after(delay, Event::DirectRead { node, run, read: Box::new(read) });
     }
 
@@ -257,10 +257,10 @@ impl World {
     }
 
     pub(super) fn answer_later(&mut self, node: usize, request: &Request, outcome: Outcome) {
-        if !self.are_faults_stopped && self.chance.permille(self.settings.loss) {
+        if !self.are_faults_stopped && self.random.permille(self.settings.loss) {
             return;
         }
-        let delay = self.chance.micros(100, 3_000);
+        let delay = self.random.micros(100, 3_000);
         let (client, op, attempt) = (request.client, request.op, request.attempt);
         let answer = Box::new(ClientResponse { node, op, attempt, outcome });
         self.after(delay, Event::ClientResponse { client, answer });

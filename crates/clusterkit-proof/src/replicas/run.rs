@@ -79,7 +79,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
 fn live(world: &mut World, time: Duration, heals: &mut (u64, Duration)) {
     let end = world.now + time;
     while world.now < end && world.violation.is_none() {
-        let chaos = Duration::from_secs(world.chance.between(CHAOS_SECONDS.0, CHAOS_SECONDS.1));
+        let chaos = Duration::from_secs(world.random.between(CHAOS_SECONDS.0, CHAOS_SECONDS.1));
         world.run_until((world.now + chaos).min(end));
         if world.violation.is_some() {
             return;

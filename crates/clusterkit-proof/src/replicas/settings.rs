@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clusterkit_core::replica::{Config, DisabledRules, Mistake, SessionConfig};
 
-use super::chance::Random;
 use super::faults::Kind;
+use clusterkit_random::Random;
 
 /// Options of a run.
 #[derive(Debug, Clone, Default)]
@@ -68,40 +68,40 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn draw(chance: &mut Random, options: &Options) -> Self {
-        let nodes = chance.between(3, 7) as usize;
-        let copies = if nodes >= 5 && chance.permille(250) { 5 } else { chance.between(2, 3) as u32 };
-        let drawn = (nodes, chance.between(1, 6) as u32, copies);
+    pub(super) fn draw(random: &mut Random, options: &Options) -> Self {
+        let nodes = random.between(3, 7) as usize;
+        let copies = if nodes >= 5 && random.permille(250) { 5 } else { random.between(2, 3) as u32 };
+        let drawn = (nodes, random.between(1, 6) as u32, copies);
         let (nodes, partitions, copies) = options.shape.unwrap_or(drawn);
-        let mut strength = |most: u64| if chance.permille(500) { 0 } else { chance.between(1, most) };
+        let mut strength = |most: u64| if random.permille(500) { 0 } else { random.between(1, most) };
         let (loss, repeats, late) = (strength(60), strength(60), strength(200));
         let (control_loss, slow_work) = (strength(150), strength(200));
         let mut settings = Self {
             nodes,
             partitions,
             copies,
-            config: config(chance),
+            config: config(random),
             sessions: SessionConfig { answers_max: 8, ..SessionConfig::default() },
-            clients: chance.between(2, 4) as usize,
-            pause: if chance.permille(300) { chance.millis(20, 100) } else { chance.millis(100, 900) },
-            reads_percent: chance.between(20, 60),
-            padding_max: chance.pick(&[16, 16, 400]).unwrap_or(16),
-            checkpoint_every: chance.between(8, 80),
-            log_kept: chance.between(0, 40),
-            latency: chance.micros(100, 2_000),
-            jitter: chance.micros(200, 4_000),
-            faults: Kind::draw(chance),
-            fault_pause: chance.millis(300, 4_000),
+            clients: random.between(2, 4) as usize,
+            pause: if random.permille(300) { random.millis(20, 100) } else { random.millis(100, 900) },
+            reads_percent: random.between(20, 60),
+            padding_max: random.pick(&[16, 16, 400]).unwrap_or(16),
+            checkpoint_every: random.between(8, 80),
+            log_kept: random.between(0, 40),
+            latency: random.micros(100, 2_000),
+            jitter: random.micros(200, 4_000),
+            faults: Kind::draw(random),
+            fault_pause: random.millis(300, 4_000),
             loss,
             repeats,
             late,
             control_loss,
             slow_work,
-            look_pause: chance.millis(30, 120),
-            dead_after: chance.millis(300, 1_200),
-            gone_after: chance.millis(2_000, 12_000),
-            acks_before_sync: chance.permille(250),
-            rates: chance.permille(700),
+            look_pause: random.millis(30, 120),
+            dead_after: random.millis(300, 1_200),
+            gone_after: random.millis(2_000, 12_000),
+            acks_before_sync: random.permille(250),
+            rates: random.permille(700),
         };
         settings.make(options);
         settings
@@ -119,11 +119,11 @@ impl Settings {
     }
 }
 
-fn config(chance: &mut Random) -> Config {
-    let small = chance.permille(600);
+fn config(random: &mut Random) -> Config {
+    let small = random.permille(600);
     let bytes = |normal: usize, small_bytes: usize| if small { small_bytes } else { normal };
     Config {
-        support: Duration::from_millis(chance.pick(&[150, 150, 300, 500]).unwrap_or(150)),
+        support: Duration::from_millis(random.pick(&[150, 150, 300, 500]).unwrap_or(150)),
         window_bytes: bytes(4 << 20, 2_000),
         node_window_bytes: bytes(16 << 20, 3_000),
         batch_bytes: bytes(256 << 10, 600),
@@ -133,7 +133,7 @@ fn config(chance: &mut Random) -> Config {
         // Removed members must be able to return within the time allowed for recovery.
         expand_after_max: Duration::from_secs(5),
         stall_pause_max: Duration::from_secs(5),
-        removal_grace: Duration::from_secs(chance.between(2, 20)),
+        removal_grace: Duration::from_secs(random.between(2, 20)),
         ..Config::default()
     }
 }

@@ -72,8 +72,8 @@ impl World {
         let Some(due) = self.nodes[node].shards().iter().filter_map(Replicas::poll_timeout).min() else {
             return;
         };
-        let is_late = !self.are_faults_stopped && self.chance.permille(self.settings.slow_work / 4);
-        let jitter = if is_late { self.timer_delay() } else { self.chance.micros(0, 2_000) };
+        let is_late = !self.are_faults_stopped && self.random.permille(self.settings.slow_work / 4);
+        let jitter = if is_late { self.timer_delay() } else { self.random.micros(0, 2_000) };
         let node_state = &mut self.nodes[node];
         let at = node_state.clock.true_time(due).max(now) + jitter;
         let Some(process) = node_state.process.as_mut() else { return };
@@ -87,7 +87,7 @@ impl World {
     /// Returns a delay for a late timer: mostly that of a busy scheduler, sometimes that of a machine that
     /// was suspended.
     fn timer_delay(&mut self) -> Duration {
-        if self.chance.permille(100) { self.chance.millis(200, 3_000) } else { self.chance.millis(2, 200) }
+        if self.random.permille(100) { self.random.millis(200, 3_000) } else { self.random.millis(2, 200) }
     }
 
     pub(super) fn timer(&mut self, node: usize, run: u64, at: Instant) {
@@ -192,7 +192,7 @@ impl World {
     /// Tells the sender of a snapshot the end of the installed state, or that the snapshot was not
     /// installed.
     fn end_snapshot(&mut self, (node, run): (usize, u64), key: ReplicaKey, to: usize, taken: Option<u64>) {
-        let delay = self.chance.millis(1, 50);
+        let delay = self.random.millis(1, 50);
         self.after(delay, Event::SnapshotEnded { node, run, key, to, taken });
     }
 
@@ -243,15 +243,15 @@ impl World {
     }
 
     fn begin_apply(&mut self, node: usize, key: ReplicaKey, first: u64, records: Vec<Record>) {
-        if self.chance.permille(self.settings.slow_work) {
-            let delay = self.chance.millis(1, 300);
+        if self.random.permille(self.settings.slow_work) {
+            let delay = self.random.millis(1, 300);
             let run = self.nodes[node].disk.run;
             return self.after(delay, Event::Applied { node, run, key, first, records });
         }
         let Some(end) = self.apply(node, key, first, &records) else { return };
-        if self.chance.permille(self.settings.slow_work) {
+        if self.random.permille(self.settings.slow_work) {
             // The state machine has applied the records, but its replica learns of it later.
-            let delay = self.chance.millis(1, 300);
+            let delay = self.random.millis(1, 300);
             let run = self.nodes[node].disk.run;
             return self.after(delay, Event::AppliedReported { node, run, key, end });
         }
@@ -379,7 +379,7 @@ impl World {
 
     fn send(&mut self, from: usize, to: usize, message: &Message) {
         self.cover_message(message);
-        let arrivals = self.network.arrivals(&mut self.chance, self.now, (from, to));
+        let arrivals = self.network.arrivals(&mut self.random, self.now, (from, to));
         let late = self.lateness(message);
         for delay in arrivals.into_iter().flatten() {
             let message = Box::new(message.clone());
@@ -391,8 +391,8 @@ impl World {
     /// handling show only if many are late.
     fn lateness(&mut self, message: &Message) -> Duration {
         let is_answer = matches!(message, Message::Replica(message) if matches!(message.body, ReplicaMessageBody::BarrierAck { .. }));
-        if is_answer && self.network.late_permille > 0 && self.chance.permille(300) {
-            return self.chance.millis(30, 1_500);
+        if is_answer && self.network.late_permille > 0 && self.random.permille(300) {
+            return self.random.millis(30, 1_500);
         }
         Duration::ZERO
     }
@@ -418,8 +418,8 @@ impl World {
         self.cover(Step::Snapshot);
         let Some(package) = package else { return self.end_snapshot((node, run), key, to, None) };
         let travel =
-            if self.are_faults_stopped { self.chance.millis(5, 50) } else { self.chance.millis(5, 1_500) };
-        let arrivals = self.network.arrivals(&mut self.chance, self.now, (node, to));
+            if self.are_faults_stopped { self.random.millis(5, 50) } else { self.random.millis(5, 1_500) };
+        let arrivals = self.network.arrivals(&mut self.random, self.now, (node, to));
         if arrivals == [None, None] {
             let patience = Duration::from_secs(1);
             return self.after(patience, Event::SnapshotEnded { node, run, key, to, taken: None });
@@ -458,7 +458,7 @@ impl World {
 impl World {
     pub(super) fn disk_delay(&mut self, node: usize) -> Duration {
         let is_slow = self.nodes[node].slow_disk_until > self.now;
-        if is_slow { self.chance.millis(20, 900) } else { self.chance.micros(200, 6_000) }
+        if is_slow { self.random.millis(20, 900) } else { self.random.micros(200, 6_000) }
     }
 
     fn begin_sync(&mut self, node: usize) {
@@ -501,7 +501,7 @@ impl World {
             return disk.end_sync();
         }
         let mut durable = disk.pretend_sync();
-        if self.chance.permille(60) {
+        if self.random.permille(60) {
             durable.extend(disk.sync_all());
         }
         durable
@@ -511,10 +511,10 @@ impl World {
     fn fail_sync(&mut self, node: usize) {
         self.tell(None, || format!("a sync of n{node} fails"));
         let unsynced = self.nodes[node].disk.unsynced();
-        let (kept, records) = (self.chance.index(unsynced + 1), self.chance.below(4));
+        let (kept, records) = (self.random.index(unsynced + 1), self.random.below(4));
         self.lose_end_of_lazy(node);
         self.crash(node, kept, records);
-        let delay = self.chance.millis(100, 2_000);
+        let delay = self.random.millis(100, 2_000);
         self.after(delay, Event::Start(node));
     }
 

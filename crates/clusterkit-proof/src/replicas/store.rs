@@ -6,7 +6,7 @@ use std::rc::Rc;
 use clusterkit_core::id::Epoch;
 use clusterkit_core::replica::{LogTime, Record, RecoveredReplica, ReplicaKey, SnapshotHeader};
 
-use super::chance::roll;
+use super::hash::roll;
 use super::machine::{RegisterMachine, fingerprint};
 
 /// Log and state of a replica, as the operating system shows them.

@@ -3,7 +3,7 @@
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
 
-use super::chance::roll;
+use super::hash::roll;
 
 /// Number of lines shown for a violation.
 const LINES_SHOWN: usize = 80;

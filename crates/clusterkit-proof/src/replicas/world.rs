@@ -18,7 +18,6 @@ use clusterkit_core::replica::{ControlPlaneRequest, FetchToken, Message, ReadId,
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 
-use super::chance::Random;
 use super::checkers::{TruePartition, Violation};
 use super::clients::{Client, ClientResponse, Request};
 use super::control::Control;
@@ -31,6 +30,7 @@ use super::requests::{DirectRead, Evaluated};
 use super::settings::{Options, Settings};
 use super::store::Snapshot;
 use super::trace::Trace;
+use clusterkit_random::Random;
 
 /// Maximum number of events at the same instant. More of them mean an endless loop.
 const STEPS_AT_ONCE_MAX: u64 = 5_000;
@@ -161,7 +161,7 @@ pub(super) enum Event {
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) settings: Settings,
-    pub(super) chance: Random,
+    pub(super) random: Random,
     pub(super) now: Instant,
     queue: BinaryHeap<Scheduled>,
     sequence: u64,
@@ -193,15 +193,15 @@ struct Scheduled {
 impl World {
     /// Creates a cluster that has just formed, with all nodes running.
     pub(super) fn new(seed: u64, options: &Options) -> Self {
-        let mut chance = Random::new(seed);
-        let settings = Settings::draw(&mut chance, options);
+        let mut random = Random::new(seed);
+        let settings = Settings::draw(&mut random, options);
         let mut world = Self {
             now: Instant::at(Duration::from_secs(1)),
             queue: BinaryHeap::new(),
             sequence: 0,
             steps: 0,
             steps_at_once: 0,
-            nodes: (0..settings.nodes).map(|index| Node::new(index, &settings, &mut chance)).collect(),
+            nodes: (0..settings.nodes).map(|index| Node::new(index, &settings, &mut random)).collect(),
             network: Network::new(settings.latency, settings.jitter),
             control: Control::default(),
             controller: Controller::default(),
@@ -213,7 +213,7 @@ impl World {
             coverage: Coverage::default(),
             trace: Trace::new(options.traces),
             violation: None,
-            chance,
+            random,
             settings,
         };
         world.begin();
@@ -226,7 +226,7 @@ impl World {
             self.start_first(node);
         }
         for client in 0..self.clients.len() {
-            let delay = self.chance.millis(50, 500);
+            let delay = self.random.millis(50, 500);
             self.after(delay, Event::Client(client));
         }
         self.start_controller();

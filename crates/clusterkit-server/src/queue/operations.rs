@@ -150,8 +150,8 @@ async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
     // Jobs can be in several partitions, and no node leads all of them.
     let options = RequestOptions { forward: true, ..call.options.clone() };
     // Each `RandomState` has its own random keys, which is enough to vary the delay of retries.
-    let chance = RandomState::new().hash_one(jobs.len());
-    let outcomes = call.server.queue.settle(&jobs, &action, chance, &options).await;
+    let random = RandomState::new().hash_one(jobs.len());
+    let outcomes = call.server.queue.settle(&jobs, &action, random, &options).await;
     Ok(settled(call.server, jobs.iter().map(|held| held.job), outcomes))
 }
 

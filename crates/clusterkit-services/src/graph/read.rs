@@ -17,9 +17,9 @@ use super::row::{self, ElementRow, IndexRow};
 use crate::rows::first;
 use clusterkit_api::Namespace;
 use clusterkit_api::graph::{
-    Block, Cid, Direction, Each, ElementId, ElementKind, ElementSelection, Filter, GraphPartitionQuery,
-    GraphPartitionResult, GraphStats, Label, Message, MessageId, PartitionPage, PropertyIndex, PropertyValue,
-    check_label,
+    Block, Cid, Direction, ElementId, ElementKind, ElementLookup, ElementSelection, Filter,
+    GraphPartitionQuery, GraphPartitionResult, GraphStats, Label, Message, MessageId, PartitionPage,
+    PropertyIndex, PropertyValue, check_label,
 };
 
 /// Number of rows that are read at once.
@@ -35,7 +35,9 @@ pub(crate) fn query(
     match query {
         GraphPartitionQuery::Block(cid) => {
             let block = state.get(&row::block(namespace, cid))?;
-            Ok(GraphPartitionResult::Each(vec![block.map_or(Each::Missing, Each::Block)]))
+            Ok(GraphPartitionResult::ElementLookup(vec![
+                block.map_or(ElementLookup::Missing, ElementLookup::Block),
+            ]))
         }
         GraphPartitionQuery::Count { selection, by, page } => reader.count(selection, by.as_ref(), page),
         GraphPartitionQuery::Edges { nodes, direction, labels, filter, page } => {
@@ -305,7 +307,7 @@ impl Reader<'_> {
         let (mut each, mut bytes) = (Vec::new(), 0);
         for id in ids {
             let Some(head) = self.state.get(&row::head(self.namespace, kind, id))? else {
-                each.push(Each::Missing);
+                each.push(ElementLookup::Missing);
                 continue;
             };
             let ElementRow { cid, .. } = row::read(&head);
@@ -314,16 +316,16 @@ impl Reader<'_> {
                 Block::read_named(cid, &block).is_some_and(|block| filter.holds(block.properties()))
             };
             if !filter.is_none_or(holds) {
-                each.push(Each::Other);
+                each.push(ElementLookup::Other);
                 continue;
             }
             bytes += block.len();
             if bytes > ANSWERED_BYTES_MAX && !each.is_empty() {
                 break;
             }
-            each.push(Each::Block(block));
+            each.push(ElementLookup::Block(block));
         }
-        Ok(GraphPartitionResult::Each(each))
+        Ok(GraphPartitionResult::ElementLookup(each))
     }
 
     fn sums(&self, after: Option<&Bytes>) -> Result<GraphPartitionResult, StateError> {

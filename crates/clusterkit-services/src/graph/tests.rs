@@ -319,11 +319,12 @@ fn previous_blocks_can_be_read_up_to_the_maximum_history() {
             lab.ask(LAYOUT.of_block(cid), &GraphPartitionQuery::Owner(*cid)),
             GraphPartitionResult::Owner(owner)
         );
-        let GraphPartitionResult::Each(found) = lab.ask(LAYOUT.of(&node), &GraphPartitionQuery::Block(*cid))
+        let GraphPartitionResult::ElementLookup(found) =
+            lab.ask(LAYOUT.of(&node), &GraphPartitionQuery::Block(*cid))
         else {
             panic!("a block")
         };
-        assert_eq!(matches!(&found[..], [Each::Block(bytes)] if Cid::of(bytes) == *cid), is_kept);
+        assert_eq!(matches!(&found[..], [ElementLookup::Block(bytes)] if Cid::of(bytes) == *cid), is_kept);
     }
 }
 

@@ -81,8 +81,8 @@ pub(crate) fn apply(
         QueueCommand::Lease { queue, jobs_max, visibility, lanes } => {
             changes.lease(queue, *lanes, *jobs_max, *visibility)
         }
-        QueueCommand::Nack { jobs, reason, delay, chance } => {
-            changes.nack(jobs, &Failure { reason, delay: *delay, seed: *chance })
+        QueueCommand::Nack { jobs, reason, delay, random } => {
+            changes.nack(jobs, &Failure { reason, delay: *delay, seed: *random })
         }
         QueueCommand::Purge(queue) => changes.purge(queue),
         QueueCommand::PurgeDead { queue, jobs_max } => changes.purge_dead(queue, *jobs_max),

@@ -342,19 +342,19 @@ impl QueueStore {
     }
 
     /// Ends or extends leases. Returns the result for each job, in order. Each partition succeeds or fails
-    /// separately. `chance` is a random number for the jitter of the backoff; use a new one for each call.
+    /// separately. `random` is a random number for the jitter of the backoff; use a new one for each call.
     pub async fn settle(
         &self,
         jobs: &[HeldJob],
         action: &SettleAction,
-        chance: u64,
+        random: u64,
         options: &RequestOptions,
     ) -> Vec<Result<SettleOutcome>> {
         let command = |jobs| match action {
             SettleAction::Ack => QueueCommand::Ack(jobs),
             SettleAction::Extend(visibility) => QueueCommand::Extend { jobs, visibility: *visibility },
             SettleAction::Nack { reason, delay } => {
-                QueueCommand::Nack { jobs, reason: reason.clone(), delay: delay.map(Millis), chance }
+                QueueCommand::Nack { jobs, reason: reason.clone(), delay: delay.map(Millis), random }
             }
         };
         self.settle_each(jobs.iter().map(HeldJob::split), command, options).await

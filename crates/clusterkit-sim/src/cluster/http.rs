@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 
-use super::seat::{NodeEnvironment, name};
+use super::environment::{NodeEnvironment, name};
 use super::{Cluster, Task};
 
 /// Port at which the programs serve their clients.

@@ -1,9 +1,9 @@
 //! A cluster of whole nodes that runs in one thread and in virtual time.
 
 mod clock;
+mod environment;
 mod http;
 mod machine;
-mod seat;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -18,11 +18,11 @@ use clusterkit::net::{BoxFuture, MemNet};
 use clusterkit_sim_disk::SimDisk;
 
 pub use self::clock::SimClock;
+pub use self::environment::NodeEnvironment;
+use self::environment::name;
 use self::machine::{Machine, PORT_FIRST, ProgramError};
-pub use self::seat::NodeEnvironment;
-use self::seat::name;
 pub use self::task::{Progress, Task};
-use crate::chance::Random;
+use clusterkit_random::Random;
 
 /// Number of nodes whose addresses a node with a new disk gets as seeds.
 const SEEDS: u32 = 3;
@@ -41,7 +41,7 @@ type Program<H> = Arc<dyn Fn(NodeEnvironment) -> BoxFuture<'static, Result<H, Pr
 /// `H` is the type that the program returns for tests, usually its handles.
 pub struct Cluster<H> {
     program: Program<H>,
-    chance: Random,
+    random: Random,
     net: MemNet,
     machines: BTreeMap<u32, Machine<H>>,
     founders: u32,
@@ -69,7 +69,7 @@ impl<H: Clone + Send + Sync + 'static> Cluster<H> {
         };
         Self {
             program: Arc::new(program),
-            chance: Random::new(seed),
+            random: Random::new(seed),
             net: MemNet::stepped(),
             machines: BTreeMap::new(),
             founders: 0,
@@ -255,7 +255,7 @@ impl<H: Clone + Send + Sync + 'static> Cluster<H> {
 
     /// Cuts the power of a machine. Of the data that was not synced, some pages survive and others don't.
     pub fn cut_power(&mut self, number: u32) {
-        let seed = self.chance.next_u64();
+        let seed = self.random.next_u64();
         self.end(number, |disk| disk.crash(seed));
     }
 

@@ -99,7 +99,7 @@ fn an_isolated_leader_is_replaced_and_rejoins() {
 fn a_restarted_controller_does_not_replace_a_decision_that_it_lost() {
     let mut cluster = cluster(3);
     let controller = cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap();
-    let controller = (1..=3).find(|number| seat::name(*number) == controller.as_str()).unwrap();
+    let controller = (1..=3).find(|number| environment::name(*number) == controller.as_str()).unwrap();
     cluster.set_sync_time(controller, Duration::from_millis(500));
     drop(
         cluster.spawn_on(controller, |node| async move { node.kit.admin().set_replication_factor(2).await }),

@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 /// store they use and in whatever order their entries were written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// Index of the last applied log entry.
-    pub applied_index: u64,
+    /// Offset of the last applied log entry.
+    pub applied_offset: u64,
     /// Number of entries.
     pub entries: u64,
     /// Sum of the hashes of all entries, modulo 2^128.
@@ -17,8 +17,8 @@ pub struct Digest {
 
 impl Digest {
     /// Returns the digest of a replica without entries.
-    pub fn empty(applied_index: u64) -> Self {
-        Digest { applied_index, ..Digest::default() }
+    pub fn empty(applied_offset: u64) -> Self {
+        Digest { applied_offset, ..Digest::default() }
     }
 
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {

@@ -62,24 +62,24 @@ pub enum WriteError {
         /// write.
         needed_bytes: u64,
     },
-    /// The index of the batch is not higher than the last applied index.
-    #[error("cannot apply entry {index}: entries up to {applied} are already applied; skip it")]
+    /// The offset of the batch is not higher than the last applied offset.
+    #[error("cannot apply entry {offset}: entries up to {applied} are already applied; skip it")]
     NotNewer {
-        /// Index of the refused batch.
-        index: u64,
-        /// Last applied index.
+        /// Offset of the refused batch.
+        offset: u64,
+        /// Last applied offset.
         applied: u64,
     },
     /// The installed copy is older than the state that was applied meanwhile. Log entries up to that state may
     /// already be released. Copy a newer state.
     #[error(
-        "the copy is outdated: it ends at entry {index}, but entries up to {applied} are already applied; \
+        "the copy is outdated: it ends at entry {offset}, but entries up to {applied} are already applied; \
          use a newer copy"
     )]
     Outdated {
-        /// Applied index of the copy.
-        index: u64,
-        /// Applied index of the existing replica.
+        /// Applied offset of the copy.
+        offset: u64,
+        /// Applied offset of the existing replica.
         applied: u64,
     },
     /// The replica was created, dropped or replaced since the installation began. Start again if the copy is
@@ -248,7 +248,7 @@ pub enum DamageKind {
     /// The file is older than the last checkpoint that included it.
     #[error("the file is older than its last checkpoint")]
     RolledBack,
-    /// The row of a replica, which has its index and digest, is damaged.
+    /// The row of a replica, which has its offset and digest, is damaged.
     #[error("the metadata of a replica is damaged")]
     Row,
     /// The storage engine found inconsistent pages.

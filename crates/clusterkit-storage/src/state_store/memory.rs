@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{
     Change, Damage, DamageKind, Digest, DiskUse, EntryCollector, Install, Order, PrepareChanges, Query,
     RangeResult, ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore,
-    StateView, WriteError, check_changes, check_entries, check_index,
+    StateView, WriteError, check_changes, check_entries, check_offset,
 };
 use crate::limits::STATE_SCRUB_UNITS_MAX;
 
@@ -69,9 +69,9 @@ impl Replica {
         Replica { generation, digest: Digest::default(), entries: Arc::default() }
     }
 
-    fn apply(&mut self, changes: &[Change], index: u64) {
+    fn apply(&mut self, changes: &[Change], offset: u64) {
         changes.iter().map(Change::parts).for_each(|(key, value)| self.change(key, value));
-        self.digest.applied_index = index;
+        self.digest.applied_offset = offset;
     }
 
     /// Sets the value of a key, or deletes the entry.
@@ -103,7 +103,7 @@ impl Replica {
 
     /// Returns true if the digest matches the entries.
     fn is_intact(&self) -> bool {
-        let mut digest = Digest::empty(self.digest.applied_index);
+        let mut digest = Digest::empty(self.digest.applied_offset);
         self.entries.iter().for_each(|(key, value)| digest.add(key, value));
         digest == self.digest
     }
@@ -125,13 +125,13 @@ impl StateStore for MemoryStore {
         false
     }
 
-    fn apply(&self, replica: ReplicaKey, changes: &[Change], index: u64) -> Result<(), WriteError> {
+    fn apply(&self, replica: ReplicaKey, changes: &[Change], offset: u64) -> Result<(), WriteError> {
         check_changes(changes)?;
         let mut replicas = self.inner.write();
-        let applied = replicas.get(&replica).map(|held| held.digest.applied_index);
-        check_index(applied, index)?;
+        let applied = replicas.get(&replica).map(|held| held.digest.applied_offset);
+        check_offset(applied, offset)?;
         let held = replicas.entry(replica).or_insert_with(|| Replica::new(self.inner.next_generation()));
-        held.apply(changes, index);
+        held.apply(changes, offset);
         Ok(())
     }
 
@@ -144,10 +144,10 @@ impl StateStore for MemoryStore {
         // While a view shares the entries, a change would copy all of them.
         let held = replicas.get_mut(&replica).filter(|held| Arc::strong_count(&held.entries) == 1);
         let Some(held) = held else { return Ok(()) };
-        let Some((changes, index)) = prepare(held) else { return Ok(()) };
+        let Some((changes, offset)) = prepare(held) else { return Ok(()) };
         check_changes(&changes)?;
-        check_index(Some(held.digest.applied_index), index)?;
-        held.apply(&changes, index);
+        check_offset(Some(held.digest.applied_offset), offset)?;
+        held.apply(&changes, offset);
         Ok(())
     }
 
@@ -160,8 +160,8 @@ impl StateStore for MemoryStore {
         Ok(self.read(replica, |held| held.read_range(query)).unwrap_or_else(nothing))
     }
 
-    fn applied_index(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
-        Ok(self.read(replica, |held| held.digest.applied_index))
+    fn applied_offset(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
+        Ok(self.read(replica, |held| held.digest.applied_offset))
     }
 
     fn digest(&self, replica: ReplicaKey) -> Result<Option<Digest>, StateError> {
@@ -169,9 +169,9 @@ impl StateStore for MemoryStore {
     }
 
     fn replicas(&self) -> Result<Replicas, StateError> {
-        let indexes =
-            self.inner.read().iter().map(|(replica, held)| (*replica, held.digest.applied_index)).collect();
-        Ok(Replicas { indexes, damages: Vec::new() })
+        let offsets =
+            self.inner.read().iter().map(|(replica, held)| (*replica, held.digest.applied_offset)).collect();
+        Ok(Replicas { offsets, damages: Vec::new() })
     }
 
     fn view(&self, replica: ReplicaKey) -> Result<Option<Box<dyn StateView>>, StateError> {
@@ -258,8 +258,8 @@ impl StateStore for MemoryStore {
 }
 
 impl StateView for Replica {
-    fn applied_index(&self) -> u64 {
-        self.digest.applied_index
+    fn applied_offset(&self) -> u64 {
+        self.digest.applied_offset
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
@@ -289,17 +289,17 @@ impl Install for MemoryInstall {
 
     fn finish(self: Box<Self>, expected: Digest) -> Result<(), WriteError> {
         let mut pushed = self.pushed;
-        pushed.digest.applied_index = expected.applied_index;
+        pushed.digest.applied_offset = expected.applied_offset;
         if pushed.digest != expected {
             return Err(WriteError::Different { pushed: pushed.digest.entries, expected: expected.entries });
         }
         let mut replicas = self.inner.write();
         match replicas.get(&self.replica) {
             old if old.map(|old| old.generation) != self.replaced => return Err(WriteError::Replaced),
-            Some(Replica { digest: old, .. }) if old.applied_index > expected.applied_index => {
+            Some(Replica { digest: old, .. }) if old.applied_offset > expected.applied_offset => {
                 return Err(WriteError::Outdated {
-                    index: expected.applied_index,
-                    applied: old.applied_index,
+                    offset: expected.applied_offset,
+                    applied: old.applied_offset,
                 });
             }
             _ => replicas.insert(self.replica, pushed),

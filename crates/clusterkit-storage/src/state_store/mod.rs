@@ -1,5 +1,5 @@
 //! The applied state of all replicas of a node. Each replica is an ordered map from byte strings to byte
-//! strings, with the index of the last applied log entry.
+//! strings, with the offset of the last applied log entry.
 //!
 //! Only the log makes a write durable. A state store holds the result of applying the log, so that the log
 //! need not be replayed from its beginning. There are two implementations: [`RedbStore`] on disk, and
@@ -7,14 +7,14 @@
 //!
 //! # Guarantees
 //!
-//! - [`StateStore::apply`] makes a batch and its index visible together, or neither. It needs no sync, except
+//! - [`StateStore::apply`] makes a batch and its offset visible together, or neither. It needs no sync, except
 //!   when a file has to grow or disk space is low.
 //! - The next [`StateStore::checkpoint`] makes everything durable that was applied before. After a crash,
-//!   each replica has the state and index of the last checkpoint or of a later moment, never a mixture. So
-//!   replay the log from [`StateStore::applied_index`]; log entries up to the indexes that a checkpoint
+//!   each replica has the state and offset of the last checkpoint or of a later moment, never a mixture. So
+//!   replay the log from [`StateStore::applied_offset`]; log entries up to the offsets that a checkpoint
 //!   returned can be released. The same applies to [`Install::finish`] and [`StateStore::drop_replica`].
 //! - An unfinished installation is never visible, not even after a crash. A finished installation never sets
-//!   a replica back to an older index, and never replaces another replica than the one that existed when the
+//!   a replica back to an older offset, and never replaces another replica than the one that existed when the
 //!   installation began.
 //! - The store never returns a wrong value. It reports data that the disk changed or lost as [`Damage`], with
 //!   its location. Damage affects at most one file, and [`StateStore::replace_damaged`] makes a damaged file usable
@@ -29,7 +29,7 @@
 //! The digest of a replica is the sum, modulo 2^128, of one hash for each entry: the 128-bit XXH3 hash of the
 //! value, seeded with the 64-bit XXH3 hash of the key. The sum doesn't depend on the order of the entries. A
 //! change costs only the hashes of the old and the new entry. Two replicas that applied the same log entries
-//! have equal digests at equal indexes, whatever store they use. Digests detect accidental differences, not
+//! have equal digests at equal offsets, whatever store they use. Digests detect accidental differences, not
 //! entries that an attacker chose.
 
 mod digest;
@@ -59,9 +59,9 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// a restart, and have to be copied from other nodes.
     fn is_durable(&self) -> bool;
 
-    /// Applies changes in order and stores the index of their log entry, both atomically. Creates the replica
-    /// if it doesn't exist. The index must be higher than the last applied index.
-    fn apply(&self, replica: ReplicaKey, changes: &[Change], index: u64) -> Result<(), WriteError>;
+    /// Applies changes in order and stores the offset of their log entry, both atomically. Creates the replica
+    /// if it doesn't exist. The offset must be higher than the last applied offset.
+    fn apply(&self, replica: ReplicaKey, changes: &[Change], offset: u64) -> Result<(), WriteError>;
 
     /// Returns the value of a key, or `None` if the key or the replica doesn't exist.
     fn get(&self, replica: ReplicaKey, key: &[u8]) -> Result<Option<Bytes>, StateError>;
@@ -69,14 +69,14 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// Returns entries in key order from a consistent view. Returns no entries if the replica doesn't exist.
     fn range(&self, replica: ReplicaKey, query: &Query<'_>) -> Result<RangeResult, StateError>;
 
-    /// Returns the index of the last applied log entry, or `None` if the replica doesn't exist.
-    fn applied_index(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError>;
+    /// Returns the offset of the last applied log entry, or `None` if the replica doesn't exist.
+    fn applied_offset(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError>;
 
-    /// Returns the digest of a replica, with the number of entries and the applied index, or `None` if the
+    /// Returns the digest of a replica, with the number of entries and the applied offset, or `None` if the
     /// replica doesn't exist. Costs at most as much as writing the changes since the last checkpoint.
     fn digest(&self, replica: ReplicaKey) -> Result<Option<Digest>, StateError>;
 
-    /// Returns all replicas with their applied indexes.
+    /// Returns all replicas with their applied offsets.
     fn replicas(&self) -> Result<Replicas, StateError>;
 
     /// Returns a consistent view of a replica for queries, while writes continue, or `None` if the replica doesn't
@@ -117,9 +117,9 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// replicas and of unfinished installations. Skips damaged files and reports them.
     fn reclaim(&self, entries_max: usize) -> Result<ReclaimResult, StateError>;
 
-    /// Makes everything durable that was applied before this call. Returns the durable index of each replica:
+    /// Makes everything durable that was applied before this call. Returns the durable offset of each replica:
     /// log entries up to there are no longer needed. Skips damaged files and reports them; the result has no
-    /// indexes for them.
+    /// offsets for them.
     fn checkpoint(&self) -> Result<Replicas, StateError>;
 
     /// Returns the disk space that the store uses. All zeros for a store in memory.
@@ -155,14 +155,14 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     fn scrub(&self, units_max: usize) -> Result<ScrubResult, StateError>;
 }
 
-/// Computes changes from the state of a replica. Returns them with the index of their log entry, or `None` to
+/// Computes changes from the state of a replica. Returns them with the offset of their log entry, or `None` to
 /// change nothing.
 pub type PrepareChanges<'a> = dyn FnMut(&dyn StateView) -> Option<(Vec<Change>, u64)> + 'a;
 
 /// A consistent view of a replica.
 pub trait StateView: Send + Sync + fmt::Debug {
-    /// Returns the index of the last log entry that was applied to this view.
-    fn applied_index(&self) -> u64;
+    /// Returns the offset of the last log entry that was applied to this view.
+    fn applied_offset(&self) -> u64;
 
     /// Returns the value of a key, or `None` if the key doesn't exist.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError>;
@@ -187,7 +187,7 @@ impl Snapshot {
         Self { view: Box::new(view), digest, after: None, is_complete: false }
     }
 
-    /// Returns the applied index, the number of entries and the digest, to verify the copy after installation.
+    /// Returns the applied offset, the number of entries and the digest, to verify the copy after installation.
     pub fn digest(&self) -> Digest {
         self.digest
     }
@@ -217,7 +217,7 @@ pub trait Install: Send + fmt::Debug {
     fn push(&mut self, entries: &[(Bytes, Bytes)]) -> Result<(), WriteError>;
 
     /// Replaces the replica with the pushed entries, if they match the `expected` digest. All reads that
-    /// start later see the new state. The index must not be lower than that of the existing replica. Fails if
+    /// start later see the new state. The offset must not be lower than that of the existing replica. Fails if
     /// the replica was created, dropped or replaced since the installation began.
     fn finish(self: Box<Self>, expected: Digest) -> Result<(), WriteError>;
 }
@@ -319,20 +319,20 @@ pub struct RangeResult {
     pub is_complete: bool,
 }
 
-/// Replicas of a store with their indexes.
+/// Replicas of a store with their offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replicas {
-    /// Index of each undamaged replica in the files that could be read.
-    pub indexes: BTreeMap<ReplicaKey, u64>,
+    /// Offset of each undamaged replica in the files that could be read.
+    pub offsets: BTreeMap<ReplicaKey, u64>,
     /// Damage that was found. Take the named replica, or all replicas of the damaged file if none is named,
-    /// out of all in-sync sets. These replicas may be missing from `indexes`, which doesn't mean that they
+    /// out of all in-sync sets. These replicas may be missing from `offsets`, which doesn't mean that they
     /// were dropped.
     pub damages: Vec<Damage>,
 }
 
 impl Replicas {
     fn append(&mut self, mut more: Replicas) {
-        self.indexes.append(&mut more.indexes);
+        self.offsets.append(&mut more.offsets);
         self.damages.append(&mut more.damages);
     }
 }
@@ -431,10 +431,10 @@ fn check_changes(changes: &[Change]) -> Result<usize, WriteError> {
     check_sizes(parts.map(|(key, value)| (key.len(), value.map_or(0, Bytes::len))))
 }
 
-/// Checks that `index` is higher than the applied index of a replica, if the replica exists.
-fn check_index(applied: Option<u64>, index: u64) -> Result<(), WriteError> {
+/// Checks that `offset` is higher than the applied offset of a replica, if the replica exists.
+fn check_offset(applied: Option<u64>, offset: u64) -> Result<(), WriteError> {
     match applied {
-        Some(applied) if applied >= index => Err(WriteError::NotNewer { index, applied }),
+        Some(applied) if applied >= offset => Err(WriteError::NotNewer { offset, applied }),
         _ => Ok(()),
     }
 }

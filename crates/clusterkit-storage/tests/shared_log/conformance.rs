@@ -9,7 +9,7 @@ use clusterkit_storage::disk::RealDisk;
 use clusterkit_storage::limits::{NOTE_BYTES_MAX, OFFSET_MAX, RECORD_BYTES_MAX};
 use clusterkit_storage::shared_log::{ChangeError, Options, ReadError, SharedLog, StreamId};
 
-use crate::twin::options;
+use crate::model::options;
 
 const RED: StreamId = StreamId(7);
 const BLUE: StreamId = StreamId(u64::MAX);

@@ -6,13 +6,13 @@ use clusterkit_storage::shared_log::{SharedLog, StreamId};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
+use crate::model::{Model, Step, Streams, contents, open, reopen, run, script};
 use crate::support::{Ending, cut_at, cut_at_every_operation, cut_every_recovery, operations};
-use crate::twin::{Model, Step, Streams, contents, open, reopen, run, script};
 
 /// Checks that the log recovered one of the possible states, and that this state is durable from then on.
-pub(crate) fn check_recovered(disk: &SimDisk, twin: &Model, context: &str) -> Streams {
+pub(crate) fn check_recovered(disk: &SimDisk, model: &Model, context: &str) -> Streams {
     let found = contents(&reopen(disk));
-    assert!(twin.possible.contains(&found), "{context}\npossible {:?}\nfound {found:?}", twin.possible);
+    assert!(model.possible.contains(&found), "{context}\npossible {:?}\nfound {found:?}", model.possible);
     disk.crash_clean();
     assert_eq!(contents(&reopen(disk)), found, "{context}: the recovered state survives another crash");
     found
@@ -20,22 +20,22 @@ pub(crate) fn check_recovered(disk: &SimDisk, twin: &Model, context: &str) -> St
 
 /// Checks that removed or unsynced records don't reappear after later changes.
 fn check_goes_on(disk: &SimDisk, found: Streams, context: &str) {
-    let mut twin = Model { possible: Vec::new(), now: found };
+    let mut model = Model { possible: Vec::new(), now: found };
     for round in 0..2_u64 {
         let mut log = reopen(disk);
         let payload = Bytes::from(format!("later {round}"));
-        for (id, stream) in twin.now.clone() {
+        for (id, stream) in model.now.clone() {
             let batch = [payload.clone(), payload.clone()];
             log.append(StreamId(id), stream.end(), &batch).unwrap();
             log.truncate(StreamId(id), stream.end() + 1).unwrap();
-            twin.apply(&Step::Append(id, vec![payload.clone()]));
+            model.apply(&Step::Append(id, vec![payload.clone()]));
         }
         log.sync().unwrap();
-        for (id, stream) in &twin.now {
+        for (id, stream) in &model.now {
             log.append(StreamId(*id), stream.end(), &[Bytes::from("unsynced")]).unwrap();
         }
         disk.crash_clean();
-        assert_eq!(contents(&reopen(disk)), twin.now, "{context}, round {round}");
+        assert_eq!(contents(&reopen(disk)), model.now, "{context}, round {round}");
     }
 }
 
@@ -44,9 +44,9 @@ fn check_every_point(seed: u64, endings: &[Ending]) {
     cut_at_every_operation(
         endings,
         |disk| run(disk, &script),
-        |disk, twin, context| {
+        |disk, model, context| {
             let context = format!("script {seed}, {context}");
-            let found = check_recovered(disk, twin, &context);
+            let found = check_recovered(disk, model, &context);
             check_goes_on(disk, found, &context);
         },
     );
@@ -66,9 +66,9 @@ proptest! {
         let script = script(seed, steps);
         let operations = operations(|disk| run(disk, &script));
         let count = cut.index(operations as usize) as u64;
-        let (disk, twin) = cut_at(count, |disk| run(disk, &script));
+        let (disk, model) = cut_at(count, |disk| run(disk, &script));
         disk.crash(seed);
-        let found = check_recovered(&disk, &twin, "random");
+        let found = check_recovered(&disk, &model, "random");
         check_goes_on(&disk, found, "random");
     }
 }
@@ -101,8 +101,8 @@ fn a_crash_during_recovery_leaves_a_possible_state() {
         1,
         |disk| run(disk, &script),
         open,
-        |disk, twin, context| {
-            check_recovered(disk, twin, context);
+        |disk, model, context| {
+            check_recovered(disk, model, context);
         },
     );
 }

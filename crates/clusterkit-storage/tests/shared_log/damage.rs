@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use clusterkit_random::Random;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation};
 use clusterkit_storage::limits::PAGE_BYTES;
 use clusterkit_storage::shared_log::{ChangeError, OpenError, ReadError, Recovery, SharedLog, StreamId};
 
-use crate::support::{TestRng, bytes, length};
-use crate::twin::{DIR, Streams, contents, open, options, reopen};
+use crate::model::{DIR, Streams, contents, open, options, reopen};
+use crate::support::{bytes, length};
 
 const HEADER: u64 = 48;
 
@@ -159,14 +160,14 @@ fn check_heals(disk: &SimDisk, mut log: SharedLog, context: &str) {
 
 #[test]
 fn damage_at_random_places_is_reported_or_harmless() {
-    let mut chance = TestRng(77);
+    let mut random = Random::new(77);
     let mut seen = std::collections::BTreeMap::<Seen, u32>::new();
     for (ending, sample) in samples().iter().enumerate() {
         let files = files(&sample.disk);
         for round in 0..200 {
-            let path = &files[chance.below(files.len() as u64) as usize];
+            let path = &files[random.below(files.len() as u64) as usize];
             let length = length(&sample.disk, path);
-            let (byte, kind) = (chance.below(length), round % 4);
+            let (byte, kind) = (random.below(length), round % 4);
             let context = format!("ending {ending}, {}, byte {byte}, kind {kind}", path.display());
             // A flipped bit damages at most one entry, and so at most one stream.
             let streams_max = if kind < 2 { 1 } else { usize::MAX };
@@ -183,7 +184,7 @@ fn damage_at_random_places_is_reported_or_harmless() {
 
 #[test]
 fn many_flipped_bits_at_once_are_reported_or_harmless() {
-    let mut chance = TestRng(78);
+    let mut random = Random::new(78);
     for (ending, sample) in samples().iter().enumerate() {
         let files = files(&sample.disk);
         for round in 0..40 {
@@ -192,8 +193,8 @@ fn many_flipped_bits_at_once_are_reported_or_harmless() {
             // was longer.
             let segments: Vec<&PathBuf> = files.iter().filter(|path| path.extension().is_some()).collect();
             let mut place = || {
-                let path = segments[chance.below(segments.len() as u64) as usize].clone();
-                let byte = chance.below(length(&sample.disk, &path));
+                let path = segments[random.below(segments.len() as u64) as usize].clone();
+                let byte = random.below(length(&sample.disk, &path));
                 (path, byte)
             };
             let harmed: Vec<(PathBuf, u64)> = (0..2 + round % 9).map(|_| place()).collect();

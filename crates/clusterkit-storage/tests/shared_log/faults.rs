@@ -6,8 +6,8 @@ use clusterkit_storage::disk::Operation;
 use clusterkit_storage::shared_log::{ChangeError, CompactError, LogError, ReadError, SharedLog, StreamId};
 
 use crate::crash::check_recovered;
+use crate::model::{contents, reopen, run, script};
 use crate::support::fail_every_operation;
-use crate::twin::{contents, reopen, run, script};
 
 const RED: StreamId = StreamId(1);
 const CHANGES: [Operation; 6] = [
@@ -41,9 +41,9 @@ fn any_failed_operation_poisons_the_log_and_the_next_process_recovers() {
         fail_every_operation(
             &CHANGES,
             |disk| run(disk, &script),
-            |disk, twin, fault| {
+            |disk, model, fault| {
                 disk.kill();
-                check_recovered(disk, &twin, &format!("script {seed}, {fault:?}"));
+                check_recovered(disk, &model, &format!("script {seed}, {fault:?}"));
             },
         );
     }
@@ -94,7 +94,7 @@ fn a_failed_read_during_opening_changes_nothing() {
     for before in 0..6 {
         let disk = disk.fork();
         disk.fail(Operation::Read, before);
-        let _ = crate::twin::open(&disk);
+        let _ = crate::model::open(&disk);
         assert_eq!(contents(&reopen(&disk))[&1].records, [Bytes::from("a")]);
     }
 }

@@ -6,7 +6,7 @@ mod conformance;
 mod crash;
 mod damage;
 mod faults;
+mod model;
 mod space;
 #[path = "../support/mod.rs"]
 mod support;
-mod twin;

@@ -10,7 +10,7 @@ use clusterkit_storage::disk::{Disk, OpenMode};
 use clusterkit_storage::limits::{SHARED_SEGMENT_BYTES_MIN, SHARED_SEGMENTS_MAX, SHARED_SEGMENTS_PREPARED};
 use clusterkit_storage::shared_log::{ChangeError, Options, SharedLog, StreamId};
 
-use crate::twin::{DIR, contents, open, options, reopen};
+use crate::model::{DIR, contents, open, options, reopen};
 
 const COLD: StreamId = StreamId(1);
 const HOT: StreamId = StreamId(2);

@@ -80,7 +80,7 @@ fn a_batch_is_carried_out_in_order(store: &dyn StateStore) {
     );
     assert_eq!(all(store, ONE), entries(&[("", ""), ("a", "3")]));
     apply(store, ONE, 9, &[]);
-    assert_eq!(applied(store, ONE), Some(9), "an empty batch updates the index");
+    assert_eq!(applied(store, ONE), Some(9), "an empty batch updates the offset");
     assert_eq!(value(store, ONE, "a").as_deref(), Some(&b"3"[..]));
     assert_eq!(value(store, ONE, "b"), None);
     assert_eq!(value(store, ONE, "").as_deref(), Some(&b""[..]), "empty keys and values are allowed");
@@ -91,12 +91,12 @@ fn a_checkpoint_says_what_was_applied(store: &dyn StateStore) {
     apply(store, TWO, 5, &[]);
     for _ in 0..2 {
         let durable = store.checkpoint().expect("a checkpoint succeeds");
-        assert_eq!(durable.indexes.into_iter().collect::<Vec<_>>(), [(ONE, 3), (TWO, 5)]);
+        assert_eq!(durable.offsets.into_iter().collect::<Vec<_>>(), [(ONE, 3), (TWO, 5)]);
     }
     apply(store, ONE, 4, &[put("a", "2")]);
     store.drop_replica(TWO).expect("a replica is dropped");
     let durable = store.checkpoint().expect("a checkpoint succeeds");
-    assert_eq!(durable.indexes.into_iter().collect::<Vec<_>>(), [(ONE, 4)]);
+    assert_eq!(durable.offsets.into_iter().collect::<Vec<_>>(), [(ONE, 4)]);
 }
 
 fn a_digest_says_what_a_replica_holds(store: &dyn StateStore) {
@@ -221,14 +221,14 @@ fn a_scrub_finds_nothing_wrong(store: &dyn StateStore) {
         apply(store, ReplicaKey(replica), 1, &changes);
     }
     store.checkpoint().expect("a checkpoint succeeds");
-    for index in 2..5 {
-        apply(store, ONE, 1_000 * index, &[put("1", "y")]);
-        assert!(scrubbed(store, 1_000 * index) >= 200, "every entry is checked");
+    for offset in 2..5 {
+        apply(store, ONE, 1_000 * offset, &[put("1", "y")]);
+        assert!(scrubbed(store, 1_000 * offset) >= 200, "every entry is checked");
     }
 }
 
 /// Runs a full scrub with writes in between. Returns the number of checked entries.
-fn scrubbed(store: &dyn StateStore, index: u64) -> u64 {
+fn scrubbed(store: &dyn StateStore, offset: u64) -> u64 {
     let mut entries = 0;
     for step in 1..100_000 {
         let scrubbed = store.scrub(9).expect("a step of a scrub succeeds");
@@ -238,7 +238,7 @@ fn scrubbed(store: &dyn StateStore, index: u64) -> u64 {
             return entries;
         }
         if step < 900 {
-            apply(store, ONE, index + step, &[put("1", "y")]);
+            apply(store, ONE, offset + step, &[put("1", "y")]);
         }
     }
     panic!("a scrub never ends");
@@ -256,7 +256,7 @@ fn a_snapshot_stays_as_it_is(store: &dyn StateStore) {
     while !store.reclaim(3).expect("a step of reclaiming succeeds").is_complete {}
     read.extend(rest(&mut snapshot));
     assert_eq!(read, before);
-    assert_eq!(snapshot.digest().applied_index, 4);
+    assert_eq!(snapshot.digest().applied_offset, 4);
     assert_eq!(snapshot.digest().entries, 40);
     assert!(store.snapshot(ONE).expect("the call succeeds").is_none());
     apply(store, TWO, 1, &[]);
@@ -274,14 +274,14 @@ fn a_view_stays_as_it_is(store: &dyn StateStore) {
     let before = all(store, ONE);
     assert_eq!(before.len(), 50);
     let view = store.view(ONE).expect("a view is taken").expect("the replica exists");
-    for index in 6..12 {
+    for offset in 6..12 {
         apply(
             store,
             ONE,
-            index,
+            offset,
             &[put("00", "z"), delete("39"), put("49", "z"), delete("50"), put("99", "z")],
         );
-        if index % 2 == 0 {
+        if offset % 2 == 0 {
             store.checkpoint().expect("a checkpoint succeeds");
         }
         let found = |key: &str| view.get(key.as_bytes()).expect("a key is read");
@@ -294,7 +294,7 @@ fn a_view_stays_as_it_is(store: &dyn StateStore) {
         assert_eq!(found(&last), RangeResult { entries: before[12..13].to_vec(), is_complete: false });
         assert!(found(&Query { start: end, end: start, ..Query::default() }).entries.is_empty());
     }
-    assert_eq!(view.applied_index(), 5);
+    assert_eq!(view.applied_offset(), 5);
     drop(view);
     apply(store, ONE, 20, &[put("39", "x")]);
     let now = store.view(ONE).expect("a view is taken").expect("the replica exists");
@@ -304,8 +304,8 @@ fn a_view_stays_as_it_is(store: &dyn StateStore) {
 fn an_index_is_applied_once(store: &dyn StateStore) {
     apply(store, ONE, 0, &[put("a", "1")]);
     apply(store, ONE, 5, &[]);
-    for index in [0, 4, 5] {
-        let refused = store.apply(ONE, &[put("a", "2")], index);
+    for offset in [0, 4, 5] {
+        let refused = store.apply(ONE, &[put("a", "2")], offset);
         assert!(matches!(refused, Err(WriteError::NotNewer { applied: 5, .. })), "{refused:?}");
     }
     assert_eq!(all(store, ONE), entries(&[("a", "1")]));
@@ -345,11 +345,11 @@ fn an_installation_never_goes_back(store: &dyn StateStore) {
     apply(store, ONE, 150, &[put("a", "2")]);
     store.checkpoint().expect("a checkpoint succeeds");
     let refused = older.finish(Digest::empty(100));
-    assert!(matches!(refused, Err(WriteError::Outdated { index: 100, applied: 150 })), "{refused:?}");
+    assert!(matches!(refused, Err(WriteError::Outdated { offset: 100, applied: 150 })), "{refused:?}");
     assert_eq!((applied(store, ONE), all(store, ONE)), (Some(150), entries(&[("a", "2")])));
     equal.push(&all(store, ONE)).expect("entries are pushed");
     let expected = digest(store, ONE).expect("the replica exists");
-    equal.finish(expected).expect("installing at the same index succeeds, to repair damage");
+    equal.finish(expected).expect("installing at the same offset succeeds, to repair damage");
     assert_eq!((digest(store, ONE), all(store, ONE)), (Some(expected), entries(&[("a", "2")])));
 }
 
@@ -393,11 +393,11 @@ fn changes_and_read_values_are_in_memory(store: &dyn StateStore) {
 
 fn changes_are_computed_and_applied_in_memory(store: &dyn StateStore) {
     // Copies `a` to `b`, and returns the result and whether the changes were asked for.
-    let copy = |index: u64| {
+    let copy = |offset: u64| {
         let mut is_asked = false;
         let result = store.apply_in_memory(ONE, &mut |view| {
             is_asked = true;
-            Some((vec![Change::new("b".into(), view.get(b"a").ok()?)], index))
+            Some((vec![Change::new("b".into(), view.get(b"a").ok()?)], offset))
         });
         (result, is_asked)
     };
@@ -406,16 +406,16 @@ fn changes_are_computed_and_applied_in_memory(store: &dyn StateStore) {
     assert!(matches!(copy(1), (Err(WriteError::NotNewer { .. }), true)));
     assert!(matches!(copy(2), (Ok(()), true)));
     store.apply_in_memory(ONE, &mut |_| None).expect("nothing has to be applied");
-    assert_eq!(store.checkpoint().expect("a checkpoint succeeds").indexes[&ONE], 2);
+    assert_eq!(store.checkpoint().expect("a checkpoint succeeds").offsets[&ONE], 2);
     assert_eq!(all(store, ONE), entries(&[("a", "1"), ("b", "1")]));
 }
 
 fn nothing_is_missing_without_an_error(store: &dyn StateStore) {
     assert_eq!((applied(store, ONE), value(store, ONE, "a"), digest(store, ONE)), (None, None, None));
     assert!(all(store, ONE).is_empty());
-    assert!(store.replicas().expect("replicas are listed").indexes.is_empty());
+    assert!(store.replicas().expect("replicas are listed").offsets.is_empty());
     assert!(store.snapshot(ONE).expect("the call succeeds").is_none());
-    assert!(store.checkpoint().expect("a checkpoint succeeds").indexes.is_empty());
+    assert!(store.checkpoint().expect("a checkpoint succeeds").offsets.is_empty());
     assert!(store.reclaim(10).expect("a step of reclaiming succeeds").is_complete);
 }
 
@@ -429,16 +429,16 @@ fn replicas_are_kept_apart(store: &dyn StateStore) {
         assert_eq!(all(store, ReplicaKey(replica)), entries(&expected));
     }
     assert_eq!(all(store, ReplicaKey(7)), entries(&[("b", "x"), ("c", "x")]));
-    let replicas = store.replicas().expect("replicas are listed").indexes;
+    let replicas = store.replicas().expect("replicas are listed").offsets;
     assert_eq!((replicas.len(), replicas[&ReplicaKey(7)], replicas[&ReplicaKey(8)]), (40, 100, 8));
 }
 
-fn apply(store: &dyn StateStore, replica: ReplicaKey, index: u64, changes: &[Change]) {
-    store.apply(replica, changes, index).expect("a batch is applied");
+fn apply(store: &dyn StateStore, replica: ReplicaKey, offset: u64, changes: &[Change]) {
+    store.apply(replica, changes, offset).expect("a batch is applied");
 }
 
 fn applied(store: &dyn StateStore, replica: ReplicaKey) -> Option<u64> {
-    store.applied_index(replica).expect("an index is read")
+    store.applied_offset(replica).expect("an offset is read")
 }
 
 fn digest(store: &dyn StateStore, replica: ReplicaKey) -> Option<Digest> {

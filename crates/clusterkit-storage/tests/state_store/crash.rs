@@ -4,25 +4,25 @@
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::state_store::{Change, ReplicaKey, StateStore};
 
+use crate::model::{Model, Step, contents, open, reopen, run, scripts};
 use crate::support::{Ending, cut_at_every_operation, cut_every_recovery};
-use crate::twin::{Model, Step, contents, open, reopen, run, scripts};
 
 /// Checks that the store recovered a possible state, that the state survives another crash, that the store
 /// can continue, and that nothing is damaged.
-fn check_recovered(disk: &SimDisk, mut twin: Model, context: &str) {
-    let expected = twin.clone();
+fn check_recovered(disk: &SimDisk, mut model: Model, context: &str) {
+    let expected = model.clone();
     let found = contents(&reopen(disk));
-    assert!(twin.become_found(&found), "{context}\nfound {found:?}\nexpected {expected:?}");
+    assert!(model.become_found(&found), "{context}\nfound {found:?}\nexpected {expected:?}");
     disk.crash_clean();
     let store = reopen(disk);
     assert_eq!(contents(&store), found, "{context}: the recovered state survives another crash");
-    check_goes_on(disk, store, &mut twin, context);
+    check_goes_on(disk, store, &mut model, context);
 }
 
-fn check_goes_on(disk: &SimDisk, store: impl StateStore, twin: &mut Model, context: &str) {
+fn check_goes_on(disk: &SimDisk, store: impl StateStore, model: &mut Model, context: &str) {
     let changes = [Change::Put { key: "later".into(), value: vec![7; 9_000].into() }];
     for replica in (0..4).map(ReplicaKey) {
-        let held = twin.held.entry(replica).or_default();
+        let held = model.held.entry(replica).or_default();
         held.applied += 1;
         held.carry_out(&changes[0]);
         store.apply(replica, &changes, held.applied).unwrap();
@@ -32,7 +32,7 @@ fn check_goes_on(disk: &SimDisk, store: impl StateStore, twin: &mut Model, conte
     disk.crash_clean();
     drop(store);
     let store = reopen(disk);
-    assert_eq!(contents(&store), twin.held, "{context}: the store continues after recovery");
+    assert_eq!(contents(&store), model.held, "{context}: the store continues after recovery");
     loop {
         let scrubbed = store.scrub(usize::MAX).unwrap();
         assert_eq!(scrubbed.damages, [], "{context}");
@@ -46,7 +46,7 @@ fn check_every_point(script: &[Step], endings: &[Ending]) {
     cut_at_every_operation(
         endings,
         |disk| run(disk, script),
-        |disk, twin, context| check_recovered(disk, twin.clone(), context),
+        |disk, model, context| check_recovered(disk, model.clone(), context),
     );
 }
 
@@ -69,6 +69,6 @@ fn a_crash_during_recovery_leaves_a_possible_state() {
         7,
         |disk| run(disk, script),
         open,
-        |disk, twin, context| check_recovered(disk, twin.clone(), context),
+        |disk, model, context| check_recovered(disk, model.clone(), context),
     );
 }

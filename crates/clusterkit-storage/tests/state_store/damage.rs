@@ -13,8 +13,8 @@ use clusterkit_storage::state_store::{
 };
 use proptest::prelude::*;
 
+use crate::model::{DIR, Held, contents, open, options, reopen};
 use crate::support::bytes;
-use crate::twin::{DIR, Held, contents, open, options, reopen};
 
 const CASES: u32 = 200;
 
@@ -47,11 +47,11 @@ pub(crate) fn put(key: u64, round: u64) -> Change {
 
 pub(crate) fn apply(
     store: &RedbStore,
-    twin: &mut BTreeMap<ReplicaKey, Held>,
+    model: &mut BTreeMap<ReplicaKey, Held>,
     replica: u64,
     changes: &[Change],
 ) {
-    let held = twin.entry(ReplicaKey(replica)).or_default();
+    let held = model.entry(ReplicaKey(replica)).or_default();
     held.applied += 1;
     changes.iter().for_each(|change| held.carry_out(change));
     store.apply(ReplicaKey(replica), changes, held.applied).unwrap();
@@ -72,29 +72,29 @@ fn closed_sample() -> Sample {
 
 fn sample_that(ends: impl FnOnce(&SimDisk, RedbStore)) -> Sample {
     let disk = SimDisk::new();
-    let mut twin = BTreeMap::new();
+    let mut model = BTreeMap::new();
     let store = reopen(&disk);
     for round in 0..3 {
         for replica in 0..5 {
             let changes: Vec<Change> = (0..120).map(|key| put(key * (round + 1), round)).collect();
-            apply(&store, &mut twin, replica, &changes);
+            apply(&store, &mut model, replica, &changes);
         }
         store.checkpoint().unwrap();
     }
     let old = disk.fork();
     store.drop_replica(ReplicaKey(4)).unwrap();
-    twin.remove(&ReplicaKey(4));
+    model.remove(&ReplicaKey(4));
     while !store.reclaim(50).unwrap().is_complete {}
     store.checkpoint().unwrap();
     let changes: Vec<Change> = (0..60).map(|key| put(key, 9)).collect();
     for replica in 0..3 {
-        apply(&store, &mut twin, replica, &changes);
+        apply(&store, &mut model, replica, &changes);
         store.checkpoint().unwrap();
     }
     store.checkpoint().unwrap();
     ends(&disk, store);
-    assert_eq!(contents(&reopen(&disk.fork())), twin);
-    Sample { disk, old, held: twin }
+    assert_eq!(contents(&reopen(&disk.fork())), model);
+    Sample { disk, old, held: model }
 }
 
 fn files(disk: &SimDisk) -> Vec<PathBuf> {
@@ -142,7 +142,7 @@ fn check_reads(store: &RedbStore, held: &BTreeMap<ReplicaKey, Held>, context: &s
             }
         }
         match store.digest(*replica) {
-            Ok(digest) => assert_eq!(digest, Some(crate::twin::digest_of(expected)), "{context}"),
+            Ok(digest) => assert_eq!(digest, Some(crate::model::digest_of(expected)), "{context}"),
             Err(StateError::Damaged(_)) => is_damaged = true,
             Err(other) => panic!("{context}: {other:?}"),
         }

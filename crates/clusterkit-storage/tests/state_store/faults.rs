@@ -9,8 +9,8 @@ use clusterkit_storage::state_store::{
     Change, DamageKind, OpenError, Options, Query, RedbStore, ReplicaKey, StateError, StateStore, WriteError,
 };
 
+use crate::model::{DIR, Held, Step, contents, open, options, reopen, run, scripts};
 use crate::support::fail_every_operation;
-use crate::twin::{DIR, Held, Step, contents, open, options, reopen, run, scripts};
 
 const ONE: ReplicaKey = ReplicaKey(1);
 
@@ -65,7 +65,7 @@ fn a_failed_write_or_sync_of_a_checkpoint_poisons_the_store() {
             assert_eq!(disk.operation_count(), operations, "a poisoned store writes nothing more");
             disk.crash(before);
             let store = reopen(&disk);
-            let applied = store.applied_index(ONE).unwrap();
+            let applied = store.applied_offset(ONE).unwrap();
             assert!(applied == Some(1) || applied == Some(2), "{operation:?} {before}: {applied:?}");
             contents(&store);
         }
@@ -79,10 +79,10 @@ fn a_fault_at_any_operation_leaves_the_last_checkpoint_or_a_later_state() {
     fail_every_operation(
         &[Operation::Write, Operation::Sync, Operation::SetLength],
         |disk| run(disk, &script),
-        |disk, mut twin, (operation, before)| {
+        |disk, mut model, (operation, before)| {
             disk.crash(before);
             let found = contents(&reopen(disk));
-            assert!(twin.become_found(&found), "{operation:?} {before}");
+            assert!(model.become_found(&found), "{operation:?} {before}");
         },
     );
 }
@@ -101,7 +101,7 @@ fn data_lost_by_a_failed_sync_is_reported() {
         disk.kill();
         drop(store);
         let Ok(store) = open(&disk) else { continue };
-        let applied = store.applied_index(ONE).unwrap().unwrap();
+        let applied = store.applied_offset(ONE).unwrap().unwrap();
         store.apply(ONE, &[put(3, 100)], applied + 1).unwrap();
         if store.checkpoint().is_ok_and(|told| told.damages.is_empty()) {
             let expected = contents(&store);
@@ -126,7 +126,7 @@ fn try_contents(disk: &SimDisk, replica: ReplicaKey) -> Option<Held> {
         Err(OpenError::State(StateError::Damaged(_))) => return None,
         Err(other) => panic!("{other:?}"),
     };
-    match (store.applied_index(replica), store.range(replica, &Query::default())) {
+    match (store.applied_offset(replica), store.range(replica, &Query::default())) {
         (Ok(applied), Ok(found)) => Some(Held {
             applied: applied.expect("the replica exists"),
             entries: found.entries.into_iter().collect(),
@@ -153,7 +153,7 @@ fn a_failed_read_takes_its_file_out_of_service() {
     assert_eq!(store.get(ReplicaKey(2), b"1").unwrap(), None, "other files are not affected");
     store.apply(ReplicaKey(2), &[], 7).unwrap();
     let durable = store.checkpoint().unwrap();
-    assert_eq!(durable.indexes.into_iter().collect::<Vec<_>>(), [(ReplicaKey(2), 7)]);
+    assert_eq!(durable.offsets.into_iter().collect::<Vec<_>>(), [(ReplicaKey(2), 7)]);
     assert_eq!(durable.damages[0].kind, DamageKind::Unreadable);
     store.replace_damaged(&damage).unwrap();
     assert_eq!(store.get(ONE, b"1").unwrap(), None, "the file is empty and in service again");
@@ -168,7 +168,7 @@ fn a_batch_is_refused_on_a_full_disk_before_anything_is_written() {
     let refused = store.apply(ONE, &[put(2, 100_000)], 2);
     assert!(matches!(refused, Err(WriteError::Full { .. })), "{refused:?}");
     assert!(matches!(store.install(ONE), Err(WriteError::Full { .. })));
-    assert_eq!(store.applied_index(ONE).unwrap(), Some(1));
+    assert_eq!(store.applied_offset(ONE).unwrap(), Some(1));
     store.checkpoint().unwrap();
     store.drop_replica(ONE).unwrap();
     disk.set_capacity_bytes(None);
@@ -189,7 +189,7 @@ fn a_checkpoint_on_a_disk_that_others_filled_poisons_the_store() {
     disk.crash_clean();
     disk.set_capacity_bytes(None);
     let store = reopen(&disk);
-    assert_eq!(store.applied_index(ONE).unwrap(), Some(1));
+    assert_eq!(store.applied_offset(ONE).unwrap(), Some(1));
     contents(&store);
 }
 

@@ -6,9 +6,9 @@ mod conform;
 mod crash;
 mod damage;
 mod faults;
+mod model;
 mod renew;
 mod shape;
 mod space;
 #[path = "../support/mod.rs"]
 mod support;
-mod twin;

@@ -9,8 +9,8 @@ use clusterkit_storage::limits::PAGE_BYTES;
 use clusterkit_storage::state_store::{Damage, OpenError, RedbStore, ReplicaKey, StateError, StateStore};
 
 use crate::damage::{Sample, apply, put, sample};
+use crate::model::{DIR, Held, contents, digest_of, open, options, reopen};
 use crate::support::bytes;
-use crate::twin::{DIR, Held, contents, digest_of, open, options, reopen};
 
 /// A replica in the damaged file.
 const DAMAGED: ReplicaKey = ReplicaKey(0);
@@ -53,7 +53,7 @@ fn a_damaged_file_does_not_stop_checkpoints_of_other_files() {
     apply(&store, &mut left, WHOLE.0, &[put(1, 77)]);
     let applied = || left.iter().map(|(replica, held)| (*replica, held.applied));
     for told in [store.checkpoint().unwrap(), store.replicas().unwrap()] {
-        assert!(applied().eq(told.indexes));
+        assert!(applied().eq(told.offsets));
         assert_eq!((told.damages.len(), &told.damages[0].path), (1, &damage.path));
     }
     store.drop_replica(ReplicaKey(3)).unwrap();

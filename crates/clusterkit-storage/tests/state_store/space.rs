@@ -8,7 +8,7 @@ use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::Disk;
 use clusterkit_storage::state_store::{Change, Options, RedbStore, ReplicaKey, StateStore, WriteError};
 
-use crate::twin::DIR;
+use crate::model::DIR;
 
 const ONE: ReplicaKey = ReplicaKey(1);
 const CAPACITY_BYTES: u64 = 8 << 20;
@@ -30,23 +30,23 @@ fn open(disk: &SimDisk) -> RedbStore {
     RedbStore::open(Arc::new(disk.clone()), Path::new(DIR), &options).unwrap()
 }
 
-fn put(index: u64, bytes: usize) -> Change {
+fn put(offset: u64, bytes: usize) -> Change {
     Change::Put {
-        key: Bytes::from(format!("{:05}", index * 7_919 % 65_536)),
-        value: vec![index as u8; bytes].into(),
+        key: Bytes::from(format!("{:05}", offset * 7_919 % 65_536)),
+        value: vec![offset as u8; bytes].into(),
     }
 }
 
-/// Applies batches until the disk is full. Returns the last applied index.
+/// Applies batches until the disk is full. Returns the last applied offset.
 fn fill(store: &RedbStore, changes: impl Fn(u64) -> Vec<Change>) -> u64 {
-    for index in 1..100_000 {
-        match store.apply(ONE, &changes(index), index) {
+    for offset in 1..100_000 {
+        match store.apply(ONE, &changes(offset), offset) {
             Ok(()) => {}
             Err(WriteError::Full { free_bytes, needed_bytes }) => {
                 assert!(free_bytes < needed_bytes);
-                return index - 1;
+                return offset - 1;
             }
-            Err(other) => panic!("entry {index}: {other:?}"),
+            Err(other) => panic!("entry {offset}: {other:?}"),
         }
     }
     panic!("the disk is never full");
@@ -56,8 +56,8 @@ fn fill(store: &RedbStore, changes: impl Fn(u64) -> Vec<Change>) -> u64 {
 fn unwritten_changes_count_against_the_free_space() {
     let disk = small_disk();
     let store = open(&disk);
-    let applied = fill(&store, |index| vec![put(index, VALUE_BYTES)]);
-    let durable = store.checkpoint().expect("applied changes have room").indexes;
+    let applied = fill(&store, |offset| vec![put(offset, VALUE_BYTES)]);
+    let durable = store.checkpoint().expect("applied changes have room").offsets;
     assert_eq!(durable[&ONE], applied);
     let used = used_bytes(&disk);
     assert!(
@@ -73,12 +73,12 @@ fn unwritten_changes_count_against_the_free_space() {
 fn small_changes_to_many_pages_count_as_whole_pages() {
     let disk = small_disk();
     let store = open(&disk);
-    let applied = fill(&store, |index| (0..20).map(|number| put(index * 20 + number, 100)).collect());
-    let durable = store.checkpoint().expect("applied changes have room").indexes;
+    let applied = fill(&store, |offset| (0..20).map(|number| put(offset * 20 + number, 100)).collect());
+    let durable = store.checkpoint().expect("applied changes have room").offsets;
     assert_eq!(durable[&ONE], applied);
     drop(store);
     disk.crash_clean();
-    assert_eq!(open(&disk).applied_index(ONE).unwrap(), Some(applied));
+    assert_eq!(open(&disk).applied_offset(ONE).unwrap(), Some(applied));
 }
 
 #[test]
@@ -97,10 +97,10 @@ fn installed_entries_count_against_the_free_space() {
 /// Creates a store with 4 MB of values and deletes all but the last.
 fn emptied(disk: &SimDisk) -> RedbStore {
     let store = open(disk);
-    (1..66).for_each(|index| store.apply(ONE, &[put(index, VALUE_BYTES)], index).unwrap());
+    (1..66).for_each(|offset| store.apply(ONE, &[put(offset, VALUE_BYTES)], offset).unwrap());
     store.checkpoint().unwrap();
     let deleted: Vec<_> =
-        (1..65).map(|index| Change::Delete { key: put(index, 0).parts().0.clone() }).collect();
+        (1..65).map(|offset| Change::Delete { key: put(offset, 0).parts().0.clone() }).collect();
     store.apply(ONE, &deleted, 66).unwrap();
     // Make checkpoints during which the free space isn't reused.
     (0..6).for_each(|_| drop(store.checkpoint().unwrap()));
@@ -127,12 +127,12 @@ fn space_that_is_soon_reused_is_not_compacted() {
     let disk = small_disk();
     let store = open(&disk);
     for round in 0..6 {
-        let index = 40 * round + 1;
-        (0..20).for_each(|at| store.apply(ONE, &[put(at, VALUE_BYTES)], index + at).unwrap());
+        let offset = 40 * round + 1;
+        (0..20).for_each(|at| store.apply(ONE, &[put(at, VALUE_BYTES)], offset + at).unwrap());
         store.checkpoint().unwrap();
         let deleted: Vec<_> =
             (0..20).map(|at| Change::Delete { key: put(at, 0).parts().0.clone() }).collect();
-        store.apply(ONE, &deleted, index + 20).unwrap();
+        store.apply(ONE, &deleted, offset + 20).unwrap();
         store.checkpoint().unwrap();
         assert!(!store.compact(false).unwrap(), "round {round}");
     }

@@ -131,13 +131,3 @@ pub(crate) fn bytes(disk: &SimDisk, path: &Path) -> Vec<u8> {
     disk.open(path, OpenMode::Read).unwrap().read_at(0, &mut bytes).unwrap();
     bytes
 }
-
-/// Repeatable random numbers.
-pub(crate) struct TestRng(pub(crate) u64);
-
-impl TestRng {
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        (self.0 >> 33) % bound
-    }
-}

@@ -262,7 +262,7 @@ fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
         contacts.is_waiting = true;
         contacts.answered_at.get_or_insert(sent);
     }
-    shared.clone().tracker.spawn(async move {
+    shared.clone().spawn(async move {
         let answer = shared.ask::<HeartbeatResponse>(&target, kind::HEARTBEAT, body, timeout).await.ok();
         if answer.is_some() {
             let mut contacts = shared.contacts();

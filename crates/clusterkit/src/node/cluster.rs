@@ -129,7 +129,7 @@ impl Search<'_> {
     fn greet(&self, addr: String) {
         let (shared, answers) = (Arc::clone(self.shared), self.answers.clone());
         let greeting = self.forming.greeting();
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let outcome = greet(&shared, &addr, &greeting).await;
             // An error means that the search is over.
             drop(answers.send(PeerResponse::Greeting { addr, outcome }).await);
@@ -153,7 +153,7 @@ impl Search<'_> {
         self.joining = true;
         let (shared, answers) = (Arc::clone(self.shared), self.answers.clone());
         let join = join_request(&shared);
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let answer = ask_to_join(&shared, &addr, &join).await;
             drop(answers.send(PeerResponse::Join(answer)).await);
         });

@@ -333,7 +333,7 @@ impl ControllerTerm<'_> {
     fn probe(&self, node: NodeId, token: ProbeToken) {
         let (shared, results) = (Arc::clone(self.shared), self.results.clone());
         let record = self.raft.view().state.topology.nodes.get(&node).cloned();
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let outcome = match record {
                 Some(record) => probe(&shared, &record).await,
                 None => ProbeOutcome::TimedOut,
@@ -347,7 +347,7 @@ impl ControllerTerm<'_> {
         let (shared, results) = (Arc::clone(self.shared), self.results.clone());
         let target = self.raft.view().state.topology.node(&node).map(Target::from);
         let timeout = self.shared.settings.controller.position_timeout;
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let partitions: Vec<_> = partitions.into_iter().collect();
             for asked in partitions.chunks(REPORTS_MAX) {
                 let reported = match &target {
@@ -365,7 +365,7 @@ impl ControllerTerm<'_> {
 
     fn propose(&self, token: u64, commands: Vec<Command>) {
         let (shared, raft, results) = (Arc::clone(self.shared), self.raft.clone(), self.results.clone());
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let outcome = timed_propose(&shared, &raft, &commands).await;
             log_proposal(&commands, &outcome);
             drop(results.send(ControllerTaskResult::Proposal { token, written: outcome.is_ok() }).await);
@@ -374,7 +374,7 @@ impl ControllerTerm<'_> {
 
     fn write_request(&self, request: Command, reply: oneshot::Sender<ProposeResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let outcome = timed_propose(&shared, &raft, &[request]).await;
             let answer = match outcome.map(|mut outcomes| outcomes.pop()) {
                 Ok(Some(outcome)) => ProposeResponse::Done(outcome),
@@ -387,7 +387,7 @@ impl ControllerTerm<'_> {
 
     fn admit(&self, join: Join, reply: oneshot::Sender<JoinResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let answer = admission::admit(&shared, &raft, join).await;
             drop(reply.send(answer));
         });
@@ -433,7 +433,7 @@ impl ControllerTerm<'_> {
     {
         self.changing_voters = true;
         let results = self.results.clone();
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             if let Err(error) = change.await {
                 warn!(target: LOG, %error, "cannot {what}; trying again");
             }

@@ -9,6 +9,7 @@ use clusterkit_core::id::{BootId, Incarnation, NodeId, StoreId};
 use clusterkit_core::limits::VOTERS_MAX;
 use clusterkit_core::topology::Topology;
 use clusterkit_wire::hello;
+use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -87,7 +88,7 @@ pub(crate) async fn launch(
             opened
         };
         let damaged = settings.io.run(1, open).await;
-        let damaged = damaged.map_err(|source| StartError::Opening { source: source.into() })?;
+        let damaged = damaged.map_err(|source| StartError::OpenStorage { source: source.into() })?;
         settings.replicas_damaged.extend(damaged);
     }
     let public_addr = reachable(&settings, &settings.public_addr).await;
@@ -282,14 +283,14 @@ async fn become_member(
     let control = controller::run(Arc::clone(shared), raft.clone(), membership.clone(), inboxes.controller);
     spawn_vital(shared, control);
     spawn_vital(shared, publish(Arc::clone(shared), raft.clone()));
-    shared.tracker.spawn(campaign::run(Arc::clone(shared), raft.clone()));
+    shared.spawn(campaign::run(Arc::clone(shared), raft.clone()));
     let incarnation = tokio::select! {
         incarnation = enter(shared) => incarnation?,
         failure = raft.failed() => return Err(failure.into()),
     };
     start_agent(shared, data_dir, inboxes.agent)?;
     shared.phase.send_replace(Phase::Ready);
-    shared.tracker.spawn(starting::end_start(Arc::clone(shared)));
+    shared.spawn(starting::end_start(Arc::clone(shared)));
     info!(target: LOG, node = %shared.node, %incarnation, cluster = %membership.cluster, "ready");
     Ok(raft)
 }
@@ -391,7 +392,7 @@ fn initialize(shared: &Arc<Shared>, raft: &RaftGroup, membership: &Membership) {
     let founders: Vec<_> = membership.founders.iter().take(VOTERS_MAX).cloned().collect();
     let Some(place) = founders.iter().position(|founder| founder.store == shared.store) else { return };
     let (raft, stop) = (raft.clone(), shared.stop.clone());
-    shared.tracker.spawn(async move {
+    shared.spawn(async move {
         let patience = if place == 0 { Duration::ZERO } else { INITIALIZE_DELAY };
         let initialized = async {
             tokio::time::sleep(patience).await;
@@ -406,8 +407,8 @@ fn initialize(shared: &Arc<Shared>, raft: &RaftGroup, membership: &Membership) {
 /// Starts a task, and stops the node if it panics: without its controller or its topology, the node must not
 /// continue.
 fn spawn_vital(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) {
-    let (owner, task) = (Arc::clone(shared), shared.tracker.spawn(task));
-    shared.tracker.spawn(async move {
+    let (owner, task) = (Arc::clone(shared), shared.tracker.spawn(task.boxed()));
+    shared.spawn(async move {
         if task.await.is_err_and(|error| error.is_panic()) {
             owner.stop_reason.send_replace(Some(StopReason::Failed(StartError::Panicked)));
         }

@@ -174,7 +174,7 @@ impl Search {
         let Some(own) = self.shared.greeting.borrow().clone() else { return };
         let greeting = Greeting { recall: Some(self.core.recall()), ..own };
         let (shared, answers) = (Arc::clone(&self.shared), self.answers.clone());
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let greeted = timeout(GREETING_TIMEOUT, greet(&shared, &addr, &greeting));
             let Some(answer) = shared.stop.run_until_cancelled(greeted).await else { return };
             // An error means that the search is over.

@@ -16,6 +16,7 @@ use clusterkit_core::limits::DAMAGED_REPLICAS_MAX;
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{MembershipStage, Node, Topology};
 use clusterkit_wire::hello::{Identity, TrafficClass};
+use futures_util::FutureExt as _;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -201,6 +202,12 @@ pub(crate) fn node_of_store(topology: &Topology, store: StoreId) -> Option<&Arc<
 }
 
 impl Shared {
+    /// Starts a task that the stop of the node waits for.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // With a box, tokio's code for tasks is compiled once, and not for each caller.
+        self.tracker.spawn(task.boxed());
+    }
+
     pub(crate) fn now(&self) -> Instant {
         self.settings.clock.now()
     }

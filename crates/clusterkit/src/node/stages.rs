@@ -225,7 +225,7 @@ impl StageRunner {
     /// Works in the background, and passes the result to the task that owns the stages.
     fn spawn(&self, work: impl Future<Output = StageInput> + Send + 'static) {
         let inbox = self.shared.stage_inbox.clone();
-        self.shared.tracker.spawn(async move { drop(inbox.send(work.await).await) });
+        self.shared.spawn(async move { drop(inbox.send(work.await).await) });
     }
 
     fn overran(&self, partition: PartitionId, stage: Stage) {
@@ -273,7 +273,7 @@ impl StageRunner {
         gate.suspend(epoch);
         self.shared.leases_changed.send_modify(|count| *count += 1);
         let (inbox, stop) = (self.shared.stage_inbox.clone(), self.shared.stop.clone());
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             if stop.run_until_cancelled(gate.drained()).await.is_some() {
                 drop(inbox.send(StageInput::Drained { partition, token }).await);
             }

@@ -107,11 +107,11 @@ impl Disks {
         self.write();
     }
 
-    fn disturb(&mut self, chance: &mut Random) {
-        let number = 1 + chance.below(NODES_MAX);
+    fn disturb(&mut self, random: &mut Random) {
+        let number = 1 + random.below(NODES_MAX);
         let is_live = self.world.state.topology.is_live(&node(number));
         let store = self.stores.get(&number).and_then(|stores| stores.last()).copied();
-        match chance.below(15) {
+        match random.below(15) {
             0..=3 => self.kill(number),
             4..=6 if !is_live => self.start(number, store.unwrap_or(number)),
             7 if !is_live => {
@@ -120,16 +120,16 @@ impl Disks {
             }
             8 | 9 if !is_live && store.is_some() => {
                 let stores = &self.stores[&number];
-                self.start(number, stores[chance.below(stores.len() as u64) as usize]);
+                self.start(number, stores[random.below(stores.len() as u64) as usize]);
             }
             10 => drop(self.world.apply(&Command::Drain { node: node(number) })),
             11 => drop(self.world.apply(&Command::CancelDrain { node: node(number) })),
             12 => {
-                let min_in_sync = Some(1 + chance.below(3) as u32);
+                let min_in_sync = Some(1 + random.below(3) as u32);
                 drop(self.world.apply(&Command::SetMinInSync { min_in_sync }));
             }
             13 => {
-                let replication_factor = 1 + chance.below(4) as u32;
+                let replication_factor = 1 + random.below(4) as u32;
                 drop(self.world.apply(&Command::SetReplicationFactor { replication_factor }));
             }
             _ if !is_live && self.world.state.topology.node(&node(number)).is_some() => {
@@ -194,13 +194,13 @@ impl Disks {
 fn no_acknowledged_write_is_lost_with_random_disks_and_complete_partitions_keep_working() {
     let (mut lacking, mut led) = (0, 0);
     for seed in 0..120 {
-        let mut chance = Random(seed * 2 + 1);
+        let mut random = Random::new(seed);
         let mut disks = Disks::formed(2 + seed % 5, 1 + u32::try_from(seed % 4).unwrap());
         for _ in 0..60 {
-            disks.disturb(&mut chance);
-            disks.world.settled = chance.below(2) == 0;
-            disks.is_late = chance.below(2) == 0;
-            for _ in 0..chance.below(4) {
+            disks.disturb(&mut random);
+            disks.world.settled = random.below(2) == 0;
+            disks.is_late = random.below(2) == 0;
+            for _ in 0..random.below(4) {
                 disks.round();
             }
         }

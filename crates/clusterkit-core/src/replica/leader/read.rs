@@ -26,7 +26,7 @@ pub(crate) struct Barrier {
 
 #[derive(Debug)]
 struct Open {
-    index: u64,
+    offset: u64,
     missing: BTreeSet<NodeId>,
     members: usize,
     opened_at: Instant,
@@ -61,17 +61,17 @@ enum Stage {
     Waiting,
     /// The read waits for the barrier with this number.
     Asked(u64),
-    /// The read can be evaluated when all records below `index` are applied. If `leased` is true, the lease
+    /// The read can be evaluated when all records below `offset` are applied. If `leased` is true, the lease
     /// must still be valid after the evaluation. If `by_log` is true, the read uses the time of the last
     /// applied record instead of the leader's clock.
-    Ready { index: u64, leased: bool, by_log: bool },
+    Ready { offset: u64, leased: bool, by_log: bool },
     /// The state machine evaluates the read on a state with at least the records below `applied`.
     Serving { leased: bool, applied: u64 },
 }
 
 impl Stage {
-    fn ready(index: u64, leased: bool) -> Self {
-        Self::Ready { index, leased, by_log: false }
+    fn ready(offset: u64, leased: bool) -> Self {
+        Self::Ready { offset, leased, by_log: false }
     }
 }
 
@@ -145,7 +145,7 @@ impl Replica {
         let next = if leased && !self.has_lease(cx) {
             Some(Stage::Waiting)
         } else if passed > LogTime(0) {
-            self.log_time(cx, passed).map(|index| Stage::Ready { index, leased, by_log: true })
+            self.log_time(cx, passed).map(|offset| Stage::Ready { offset, leased, by_log: true })
         } else {
             None
         };
@@ -195,11 +195,11 @@ impl Replica {
     pub(super) fn read_without_log_time(&mut self) {
         for pending in self.reads.0.values_mut() {
             if let Stage::Ready { by_log: true, leased, .. } = pending.stage {
-                let index = match pending.read {
+                let offset = match pending.read {
                     ReadConsistency::Session { min_end } => min_end,
                     _ => self.commit,
                 };
-                pending.stage = Stage::ready(index, leased);
+                pending.stage = Stage::ready(offset, leased);
             }
         }
     }
@@ -313,11 +313,11 @@ impl Replica {
         let shown = leader.epoch_start;
         self.reads
             .set_all(|read| read.waits() && read.read == ReadConsistency::Leader, Stage::ready(shown, false));
-        let index = self.commit;
+        let offset = self.commit;
         if cx.makes(Mistake::ReadAtOnce) {
-            self.reads.set_all(PendingRead::waits, Stage::ready(index, false));
+            self.reads.set_all(PendingRead::waits, Stage::ready(offset, false));
         } else if self.has_lease(cx) {
-            self.reads.set_all(PendingRead::waits, Stage::ready(index, true));
+            self.reads.set_all(PendingRead::waits, Stage::ready(offset, true));
         } else if self.reads.waits() {
             self.open_barrier(cx);
         }
@@ -330,11 +330,11 @@ impl Replica {
             return;
         }
         let missing: BTreeSet<_> = self.maximal().filter(|member| *member != cx.me).cloned().collect();
-        let (index, members) = (self.commit, missing.len() + 1);
+        let (offset, members) = (self.commit, missing.len() + 1);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.barrier.round += 1;
         let round = leader.barrier.round;
-        leader.barrier.open = Some(Open { index, missing, members, opened_at: cx.now, sent_at: cx.now });
+        leader.barrier.open = Some(Open { offset, missing, members, opened_at: cx.now, sent_at: cx.now });
         self.reads.set_all(PendingRead::waits, Stage::Asked(round));
         self.send_barrier(cx);
         self.complete_barrier(cx);
@@ -383,7 +383,7 @@ impl Replica {
             open.missing.is_empty() || has_majority && cx.makes(Mistake::BarrierToMajority)
         };
         let Some(open) = leader.barrier.open.take_if(is_complete) else { return };
-        let ready = Stage::ready(open.index, false);
+        let ready = Stage::ready(open.offset, false);
         self.reads.set_all(|read| read.stage == Stage::Asked(round), ready);
     }
 
@@ -397,8 +397,8 @@ impl Replica {
             }
         };
         for (id, read) in &mut self.reads.0 {
-            if let Stage::Ready { index, leased, by_log } = read.stage
-                && index <= applied
+            if let Stage::Ready { offset, leased, by_log } = read.stage
+                && offset <= applied
             {
                 let time = if by_log { LogTime(0) } else { time_now };
                 read.stage = Stage::Serving { leased, applied };

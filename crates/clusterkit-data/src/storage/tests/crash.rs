@@ -1,6 +1,7 @@
 //! After a crash at any moment, the logs and states are among those that `ReferenceModel` allows.
 
 use super::*;
+use clusterkit_random::Random;
 
 /// Expected contents of a replica.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -174,15 +175,11 @@ fn new_records(uid: u64, epoch: u64, first: u64, count: usize) -> Vec<Record> {
 
 /// Returns a random script.
 fn script(seed: u64, length: usize) -> Vec<Step> {
-    let mut number = seed.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    let mut next = |below: u64| {
-        number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (number >> 33) % below
-    };
+    let mut random = Random::new(seed);
     let mut steps = vec![Step::Create(0), Step::Append(0, 3), Step::Create(1), Step::Append(1, 2)];
     for _ in 0..length {
-        let (uid, count) = (next(3), 1 + next(5) as usize);
-        steps.push(match next(10) {
+        let (uid, count) = (random.below(3), 1 + random.below(5) as usize);
+        steps.push(match random.below(10) {
             0..3 => Step::Append(uid, count),
             3..5 => Step::Apply(uid, count),
             5 => Step::Create(uid),

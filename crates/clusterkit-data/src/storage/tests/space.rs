@@ -101,7 +101,7 @@ fn a_batch_without_room_waits_and_is_reported_once_it_is_complete() {
     node.apply(key(1), 0, &records);
     let told = node.events();
     assert!(matches!(told[..], [StorageEvent::SpaceChanged]), "{told:?}");
-    assert_eq!(node.digest(key(1)).unwrap().applied_index, 2, "the first part had room");
+    assert_eq!(node.digest(key(1)).unwrap().applied_offset, 2, "the first part had room");
     assert!(node.evaluate(key(1), "a", 0).is_some(), "queries are answered");
     disk.set_capacity_bytes(None);
     node.workers.states[worker_of(key(1), STATE_THREADS_MIN)].step(Vec::new());
@@ -128,7 +128,7 @@ fn a_checkpoint_waits_for_room_instead_of_stopping_the_storage() {
     node.maintain();
     drop(node);
     disk.crash_clean();
-    assert_eq!(open_small(&disk).digest(key(1)).unwrap().applied_index, 1);
+    assert_eq!(open_small(&disk).digest(key(1)).unwrap().applied_offset, 1);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use clusterkit_api::graph::json::{GraphCheck, GraphCounts, GraphIndexState, GraphResults, ReachedLimit};
 use clusterkit_api::graph::{
-    Block, ChangedElement, Cid, Each, Edge, ElementId, ElementKind, GraphCommand, GraphOperation,
+    Block, ChangedElement, Cid, Edge, ElementId, ElementKind, ElementLookup, GraphCommand, GraphOperation,
     GraphPartitionQuery, GraphPartitionResult, GraphResponse, Layout, Node, PropertyIndex, QueryLimit,
 };
 use clusterkit_api::{LogPosition, Reply, codec};
@@ -315,10 +315,10 @@ impl GraphStore {
 
 /// Returns the block from a response to a query for a single element.
 fn only(found: GraphPartitionResult) -> Result<Option<Bytes>> {
-    let GraphPartitionResult::Each(each) = found else { return Err(UNEXPECTED) };
+    let GraphPartitionResult::ElementLookup(each) = found else { return Err(UNEXPECTED) };
     Ok(each.into_iter().next().and_then(|each| match each {
-        Each::Block(block) => Some(block),
-        Each::Missing | Each::Other => None,
+        ElementLookup::Block(block) => Some(block),
+        ElementLookup::Missing | ElementLookup::Other => None,
     }))
 }
 
@@ -473,8 +473,8 @@ fn limit_reached(limit: QueryLimit, max: u64) -> ServiceError {
 fn size(found: &GraphPartitionResult) -> usize {
     match found {
         GraphPartitionResult::Blocks { blocks, .. } => blocks.iter().map(|(_, block)| block.len()).sum(),
-        GraphPartitionResult::Each(each) => {
-            each.iter().map(|each| if let Each::Block(block) = each { block.len() } else { 0 }).sum()
+        GraphPartitionResult::ElementLookup(each) => {
+            each.iter().map(|each| if let ElementLookup::Block(block) = each { block.len() } else { 0 }).sum()
         }
         GraphPartitionResult::Counted { groups, .. } => {
             groups.iter().map(|(value, _)| codec::write(value, Vec::new()).len()).sum()

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use clusterkit_api::Reply;
 use clusterkit_api::graph::json::ReachedLimit;
 use clusterkit_api::graph::{
-    Block, Direction, Each, Edge, ElementId, ElementKind, Filter, GraphPartitionQuery, GraphPartitionResult,
-    Path, QueryLimit, Walk,
+    Block, Direction, Edge, ElementId, ElementKind, ElementLookup, Filter, GraphPartitionQuery,
+    GraphPartitionResult, Path, QueryLimit, Walk,
 };
 use clusterkit_core::id::PartitionId;
 
@@ -68,12 +68,12 @@ impl QueryExecution<'_> {
         let mut added = Vec::new();
         for (id, each) in self.nodes_of(ids, filter).await? {
             match each {
-                Each::Block(block) => {
+                ElementLookup::Block(block) => {
                     self.push(&block, depth)?;
                     added.push(id);
                 }
-                Each::Missing => self.results.dangling.push(id),
-                Each::Other => {}
+                ElementLookup::Missing => self.results.dangling.push(id),
+                ElementLookup::Other => {}
             }
         }
         Ok(added)
@@ -119,7 +119,7 @@ impl QueryExecution<'_> {
                 break;
             }
             let through = self.nodes_of(next.into_iter().collect(), walk.nodes.as_ref()).await?;
-            let is_passed = |(id, each)| matches!(each, Each::Block(_)).then_some(id);
+            let is_passed = |(id, each)| matches!(each, ElementLookup::Block(_)).then_some(id);
             reached = through.into_iter().filter_map(is_passed).collect();
         }
         self.trace(&to, &mut reached_by).await
@@ -145,12 +145,12 @@ impl QueryExecution<'_> {
         let mut found = self.nodes_of(ids.clone(), None).await?;
         for (depth, id) in ids.into_iter().enumerate() {
             match found.remove(&id) {
-                Some(Each::Block(block)) => {
+                Some(ElementLookup::Block(block)) => {
                     self.push(&block, u32::try_from(depth).expect("the length of a path is limited"))?;
                 }
-                Some(Each::Missing) => self.results.dangling.push(id),
+                Some(ElementLookup::Missing) => self.results.dangling.push(id),
                 // The node wasn't read. The results name the limit or the partition.
-                Some(Each::Other) | None => {}
+                Some(ElementLookup::Other) | None => {}
             }
         }
         // If none of the nodes exists, there is no path.
@@ -188,7 +188,7 @@ impl QueryExecution<'_> {
         &mut self,
         ids: Vec<ElementId>,
         filter: Option<&Filter>,
-    ) -> Result<BTreeMap<ElementId, Each>> {
+    ) -> Result<BTreeMap<ElementId, ElementLookup>> {
         let reader = self.reader;
         let groups = reader.grouped(&ids)?.into_iter();
         let parts = groups.map(|(partition, ids)| (partition, reader.nodes_in(partition, ids, filter)));
@@ -203,14 +203,14 @@ impl PartitionReader<'_> {
         partition: PartitionId,
         mut ids: Vec<ElementId>,
         filter: Option<&Filter>,
-    ) -> Result<PartResult<Vec<(ElementId, Each)>>> {
+    ) -> Result<PartResult<Vec<(ElementId, ElementLookup)>>> {
         let examined = u32::try_from(ids.len()).expect("the number is limited");
         let mut all = Vec::new();
         loop {
             let (kind, filter) = (ElementKind::Node, filter.cloned());
             let query = GraphPartitionQuery::Get { kind, ids: ids.clone(), filter };
             let Reply { value: found, position, .. } = self.read(partition, &query).await?;
-            let GraphPartitionResult::Each(each) = found else { return Err(UNEXPECTED) };
+            let GraphPartitionResult::ElementLookup(each) = found else { return Err(UNEXPECTED) };
             if each.is_empty() {
                 return Err(UNEXPECTED);
             }

@@ -1,9 +1,9 @@
 //! Tests of the key-value service.
 
 mod bytes;
-mod chance;
 mod lab;
+mod model;
+mod random_commands;
 mod reads;
 mod removals;
-mod twin;
 mod writes;

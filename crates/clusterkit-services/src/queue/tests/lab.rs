@@ -110,7 +110,7 @@ impl Lab {
 
     pub(super) fn nack(&mut self, job: &LeasedJob) -> SettleOutcome {
         let (jobs, reason) = (vec![held(job)], "it broke".to_owned());
-        self.settle(&QueueCommand::Nack { jobs, reason, delay: None, chance: 0 })
+        self.settle(&QueueCommand::Nack { jobs, reason, delay: None, random: 0 })
     }
 
     pub(super) fn take_and_ack(&mut self) {

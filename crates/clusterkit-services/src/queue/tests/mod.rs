@@ -2,9 +2,9 @@
 
 mod attributes;
 mod bytes;
-mod chance;
 mod groups;
 mod lab;
 mod leases;
+mod model;
+mod random_commands;
 mod stories;
-mod twin;

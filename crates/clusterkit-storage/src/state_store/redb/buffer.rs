@@ -20,7 +20,7 @@ use super::cache::ReadCache;
 use super::space::cost_bytes;
 use crate::state_store::{
     Change, Order, PrepareChanges, Query, RangeResult, ReplicaKey, StateError, StateView, WriteError,
-    check_index,
+    check_offset,
 };
 
 /// Memory that a changed entry takes in addition to its key and value, in bytes.
@@ -39,7 +39,7 @@ pub(super) fn flush_cost_bytes(buffered_bytes: usize) -> u64 {
 /// Buffers of the replicas of one file.
 ///
 /// Invariants:
-/// - The applied index of a replica is that of its buffer. Only a replica without a buffer has it in its row.
+/// - The applied offset of a replica is that of its buffer. Only a replica without a buffer has it in its row.
 /// - The changes of a flush stay readable until the database has them.
 /// - Where the cache differs from the database, the buffer has a newer value.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ pub(super) struct ChangeTable {
 
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Index of the last applied log entry. `None` if the replica doesn't exist.
+    /// Offset of the last applied log entry. `None` if the replica doesn't exist.
     pub(super) applied: Option<u64>,
     /// False if the row of the replica is up to date.
     is_changed: bool,
@@ -104,8 +104,8 @@ struct Versions {
 
 #[derive(Debug)]
 struct Version {
-    /// Index of the log entry that wrote this version.
-    index: u64,
+    /// Offset of the log entry that wrote this version.
+    offset: u64,
     /// `None` if the entry was deleted.
     value: Option<Bytes>,
 }
@@ -164,7 +164,7 @@ impl WriteBuffer {
             return Ok(());
         };
         match self.with_memory(buffer, prepare).flatten() {
-            Some((changes, index)) => self.apply(buffer, &changes, index),
+            Some((changes, offset)) => self.apply(buffer, &changes, offset),
             None => Ok(()),
         }
     }
@@ -194,15 +194,15 @@ impl WriteBuffer {
         &self,
         buffer: &ReplicaBuffer,
         changes: &[Change],
-        index: u64,
+        offset: u64,
     ) -> Result<(), WriteError> {
-        // Stable while the lock is held: a view increments the count while it reads the applied index.
+        // Stable while the lock is held: a view increments the count while it reads the applied offset.
         let mut table = buffer.latest.write();
-        check_index(table.applied, index)?;
+        check_offset(table.applied, offset)?;
         let is_viewed = buffer.latest.view_count.load(Memory::Acquire) > 0;
         let before = table.bytes;
-        changes.iter().for_each(|change| table.note(change, index, is_viewed));
-        table.applied = Some(index);
+        changes.iter().for_each(|change| table.note(change, offset, is_viewed));
+        table.applied = Some(offset);
         table.is_changed = true;
         self.bytes.fetch_add(table.bytes, Memory::Relaxed);
         self.bytes.fetch_sub(before, Memory::Relaxed);
@@ -259,7 +259,7 @@ impl WriteBuffer {
 }
 
 impl ReplicaBuffer {
-    /// Creates an empty buffer for a replica whose row has this applied index.
+    /// Creates an empty buffer for a replica whose row has this applied offset.
     pub(super) fn new(number: u64, applied: Option<u64>) -> Self {
         Self { number, latest: Arc::new(ChangeTable::new(applied)), flushing: None }
     }
@@ -300,13 +300,13 @@ impl ChangeTable {
         self.changes.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn get(&self, key: &[u8], index: u64) -> Option<Option<Bytes>> {
-        self.read().entries.get(key)?.at(index).cloned()
+    fn get(&self, key: &[u8], offset: u64) -> Option<Option<Bytes>> {
+        self.read().entries.get(key)?.at(offset).cloned()
     }
 
-    /// Returns the changes in a range, in its order, with the values that they had at an index. Copies them in
+    /// Returns the changes in a range, in its order, with the values that they had at an offset. Copies them in
     /// chunks, so that writes don't wait for the reader.
-    fn range<'a>(&'a self, query: &Query<'_>, index: u64) -> impl Iterator<Item = Entry> + use<'a> {
+    fn range<'a>(&'a self, query: &Query<'_>, offset: u64) -> impl Iterator<Item = Entry> + use<'a> {
         let order = query.order;
         let own = |bound: Bound<&[u8]>| bound.map(Bytes::copy_from_slice);
         let (mut start, mut end) = (own(query.start), own(query.end));
@@ -316,7 +316,7 @@ impl ChangeTable {
                 return None;
             }
             let bounds = (start.as_ref().map(Bytes::as_ref), end.as_ref().map(Bytes::as_ref));
-            let chunk = self.read().chunk(bounds, order, index);
+            let chunk = self.read().chunk(bounds, order, offset);
             is_complete = chunk.len() < CHUNK_ENTRIES;
             if let Some((last, _)) = chunk.last() {
                 let bound = match order {
@@ -327,7 +327,7 @@ impl ChangeTable {
             }
             Some(chunk)
         });
-        // Entries that changed only after the index have no value here.
+        // Entries that changed only after the offset have no value here.
         chunks.flatten().filter_map(|(key, value)| Some((key, value?))).inspect(|(_, value)| {
             if value.is_none() {
                 self.skipped_count.fetch_add(1, Memory::Relaxed);
@@ -337,12 +337,12 @@ impl ChangeTable {
 }
 
 impl Changes {
-    fn note(&mut self, change: &Change, index: u64, is_viewed: bool) {
+    fn note(&mut self, change: &Change, offset: u64, is_viewed: bool) {
         // Copies: the originals may be small parts of a large message, which would stay in memory.
         let (key, value) = change.parts();
         let value = value.map(|value| Bytes::copy_from_slice(value));
         self.bytes += ENTRY_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
-        let latest = Version { index, value };
+        let latest = Version { offset, value };
         let Some(versions) = self.entries.get_mut(key) else {
             self.entries.insert(Bytes::copy_from_slice(key), Versions { latest, earlier: Vec::new() });
             return;
@@ -358,15 +358,15 @@ impl Changes {
         self.bytes -= sizes.sum::<usize>();
     }
 
-    /// Returns up to [`CHUNK_ENTRIES`] changed keys, with their values at an index if they had changed by then.
+    /// Returns up to [`CHUNK_ENTRIES`] changed keys, with their values at an offset if they had changed by then.
     fn chunk(
         &self,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
         order: Order,
-        index: u64,
+        offset: u64,
     ) -> Vec<(Bytes, Option<Option<Bytes>>)> {
         let range = self.entries.range::<[u8], _>(bounds);
-        let copy = |(key, versions): (&Bytes, &Versions)| (key.clone(), versions.at(index).cloned());
+        let copy = |(key, versions): (&Bytes, &Versions)| (key.clone(), versions.at(offset).cloned());
         match order {
             Order::Ascending => range.take(CHUNK_ENTRIES).map(copy).collect(),
             Order::Descending => range.rev().take(CHUNK_ENTRIES).map(copy).collect(),
@@ -380,10 +380,10 @@ impl Changes {
 }
 
 impl Versions {
-    /// Returns the value at an index, or `None` if the entry changed only later.
-    fn at(&self, index: u64) -> Option<&Option<Bytes>> {
+    /// Returns the value at an offset, or `None` if the entry changed only later.
+    fn at(&self, offset: u64) -> Option<&Option<Bytes>> {
         let versions = iter::once(&self.latest).chain(self.earlier.iter().rev());
-        versions.filter(|version| version.index <= index).map(|version| &version.value).next()
+        versions.filter(|version| version.offset <= offset).map(|version| &version.value).next()
     }
 }
 
@@ -398,7 +398,7 @@ struct MemoryView<'a> {
 }
 
 impl StateView for MemoryView<'_> {
-    fn applied_index(&self) -> u64 {
+    fn applied_offset(&self) -> u64 {
         self.applied
     }
 
@@ -415,7 +415,7 @@ impl StateView for MemoryView<'_> {
     }
 }
 
-/// The changes of a replica up to one index, while others are applied.
+/// The changes of a replica up to one offset, while others are applied.
 #[derive(Debug)]
 pub(super) struct BufferView {
     latest: Arc<ChangeTable>,
@@ -484,7 +484,7 @@ mod tests {
 
     fn put_new(buffer: &WriteBuffer) {
         let change = Change::Put { key: "k".into(), value: NEW };
-        buffer.apply(&buffer.read()[&ONE], &[change], 1).expect("the index is newer");
+        buffer.apply(&buffer.read()[&ONE], &[change], 1).expect("the offset is newer");
     }
 
     #[test]
@@ -532,7 +532,7 @@ mod tests {
         let replicas = buffer.read();
         let deletes =
             (0..SKIPPED_ENTRIES_MAX).map(|number| Change::Delete { key: number.to_string().into() });
-        buffer.apply(&replicas[&ONE], &deletes.collect::<Vec<_>>(), 1).expect("the index is newer");
+        buffer.apply(&replicas[&ONE], &deletes.collect::<Vec<_>>(), 1).expect("the offset is newer");
         let view = replicas[&ONE].view().expect("the replica exists");
         assert_eq!(view.range::<()>(&Query::default()).count(), SKIPPED_ENTRIES_MAX);
         assert!(!replicas[&ONE].slows_ranges());

@@ -39,7 +39,7 @@ const ROWS: TableDefinition<'static, u64, RawBytes> = TableDefinition::new("rows
 /// Invariants:
 /// - Every generation in `ENTRIES` is either in `ROWS` or in `GARBAGE`, never in both.
 /// - Generations from `generation_next` on are unused.
-/// - If `changed` is false, the disk has everything that the database has, and `durable` has its indexes.
+/// - If `changed` is false, the disk has everything that the database has, and `durable` has its offsets.
 #[derive(Debug)]
 pub(super) struct StateFile {
     pub(super) pages: Arc<Pages>,
@@ -115,10 +115,10 @@ impl StateFile {
         &self,
         replica: ReplicaKey,
         changes: &[Change],
-        index: u64,
+        offset: u64,
     ) -> Result<(), WriteError> {
         let buffers = self.buffers_with(replica, true)?;
-        self.buffer.apply(&buffers[&replica], changes, index)?;
+        self.buffer.apply(&buffers[&replica], changes, offset)?;
         let slows_ranges = buffers[&replica].slows_ranges();
         drop(buffers);
         if slows_ranges {
@@ -174,12 +174,12 @@ impl StateFile {
         if row.is_some() || is_new_allowed {
             buffers
                 .entry(replica)
-                .or_insert_with(|| self.new_buffer(row.map(|row| row.digest.applied_index)));
+                .or_insert_with(|| self.new_buffer(row.map(|row| row.digest.applied_offset)));
         }
         Ok(RwLockWriteGuard::downgrade(buffers))
     }
 
-    /// Creates an empty buffer for a replica whose row has this applied index.
+    /// Creates an empty buffer for a replica whose row has this applied offset.
     pub(super) fn new_buffer(&self, applied: Option<u64>) -> ReplicaBuffer {
         ReplicaBuffer::new(self.buffer_next.fetch_add(1, Ordering::Relaxed), applied)
     }
@@ -239,7 +239,7 @@ impl StateFile {
             let row = row_of(&rows, *replica)?;
             let generation = row.map_or_else(|| self.next_generation(), |row| row.generation);
             let mut digest = row.map(|row| row.digest).unwrap_or_default();
-            digest.applied_index = applied;
+            digest.applied_offset = applied;
             let (replica, slack) = (*replica, &self.slack);
             let mut writer =
                 Writer { entries: &mut entries, replica, generation, digest: &mut digest, slack };
@@ -365,7 +365,7 @@ impl StateFile {
     }
 
     /// Makes a new generation visible instead of the old one. Fails if the old one was replaced or has a
-    /// higher index.
+    /// higher offset.
     pub(super) fn finish_install(
         &self,
         replica: ReplicaKey,
@@ -377,9 +377,9 @@ impl StateFile {
         // Changes that are applied after the flush wait.
         let mut buffers = self.buffer.write();
         let applied = buffers.get(&replica).and_then(ReplicaBuffer::applied);
-        let index = row.digest.applied_index;
-        if let Some(applied) = applied.filter(|applied| *applied > index) {
-            return Err(WriteError::Outdated { index, applied });
+        let offset = row.digest.applied_offset;
+        if let Some(applied) = applied.filter(|applied| *applied > offset) {
+            return Err(WriteError::Outdated { offset, applied });
         }
         let finished = self.write_locked(&writing, |transaction| {
             let mut rows = transaction.open_table(ROWS)?;
@@ -388,9 +388,9 @@ impl StateFile {
             if is_created_after_flush || old.map(|old| old.generation) != replaced {
                 return Ok(Err(WriteError::Replaced));
             }
-            let applied = old.map(|old| old.digest.applied_index);
-            if let Some(applied) = applied.filter(|applied| *applied > index) {
-                return Ok(Err(WriteError::Outdated { index, applied }));
+            let applied = old.map(|old| old.digest.applied_offset);
+            if let Some(applied) = applied.filter(|applied| *applied > offset) {
+                return Ok(Err(WriteError::Outdated { offset, applied }));
             }
             let mut garbage = transaction.open_table(GARBAGE)?;
             garbage.remove(row.generation.0)?;
@@ -480,7 +480,7 @@ impl StateFile {
         Ok(true)
     }
 
-    /// Returns the indexes that the last checkpoint made durable.
+    /// Returns the offsets that the last checkpoint made durable.
     pub(super) fn durable(&self) -> Replicas {
         lock(&self.durable).clone()
     }
@@ -623,7 +623,7 @@ fn create_tables(database: &Database) -> Result<(), EngineError> {
     Ok(transaction.commit()?)
 }
 
-/// Returns the next unused generation and the applied index of each replica.
+/// Returns the next unused generation and the applied offset of each replica.
 fn recover(database: &Database) -> Result<(u64, Replicas), EngineError> {
     let view = database.begin_read()?;
     view.open_table(ENTRIES)?;
@@ -649,7 +649,7 @@ fn applied_of(rows: &impl ReadableTable<u64, RawBytes>) -> Result<Replicas, Engi
         let (replica, row) = entry?;
         let replica = ReplicaKey(replica.value());
         match Row::decode(replica, row.value()) {
-            Ok(row) => drop(replicas.indexes.insert(replica, row.digest.applied_index)),
+            Ok(row) => drop(replicas.offsets.insert(replica, row.digest.applied_offset)),
             Err(damage) => replicas.damages.push(damage),
         }
     }
@@ -842,7 +842,7 @@ impl View {
             match Row::decode(replica, row.value()) {
                 Err(damage) => scanned.damages.push(damage),
                 Ok(row) => {
-                    let digest = Digest::empty(row.digest.applied_index);
+                    let digest = Digest::empty(row.digest.applied_offset);
                     *cursor = ScanCursor { replica: Some((replica, row)), digest, ..ScanCursor::default() };
                     return Ok(Some((replica, row)));
                 }

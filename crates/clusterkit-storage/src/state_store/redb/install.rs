@@ -42,7 +42,7 @@ impl Install for FileInstall {
     }
 
     fn finish(self: Box<Self>, expected: Digest) -> Result<(), WriteError> {
-        if (Digest { applied_index: expected.applied_index, ..self.digest }) != expected {
+        if (Digest { applied_offset: expected.applied_offset, ..self.digest }) != expected {
             return Err(WriteError::Different { pushed: self.digest.entries, expected: expected.entries });
         }
         let _admitted = self.inner.unwritten.admit(cost_bytes(0, 0));

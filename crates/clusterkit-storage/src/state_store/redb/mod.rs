@@ -76,7 +76,7 @@ use crate::limits::{
 ///
 /// disk.crash_clean();
 /// let store = open()?;
-/// assert_eq!(store.applied_index(ReplicaKey(1))?, Some(7));
+/// assert_eq!(store.applied_offset(ReplicaKey(1))?, Some(7));
 /// assert_eq!(store.get(ReplicaKey(1), b"k")?, Some(Bytes::from("old")));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -188,11 +188,11 @@ impl StateStore for RedbStore {
         true
     }
 
-    fn apply(&self, replica: ReplicaKey, changes: &[Change], index: u64) -> Result<(), WriteError> {
+    fn apply(&self, replica: ReplicaKey, changes: &[Change], offset: u64) -> Result<(), WriteError> {
         let bytes = check_changes(changes)?;
         let admitted = self.inner.admit(cost_bytes(changes.len(), bytes))?;
         let file = self.inner.file_of(replica);
-        file.apply(replica, changes, index)?;
+        file.apply(replica, changes, offset)?;
         if admitted.is_room_short {
             file.flush()?;
         }
@@ -208,10 +208,10 @@ impl StateStore for RedbStore {
         let Some(file) = file.ok().filter(|_| self.inner.has_room_for_any_write()) else { return Ok(()) };
         let mut admitted = None;
         file.apply_in_memory(replica, &mut |state| {
-            let (changes, index) = prepare(state)?;
+            let (changes, offset) = prepare(state)?;
             let checked = check_changes(&changes);
             let admission = checked.map(|bytes| self.inner.unwritten.admit(cost_bytes(changes.len(), bytes)));
-            admitted.insert(admission).is_ok().then_some((changes, index))
+            admitted.insert(admission).is_ok().then_some((changes, offset))
         })?;
         admitted.transpose().map(drop)
     }
@@ -227,7 +227,7 @@ impl StateStore for RedbStore {
         }
     }
 
-    fn applied_index(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
+    fn applied_offset(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
         self.inner.file_of(replica).applied(replica)
     }
 

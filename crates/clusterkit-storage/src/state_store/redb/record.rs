@@ -45,7 +45,7 @@ fn checksum(replica: ReplicaKey, key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value)
 }
 
-/// Metadata of a replica: the generation of its entries, and their digest with the applied index.
+/// Metadata of a replica: the generation of its entries, and their digest with the applied offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) generation: Generation,
@@ -56,7 +56,7 @@ impl Row {
     pub(super) fn encode(&self, replica: ReplicaKey) -> [u8; ROW_BYTES] {
         let mut row = [0; ROW_BYTES];
         row[..8].copy_from_slice(&self.generation.0.to_le_bytes());
-        row[8..16].copy_from_slice(&self.digest.applied_index.to_le_bytes());
+        row[8..16].copy_from_slice(&self.digest.applied_offset.to_le_bytes());
         row[16..24].copy_from_slice(&self.digest.entries.to_le_bytes());
         row[24..40].copy_from_slice(&self.digest.sum.to_le_bytes());
         let crc = checksum(replica, &[], &row[..40]);
@@ -70,8 +70,8 @@ impl Row {
         let row = whole.ok_or_else(|| Damage::new(DamageKind::Row).at(replica, None))?;
         let mut fields = &row[..];
         let generation = Generation(fields.get_u64_le());
-        let (applied_index, entries) = (fields.get_u64_le(), fields.get_u64_le());
-        Ok(Row { generation, digest: Digest { applied_index, entries, sum: fields.get_u128_le() } })
+        let (applied_offset, entries) = (fields.get_u64_le(), fields.get_u64_le());
+        Ok(Row { generation, digest: Digest { applied_offset, entries, sum: fields.get_u128_le() } })
     }
 }
 
@@ -96,8 +96,10 @@ mod tests {
 
     #[test]
     fn a_changed_row_does_not_decode() {
-        let row =
-            Row { generation: Generation(3), digest: Digest { applied_index: 9, entries: 2, sum: 1 << 100 } };
+        let row = Row {
+            generation: Generation(3),
+            digest: Digest { applied_offset: 9, entries: 2, sum: 1 << 100 },
+        };
         let mut bytes = row.encode(ReplicaKey(7));
         assert_eq!(Row::decode(ReplicaKey(7), &bytes), Ok(row));
         assert!(Row::decode(ReplicaKey(8), &bytes).is_err());

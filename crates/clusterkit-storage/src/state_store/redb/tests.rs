@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ::redb::StorageBackend;
 use bytes::Bytes;
+use clusterkit_random::Random;
 
 use super::pages::{Backend, Identity, Pages};
 use super::{Health, Options, RedbStore};
@@ -52,28 +53,23 @@ fn filled() -> SimDisk {
     disk
 }
 
-fn below(chance: &mut u64, bound: usize) -> usize {
-    *chance = chance.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-    (*chance >> 33) as usize % bound
-}
-
 /// Changes some bytes of pages that are in use and updates their checksums, as a bug in redb would.
-fn contradict(disk: &SimDisk, chance: &mut u64) {
+fn contradict(disk: &SimDisk, random: &mut Random) {
     let backend = open_pages(disk);
     let count = (StorageBackend::len(&backend).unwrap() / PAGE_BYTES as u64) as usize;
     let mut page = vec![0; PAGE_BYTES];
     for _ in 0..40 {
         // redb verifies page 0 itself.
-        let at = (1 + below(chance, count - 1)) as u64;
+        let at = (1 + random.index(count - 1)) as u64;
         if !backend.0.is_written(at) {
             continue;
         }
         StorageBackend::read(&backend, at * PAGE_BYTES as u64, &mut page).unwrap();
         // The description of a page is at its start.
         for _ in 0..3 {
-            let reach = [8, 64, PAGE_BYTES][below(chance, 3)];
-            let byte = below(chance, reach);
-            page[byte] ^= 1 << below(chance, 8);
+            let reach = [8, 64, PAGE_BYTES][random.index(3)];
+            let byte = random.index(reach);
+            page[byte] ^= 1 << random.index(8);
         }
         StorageBackend::write(&backend, at * PAGE_BYTES as u64, &page).unwrap();
     }
@@ -136,7 +132,7 @@ fn inconsistent_pages_never_cause_a_wrong_value_or_a_panic() {
     let (mut refused, mut damaged) = (0, 0);
     for round in 0..ROUNDS {
         let disk = filled.fork();
-        contradict(&disk, &mut (round * 1_000));
+        contradict(&disk, &mut Random::new(round));
         match open(&disk) {
             Err(OpenError::State(StateError::Damaged(_) | StateError::Engine(_))) => refused += 1,
             Err(other) => panic!("round {round}: {other:?}"),
@@ -204,7 +200,7 @@ fn a_damaged_row_does_not_stop_checkpoints() {
     store.apply(ReplicaKey(2), &[], 5).unwrap();
     store.inner.file_of(ReplicaKey(1)).corrupt_row(ReplicaKey(1)).unwrap();
     for told in [store.checkpoint().unwrap(), store.replicas().unwrap()] {
-        assert_eq!(told.indexes.into_iter().collect::<Vec<_>>(), [(ReplicaKey(2), 5)]);
+        assert_eq!(told.offsets.into_iter().collect::<Vec<_>>(), [(ReplicaKey(2), 5)]);
         let [damage] = &told.damages[..] else { panic!("{:?}", told.damages) };
         assert_eq!((damage.kind, damage.replica), (DamageKind::Row, Some(ReplicaKey(1))));
     }
@@ -213,7 +209,7 @@ fn a_damaged_row_does_not_stop_checkpoints() {
     };
     store.replace_damaged(&damage).unwrap();
     store.install(ReplicaKey(1)).unwrap().finish(Digest::empty(9)).unwrap();
-    assert_eq!(store.checkpoint().unwrap().indexes.into_iter().collect::<Vec<_>>(), [(ReplicaKey(1), 9)]);
+    assert_eq!(store.checkpoint().unwrap().offsets.into_iter().collect::<Vec<_>>(), [(ReplicaKey(1), 9)]);
 }
 
 fn open_pages(disk: &SimDisk) -> Backend {

@@ -49,7 +49,7 @@ impl ReplicaView {
         let (stored, Some(row)) = file.stored_view(replica)? else { return Ok(None) };
         // Changes after the flush aren't part of the snapshot, because the digest in the row doesn't contain them.
         // So the view gets a buffer of its own, which stays empty.
-        let buffer = file.new_buffer(Some(row.digest.applied_index));
+        let buffer = file.new_buffer(Some(row.digest.applied_offset));
         let changes = buffer.view().expect("the replica exists");
         let (moment, generation) = (file.buffer.now(&buffer), Some(row.generation));
         let view = Self { file, replica, changes, moment, stored, generation, _pass: pass };
@@ -58,7 +58,7 @@ impl ReplicaView {
 }
 
 impl StateView for ReplicaView {
-    fn applied_index(&self) -> u64 {
+    fn applied_offset(&self) -> u64 {
         self.changes.applied
     }
 

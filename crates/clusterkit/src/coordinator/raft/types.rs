@@ -269,11 +269,11 @@ mod tests {
 
     #[test]
     fn decoding_random_bytes_does_not_panic() {
-        let mut chance = 1_u64;
+        let mut random = 1_u64;
         for length in 0..200 {
             let bytes = (0..length).map(|_| {
-                chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                (chance >> 56) as u8
+                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                (random >> 56) as u8
             });
             drop(CommandBatch(std::iter::once(1).chain(bytes).collect()).commands());
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clusterkit::core::control::Rejected;
 use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{ChangeError, Epoch, LeaseLost, PartitionId};
+use clusterkit_random::Random;
 
 use super::{P, leader, led, node, start};
 
@@ -16,20 +17,8 @@ const FAULTS: u32 = 25;
 /// Interval at which the leases are checked.
 const LOOK: Duration = Duration::from_millis(7);
 
-/// A small random number generator with a seed (splitmix64).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-
-    fn node(&mut self) -> u32 {
-        u32::try_from(self.below(u64::from(NODES))).expect("a small number") + 1
-    }
+fn any_node(random: &mut Random) -> u32 {
+    u32::try_from(random.between(1, NODES.into())).expect("a small number")
 }
 
 /// Observations of the leases so far.
@@ -67,10 +56,10 @@ impl Seen {
     }
 }
 
-fn fault(cluster: &Cluster, chance: &mut Random) {
-    let (one, other) = (chance.node(), chance.node());
+fn fault(cluster: &Cluster, random: &mut Random) {
+    let (one, other) = (any_node(&mut random), any_node(&mut random));
     let name = |number| node(number).as_str().to_owned();
-    match chance.below(4) {
+    match random.below(4) {
         // Isolates one node.
         0 | 1 => {
             let others: Vec<_> = (1..=NODES).filter(|number| *number != one).map(name).collect();
@@ -79,23 +68,23 @@ fn fault(cluster: &Cluster, chance: &mut Random) {
         }
         // Blocks one direction of a connection.
         2 => cluster.net().block(&name(one), &name(other)),
-        _ => cluster.net().delay(&name(one), &name(other), Duration::from_millis(chance.below(700))),
+        _ => cluster.net().delay(&name(one), &name(other), Duration::from_millis(random.below(700))),
     }
 }
 
 async fn run(seed: u64) {
     let (cluster, _) = start(NODES, 3).await;
-    let mut chance = Random(seed);
+    let mut random = Random::new(seed);
     let mut seen = Seen::default();
     for _ in 0..FAULTS {
-        fault(&cluster, &mut chance);
-        seen.watch(&cluster, Duration::from_millis(100 + chance.below(2_500))).await;
-        if chance.below(3) > 0 {
+        fault(&cluster, &mut random);
+        seen.watch(&cluster, Duration::from_millis(100 + random.below(2_500))).await;
+        if random.below(3) > 0 {
             cluster.net().heal();
             for (one, other) in (1..=NODES).flat_map(|one| (1..=NODES).map(move |other| (one, other))) {
                 cluster.net().delay(node(one).as_str(), node(other).as_str(), Duration::ZERO);
             }
-            seen.watch(&cluster, Duration::from_millis(chance.below(1_500))).await;
+            seen.watch(&cluster, Duration::from_millis(random.below(1_500))).await;
         }
     }
     assert!(

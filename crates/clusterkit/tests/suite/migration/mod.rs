@@ -4,4 +4,4 @@
 
 mod nodes;
 mod service;
-mod shelf;
+mod store;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use super::shelf::TestStore;
+use super::store::TestStore;
 
 /// Upper limit for every wait, so that a hanging test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ impl PartitionHandler for Handler {
 
 struct Node {
     kit: ClusterKit,
-    shelf: Arc<TestStore>,
+    store: Arc<TestStore>,
     migration: Migration,
 }
 
@@ -39,12 +39,12 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Starts a node whose public port is behind `proxy`, if there is one.
-async fn start(dir: &Path, number: u32, seeds: &[&Node], shelf: TestStore, proxy: Option<Proxy>) -> Node {
+async fn start(dir: &Path, number: u32, seeds: &[&Node], store: TestStore, proxy: Option<Proxy>) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own_addr = listener.local_addr().unwrap().to_string();
     let public_addr = proxy.map_or(own_addr.clone(), |proxy| proxy.run(own_addr));
-    let shelf = Arc::new(shelf);
-    let migration = Migration::new(Arc::clone(&shelf), Rate::default());
+    let store = Arc::new(store);
+    let migration = Migration::new(Arc::clone(&store), Rate::default());
     let builder = ClusterKit::builder(&format!("node-{number}"), &public_addr)
         .listen("127.0.0.1:0")
         .data_dir(dir.join(number.to_string()))
@@ -58,7 +58,7 @@ async fn start(dir: &Path, number: u32, seeds: &[&Node], shelf: TestStore, proxy
         clusterkit::http::serve(&served, listener, app, CancellationToken::new()).await;
     });
     within(kit.ready()).await.unwrap();
-    Node { kit, shelf, migration }
+    Node { kit, store, migration }
 }
 
 async fn in_sync(node: &Node, count: usize) {
@@ -72,8 +72,8 @@ async fn in_sync(node: &Node, count: usize) {
 
 fn check_copied(from: &Node, to: &Node) {
     for partition in (0..PARTITIONS).map(PartitionId) {
-        assert_eq!(to.shelf.entries(partition).len() as u64, KEYS);
-        assert!(to.shelf.entries(partition) == from.shelf.entries(partition), "{partition} differs");
+        assert_eq!(to.store.entries(partition).len() as u64, KEYS);
+        assert!(to.store.entries(partition) == from.store.entries(partition), "{partition} differs");
     }
 }
 
@@ -96,7 +96,7 @@ async fn an_interrupted_copy_resumes_after_the_last_received_key() {
     let second = start(dir.path(), 2, &[&first], TestStore::default(), None).await;
     in_sync(&second, 2).await;
     check_copied(&first, &second);
-    let reads = first.shelf.read_after(PartitionId(0));
+    let reads = first.store.read_after(PartitionId(0));
     assert!(!reads.is_sorted_by(|one, next| one < next), "the copy was not interrupted: {reads:?}");
     assert_eq!(
         reads.iter().filter(|after| after.is_none()).count(),
@@ -115,7 +115,7 @@ async fn copying_succeeds_after_temporary_storage_errors() {
     let second = start(dir.path(), 2, &[&first], target, None).await;
     in_sync(&second, 2).await;
     check_copied(&first, &second);
-    assert_eq!((first.shelf.fails_left(), second.shelf.fails_left()), (0, 0));
+    assert_eq!((first.store.fails_left(), second.store.fails_left()), (0, 0));
 }
 
 #[tokio::test]
@@ -126,9 +126,9 @@ async fn a_partition_can_be_sent_to_another_replica() {
     in_sync(&first, 2).await;
     in_sync(&second, 2).await;
     let sender = Migration::new(Arc::new(TestStore::with(1, KEYS)), Rate::default());
-    second.shelf.fail(2, 1);
+    second.store.fail(2, 1);
     within(sender.send(&first.kit, PartitionId(0), second.kit.node_id())).await.unwrap();
-    assert_eq!(second.shelf.entries(PartitionId(0)).len() as u64, KEYS);
+    assert_eq!(second.store.entries(PartitionId(0)).len() as u64, KEYS);
     let nowhere = within(first.migration.send(&first.kit, PartitionId(PARTITIONS), second.kit.node_id()));
     assert!(nowhere.await.is_err());
 }

@@ -12,7 +12,7 @@ use futures_util::stream;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use super::shelf::TestStore;
+use super::store::TestStore;
 
 const P: PartitionId = PartitionId(0);
 const KEYS: u64 = 2_000;
@@ -23,7 +23,7 @@ type Client = MigrationServiceClient<axum::Router>;
 /// A leader and a follower, and a client of the migration service of one of them that needs no socket.
 struct World {
     cluster: Cluster,
-    shelf: Arc<TestStore>,
+    store: Arc<TestStore>,
     client: Client,
     fence: v1::Fence,
 }
@@ -35,7 +35,7 @@ enum SourceRole {
 }
 
 impl World {
-    async fn new(serves: SourceRole, shelf: TestStore) -> Self {
+    async fn new(serves: SourceRole, store: TestStore) -> Self {
         let cluster = Cluster::start(3).await;
         let whole = |topology: &Topology| topology.health(true).is_healthy();
         let topology = cluster.until(1, "healthy", whole).await;
@@ -50,13 +50,13 @@ impl World {
             target_uid: record.replica(&target).unwrap().uid.0,
             target_incarnation: topology.node(&target).unwrap().incarnation.0,
         };
-        let shelf = Arc::new(shelf);
+        let store = Arc::new(store);
         let served = match serves {
             SourceRole::Leader => &source,
             SourceRole::Follower => &target,
         };
-        let routes = Migration::new(Arc::clone(&shelf), RATE).routes(cluster.node(number(served)));
-        Self { cluster, shelf, client: Client::new(routes), fence }
+        let routes = Migration::new(Arc::clone(&store), RATE).routes(cluster.node(number(served)));
+        Self { cluster, store, client: Client::new(routes), fence }
     }
 
     async fn stream(&mut self, fence: v1::Fence) -> Result<tonic::Streaming<v1::KeyValue>, Status> {
@@ -110,7 +110,7 @@ async fn requests_with_an_outdated_or_wrong_fence_are_refused() {
     check(|fence| fence.cluster_id = "0000000000000001".to_owned(), Code::FailedPrecondition).await;
     check(|fence| fence.source.clone_from(&fence.target), Code::FailedPrecondition).await;
     check(|fence| fence.cluster_id.clear(), Code::InvalidArgument).await;
-    assert_eq!(world.shelf.read_after(P), [], "refused requests read nothing");
+    assert_eq!(world.store.read_after(P), [], "refused requests read nothing");
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,16 +162,16 @@ async fn a_stream_without_its_end_marker_is_reported_as_failed() {
     assert_eq!((answer.success, answer.keys_received, answer.error.as_str()), (true, KEYS, ""));
     let status = world.status().await;
     assert_eq!((status.state(), status.keys_received), (v1::MigrationState::Done, KEYS));
-    assert_eq!(world.shelf.entries(P).len() as u64, KEYS);
+    assert_eq!(world.store.entries(P).len() as u64, KEYS);
 }
 
 #[tokio::test(start_paused = true)]
 async fn storage_errors_are_reported_with_the_last_stored_key() {
     let mut world = World::new(SourceRole::Follower, TestStore::default()).await;
-    world.shelf.fail(1, 1);
+    world.store.fail(1, 1);
     let answer = world.receive(messages(&world.fence, KEYS)).await.unwrap();
-    assert!(!answer.success && answer.error.contains("the shelf broke"), "{answer:?}");
-    let last = world.shelf.entries(P).pop_last().map(|(key, _)| key);
+    assert!(!answer.success && answer.error.contains("the store broke"), "{answer:?}");
+    let last = world.store.entries(P).pop_last().map(|(key, _)| key);
     assert_eq!((answer.keys_received, answer.last_key), (1_000, last));
 }
 
@@ -181,5 +181,5 @@ async fn data_sent_under_an_old_epoch_is_refused() {
     let old = v1::Fence { epoch: world.fence.epoch - 1, ..world.fence.clone() };
     let refused = world.receive(messages(&old, KEYS)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Aborted, "{refused}");
-    assert!(world.shelf.entries(P).is_empty());
+    assert!(world.store.entries(P).is_empty());
 }

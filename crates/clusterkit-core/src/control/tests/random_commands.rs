@@ -15,17 +15,17 @@ const PARTITIONS: u32 = 2;
 
 /// Draws random commands, most of them for the current version of a record.
 struct Draw {
-    chance: Random,
+    random: Random,
     boots: u64,
 }
 
 impl Draw {
     fn percent(&mut self, percent: u64) -> bool {
-        self.chance.below(100) < percent
+        self.random.below(100) < percent
     }
 
     fn node(&mut self) -> NodeId {
-        node(1 + self.chance.below(NODES))
+        node(1 + self.random.below(NODES))
     }
 
     /// Returns a node that may lead in most cases, and any node otherwise.
@@ -33,21 +33,21 @@ impl Draw {
         let fit: Vec<_> = record.in_sync.iter().filter(|node| record.is_electable(node)).collect();
         match fit.len() {
             0 => self.node(),
-            count if self.percent(80) => fit[self.chance.below(count as u64) as usize].clone(),
+            count if self.percent(80) => fit[self.random.below(count as u64) as usize].clone(),
             _ => self.node(),
         }
     }
 
     fn nodes(&mut self) -> BTreeSet<NodeId> {
-        (1..=NODES).filter(|_| self.chance.below(2) == 0).map(node).collect()
+        (1..=NODES).filter(|_| self.random.below(2) == 0).map(node).collect()
     }
 
     fn leader(&mut self, record: &Partition) -> NodeId {
-        record.leader.clone().filter(|_| self.chance.below(10) > 0).unwrap_or_else(|| self.node())
+        record.leader.clone().filter(|_| self.random.below(10) > 0).unwrap_or_else(|| self.node())
     }
 
     fn version(&mut self, record: &Partition) -> PartitionVersion {
-        let back = if self.percent(85) { 0 } else { self.chance.below(4) };
+        let back = if self.percent(85) { 0 } else { self.random.below(4) };
         PartitionVersion(record.version.0.saturating_sub(back))
     }
 
@@ -61,12 +61,12 @@ impl Draw {
     }
 
     fn command(&mut self, world: &World) -> Command {
-        let partition = PartitionId(self.chance.below(u64::from(PARTITIONS)) as u32);
+        let partition = PartitionId(self.random.below(u64::from(PARTITIONS)) as u32);
         let record = world.record(partition.0);
         let (version, epoch) = (self.version(record), self.epoch(record));
         let (leader, node, member) = (self.leader(record), self.node(), self.member(record));
         let incarnation = self.run(world, &node);
-        match self.chance.below(27) {
+        match self.random.below(27) {
             0 | 18 | 19 => {
                 Command::Elect { partition, version, leader: member, by_position: self.percent(50) }
             }
@@ -100,7 +100,7 @@ impl Draw {
 
     fn registration(&mut self, record: &Partition) -> Command {
         self.boots += 1;
-        let number = 1 + self.chance.below(NODES);
+        let number = 1 + self.random.below(NODES);
         let store = if self.percent(90) { number } else { 100 + self.boots };
         let uid = record.replica(&node(number)).map_or(ReplicaUid(1), |replica| replica.uid);
         let is_damaged = self.percent(20);
@@ -136,13 +136,13 @@ impl Draw {
     fn elect_unclean(&mut self, world: &World, record: &Partition, version: PartitionVersion) -> Command {
         let holders = record.replicas.iter().map(|replica| &replica.node);
         let living = holders.filter(|node| world.state.topology.is_live(node));
-        let members: Vec<_> = living.filter(|_| self.chance.below(12) > 0).cloned().collect();
+        let members: Vec<_> = living.filter(|_| self.random.below(12) > 0).cloned().collect();
         let mut status = |node: &NodeId| MemberStatus {
             incarnation: self.run(world, node),
-            position: (self.chance.below(4) > 0).then(|| Position {
-                last_epoch: Epoch(self.chance.below(3)),
-                log_end: self.chance.below(3),
-                damaged: self.chance.below(2) == 0,
+            position: (self.random.below(4) > 0).then(|| Position {
+                last_epoch: Epoch(self.random.below(3)),
+                log_end: self.random.below(3),
+                damaged: self.random.below(2) == 0,
             }),
         };
         let statuses: BTreeMap<_, _> =
@@ -281,7 +281,7 @@ fn check_step(before: &ControlState, world: &World, command: &Command, accepted:
 fn invariants_hold_for_random_commands() {
     let (mut led, mut came_true) = (BTreeMap::new(), BTreeMap::<_, u32>::new());
     for seed in 0..SEEDS {
-        let mut draw = Draw { chance: Random(seed * 2 + 1), boots: 0 };
+        let mut draw = Draw { random: Random::new(seed), boots: 0 };
         let mut world = World::formed(NODES, PARTITIONS, 3);
         for _ in 0..STEPS {
             let command = draw.command(&world);

@@ -32,10 +32,10 @@ impl TestStore {
             Entry { key, value, timestamp: number }
         };
         let entries: Entries = (0..keys).map(entry).map(|entry| (entry.key.clone(), entry)).collect();
-        let shelf = Self::default();
-        shelf.0.lock().unwrap().partitions =
+        let store = Self::default();
+        store.0.lock().unwrap().partitions =
             (0..partitions).map(|number| (PartitionId(number), entries.clone())).collect();
-        shelf
+        store
     }
 
     /// Lets `works` more reads and writes succeed, and the next `fails` fail.
@@ -65,7 +65,7 @@ impl Inner {
             self.works -= 1;
         } else if self.fails > 0 {
             self.fails -= 1;
-            return Err(io::Error::other("the shelf broke"));
+            return Err(io::Error::other("the store broke"));
         }
         Ok(())
     }

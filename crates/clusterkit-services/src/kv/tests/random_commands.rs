@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::replica::LogTime;
+use clusterkit_random::Random;
 
 use super::lab::Lab;
-use super::twin::{ReferenceModel, Watcher};
+use super::model::{ReferenceModel, Watcher};
 use crate::kv::{
     Change, Condition, Deadline, Expiry, KvCommand, KvQuery, KvQueryResult, KvResponse, KvStats, Scan,
     Version, Write,
@@ -18,20 +19,16 @@ const COMMANDS: usize = 250;
 const KEYS: [&str; 8] = ["a", "b", "ba", "bb", "b\u{ff}", "c", "ca", "cab"];
 const NAMESPACES: [&str; 3] = ["default", "a", "zz"];
 
-/// A small random number generator (SplitMix64).
-struct Random(u64);
+/// Generates random commands.
+struct Generator(Random);
 
-impl Random {
+impl Generator {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        self.0.below(bound)
     }
 
     fn one_of<T: Copy>(&mut self, of: &[T]) -> T {
-        of[usize::try_from(self.below(of.len() as u64)).expect("small")]
+        of[self.0.index(of.len())]
     }
 
     fn deadline(&mut self, now: u64) -> Deadline {
@@ -83,20 +80,20 @@ impl Random {
     }
 
     fn story(seed: u64) -> Vec<(Namespace, u64, KvCommand)> {
-        let (mut chance, mut now) = (Self(seed), 0);
+        let (mut random, mut now) = (Self(Random::new(seed)), 0);
         let command = |offset| {
-            now += chance.below(4);
-            let namespace = Namespace::new(chance.one_of(&NAMESPACES)).expect("a name");
-            (namespace, now, chance.command((offset, now)))
+            now += random.below(4);
+            let namespace = Namespace::new(random.one_of(&NAMESPACES)).expect("a name");
+            (namespace, now, random.command((offset, now)))
         };
         (0..COMMANDS as u64).map(command).collect()
     }
 }
 
-fn compare(lab: &Lab, twin: &ReferenceModel) {
+fn compare(lab: &Lab, model: &ReferenceModel) {
     for name in NAMESPACES {
         let namespace = Namespace::new(name).expect("a name");
-        let own = || twin.entries.iter().filter(|((space, _), _)| space == name);
+        let own = || model.entries.iter().filter(|((space, _), _)| space == name);
         let live = own().filter(|(_, held)| held.2.is_none_or(|at| at > lab.now));
         let KvQueryResult::Page { entries, cursor: None } =
             lab.ask_in(&namespace, &KvQuery::Scan(Scan::new("")))
@@ -114,22 +111,22 @@ fn compare(lab: &Lab, twin: &ReferenceModel) {
         let stats = KvStats { keys: own().count() as u64, value_bytes };
         assert_eq!(lab.ask_in(&namespace, &KvQuery::Stats), KvQueryResult::Stats(stats));
     }
-    let at = twin.entries.values().filter_map(|held| held.2).min().map(LogTime);
+    let at = model.entries.values().filter_map(|held| held.2).min().map(LogTime);
     assert_eq!(lab.ask(&KvQuery::ExpiryDue), KvQueryResult::ExpiryDue(at));
 }
 
 #[test]
 fn random_commands_match_the_reference_model() {
     for seed in 0..SEEDS {
-        let (mut lab, mut twin, mut watcher) =
+        let (mut lab, mut model, mut watcher) =
             (Lab::default(), ReferenceModel::default(), Watcher::default());
-        for (offset, (namespace, now, command)) in (0..).zip(Random::story(seed)) {
+        for (offset, (namespace, now, command)) in (0..).zip(Generator::story(seed)) {
             let answer = lab.batch(&[(now, command.encode(&namespace))]).remove(0);
-            let expect = twin.apply(&namespace, &command, (offset, now));
+            let expect = model.apply(&namespace, &command, (offset, now));
             assert_eq!(KvResponse::decode(&answer), Ok(expect), "seed {seed}, offset {offset}: {command:?}");
             lab.events.drain(..).for_each(|(namespace, event)| watcher.see(&namespace, &event));
-            assert_eq!(watcher.entries, twin.entries, "seed {seed}, offset {offset}: {command:?}");
-            compare(&lab, &twin);
+            assert_eq!(watcher.entries, model.entries, "seed {seed}, offset {offset}: {command:?}");
+            compare(&lab, &model);
         }
     }
 }
@@ -137,7 +134,7 @@ fn random_commands_match_the_reference_model() {
 #[test]
 fn the_batch_size_does_not_affect_state_responses_or_events() {
     for seed in 0..SEEDS {
-        let story: Vec<_> = Random::story(seed)
+        let story: Vec<_> = Generator::story(seed)
             .into_iter()
             .map(|(namespace, now, command)| (now, command.encode(&namespace)))
             .collect();

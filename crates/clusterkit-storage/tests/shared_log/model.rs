@@ -5,11 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use clusterkit_random::Random;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::limits::SHARED_SEGMENT_BYTES_MIN;
 use clusterkit_storage::shared_log::{OpenError, Options, Recovery, SharedLog, StreamId};
-
-use crate::support::TestRng;
 
 pub(crate) const DIR: &str = "/node/log";
 
@@ -144,27 +143,27 @@ fn stream_of(log: &SharedLog, id: StreamId) -> Stream {
 /// Runs steps until one fails, and compares the log with the model after each. Returns a copy of the disk if
 /// all steps succeeded, or else the model with the possible states.
 pub(crate) fn run(disk: &SimDisk, script: &[Step]) -> Result<SimDisk, Model> {
-    let mut twin = Model::new();
+    let mut model = Model::new();
     let Ok((log, _)) = open(disk) else {
-        return Err(twin);
+        return Err(model);
     };
     let mut slot = Some(log);
     for step in script {
-        twin.apply(step);
+        model.apply(step);
         if !take(disk, &mut slot, step) {
-            return Err(twin);
+            return Err(model);
         }
         if matches!(step, Step::Close | Step::Kill | Step::Sync) {
-            twin.settle();
+            model.settle();
         }
         let log = slot.as_ref().expect("a step that succeeds leaves a log");
         let found: Vec<_> =
             log.streams().into_iter().map(|status| (status.stream.0, status.records)).collect();
         let expected: Vec<_> =
-            twin.now.iter().map(|(id, stream)| (*id, stream.start..stream.end())).collect();
+            model.now.iter().map(|(id, stream)| (*id, stream.start..stream.end())).collect();
         assert_eq!(found, expected, "after {step:?}");
         if matches!(step, Step::Close | Step::Compact(_) | Step::Kill) {
-            assert_eq!(contents(log), twin.now, "after {step:?}");
+            assert_eq!(contents(log), model.now, "after {step:?}");
         }
     }
     Ok(disk.fork())
@@ -217,13 +216,14 @@ fn restart(disk: &SimDisk, slot: &mut Option<SharedLog>) -> bool {
 
 /// Creates a random script of steps that are valid for the model.
 pub(crate) fn script(seed: u64, steps: usize) -> Vec<Step> {
-    let mut author = Author { chance: TestRng(seed), twin: Model::new(), serial: 0, used: BTreeSet::new() };
+    let mut author =
+        Author { random: Random::new(seed), model: Model::new(), serial: 0, used: BTreeSet::new() };
     (0..steps).map(|_| author.step()).collect()
 }
 
 struct Author {
-    chance: TestRng,
-    twin: Model,
+    random: Random,
+    model: Model,
     serial: u64,
     used: BTreeSet<u64>,
 }
@@ -231,8 +231,8 @@ struct Author {
 impl Author {
     fn step(&mut self) -> Step {
         let step = self.choose();
-        self.twin.apply(&step);
-        self.twin.settle();
+        self.model.apply(&step);
+        self.model.settle();
         step
     }
 
@@ -240,20 +240,20 @@ impl Author {
         let Some(stream) = self.stream() else {
             return self.create();
         };
-        let (start, end) = (self.twin.now[&stream].start, self.twin.now[&stream].end());
+        let (start, end) = (self.model.now[&stream].start, self.model.now[&stream].end());
         let held = end - start;
-        match self.chance.below(30) {
-            0..=10 => Step::Append(stream, (0..1 + self.chance.below(4)).map(|_| self.payload()).collect()),
+        match self.random.below(30) {
+            0..=10 => Step::Append(stream, (0..1 + self.random.below(4)).map(|_| self.payload()).collect()),
             11..=14 => Step::Sync,
-            15 | 16 => Step::Truncate(stream, end - self.chance.below(1 + held.min(6))),
-            17..=20 => Step::Release(stream, start + self.chance.below(1 + held)),
-            21 => Step::Reset(stream, (end + self.chance.below(12)).saturating_sub(6)),
-            22 if self.chance.below(3) == 0 => Step::Remove(stream),
+            15 | 16 => Step::Truncate(stream, end - self.random.below(1 + held.min(6))),
+            17..=20 => Step::Release(stream, start + self.random.below(1 + held)),
+            21 => Step::Reset(stream, (end + self.random.below(12)).saturating_sub(6)),
+            22 if self.random.below(3) == 0 => Step::Remove(stream),
             23 => Step::Note(stream, self.payload().slice(..8)),
-            24 if self.twin.now.len() < 6 => self.create(),
-            25 => Step::Compact(1 + self.chance.below(20_000)),
+            24 if self.model.now.len() < 6 => self.create(),
+            25 => Step::Compact(1 + self.random.below(20_000)),
             26 => Step::Upkeep,
-            27 => Step::LateUpkeep(stream, (0..1 + self.chance.below(4)).map(|_| self.payload()).collect()),
+            27 => Step::LateUpkeep(stream, (0..1 + self.random.below(4)).map(|_| self.payload()).collect()),
             28 => Step::Close,
             29 => Step::Kill,
             _ => Step::Sync,
@@ -261,24 +261,24 @@ impl Author {
     }
 
     fn stream(&mut self) -> Option<u64> {
-        let count = self.twin.now.len() as u64;
-        let chosen = self.chance.below(count.max(1)) as usize;
-        self.twin.now.keys().nth(chosen).copied()
+        let count = self.model.now.len() as u64;
+        let chosen = self.random.below(count.max(1)) as usize;
+        self.model.now.keys().nth(chosen).copied()
     }
 
     fn create(&mut self) -> Step {
-        let stream = (0..).map(|_| self.chance.below(1_000)).find(|stream| self.used.insert(*stream));
-        Step::Create(stream.expect("there are enough ids"), self.chance.below(50))
+        let stream = (0..).map(|_| self.random.below(1_000)).find(|stream| self.used.insert(*stream));
+        Step::Create(stream.expect("there are enough ids"), self.random.below(50))
     }
 
     /// Returns a payload that differs from all earlier ones, so that a reappearing record is recognized.
     fn payload(&mut self) -> Bytes {
         self.serial += 1;
-        let length = match self.chance.below(10) {
+        let length = match self.random.below(10) {
             0 => 0,
             1 => 19_000,
             2..=5 => 2_500,
-            _ => self.chance.below(300),
+            _ => self.random.below(300),
         };
         let mut bytes = self.serial.to_le_bytes().to_vec();
         bytes.resize(8 + length as usize, self.serial as u8);

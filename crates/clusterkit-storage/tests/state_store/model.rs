@@ -34,7 +34,7 @@ pub(crate) struct Model {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// Applies a batch with the next index.
+    /// Applies a batch with the next offset.
     Apply(ReplicaKey, Vec<Change>),
     Checkpoint,
     Compact,
@@ -117,7 +117,7 @@ pub(crate) fn reopen(disk: &SimDisk) -> RedbStore {
 
 /// Reads the contents of a store and compares them with its digests.
 pub(crate) fn contents(store: &dyn StateStore) -> BTreeMap<ReplicaKey, Held> {
-    let Replicas { indexes, damages } = store.replicas().unwrap();
+    let Replicas { offsets, damages } = store.replicas().unwrap();
     assert_eq!(damages, []);
     let held = |(replica, applied)| {
         let found = store.range(replica, &Query::default()).unwrap();
@@ -126,7 +126,7 @@ pub(crate) fn contents(store: &dyn StateStore) -> BTreeMap<ReplicaKey, Held> {
         assert_eq!(store.digest(replica).unwrap(), Some(digest_of(&held)), "{replica:?}");
         (replica, held)
     };
-    indexes.into_iter().map(held).collect()
+    offsets.into_iter().map(held).collect()
 }
 
 /// Returns the digest of these entries, calculated by a store in memory.
@@ -139,16 +139,16 @@ pub(crate) fn digest_of(held: &Held) -> Digest {
 }
 
 /// Carries out a step, except reopening. Returns true if the store accepted it.
-pub(crate) fn take(store: &dyn StateStore, twin: &Model, step: &Step) -> bool {
+pub(crate) fn take(store: &dyn StateStore, model: &Model, step: &Step) -> bool {
     match step {
         Step::Apply(replica, changes) => {
-            let index = twin.held.get(replica).map_or(1, |held| held.applied + 1);
-            store.apply(*replica, changes, index).is_ok()
+            let offset = model.held.get(replica).map_or(1, |held| held.applied + 1);
+            store.apply(*replica, changes, offset).is_ok()
         }
         Step::Checkpoint => match store.checkpoint() {
             Ok(durable) => {
-                let applied = twin.held.iter().map(|(replica, held)| (*replica, held.applied));
-                assert!(applied.eq(durable.indexes), "a checkpoint returns the durable indexes");
+                let applied = model.held.iter().map(|(replica, held)| (*replica, held.applied));
+                assert!(applied.eq(durable.offsets), "a checkpoint returns the durable offsets");
                 assert_eq!(durable.damages, [], "nothing is damaged");
                 true
             }
@@ -156,7 +156,7 @@ pub(crate) fn take(store: &dyn StateStore, twin: &Model, step: &Step) -> bool {
         },
         Step::Compact => store.compact(true).is_ok(),
         Step::Drop(replica) => store.drop_replica(*replica).is_ok(),
-        Step::Install(replica, entries, ends) => install(store, twin, *replica, entries, *ends),
+        Step::Install(replica, entries, ends) => install(store, model, *replica, entries, *ends),
         Step::Reclaim(entries) => store.reclaim(*entries).is_ok(),
         Step::Scrub(units) => match store.scrub(*units) {
             Ok(scrubbed) => {
@@ -191,7 +191,7 @@ fn check_values(store: &dyn StateStore, replica: ReplicaKey, held: &Held) {
         for second in "abcd".chars() {
             let (key, mut found) = (format!("{first}{second}"), None);
             store.read_in_memory(replica, &mut |view| {
-                assert_eq!(view.applied_index(), held.applied);
+                assert_eq!(view.applied_offset(), held.applied);
                 found = view.get(key.as_bytes()).ok();
             });
             if first == second {
@@ -206,12 +206,12 @@ fn check_values(store: &dyn StateStore, replica: ReplicaKey, held: &Held) {
 
 fn install(
     store: &dyn StateStore,
-    twin: &Model,
+    model: &Model,
     replica: ReplicaKey,
     entries: &[(Bytes, Bytes)],
     ends: bool,
 ) -> bool {
-    let applied = twin.held.get(&replica).map_or(7, |held| held.applied + 7);
+    let applied = model.held.get(&replica).map_or(7, |held| held.applied + 7);
     let Ok(mut install) = store.install(replica) else { return false };
     let pushed = entries.chunks(2).all(|chunk| install.push(chunk).is_ok());
     let held = Held { applied, entries: entries.iter().cloned().collect() };
@@ -221,27 +221,27 @@ fn install(
 /// Runs steps until one fails. Returns a copy of the disk if all succeeded, or else the model with the
 /// possible states.
 pub(crate) fn run(disk: &SimDisk, script: &[Step]) -> Result<SimDisk, Model> {
-    let mut twin = Model::default();
-    let Ok(mut store) = open(disk) else { return Err(twin) };
+    let mut model = Model::default();
+    let Ok(mut store) = open(disk) else { return Err(model) };
     for step in script {
-        twin.remember();
-        let before = twin.clone();
-        twin.apply(step);
+        model.remember();
+        let before = model.clone();
+        model.apply(step);
         if matches!(step, Step::Reopen) {
             drop(store);
-            let Ok(opened) = open(disk) else { return Err(either(before, &twin)) };
+            let Ok(opened) = open(disk) else { return Err(either(before, &model)) };
             store = opened;
         } else if !take(&store, &before, step) {
-            return Err(either(before, &twin));
+            return Err(either(before, &model));
         }
-        for (replica, held) in &twin.held {
+        for (replica, held) in &model.held {
             check_ranges(&store, *replica, held);
             check_values(&store, *replica, held);
         }
     }
     // Copied first, because reading the contents may write changed pages.
     let end = disk.fork();
-    assert_eq!(contents(&store), twin.held);
+    assert_eq!(contents(&store), model.held);
     Ok(end)
 }
 

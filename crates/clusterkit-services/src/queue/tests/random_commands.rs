@@ -3,30 +3,27 @@
 use std::time::Duration;
 
 use super::lab::{Lab, name};
-use super::twin::ReferenceModel;
+use super::model::ReferenceModel;
 use crate::queue::{
     JobId, JobLease, LeaseId, LeasedJob, Millis, NewJob, QueueCommand, QueueQuery, QueueQueryResult,
     QueueResponse,
 };
 use clusterkit_api::{Namespace, ServiceRequest};
+use clusterkit_random::Random;
 
 const SEEDS: u64 = 60;
 const COMMANDS: u64 = 300;
 const QUEUES: [&str; 2] = ["a", "b"];
 
-/// A small random number generator (SplitMix64), and the latest leases.
-struct Random {
-    seed: u64,
+/// Generates random commands, some of them for the latest leases.
+struct Generator {
+    random: Random,
     held: Vec<JobLease>,
 }
 
-impl Random {
+impl Generator {
     fn below(&mut self, bound: u64) -> u64 {
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.seed;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        self.random.below(bound)
     }
 
     fn time(&mut self) -> Duration {
@@ -68,7 +65,7 @@ impl Random {
             20..26 => QueueCommand::Ack(self.held()),
             26..31 => {
                 let (jobs, delay) = (self.held(), Some(Millis(self.time())));
-                QueueCommand::Nack { jobs, reason: String::new(), delay, chance: 0 }
+                QueueCommand::Nack { jobs, reason: String::new(), delay, random: 0 }
             }
             31..33 => {
                 let (jobs, visibility) = (self.held(), self.time() + Duration::from_millis(1));
@@ -92,18 +89,18 @@ impl Random {
 #[test]
 fn random_commands_match_the_reference_model() {
     for seed in 0..SEEDS {
-        let mut chance = Random { seed, held: Vec::new() };
-        let (mut lab, mut twin, mut story) = (Lab::default(), ReferenceModel::default(), Vec::new());
+        let mut random = Generator { random: Random::new(seed), held: Vec::new() };
+        let (mut lab, mut model, mut story) = (Lab::default(), ReferenceModel::default(), Vec::new());
         for _ in 0..COMMANDS {
-            lab.now += chance.below(4);
-            let command = chance.command();
-            let expect = twin.apply(&command, (lab.offset, lab.now));
+            lab.now += random.below(4);
+            let command = random.command();
+            let expect = model.apply(&command, (lab.offset, lab.now));
             story.push((lab.now, command.encode(&Namespace::default())));
             match (lab.run(&command), expect) {
                 (QueueResponse::Leased(jobs), Err(expect)) => {
                     assert_eq!(jobs.iter().map(|job| job.job).collect::<Vec<JobId>>(), expect, "{command:?}");
                     assert!(jobs.iter().all(|job| job.lease == LeaseId(lab.offset)));
-                    chance.note(&jobs);
+                    random.note(&jobs);
                 }
                 (QueueResponse::Done { jobs, .. }, Ok(QueueResponse::Done { jobs: expect, .. }))
                     if command == QueueCommand::Tick =>
@@ -112,27 +109,27 @@ fn random_commands_match_the_reference_model() {
                 }
                 (answer, expect) => assert_eq!(Ok(answer), expect, "{command:?}"),
             }
-            compare(&lab, &twin);
+            compare(&lab, &model);
         }
-        assert_batches_do_not_matter(&lab, &story, &mut chance);
+        assert_batches_do_not_matter(&lab, &story, &mut random);
     }
 }
 
-fn compare(lab: &Lab, twin: &ReferenceModel) {
+fn compare(lab: &Lab, model: &ReferenceModel) {
     for queue in QUEUES.map(name) {
         let found = match lab.ask(&QueueQuery::Status(queue.clone())) {
             QueueQueryResult::Status(status) => Some(status.counts),
             _ => None,
         };
-        assert_eq!(found, twin.counts(&queue));
+        assert_eq!(found, model.counts(&queue));
     }
 }
 
 /// Replicas split the log into different batches, so the batch size must not affect the state.
-fn assert_batches_do_not_matter(lab: &Lab, story: &[(u64, bytes::Bytes)], chance: &mut Random) {
+fn assert_batches_do_not_matter(lab: &Lab, story: &[(u64, bytes::Bytes)], random: &mut Generator) {
     let (mut other, mut rest) = (Lab::default(), story);
     while !rest.is_empty() {
-        let count = usize::try_from(1 + chance.below(20)).expect("small").min(rest.len());
+        let count = usize::try_from(1 + random.below(20)).expect("small").min(rest.len());
         other.batch(&rest[..count]);
         rest = &rest[count..];
     }
