@@ -187,13 +187,10 @@ impl Block {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::text::to_hex;
 
     fn id(text: &str) -> ElementId {
         ElementId::new(text).expect("an id")
-    }
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// The encoding must not change: users have stored these bytes.
@@ -206,14 +203,14 @@ mod tests {
         ]);
         let node = node_block(&id("ann"), &properties);
         let expect = "a262696463616e6e6a70726f70657274696573a363616765181e646e616d6563416e6e66686569676874fb3ff8000000000000";
-        assert_eq!(hex(&node), expect);
+        assert_eq!(to_hex(&node), expect);
         let block = Block::read(&node).expect("a block");
         let expect = Node { id: id("ann"), cid: Cid::of(&node), properties, depth: None };
         assert_eq!(block, Block::Node(expect));
 
         let edge = edge_block(&id("{ann}1"), "KNOWS", (&id("ann"), &id("ben")), &Properties::new());
         let expect = "a5626964667b616e6e7d3162746f6362656e6466726f6d63616e6e656c6162656c654b4e4f57536a70726f70657274696573a0";
-        assert_eq!(hex(&edge), expect);
+        assert_eq!(to_hex(&edge), expect);
         let Some(Block::Edge(read)) = Block::read(&edge) else { panic!("an edge") };
         assert_eq!((read.label.as_str(), read.from, read.to), ("KNOWS", id("ann"), id("ben")));
     }

@@ -4,7 +4,7 @@ use clusterkit_core::hash::tag;
 use serde::{Deserialize, Serialize};
 
 use super::limits::{ID_BYTES_MAX, TAG_BYTES_MAX};
-use crate::text::checked_text;
+use crate::text::{checked_text, to_hex};
 
 /// Id of a node or an edge. It never changes. 1 to [`ID_BYTES_MAX`] bytes of text without control characters.
 /// The tag, or an id without a tag, has at most [`TAG_BYTES_MAX`] bytes.
@@ -60,7 +60,7 @@ impl ElementId {
 fn random_name() -> String {
     let mut bytes = [0; 10];
     getrandom::fill(&mut bytes).expect("the system has a source of randomness");
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    to_hex(&bytes)
 }
 
 /// Returns true if the text has no braces, or only those around one tag. Then an edge can always use the same

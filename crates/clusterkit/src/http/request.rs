@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::limits::{BODY_BYTES_MAX, BODY_REFUSED_BYTES_MAX, BODY_TIMEOUT, KEY_BYTES_MAX};
+use super::text::from_hex;
 use super::{Problem, code, nearest};
 
 /// Extracts a JSON request body of at most [`BODY_BYTES_MAX`] bytes.
@@ -200,7 +201,7 @@ fn key_of(query: &str) -> Result<Vec<u8>, Problem> {
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
             ("key", text) => keys.push(key_from_text(text)?),
-            ("key_hex", text) => keys.push(from_hex(text)?),
+            ("key_hex", text) => keys.push(key_from_hex(text)?),
             (unknown, _) => {
                 return Err(Problem::new(code::UNKNOWN_FIELD, unknown_field(unknown, &["key", "key_hex"])));
             }
@@ -225,14 +226,9 @@ fn key_from_text(text: &str) -> Result<Vec<u8>, Problem> {
     unescaped(&text.replace('+', " ")).map(Vec::from).ok_or_else(wrong)
 }
 
-fn from_hex(text: &str) -> Result<Vec<u8>, Problem> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let byte = |pair: &[u8]| match pair {
-        [high, low] => u8::try_from(digit(high)? * 16 + digit(low)?).ok(),
-        _ => None,
-    };
+fn key_from_hex(text: &str) -> Result<Vec<u8>, Problem> {
     let wrong = || Problem::new(code::INVALID_VALUE, "`key_hex` needs two hexadecimal digits for each byte");
-    text.as_bytes().chunks(2).map(byte).collect::<Option<_>>().ok_or_else(wrong)
+    from_hex(text).ok_or_else(wrong)
 }
 
 /// Extracts a node id from the path. Doesn't check whether the node exists.

@@ -15,6 +15,7 @@ use clusterkit_core::access::TokenHash;
 use ring::{digest, hmac};
 
 use super::limits::SIGNATURE_SKEW_MAX;
+use super::text::from_hex;
 use crate::net::millis;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -139,10 +140,6 @@ fn parse_date(text: &str) -> Option<u64> {
 
 fn sha256_hex(bytes: &[u8]) -> String {
     to_hex(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
 #[cfg(test)]

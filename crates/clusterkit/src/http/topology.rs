@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use clusterkit_api::cluster::{self, HashConfig, Node, Route, RouteNode};
+use clusterkit_api::text::to_hex;
 use clusterkit_api::time::parse_duration;
 use clusterkit_core::hash::{KeyHash, slot_of};
 use clusterkit_core::id::{NodeId, RouteVersion};
@@ -140,7 +141,7 @@ async fn route(State(api): State<Api>, Key(key): Key) -> JsonResult<Route> {
     };
     Ok(Json(Route {
         slot: (cluster.config.key_hash == KeyHash::Crc16Slots).then(|| slot_of(&key)),
-        key_hex: key.iter().map(|byte| format!("{byte:02x}")).collect(),
+        key_hex: to_hex(&key),
         key: String::from_utf8(key).ok(),
         partition: partition.0,
         name: partition.to_string(),
