@@ -83,7 +83,7 @@ async fn introduce(
     let cluster = own.cluster;
     // A busy node sends its refusal and closes without reading. Writing then fails, but the refusal can still
     // be read.
-    let sent = send(&mut writer, own_frame(kind::HELLO, cluster, Hello::new(class, own).encode())).await;
+    let sent = writer.send_first(&own_frame(kind::HELLO, cluster, Hello::new(class, own).encode())).await;
     let answer = read_welcome(&mut reader).await;
     if let (Err(error), Err(DialError::Io(_))) = (sent, &answer) {
         return Err(error.into());
@@ -102,14 +102,8 @@ async fn introduce(
     })
 }
 
-async fn send(writer: &mut FrameWriter, frame: Frame) -> io::Result<()> {
-    writer.preface().await?;
-    writer.send(&frame).await
-}
-
 async fn read_welcome(reader: &mut FrameReader) -> Result<Identity, DialError> {
-    reader.preface(HELLO_TIMEOUT).await?;
-    let frame = reader.next(HELLO_TIMEOUT).await?;
+    let frame = reader.first(HELLO_TIMEOUT).await?;
     match (frame.kind, frame.exchange) {
         (kind::WELCOME, MessageType::Response) => {
             let Welcome { protocol, identity } = Welcome::decode(&frame.body)?;
@@ -169,7 +163,7 @@ pub(super) async fn answer(
         Ok(accepted) => accepted,
         Err(reason) => {
             // The refusal is best effort: the other side may have disconnected.
-            if send(&mut writer, refusal(&own, reason.clone())).await.is_ok() {
+            if writer.send_first(&refusal(&own, reason.clone())).await.is_ok() {
                 let _ = writer.shutdown().await;
             }
             return Err(ConnectionError::Refused(reason));
@@ -177,7 +171,7 @@ pub(super) async fn answer(
     };
     let cluster = own.cluster;
     let welcome = Welcome { protocol, identity: own };
-    send(&mut writer, own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
+    writer.send_first(&own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
     reader.allow(hello.class, shared.frame_memory[hello.class.index()].clone());
     writer.bytes_max = hello.class.frame_bytes_max();
     let distrusted = match trust {
@@ -205,8 +199,7 @@ fn anonymous() -> Identity {
 /// Reads the hello. Returns the inner error if the hello must be refused, and the outer error if the
 /// connection is unusable.
 async fn read_hello(reader: &mut FrameReader) -> Result<Result<Hello, Refusal>, ConnectionError> {
-    reader.preface(HELLO_TIMEOUT).await?;
-    match reader.next(HELLO_TIMEOUT).await {
+    match reader.first(HELLO_TIMEOUT).await {
         Ok(frame) if (frame.kind, frame.exchange) == (kind::HELLO, MessageType::Request) => {
             Ok(Hello::decode(&frame.body).map_err(|error| match error {
                 HelloError::Decode(DecodeError::Version { .. }) => protocols_known(),

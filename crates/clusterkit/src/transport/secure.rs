@@ -125,11 +125,9 @@ pub(super) async fn enrol(
         let connection = tls.connect_pinned(shared.options.net.connect(addr).await?, pin).await?;
         let (read_half, write_half) = connection.into_halves();
         let mut writer = FrameWriter::new(write_half, HELLO_BYTES_MAX);
-        writer.preface().await?;
-        writer.send(&own_frame(kind::ENROL, None, body.into())).await?;
+        writer.send_first(&own_frame(kind::ENROL, None, body.into())).await?;
         let mut reader = FrameReader::new(read_half, FRAME_BYTES_MAX_CONTROL);
-        reader.preface(patience).await?;
-        Ok::<_, DialError>(reader.next(patience).await?.body)
+        Ok::<_, DialError>(reader.first(patience).await?.body)
     };
     timeout(patience, exchange)
         .await
@@ -146,17 +144,12 @@ pub(super) async fn answer_enrolment(
 ) -> Result<(), ConnectionError> {
     let (read_half, write_half) = connection.into_halves();
     let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
-    reader.preface(patience).await?;
-    let request = reader.next(patience).await?;
+    let request = reader.first(patience).await?;
     if (request.kind, request.exchange) != (kind::ENROL, MessageType::OneWay) {
         return Err(ConnectionError::Unexpected { kind: request.kind });
     }
     let response = shared.options.service.enrol(request.body).await;
     let mut writer = FrameWriter::new(write_half, FRAME_BYTES_MAX_CONTROL);
-    let sent = async {
-        writer.preface().await?;
-        writer.send(&own_frame(kind::ENROL, None, response.into())).await?;
-        writer.shutdown().await
-    };
-    Ok(sent.await.map_err(ReadError::Io)?)
+    writer.send_first(&own_frame(kind::ENROL, None, response.into())).await.map_err(ReadError::Io)?;
+    Ok(writer.shutdown().await.map_err(ReadError::Io)?)
 }

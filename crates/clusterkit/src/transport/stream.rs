@@ -104,8 +104,8 @@ impl FrameReader {
         }
     }
 
-    /// Reads the preface of the other side.
-    pub(super) async fn preface(&mut self, silence_max: Duration) -> Result<(), ReadError> {
+    /// Reads the preface of the other side, and its first frame.
+    pub(super) async fn first(&mut self, silence_max: Duration) -> Result<Frame, ReadError> {
         while self.buffer.len() < PREFACE.len() {
             match self.fill(silence_max).await {
                 Ok(()) => {}
@@ -117,7 +117,7 @@ impl FrameReader {
             return Err(ReadError::Stranger);
         }
         let _ = self.buffer.split_to(PREFACE.len());
-        Ok(())
+        self.next(silence_max).await
     }
 
     async fn fill(&mut self, silence_max: Duration) -> Result<(), ReadError> {
@@ -164,8 +164,10 @@ impl FrameWriter {
         Self { half, bytes_max, written_at: Instant::now() }
     }
 
-    pub(super) async fn preface(&mut self) -> io::Result<()> {
-        self.half.write_all(&PREFACE).await
+    /// Writes the preface and the first frame, and flushes.
+    pub(super) async fn send_first(&mut self, frame: &Frame) -> io::Result<()> {
+        self.half.write_all(&PREFACE).await?;
+        self.send(frame).await
     }
 
     /// Writes a frame, which may remain in the buffer until [`flush`](Self::flush).
