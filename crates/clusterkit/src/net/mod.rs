@@ -110,11 +110,6 @@ impl Connection {
         self.peer.rsplit_once(':').map_or(&self.peer, |(host, _)| host)
     }
 
-    /// Returns the addresses of this end and of the other end.
-    pub(crate) fn addrs(&self) -> (String, String) {
-        (self.local.clone(), self.peer.clone())
-    }
-
     /// Returns true if both ends are on this machine.
     pub(crate) fn is_local(&self) -> bool {
         let ip = |addr: &str| addr.parse().ok().map(|addr: SocketAddr| addr.ip());

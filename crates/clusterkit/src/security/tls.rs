@@ -14,8 +14,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, ConfigBuilder, RootCertStore, ServerConfig};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{CertificateError, Credentials, Subject, issue, node_uri_prefix};
@@ -145,22 +144,20 @@ impl Tls {
     /// Performs the handshake on a connection to another node.
     pub(crate) async fn connect(&self, connection: Connection) -> io::Result<(Connection, Authenticated)> {
         let config = self.node_config()?;
-        let addrs = connection.addrs();
         let mut stream =
             TlsConnector::from(Arc::clone(&config.client)).connect(server_name(), connection).await?;
         let authenticated =
             self.authenticate(stream.get_ref().1, &config)?.ok_or(io::ErrorKind::InvalidData)?;
         stream.get_mut().0.buffer_reads(READ_BUFFER_BYTES);
-        Ok((encrypted(stream, addrs), authenticated))
+        Ok((encrypted(stream.into()), authenticated))
     }
 
     /// Performs the handshake without a certificate, with a node of the CA whose key has the hash `pin`.
     pub(crate) async fn connect_pinned(&self, connection: Connection, pin: KeyPin) -> io::Result<Connection> {
         // The CA is that of one cluster. If the cluster has another name, the later error says so.
         let config = self.client_builder(Trust::Pinned(pin), String::new()).map_err(io::Error::other)?;
-        let (connector, addrs) =
-            (TlsConnector::from(Arc::new(config.with_no_client_auth())), connection.addrs());
-        Ok(encrypted(connector.connect(server_name(), connection).await?, addrs))
+        let connector = TlsConnector::from(Arc::new(config.with_no_client_auth()));
+        Ok(encrypted(connector.connect(server_name(), connection).await?.into()))
     }
 
     /// Performs the handshake on an incoming connection to the node port. A node that wants to join has no certificate.
@@ -168,19 +165,19 @@ impl Tls {
         &self,
         connection: Connection,
     ) -> io::Result<(Connection, Option<Authenticated>)> {
-        let (config, addrs) = (self.node_config()?, connection.addrs());
+        let config = self.node_config()?;
         let mut stream = TlsAcceptor::from(Arc::clone(&config.server)).accept(connection).await?;
         let authenticated = self.authenticate(stream.get_ref().1, &config)?;
         if authenticated.is_some() {
             stream.get_mut().0.buffer_reads(READ_BUFFER_BYTES);
         }
-        Ok((encrypted(stream, addrs), authenticated))
+        Ok((encrypted(stream.into()), authenticated))
     }
 
     /// Performs the handshake on an incoming connection to the public port. Only nodes are asked for a certificate, because
     /// browsers would ask their users for one.
     #[cfg(feature = "http")]
-    pub(crate) async fn accept_public<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(crate) async fn accept_public<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
         &self,
         stream: S,
     ) -> io::Result<(tokio_rustls::server::TlsStream<S>, Option<Authenticated>)> {
@@ -278,10 +275,9 @@ fn server_name() -> ServerName<'static> {
     ServerName::try_from(NODE_SERVER_NAME).expect("a valid host name")
 }
 
-fn encrypted(
-    stream: impl AsyncRead + AsyncWrite + Send + Sync + 'static,
-    (local, peer): (String, String),
-) -> Connection {
+fn encrypted(stream: TlsStream<Connection>) -> Connection {
+    let (plain, _) = stream.get_ref();
+    let (local, peer) = (plain.local_addr().to_owned(), plain.peer_addr().to_owned());
     let (reader, writer) = tokio::io::split(stream);
     Connection::new(Box::new(reader), Box::new(writer), local, peer)
 }

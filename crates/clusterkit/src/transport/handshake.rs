@@ -20,6 +20,7 @@ use super::link::ConnectionError;
 use super::secure::{self, PeerTrust};
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use crate::net::Connection;
+use crate::security::Tls;
 
 /// A connection after the handshake.
 pub(super) struct EstablishedConnection {
@@ -51,24 +52,28 @@ pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: 
         let Some(tls) = shared.options.tls.as_ref().filter(|tls| !tls.trusts(&connection)) else {
             return introduce(shared, connection, class, own).await;
         };
-        let introduced = async {
-            let (connection, certified) = tls.connect(connection).await?;
-            let established = introduce(shared, connection, class, own).await?;
-            if established.peer.node.as_str() != certified.node {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "the certificate is that of another node",
-                )
-                .into());
-            }
-            Ok(EstablishedConnection { distrusted: certified.distrusted, ..established })
-        };
-        match introduced.await {
+        match introduce_with_tls(shared, tls, connection, class, own).await {
             Err(error) => Err(secure::explain(shared, addr, error).await),
             established => established,
         }
     };
     timeout(HELLO_TIMEOUT, Box::pin(introducing)).await.map_err(|_| DialError::TimedOut)?
+}
+
+async fn introduce_with_tls(
+    shared: &Shared,
+    tls: &Tls,
+    connection: Connection,
+    class: TrafficClass,
+    own: Identity,
+) -> DialResult {
+    let (connection, certified) = tls.connect(connection).await?;
+    let established = introduce(shared, connection, class, own).await?;
+    if established.peer.node.as_str() != certified.node {
+        let error = io::Error::new(io::ErrorKind::InvalidData, "the certificate is that of another node");
+        return Err(error.into());
+    }
+    Ok(EstablishedConnection { distrusted: certified.distrusted, ..established })
 }
 
 async fn introduce(
