@@ -5,7 +5,6 @@
 //! failures.
 
 mod clock;
-mod counts;
 #[cfg(any(test, feature = "faults"))]
 mod faults;
 #[cfg(any(test, feature = "testing"))]
@@ -27,7 +26,6 @@ pub(crate) use self::clock::SuspendClock;
 pub use self::clock::TokioClock;
 pub(crate) use self::clock::millis;
 pub use self::clock::{Clock, SystemClock, WallTime};
-pub(crate) use self::counts::ConnectionCounts;
 #[cfg(any(test, feature = "faults"))]
 pub(crate) use self::faults::FaultNet;
 #[cfg(any(test, feature = "faults"))]

@@ -87,7 +87,13 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
 }
 
 impl<K: Ord> ConnectionSlots<K> {
+    /// Returns the number of connections that were evicted or refused.
+    pub(crate) fn shed_count(&self) -> u64 {
+        self.shed.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of slots in use.
+    #[cfg(test)]
     pub(crate) fn total(&self) -> usize {
         self.table().total
     }
@@ -129,12 +135,6 @@ impl<K: Ord> Drop for Slot<K> {
     }
 }
 
-impl<K: Ord> fmt::Debug for ConnectionSlots<K> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ConnectionSlots").field("total", &self.total()).finish_non_exhaustive()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,7 +152,7 @@ mod tests {
         };
         let shown: String = admitted.iter().map(show).collect();
         assert_eq!(slots.total(), shown.chars().filter(|letter| !"x-".contains(*letter)).count());
-        assert_eq!(slots.shed.load(Ordering::Relaxed), (admitted.len() - slots.total()) as u64);
+        assert_eq!(slots.shed_count(), (admitted.len() - slots.total()) as u64);
         drop(admitted);
         assert_eq!(slots.total(), 0);
         shown

@@ -20,6 +20,7 @@
 //! certificate.
 
 mod call;
+mod counts;
 mod error;
 mod handshake;
 mod inbound;
@@ -32,7 +33,6 @@ mod stream;
 
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::call::OutgoingMessage;
+use self::counts::ConnectionCounts;
 pub use self::error::{CallError, CallResult, NotSent, ServiceError, ServiceResult};
 pub use self::limits::Limits;
 use self::limits::{CALL_TIMEOUT_MAX, LINK_ATTEMPTS_MAX, LOSSES_MAX};
@@ -53,7 +54,7 @@ use self::link::Links;
 pub use self::probe::ProbeOutcome;
 pub use self::public::fetch_node_addr;
 use self::stream::FrameMemory;
-use crate::net::{BoxFuture, ConnectionCounts, ConnectionSlots, Net};
+use crate::net::{BoxFuture, ConnectionSlots, Net};
 use crate::security::Tls;
 use crate::shares::FairShares;
 
@@ -90,15 +91,13 @@ impl Transport {
     /// Starts listening and handling requests of other nodes.
     pub async fn start(options: Options) -> io::Result<Self> {
         let listener = options.net.listen(&options.listen_addr).await?;
-        let shed = Arc::new(AtomicU64::new(0));
         let shared = Arc::new(Shared {
             local_addr: listener.local_addr(),
             links: Links::default(),
             losses: broadcast::Sender::new(LOSSES_MAX),
             connection_permits: Arc::new(Semaphore::new(options.limits.connections_max)),
-            handshakes: ConnectionSlots::new("node", options.limits.handshakes_max, Arc::clone(&shed)),
-            shed,
-            heard: ConnectionCounts::new(),
+            handshakes: ConnectionSlots::new("node", options.limits.handshakes_max, Arc::default()),
+            heard: Arc::default(),
             other_authority_warning: Once::new(),
             frame_memory: TrafficClass::ALL.map(|_| FrameMemory::new(Arc::clone(&options.memory))),
             options,
@@ -194,13 +193,13 @@ impl Transport {
     /// Returns true if there is an established connection that the process of `store` opened, so that the
     /// process is probably alive. Becomes false before the loss of the last connection is reported.
     pub fn has_connection_from(&self, store: StoreId) -> bool {
-        self.shared.heard.contains(&store)
+        self.shared.heard.contains(store)
     }
 
     /// Returns how many incoming connections were closed before their handshake, because there were too many.
     #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "metrics are served over HTTP"))]
     pub fn connections_shed(&self) -> u64 {
-        self.shared.shed.load(Ordering::Relaxed)
+        self.shared.handshakes.shed_count()
     }
 
     /// Subscribes to the nodes at the other end of established connections that end unexpectedly and without
@@ -267,10 +266,8 @@ struct Shared {
     connection_permits: Arc<Semaphore>,
     /// Incoming connections that have not completed the handshake, by host.
     handshakes: Arc<ConnectionSlots<String>>,
-    /// Number of connections that were evicted during their handshake.
-    shed: Arc<AtomicU64>,
     /// Established incoming connections, by the store that opened them.
-    heard: Arc<ConnectionCounts<StoreId>>,
+    heard: Arc<ConnectionCounts>,
     other_authority_warning: Once,
     /// One for each class, so that snapshots can't delay writes, nor writes the control plane.
     frame_memory: [FrameMemory; TrafficClass::ALL.len()],
