@@ -271,7 +271,7 @@ fn access(api: &Api) -> Result<Arc<Access>, Problem> {
             "this node is insecure and has no users, tokens or certificates; see docs/security.md",
         )
     };
-    shared.tls.as_ref().map(|_| Arc::clone(&shared.directory().access)).ok_or_else(insecure)
+    shared.tls.as_ref().map(|_| shared.access()).ok_or_else(insecure)
 }
 
 /// Makes a change, and writes `summary` to the audit log.

@@ -26,7 +26,7 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 pub(crate) fn check(settings: &Settings, request: &Request) -> Result<(), Problem> {
     check_host(settings, request)?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    if !is_read && is_foreign(request, authority(request)) {
+    if !is_read && is_foreign(request) {
         let detail = "a page of another web site sent this request; use the CLI or the cluster's own page";
         return Err(Problem::new(code::CROSS_SITE, detail));
     }
@@ -118,13 +118,13 @@ fn matches(pattern: &str, host: &str) -> bool {
 
 /// Returns true if a browser says that a page of another origin sent the request. Another port of the same host is
 /// another origin.
-fn is_foreign(request: &Request, authority: Option<&str>) -> bool {
+fn is_foreign(request: &Request) -> bool {
     let headers = request.headers();
     let is_other_site =
         headers.get(SEC_FETCH_SITE).is_some_and(|site| site != "same-origin" && site != "none");
     let is_other_origin = headers.get(ORIGIN).is_some_and(|origin| {
         let page = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-        page.zip(authority).is_none_or(|((_, page), own)| !page.eq_ignore_ascii_case(own))
+        page.zip(authority(request)).is_none_or(|((_, page), own)| !page.eq_ignore_ascii_case(own))
     });
     is_other_site || is_other_origin
 }

@@ -78,7 +78,7 @@ impl AccessTask {
     /// Gets the CA from a seed, if the node has a join token for a CA that it doesn't know.
     pub(super) async fn enrol(&mut self, is_member: bool) -> Result<(), StartError> {
         let Some(token) = self.tls.options.join_token.clone() else { return Ok(()) };
-        let known = self.access();
+        let known = self.shared.access();
         if known.authorities.iter().any(|authority| token.is_for(authority)) {
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl AccessTask {
 
     async fn update(&mut self, latest: Option<Arc<Access>>) -> Result<(), BoxError> {
         // If the file was lost, the log has the CA. Nothing of the log is applied until the node reaches a leader.
-        let logged = self.shared.logged_access.get().filter(|_| self.access().version == 0).cloned();
+        let logged = self.shared.logged_access.get().filter(|_| self.shared.access().version == 0).cloned();
         if let Some(access) =
             logged.filter(|access| access.version > 0).or(latest).filter(|access| !self.is_followed(access))
         {
@@ -137,10 +137,10 @@ impl AccessTask {
         }
         self.maintain().await?;
         if self.unsaved {
-            self.file.save(self.access()).await?;
+            self.file.save(self.shared.access()).await?;
             self.unsaved = false;
         }
-        let generation = self.access().authority().map_or(0, |authority| authority.generation);
+        let generation = self.shared.access().authority().map_or(0, |authority| authority.generation);
         self.shared.authority_in_use.store(generation, Ordering::Relaxed);
         if self.lacks_authority() && self.shared.is_active_controller() {
             self.create_first_authority().await?;
@@ -151,7 +151,7 @@ impl AccessTask {
     /// Returns true unless `access` of the control plane should replace the adopted one. The control plane of a starting
     /// node replays older versions first.
     fn is_followed(&self, access: &Access) -> bool {
-        let (own, is_ready) = (self.access(), matches!(*self.shared.phase.borrow(), Phase::Ready));
+        let (own, is_ready) = (self.shared.access(), matches!(*self.shared.phase.borrow(), Phase::Ready));
         // Until the CA of a founding token is in the control plane, the nodes need it to reach each other.
         let awaits_founding = access.authorities.is_empty() && !own.authorities.is_empty();
         awaits_founding || *access == *own || (access.version <= own.version && !is_ready)
@@ -232,10 +232,6 @@ impl AccessTask {
         Ok(())
     }
 
-    fn access(&self) -> Arc<Access> {
-        Arc::clone(&self.shared.directory().access)
-    }
-
     fn now(&self) -> u64 {
         self.shared.settings.clock.wall().0
     }
@@ -298,12 +294,11 @@ impl Shared {
         let (hash, now) = (hash_token(token.as_bytes()), self.settings.clock.wall().0);
         let principal = format!("node {node} (token {hash})");
         // Checked here first, so that strangers can't write to the log.
-        let mut checked = self.directory().access.check_join_token(&hash, store, now);
+        let access = self.access();
+        let mut checked = access.check_join_token(&hash, store, now);
         // Any user can read the store of a member, and could present it with a token that the member has used up.
         let is_used = |token: &Token| matches!(token.purpose, TokenPurpose::JoinOnce(Some(_)));
-        if self.directory().access.tokens.get(&hash).is_some_and(is_used)
-            && node_of_store(&self.topology(), store).is_some()
-        {
+        if access.tokens.get(&hash).is_some_and(is_used) && node_of_store(&self.topology(), store).is_some() {
             checked = Err(AccessRefusal::JoinToken);
         }
         let used = match checked {
@@ -313,7 +308,7 @@ impl Shared {
         match used {
             Ok(_) => {
                 info!(target: AUDIT_LOG, principal, action = "join", "allowed");
-                EnrolResponse::Accepted(Arc::clone(&self.directory().access))
+                EnrolResponse::Accepted(self.access())
             }
             Err(ChangeError::Rejected(reason)) => {
                 log_denial(principal, "join", reason);

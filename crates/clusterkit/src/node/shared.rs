@@ -217,6 +217,11 @@ impl Shared {
         Arc::clone(&self.directory.borrow())
     }
 
+    /// Returns the [`Access`] that this node has adopted.
+    pub(crate) fn access(&self) -> Arc<Access> {
+        Arc::clone(&self.directory.borrow().access)
+    }
+
     /// Returns the network for requests to the public ports of other nodes.
     #[cfg(any(feature = "http-client", feature = "grpc"))]
     pub(crate) fn public_net(&self) -> Arc<dyn crate::net::Net> {
