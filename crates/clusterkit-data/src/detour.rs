@@ -52,7 +52,8 @@ impl Detours {
         now: Instant,
         topology: &Topology,
         me: &NodeId,
-        (partition, target): (PartitionId, Option<&NodeId>),
+        partition: PartitionId,
+        target: Option<&NodeId>,
         turn: usize,
     ) -> Option<NodeId> {
         if !self.is_outdated(now, partition) && !target.is_some_and(|target| self.is_silent(now, target)) {
@@ -174,7 +175,7 @@ mod tests {
         let topology =
             topology(&[("a", alive), ("b", alive), ("c", alive), ("d", Liveness::Dead), ("e", alive)]);
         let names = (0..3).map(|turn| {
-            let taker = detours.around(now, &topology, &id("a"), (P, Some(&id("b"))), turn);
+            let taker = detours.around(now, &topology, &id("a"), P, Some(&id("b")), turn);
             taker.map_or_else(|| "-".to_owned(), |node| node.to_string())
         });
         names.collect::<Vec<_>>().join(" ")

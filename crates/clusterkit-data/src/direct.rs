@@ -52,9 +52,12 @@ impl PublishedLeases {
         if !initial.lease.is_valid(now) {
             return None;
         }
-        let needed = (initial.lease.time(now), initial.lease.commit);
-        let QueryResult { response, applied, time, passed } =
-            initial.worker.query_in_memory(initial.key, query, needed)?;
+        let QueryResult { response, applied, time, passed } = initial.worker.query_in_memory(
+            initial.key,
+            query,
+            initial.lease.time(now),
+            initial.lease.commit,
+        )?;
         let current = self.get(partition)?;
         // Before something is shown as expired, the engine may have to commit a record with that time.
         let is_valid = passed == LogTime(0) && current.lease.confirms(&initial.lease, clock.now());

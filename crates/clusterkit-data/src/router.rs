@@ -162,7 +162,7 @@ impl<'a> Router<'a> {
             if is_stopped || timeout.is_zero() {
                 return Err(last_error);
             }
-            let attempt = match self.next_hop(node, &seen, (partition, record.leader.as_ref()), tries) {
+            let attempt = match self.next_hop(node, &seen, partition, record.leader.as_ref(), tries) {
                 Some(hop) if hop.is_here(node) => {
                     self.write_once(partition, entry.clone(), options.ack, timeout).await
                 }
@@ -173,7 +173,7 @@ impl<'a> Router<'a> {
                     let (leader, epoch) = (other, record.epoch);
                     return Err(WriteError::NotLeader { leader, epoch });
                 }
-                Some(hop) => self.forward_write(node, &hop, (partition, &entry), options.ack, timeout).await,
+                Some(hop) => self.forward_write(node, &hop, partition, &entry, options.ack, timeout).await,
                 None => Attempt::Retry(WriteError::Unavailable),
             };
             if let Attempt::Retry(WriteError::NotLeader { epoch, .. }) = &attempt {
@@ -275,7 +275,8 @@ impl<'a> Router<'a> {
         &self,
         node: &ClusterKit,
         hop: &Hop,
-        (partition, entry): (PartitionId, &Operation),
+        partition: PartitionId,
+        entry: &Operation,
         ack: Ack,
         timeout: Duration,
     ) -> Attempt<WriteResponse, WriteError> {
@@ -361,7 +362,7 @@ impl Router<'_> {
             // If this node has a replica, it answers, whichever node leads.
             let hop = match &target {
                 Some(target) if is_here && !needs_leader(options.read) => Some(Hop::to(target)),
-                target => self.next_hop(node, &seen, (partition, target.as_ref()), tries),
+                target => self.next_hop(node, &seen, partition, target.as_ref(), tries),
             };
             let attempt = match hop {
                 Some(hop) if hop.is_here(node) => {
@@ -371,7 +372,7 @@ impl Router<'_> {
                     let (leader, epoch) = (target.filter(|_| !is_here), record.epoch);
                     return Err(QueryError::NotLeader { leader, epoch });
                 }
-                Some(hop) => self.forward_query(node, &hop, (partition, &query), options.read, timeout).await,
+                Some(hop) => self.forward_query(node, &hop, partition, &query, options.read, timeout).await,
                 None => Attempt::Retry(QueryError::Unavailable),
             };
             if let Attempt::Retry(QueryError::NotLeader { epoch, .. }) = &attempt {
@@ -457,7 +458,8 @@ impl Router<'_> {
         &self,
         node: &ClusterKit,
         hop: &Hop,
-        (partition, query): (PartitionId, &Bytes),
+        partition: PartitionId,
+        query: &Bytes,
         read: ReadConsistency,
         timeout: Duration,
     ) -> Attempt<QueryResponse, QueryError> {
@@ -496,11 +498,12 @@ impl Router<'_> {
         &self,
         node: &ClusterKit,
         topology: &Topology,
-        (partition, target): (PartitionId, Option<&NodeId>),
+        partition: PartitionId,
+        target: Option<&NodeId>,
         tries: usize,
     ) -> Option<Hop> {
         let (detours, now) = (&self.shared.detours, self.shared.clock.now());
-        let around = detours.around(now, topology, node.node_id(), (partition, target), tries);
+        let around = detours.around(now, topology, node.node_id(), partition, target, tries);
         let Some(around) = around.filter(|_| self.makes_detours) else {
             return target.map(Hop::to);
         };

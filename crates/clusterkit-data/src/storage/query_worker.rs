@@ -72,7 +72,8 @@ impl QueryWorker {
         &self,
         key: ReplicaKey,
         query: &Bytes,
-        (time, applied_min): (LogTime, u64),
+        time: LogTime,
+        applied_min: u64,
     ) -> Option<QueryResult> {
         if self.shared.has_failed() || self.shared.is_damaged(key) {
             return None;

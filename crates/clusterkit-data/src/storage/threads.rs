@@ -89,7 +89,7 @@ impl Running {
             workers: Vec::new(),
             background: Vec::new(),
         };
-        let run = run_log(log, handles.log.clone(), (tasks.clone(), shared.clone()), io.clone());
+        let run = run_log(log, handles.log.clone(), tasks.clone(), shared.clone(), io.clone());
         running.workers.extend(spawn(io, "log", &shared, run)?);
         for (state, inputs) in states.into_iter().zip(handles.states.0) {
             running.workers.extend(spawn(io, "states", &shared, run_state(state, inputs))?);
@@ -157,7 +157,8 @@ impl Drop for PanicGuard {
 async fn run_log(
     mut worker: LogWorker,
     queue: Arc<Queue<LogInput>>,
-    (tasks, shared): (TaskQueues, Arc<Shared>),
+    tasks: TaskQueues,
+    shared: Arc<Shared>,
     io: IoMode,
 ) {
     // Prepares the segments of a new log before the first append.

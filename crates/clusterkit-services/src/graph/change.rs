@@ -19,7 +19,8 @@ use clusterkit_api::graph::{
 /// Applies operations in order. If one is refused, the caller has to roll back the transaction.
 pub(super) fn execute(
     namespace: &Namespace,
-    (operations, layout): (&[GraphOperation], Layout),
+    operations: &[GraphOperation],
+    layout: Layout,
     entry: &LogEntry<'_>,
     state: &mut Transaction<'_>,
 ) -> Result<Vec<ChangedElement>, Abort> {
@@ -94,7 +95,7 @@ impl Writer<'_, '_> {
                 let Edge { label, from, to, properties: before, .. } = edge_of(before);
                 let block = check_block(edge_block(id, &label, (&from, &to), properties))?;
                 self.reindex((ElementKind::Edge, Some(&label)), id, (Some(&before), Some(properties)));
-                Ok(self.set_edge(id, &label, (&from, &to), (block, Some(&head))))
+                Ok(self.set_edge(id, &label, (&from, &to), block, Some(&head)))
             }
             GraphOperation::DeleteEdge { id, expect } => {
                 let (head, before) = self.find(ElementKind::Edge, id, *expect)?;
@@ -206,7 +207,7 @@ impl Writer<'_, '_> {
         self.stats.edges += 1;
         self.reindex((ElementKind::Edge, Some(label)), id, (None, Some(properties)));
         let block = check_block(edge_block(id, label, (from, to), properties))?;
-        Ok(self.set_edge(id, label, (from, to), (block, None)))
+        Ok(self.set_edge(id, label, (from, to), block, None))
     }
 
     /// Stores a new block of an edge, and sends a copy to the partition of the target node.
@@ -215,12 +216,13 @@ impl Writer<'_, '_> {
         id: &ElementId,
         label: &Label,
         (from, to): (&ElementId, &ElementId),
-        (block, before): (Bytes, Option<&ElementRow>),
+        block: Bytes,
+        before: Option<&ElementRow>,
     ) -> Cid {
         let current = before.map(|head| head.cid);
         let cid = self.set(ElementKind::Edge, id, block.clone(), before);
         if current != Some(cid) {
-            self.state.put(row::edge(self.namespace, false, (from, label, id)), row::write(&cid));
+            self.state.put(row::edge(self.namespace, false, from, label, id), row::write(&cid));
             let namespace = self.namespace.to_string();
             self.send(self.layout.of(to), &Message::Edge { namespace, block });
         }
@@ -231,7 +233,7 @@ impl Writer<'_, '_> {
         let Edge { id, label, from, to, properties, .. } = edge;
         self.stats.edges -= 1;
         self.reindex((ElementKind::Edge, Some(label)), id, (Some(properties), None));
-        self.state.delete(row::edge(self.namespace, false, (from, label, id)));
+        self.state.delete(row::edge(self.namespace, false, from, label, id));
         self.remove(ElementKind::Edge, id, head);
         let namespace = self.namespace.to_string();
         let (to, label, id) = (to.clone(), label.clone(), id.clone());

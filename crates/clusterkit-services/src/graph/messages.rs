@@ -39,12 +39,12 @@ pub(super) fn apply(message: &Message, state: &mut Transaction<'_>) {
     match message {
         Message::Edge { block, .. } => {
             if let Some(Block::Edge(edge)) = Block::read(block) {
-                state.put(row::edge(&namespace, true, (&edge.to, &edge.label, &edge.id)), block.clone());
+                state.put(row::edge(&namespace, true, &edge.to, &edge.label, &edge.id), block.clone());
             }
         }
         Message::EdgeGone { to, label, id, .. } => {
             if check_label(label).is_ok() {
-                state.delete(row::edge(&namespace, true, (to, label, id)));
+                state.delete(row::edge(&namespace, true, to, label, id));
             }
         }
         Message::Block { cid, owner, .. } => state.put(row::owner(&namespace, cid), row::write(owner)),

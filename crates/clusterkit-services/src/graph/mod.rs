@@ -61,7 +61,7 @@ pub(crate) fn apply(
     command.check_parts().map_err(Abort::Refused)?;
     match command {
         GraphCommand::Execute { operations, layout } => {
-            let changed = change::execute(namespace, (operations, *layout), entry, state)?;
+            let changed = change::execute(namespace, operations, *layout, entry, state)?;
             Ok(GraphResponse::Executed(changed))
         }
         GraphCommand::Deliver(batches) => {

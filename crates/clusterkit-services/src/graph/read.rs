@@ -39,7 +39,7 @@ pub(crate) fn query(
         }
         GraphPartitionQuery::Count { selection, by, page } => reader.count(selection, by.as_ref(), page),
         GraphPartitionQuery::Edges { nodes, direction, labels, filter, page } => {
-            reader.edges(nodes, (*direction, labels), filter.as_ref(), page)
+            reader.edges(nodes, *direction, labels, filter.as_ref(), page)
         }
         GraphPartitionQuery::Find { selection, page } => reader.find(selection, page),
         GraphPartitionQuery::Get { kind, ids, filter } => reader.each(*kind, ids, filter.as_ref()),
@@ -252,7 +252,8 @@ impl Reader<'_> {
     fn edges(
         &self,
         nodes: &[ElementId],
-        (direction, labels): (Direction, &[Label]),
+        direction: Direction,
+        labels: &[Label],
         filter: Option<&Filter>,
         page: &PartitionPage,
     ) -> Result<GraphPartitionResult, StateError> {

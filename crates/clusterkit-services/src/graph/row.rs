@@ -104,7 +104,9 @@ pub(super) fn all_edges(incoming: bool) -> Range<Bytes> {
 pub(super) fn edge(
     namespace: &Namespace,
     incoming: bool,
-    (node, label, id): (&ElementId, &str, &ElementId),
+    node: &ElementId,
+    label: &str,
+    id: &ElementId,
 ) -> Bytes {
     edges_of(namespace, incoming, node).short(label).bytes(id.as_str()).into()
 }

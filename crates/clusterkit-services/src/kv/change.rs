@@ -48,9 +48,11 @@ impl<'a, 's> Changes<'a, 's> {
     /// Creates or replaces an entry.
     pub(super) fn put(
         &mut self,
-        (namespace, key): (&Namespace, &Bytes),
+        namespace: &Namespace,
+        key: &Bytes,
         before: Option<&EntryInfo>,
-        (value, expires_at): (&Bytes, Option<LogTime>),
+        value: &Bytes,
+        expires_at: Option<LogTime>,
     ) {
         if let Some(before) = before {
             self.clear(namespace, key, before);
@@ -72,7 +74,8 @@ impl<'a, 's> Changes<'a, 's> {
     /// Removes an existing entry.
     pub(super) fn remove(
         &mut self,
-        (namespace, key): (&Namespace, &Bytes),
+        namespace: &Namespace,
+        key: &Bytes,
         before: &EntryInfo,
         kind: KvEventKind,
     ) {

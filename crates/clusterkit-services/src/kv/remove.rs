@@ -33,7 +33,7 @@ impl Changes<'_, '_> {
             let is_expired = row::has_expired(entry.expires_at, self.now);
             let kind = if is_expired { KvEventKind::Expired } else { KvEventKind::Deleted };
             deleted += u32::from(!is_expired);
-            self.remove((namespace, &row::key_of(namespace, &at)), &entry, kind);
+            self.remove(namespace, &row::key_of(namespace, &at), &entry, kind);
         }
         Ok(KvResponse::PrefixDeleted { deleted, more: !found.is_complete })
     }
@@ -50,7 +50,7 @@ impl Changes<'_, '_> {
             let (time, namespace, key) = row::read_expiry_key(&at);
             // The version of a removed entry isn't used.
             let entry = EntryInfo { version: Version(0), expires_at: Some(time), value_bytes };
-            self.remove((&namespace, &key), &entry, KvEventKind::Expired);
+            self.remove(&namespace, &key, &entry, KvEventKind::Expired);
             expired += 1;
         }
         Ok(KvResponse::Swept { expired, more: !found.is_complete })

@@ -195,18 +195,18 @@ impl<'a> Draft<'a, '_, '_> {
 impl Slot {
     /// Stores the result. If an expired entry is replaced, watchers first get the event of its expiry.
     fn store(self, key: &Bytes, changes: &mut Changes<'_, '_>) {
-        let at = (changes.namespace, key);
+        let namespace = changes.namespace;
         let live = self.stored.filter(|stored| !row::has_expired(stored.expires_at, changes.now));
         match self.entry {
             // Only entries that were written have the version of the command: those of stored entries are lower.
             Some(Entry { value: Some(value), version, expires_at }) if version == changes.version => {
                 if self.stored.is_some() && live.is_none() {
-                    changes.emit(changes.namespace, key, KvEventKind::Expired);
+                    changes.emit(namespace, key, KvEventKind::Expired);
                 }
-                changes.put(at, self.stored.as_ref(), (&value, expires_at));
+                changes.put(namespace, key, self.stored.as_ref(), &value, expires_at);
             }
             Some(_) => {}
-            None => live.iter().for_each(|live| changes.remove(at, live, KvEventKind::Deleted)),
+            None => live.iter().for_each(|live| changes.remove(namespace, key, live, KvEventKind::Deleted)),
         }
     }
 }

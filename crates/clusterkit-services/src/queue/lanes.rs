@@ -61,7 +61,8 @@ impl Lanes {
 /// belongs to a session, each job without an idempotency key gets one that is derived from the request.
 pub(super) fn spread(
     jobs: Vec<NewJob>,
-    (lanes, turn): (u32, u32),
+    lanes: u32,
+    turn: u32,
     request: Option<SessionRequest>,
 ) -> BTreeMap<u32, (Vec<usize>, Vec<NewJob>)> {
     grouped(jobs.into_iter().enumerate().map(|(position, mut job)| {
@@ -103,7 +104,7 @@ mod tests {
 
     #[test]
     fn jobs_with_a_group_or_key_always_use_the_same_lane() {
-        let lane_of = |job: NewJob, turn| spread(vec![job], (8, turn), None).into_keys().next().expect("one");
+        let lane_of = |job: NewJob, turn| spread(vec![job], 8, turn, None).into_keys().next().expect("one");
         for turn in 0..8 {
             assert_eq!(lane_of(job(None, None), turn), turn);
             assert_eq!(lane_of(job(Some("a"), Some("b")), turn), lane_of(job(Some("a"), None), 0));
@@ -119,12 +120,12 @@ mod tests {
     fn jobs_of_a_session_get_idempotency_keys_and_one_lane() {
         let session = SessionId { epoch: Epoch(3), offset: 7 };
         let request = Some(SessionRequest { session, sequence: 4 });
-        let loads = spread(vec![job(None, None), job(None, None)], (8, 5), request);
+        let loads = spread(vec![job(None, None), job(None, None)], 8, 5, request);
         let (places, jobs) = &loads[&5];
         assert_eq!((loads.len(), &places[..]), (1, &[0, 1][..]));
         let keys: Vec<_> = jobs.iter().filter_map(|job| job.key.clone()).collect();
         assert_eq!(keys, ["\x003.7.4.0", "\x003.7.4.1"]);
-        assert_eq!(spread(vec![job(None, Some("own"))], (1, 0), request)[&0].1[0].key, Some("own".into()));
+        assert_eq!(spread(vec![job(None, Some("own"))], 1, 0, request)[&0].1[0].key, Some("own".into()));
     }
 
     #[test]

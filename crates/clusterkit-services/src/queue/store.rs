@@ -176,7 +176,7 @@ impl QueueStore {
         };
         // A repeated request uses the same lane as before.
         let turn = options.session.map_or_else(|| self.lanes.next(lanes), of_request);
-        let groups = spread(jobs, (lanes, turn), options.session);
+        let groups = spread(jobs, lanes, turn, options.session);
         let options = &RequestOptions { session: None, forward: true, ..options.clone() };
         let put = async |lane, jobs| {
             let (partition, lanes) = (self.lane(queue, lane)?, (lane == 0).then_some(lanes));

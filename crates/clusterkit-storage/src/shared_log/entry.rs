@@ -113,7 +113,9 @@ pub(super) struct EntryOrder {
 
 impl EntryHeader {
     pub(super) fn new(
-        (kind, stream, offset): (EntryKind, StreamId, u64),
+        kind: EntryKind,
+        stream: StreamId,
+        offset: u64,
         order: EntryOrder,
         payload: &[u8],
     ) -> Self {
@@ -229,7 +231,9 @@ mod tests {
 
     fn sample(kind: EntryKind, payload: &[u8]) -> EntryHeader {
         EntryHeader::new(
-            (kind, StreamId(3), 11),
+            kind,
+            StreamId(3),
+            11,
             EntryOrder { number: 90, previous: 80, synced_end: 85 },
             payload,
         )
@@ -277,7 +281,7 @@ mod tests {
     #[test]
     fn saturated_distances_give_an_upper_bound() {
         let far = EntryOrder { number: 1 << 40, previous: 5, synced_end: 6 };
-        let header = EntryHeader::new((EntryKind::Note, StreamId(1), 0), far, b"");
+        let header = EntryHeader::new(EntryKind::Note, StreamId(1), 0, far, b"");
         assert!(header.follows(5));
         assert!((5..1 << 40).contains(&header.previous()));
         assert_eq!(header.mark(), 0);

@@ -65,7 +65,7 @@ mod tests {
         ];
         for (number, (kind, stream, offset, payload)) in (1..).zip(entries) {
             let order = EntryOrder { number, previous: 0, synced_end: 0 };
-            index.apply(&EntryHeader::new((kind, StreamId(stream), offset), order, payload), place, payload);
+            index.apply(&EntryHeader::new(kind, StreamId(stream), offset, order, payload), place, payload);
         }
         index.break_stream(StreamId(3), 6);
         let bytes = Table::encode(&[SegmentId(4), SegmentId(6)], &index);

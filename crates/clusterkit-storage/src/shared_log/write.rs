@@ -162,7 +162,7 @@ impl SharedLog {
     ) -> (EntryHeader, EntryLocation) {
         let previous = if kind.has_stream() { self.index.last(stream) } else { 0 };
         let order = EntryOrder { number: self.number_next, previous, synced_end: self.synced_end };
-        let header = EntryHeader::new((kind, stream, offset), order, payload);
+        let header = EntryHeader::new(kind, stream, offset, order, payload);
         header.encode(self.active.key, &mut self.staged);
         self.staged.extend_from_slice(payload);
         let position = u32::try_from(self.position).expect("limits keep positions in 32 bits");

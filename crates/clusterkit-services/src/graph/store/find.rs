@@ -136,7 +136,7 @@ impl QueryExecution<'_> {
                     filter: selection.filter.clone(),
                     page,
                 };
-                self.gather(query, Some(partition), (*limit, cursor.as_ref())).await?;
+                self.gather(query, Some(partition), *limit, cursor.as_ref()).await?;
                 if let (Some(_), Some(to)) = (from, to) {
                     self.results.edges.retain(|edge| edge.to == *to);
                 }
@@ -144,7 +144,7 @@ impl QueryExecution<'_> {
             }
             Find::Edges(FindEdges { limit, cursor, .. }) | Find::Nodes(FindNodes { limit, cursor, .. }) => {
                 let query = |page| GraphPartitionQuery::Find { selection: selection.clone(), page };
-                self.gather(query, near, (*limit, cursor.as_ref())).await
+                self.gather(query, near, *limit, cursor.as_ref()).await
             }
             Find::Walk(walk) => self.walk(walk).await,
             Find::Path(path) => self.path(path).await,
@@ -157,7 +157,8 @@ impl QueryExecution<'_> {
         &mut self,
         query: impl Fn(PartitionPage) -> GraphPartitionQuery,
         near: Option<PartitionId>,
-        (limit, start_at): (Option<u32>, Option<&String>),
+        limit: Option<u32>,
+        start_at: Option<&String>,
     ) -> Result<()> {
         let (reader, query) = (self.reader, &query);
         let (first, behind) = read_cursor(start_at)?;

@@ -39,14 +39,15 @@ impl QueueStore {
             lanes => lanes?,
         };
         self.lanes.learn(&options.namespace, queue, lanes);
-        self.configure_lanes(queue, (0..lanes, lanes), &[change], until, options).await
+        self.configure_lanes(queue, 0..lanes, lanes, &[change], until, options).await
     }
 
     /// Changes settings of some lanes, in order. Each lane gets its share of a rate limit.
     async fn configure_lanes(
         &self,
         queue: &QueueName,
-        (some, lanes): (Range<u32>, u32),
+        some: Range<u32>,
+        lanes: u32,
         changes: &[QueueSetting],
         until: Instant,
         options: &RequestOptions,
@@ -103,10 +104,10 @@ impl QueueStore {
             QueueSetting::Rate(rate),
         ];
         // An earlier attempt may have left other settings.
-        self.configure_lanes(queue, (1..lanes, lanes), &settings, until, options).await?;
+        self.configure_lanes(queue, 1..lanes, lanes, &settings, until, options).await?;
         // This also reduces the rate limit of the first lane to its share.
         let change = QueueSetting::Lanes(lanes);
-        self.configure_lanes(queue, (0..1, lanes), &[change], until, options).await?;
+        self.configure_lanes(queue, 0..1, lanes, &[change], until, options).await?;
         self.lanes.learn(&options.namespace, queue, lanes);
         Ok(())
     }

@@ -350,7 +350,8 @@ impl StateFile {
 
     pub(super) fn push_installed(
         &self,
-        (replica, generation): (ReplicaKey, Generation),
+        replica: ReplicaKey,
+        generation: Generation,
         pushed: &[(Bytes, Bytes)],
         mut digest: Digest,
     ) -> Result<Digest, StateError> {

@@ -37,7 +37,7 @@ impl Install for FileInstall {
     fn push(&mut self, entries: &[(Bytes, Bytes)]) -> Result<(), WriteError> {
         let bytes = check_entries(entries)?;
         let _admitted = self.inner.admit(cost_bytes(entries.len(), bytes))?;
-        self.digest = self.file.push_installed((self.replica, self.generation), entries, self.digest)?;
+        self.digest = self.file.push_installed(self.replica, self.generation, entries, self.digest)?;
         Ok(())
     }
 

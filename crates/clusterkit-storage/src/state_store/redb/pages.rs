@@ -145,7 +145,7 @@ impl Pages {
         file.set_length(0)?;
         file.set_length(HEADERS_BYTES)?;
         let header = Header { synced: 0, length: 0, first_page: Box::new([0; PAGE_BYTES]) };
-        Ok(Self::new((file, path), identity, health, State::of(header, HEADERS_BYTES)))
+        Ok(Self::new(file, path, identity, health, State::of(header, HEADERS_BYTES)))
     }
 
     /// Opens an existing file that was synced before.
@@ -164,11 +164,12 @@ impl Pages {
         let header = header::read_newest(&*file, path, identity)?;
         let mut state = State::of(header, file.length()?);
         state.load_entries(&*file)?;
-        Ok(Self::new((file, path), identity, health, state))
+        Ok(Self::new(file, path, identity, health, state))
     }
 
     fn new(
-        (file, path): (Box<dyn DiskFile>, &Path),
+        file: Box<dyn DiskFile>,
+        path: &Path,
         identity: Identity,
         health: Arc<Health>,
         state: State,
