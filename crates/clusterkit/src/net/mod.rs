@@ -5,7 +5,6 @@
 //! failures.
 
 mod clock;
-mod counts;
 #[cfg(any(test, feature = "faults"))]
 mod faults;
 #[cfg(any(test, feature = "testing"))]
@@ -27,7 +26,6 @@ pub(crate) use self::clock::SuspendClock;
 pub use self::clock::TokioClock;
 pub(crate) use self::clock::millis;
 pub use self::clock::{Clock, SystemClock, WallTime};
-pub(crate) use self::counts::ConnectionCounts;
 #[cfg(any(test, feature = "faults"))]
 pub(crate) use self::faults::FaultNet;
 #[cfg(any(test, feature = "faults"))]
@@ -108,11 +106,6 @@ impl Connection {
     #[must_use]
     pub fn peer_host(&self) -> &str {
         self.peer.rsplit_once(':').map_or(&self.peer, |(host, _)| host)
-    }
-
-    /// Returns the addresses of this end and of the other end.
-    pub(crate) fn addrs(&self) -> (String, String) {
-        (self.local.clone(), self.peer.clone())
     }
 
     /// Returns true if both ends are on this machine.

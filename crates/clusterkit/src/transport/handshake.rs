@@ -20,6 +20,7 @@ use super::link::ConnectionError;
 use super::secure::{self, PeerTrust};
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use crate::net::Connection;
+use crate::security::Tls;
 
 /// A connection after the handshake.
 pub(super) struct EstablishedConnection {
@@ -51,24 +52,28 @@ pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: 
         let Some(tls) = shared.options.tls.as_ref().filter(|tls| !tls.trusts(&connection)) else {
             return introduce(shared, connection, class, own).await;
         };
-        let introduced = async {
-            let (connection, certified) = tls.connect(connection).await?;
-            let established = introduce(shared, connection, class, own).await?;
-            if established.peer.node.as_str() != certified.node {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "the certificate is that of another node",
-                )
-                .into());
-            }
-            Ok(EstablishedConnection { distrusted: certified.distrusted, ..established })
-        };
-        match introduced.await {
+        match introduce_with_tls(shared, tls, connection, class, own).await {
             Err(error) => Err(secure::explain(shared, addr, error).await),
             established => established,
         }
     };
     timeout(HELLO_TIMEOUT, Box::pin(introducing)).await.map_err(|_| DialError::TimedOut)?
+}
+
+async fn introduce_with_tls(
+    shared: &Shared,
+    tls: &Tls,
+    connection: Connection,
+    class: TrafficClass,
+    own: Identity,
+) -> DialResult {
+    let (connection, certified) = tls.connect(connection).await?;
+    let established = introduce(shared, connection, class, own).await?;
+    if established.peer.node.as_str() != certified.node {
+        let error = io::Error::new(io::ErrorKind::InvalidData, "the certificate is that of another node");
+        return Err(error.into());
+    }
+    Ok(EstablishedConnection { distrusted: certified.distrusted, ..established })
 }
 
 async fn introduce(
@@ -83,7 +88,7 @@ async fn introduce(
     let cluster = own.cluster;
     // A busy node sends its refusal and closes without reading. Writing then fails, but the refusal can still
     // be read.
-    let sent = send(&mut writer, own_frame(kind::HELLO, cluster, Hello::new(class, own).encode())).await;
+    let sent = writer.send_first(&own_frame(kind::HELLO, cluster, Hello::new(class, own).encode())).await;
     let answer = read_welcome(&mut reader).await;
     if let (Err(error), Err(DialError::Io(_))) = (sent, &answer) {
         return Err(error.into());
@@ -102,14 +107,8 @@ async fn introduce(
     })
 }
 
-async fn send(writer: &mut FrameWriter, frame: Frame) -> io::Result<()> {
-    writer.preface().await?;
-    writer.send(&frame).await
-}
-
 async fn read_welcome(reader: &mut FrameReader) -> Result<Identity, DialError> {
-    reader.preface(HELLO_TIMEOUT).await?;
-    let frame = reader.next(HELLO_TIMEOUT).await?;
+    let frame = reader.first(HELLO_TIMEOUT).await?;
     match (frame.kind, frame.exchange) {
         (kind::WELCOME, MessageType::Response) => {
             let Welcome { protocol, identity } = Welcome::decode(&frame.body)?;
@@ -169,7 +168,7 @@ pub(super) async fn answer(
         Ok(accepted) => accepted,
         Err(reason) => {
             // The refusal is best effort: the other side may have disconnected.
-            if send(&mut writer, refusal(&own, reason.clone())).await.is_ok() {
+            if writer.send_first(&refusal(&own, reason.clone())).await.is_ok() {
                 let _ = writer.shutdown().await;
             }
             return Err(ConnectionError::Refused(reason));
@@ -177,7 +176,7 @@ pub(super) async fn answer(
     };
     let cluster = own.cluster;
     let welcome = Welcome { protocol, identity: own };
-    send(&mut writer, own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
+    writer.send_first(&own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
     reader.allow(hello.class, shared.frame_memory[hello.class.index()].clone());
     writer.bytes_max = hello.class.frame_bytes_max();
     let distrusted = match trust {
@@ -205,8 +204,7 @@ fn anonymous() -> Identity {
 /// Reads the hello. Returns the inner error if the hello must be refused, and the outer error if the
 /// connection is unusable.
 async fn read_hello(reader: &mut FrameReader) -> Result<Result<Hello, Refusal>, ConnectionError> {
-    reader.preface(HELLO_TIMEOUT).await?;
-    match reader.next(HELLO_TIMEOUT).await {
+    match reader.first(HELLO_TIMEOUT).await {
         Ok(frame) if (frame.kind, frame.exchange) == (kind::HELLO, MessageType::Request) => {
             Ok(Hello::decode(&frame.body).map_err(|error| match error {
                 HelloError::Decode(DecodeError::Version { .. }) => protocols_known(),
