@@ -20,6 +20,7 @@ use clusterkit_storage::limits::SEGMENT_BYTES_DEFAULT;
 use clusterkit_storage::worker::IoMode;
 use clusterkit_storage::{shared_log, state_store};
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -399,8 +400,24 @@ impl Data {
         &self.shared
     }
 
-    fn router(&self) -> Router<'_> {
-        Router::new(&self.shared)
+    /// Returns a box, because each crate that awaits a write would compile the router again otherwise.
+    fn route_write<'a>(
+        &'a self,
+        partition: PartitionId,
+        entry: Operation,
+        options: &'a WriteOptions,
+    ) -> BoxFuture<'a, Result<WriteResponse, WriteError>> {
+        Box::pin(async move { Router::new(&self.shared).write(partition, entry, options).await })
+    }
+
+    /// Returns a box, like [`Self::route_write`].
+    fn route_query<'a>(
+        &'a self,
+        partition: PartitionId,
+        query: Bytes,
+        options: &'a ReadOptions,
+    ) -> BoxFuture<'a, Result<QueryResponse, QueryError>> {
+        Box::pin(async move { Router::new(&self.shared).query(partition, query, options).await })
     }
 }
 
@@ -424,7 +441,7 @@ impl Data {
         options: &WriteOptions,
     ) -> Result<WriteResponse, WriteError> {
         let entry = Operation::Write { request: options.request, payload: command.into() };
-        self.router().write(partition, entry, options).await
+        self.route_write(partition, entry, options).await
     }
 
     /// Opens a session with a partition. Writes with a request of the session take effect only once, however
@@ -439,7 +456,7 @@ impl Data {
         options: &WriteOptions,
     ) -> Result<SessionId, WriteError> {
         let options = WriteOptions { request: None, ..options.clone() };
-        let written = self.router().write(partition, Operation::OpenSession, &options).await?;
+        let written = self.route_write(partition, Operation::OpenSession, &options).await?;
         Ok(SessionId { epoch: written.epoch, offset: written.offset })
     }
 
@@ -454,7 +471,7 @@ impl Data {
         query: impl Into<Bytes>,
         options: &ReadOptions,
     ) -> Result<QueryResponse, QueryError> {
-        self.router().query(partition, query.into(), options).await
+        self.route_query(partition, query.into(), options).await
     }
 
     /// Watches the events that the state machine emits for the commands of a partition, in order, starting at

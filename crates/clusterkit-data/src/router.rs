@@ -287,7 +287,7 @@ impl<'a> Router<'a> {
         let response = tokio::select! {
             biased;
             response = exchange => response,
-            () = until_replaced(node, partition, &hop.node), if !hop.is_detour => return unknown,
+            () = node.watch().leader_replaced(partition, &hop.node), if !hop.is_detour => return unknown,
             // A write that can't be repeated keeps waiting for the response.
             () = self.until_silent(node, &hop.node), if can_repeat(entry) => return unknown,
         };
@@ -470,7 +470,7 @@ impl Router<'_> {
         let response = tokio::select! {
             biased;
             response = exchange => response,
-            () = until_replaced(node, partition, &hop.node), if by_leader => {
+            () = node.watch().leader_replaced(partition, &hop.node), if by_leader => {
                 return Attempt::Retry(QueryError::Unavailable);
             }
             () = self.until_silent(node, &hop.node) => return Attempt::Retry(QueryError::Unavailable),
@@ -646,17 +646,6 @@ impl Router<'_> {
         // In both cases the route is looked up again.
         drop(self.within(timeout, moved).await);
     }
-}
-
-/// Ends once a node other than `leader` leads the partition. A leader that hangs no longer answers.
-async fn until_replaced(node: &ClusterKit, partition: PartitionId, leader: &NodeId) {
-    let mut topology = node.watch();
-    let replaced = topology.wait_for(|newer| {
-        let current = newer.partition(partition).and_then(|record| record.leader.as_ref());
-        current.is_some_and(|current| current != leader)
-    });
-    // If the node is stopping, the topology no longer changes, and the node's requests end as well.
-    drop(replaced.await);
 }
 
 /// Returns true if enough replicas are known to be alive to commit a write. If the leader refuses a write all

@@ -11,7 +11,7 @@ use crate::handle::ClusterKit;
 /// Any node can make them: the request is forwarded to the controller.
 #[derive(Debug, Clone, Copy)]
 pub struct Admin<'a> {
-    ck: &'a ClusterKit,
+    pub(crate) ck: &'a ClusterKit,
 }
 
 impl<'a> Admin<'a> {

@@ -453,4 +453,14 @@ impl TopologyWatch {
         let found = self.0.wait_for(|topology| wanted(topology)).await.ok()?;
         Some(Arc::clone(&found))
     }
+
+    /// Waits until a node other than `leader` leads the partition, or until this node is gone. Run it beside a request to
+    /// the leader: a leader that hangs never responds, but is replaced after about a second.
+    pub async fn leader_replaced(mut self, partition: PartitionId, leader: &NodeId) {
+        let is_replaced = |topology: &Topology| {
+            let current = topology.partition(partition).and_then(|record| record.leader.as_ref());
+            current.is_some_and(|current| current != leader)
+        };
+        drop(self.wait_for(is_replaced).await);
+    }
 }

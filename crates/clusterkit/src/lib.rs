@@ -90,3 +90,8 @@ struct FrontPage;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/hooks.md")]
 struct HooksGuide;
+
+/// Compiles the examples in the embedding guide.
+#[cfg(all(doctest, feature = "http-client"))]
+#[doc = include_str!("../../../docs/embedding.md")]
+struct EmbeddingGuide;

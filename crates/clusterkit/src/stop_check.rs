@@ -7,7 +7,7 @@ use clusterkit_core::handoff::Stage;
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::topology::{HealthReason, Liveness, MembershipStage, Node, Partition, Topology};
 
-use crate::handle::ClusterKit;
+use crate::changes::Admin;
 
 /// A reason against stopping a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,13 +88,13 @@ impl fmt::Display for StopObstacle {
     }
 }
 
-impl ClusterKit {
+impl Admin<'_> {
     /// Returns the reasons against stopping `node` now, based on this node's topology. Empty if it is safe.
     /// Returns `None` if there is no such node. In a rolling restart, check again before each stop.
     #[must_use]
     pub fn stop_obstacles(&self, node: &NodeId) -> Option<Vec<StopObstacle>> {
-        let mut found = obstacles(&self.topology(), &self.protocol().control_plane().voters, node)?;
-        if self.health().reasons.contains(&HealthReason::NoController) {
+        let mut found = obstacles(&self.ck.topology(), &self.ck.protocol().control_plane().voters, node)?;
+        if self.ck.health().reasons.contains(&HealthReason::NoController) {
             found.push(StopObstacle::NoController);
         }
         Some(found)

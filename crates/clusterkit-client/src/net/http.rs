@@ -12,7 +12,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::{Request, Response, Uri};
 use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector};
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
+use hyper_util::client::legacy::{Client, ResponseFuture, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -116,7 +116,7 @@ impl Http {
         }
         head.headers.extend(lock(&self.authorization).clone().map(|value| (AUTHORIZATION, value)));
         let request = Request::from_parts(head, Full::new(body));
-        let response = self.connections.request(request).await.map_err(|error| match error.is_connect() {
+        let response = self.start(request).await.map_err(|error| match error.is_connect() {
             true => AttemptError::Unreachable(Arc::new(error)),
             false => AttemptError::Lost(Arc::new(error)),
         })?;
@@ -125,6 +125,11 @@ impl Http {
             self.is_confidential.store(true, Ordering::Relaxed);
         }
         Ok(response)
+    }
+
+    /// Isn't async, so that hyper's client is compiled only in this crate.
+    fn start(&self, request: Request<Full<Bytes>>) -> ResponseFuture {
+        self.connections.request(request)
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use clusterkit_api::kv::json::KvSession;
 use clusterkit_api::text::Query;
 use clusterkit_core::id::PartitionId;
+use futures_util::future::BoxFuture;
 use hyper::header::{IF_NONE_MATCH, USER_AGENT};
 use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -54,7 +55,12 @@ struct RunningCall<'a> {
 
 impl Shared {
     /// Executes `call` within its deadline.
-    pub(crate) async fn run(&self, call: &Call) -> Result<Reply, Error> {
+    pub(crate) fn run<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Reply, Error>> {
+        // Without the box, each crate that awaits a call would compile all of this module again.
+        Box::pin(self.run_unboxed(call))
+    }
+
+    async fn run_unboxed(&self, call: &Call) -> Result<Reply, Error> {
         let partition = match &call.target {
             Target::Key(key) => self.cache.routes().partition_of(key),
             Target::Any | Target::Node(_) => None,
@@ -142,7 +148,7 @@ impl Shared {
         // The deadline is a little earlier than that of the write, so that the error can state the reason.
         let deadline = rest - rest / 16;
         let open = Call::new(Method::POST, path, CallKind::Open, call.target.clone(), deadline);
-        let reply = Box::pin(self.run(&open)).await?.done()?;
+        let reply = self.run(&open).await?.done()?;
         let opened: KvSession = reply.json()?;
         parse_session(&opened.session).ok_or_else(|| reply.malformed())
     }

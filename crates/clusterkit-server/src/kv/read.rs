@@ -22,7 +22,7 @@ pub(super) async fn read_one(key: &Bytes, call: Call<'_>) -> Result<Reply<Option
     let start = Instant::now();
     let options = || with_time_left(call.options, start);
     for size in attempts(1) {
-        let read = async { call.server.kv.read_up_to(key, size.bytes(), &options()).await };
+        let read = Box::pin(async { call.server.kv.read_up_to(key, size.bytes(), &options()).await });
         match call.admit(size, call.options.deadline.saturating_sub(start.elapsed()), read).await? {
             Err(ServiceError::ResponseTooLarge) => {}
             result => return Ok(result?),

@@ -4,7 +4,6 @@
 //! [`Caller::call`], and translate the [`Reply`](clusterkit_api::Reply) or the
 //! [`CallError`] back.
 
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
@@ -13,6 +12,7 @@ use clusterkit::http::{ClientId, RequestMemory};
 use clusterkit::security::{Principal, Verb};
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -61,7 +61,7 @@ pub(crate) struct Caller {
 
 /// The permission that an operation needs. The service is the start of the operation's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Needs {
+pub(crate) enum Access {
     /// This verb in the namespace of the request.
     Verb(Verb),
     /// The permission to write anywhere. Sessions serve all services and namespaces.
@@ -86,7 +86,7 @@ impl Call<'_> {
         &self,
         size: ReadSize,
         patience: Duration,
-        read: impl Future<Output = T>,
+        mut read: BoxFuture<'_, T>,
     ) -> Result<T> {
         let turn = match size {
             ReadSize::Small(_) => None,
@@ -96,7 +96,6 @@ impl Call<'_> {
             }
         };
         let _memory = self.memory.map(|memory| memory.reserve(size.bytes())).transpose()?;
-        let mut read = pin!(read);
         if let ReadSize::Large(_) = size {
             if let Ok(result) = timeout(TURN_MAX, &mut read).await {
                 return Ok(result);
@@ -126,7 +125,7 @@ pub(crate) trait Operation: Send + Sized + 'static {
     const KIND: OperationKind = OperationKind::Read;
 
     /// Returns the permission that the request needs, including all its parts.
-    fn needs(&self) -> Needs;
+    fn needs(&self) -> Access;
 
     /// Returns how much the request can read; none if it reads little, or calls [`Call::admit`] itself.
     fn read_size(&self) -> Option<ReadSize> {
@@ -156,7 +155,7 @@ macro_rules! operations {
             const NAME: &'static str = $name;
             const KIND: OperationKind = OperationKind::$kind;
 
-            fn needs(&self) -> $crate::service::Needs {
+            fn needs(&self) -> $crate::service::Access {
                 $crate::service::needs!(self, $needs)
             }
 
@@ -186,16 +185,31 @@ pub(crate) use operations;
 /// Returns the permission of a row of [`operations`]: a verb, `AnyWrite`, or a function of the request in parentheses.
 macro_rules! needs {
     ($request:ident, AnyWrite) => {
-        $crate::service::Needs::AnyWrite
+        $crate::service::Access::AnyWrite
     };
     ($request:ident, $verb:ident) => {
-        $crate::service::Needs::Verb(clusterkit::security::Verb::$verb)
+        $crate::service::Access::Verb(clusterkit::security::Verb::$verb)
     };
     ($request:ident, ($verb_of:path)) => {
-        $crate::service::Needs::Verb($verb_of($request))
+        $crate::service::Access::Verb($verb_of($request))
     };
 }
 pub(crate) use needs;
+
+/// The facts about a request that don't depend on the type of its operation.
+struct CallInfo {
+    name: &'static str,
+    kind: OperationKind,
+    needs: Access,
+    partition: Option<PartitionId>,
+    begun: Instant,
+}
+
+impl CallInfo {
+    fn is_read(&self) -> bool {
+        self.needs == Access::Verb(Verb::Read)
+    }
+}
 
 impl Caller {
     /// Returns the sender of a request with these extensions. Without a principal, the sender may do nothing.
@@ -225,46 +239,49 @@ impl Caller {
     /// Carries out a request of a client, if the client may send it. This is the only place that authorizes operations:
     /// all parts of a request are in its namespace, and nodes forward only requests that have passed here.
     pub(crate) async fn call<O: Operation>(&self, operation: O, options: &CallOptions) -> Result<O::Output> {
-        let (server, redirect) = (&self.server, &options.redirect);
-        let (begun, partition) = (Instant::now(), operation.partition(server));
-        let is_read = operation.needs() == Needs::Verb(Verb::Read);
-        let result = self.run(operation, partition, options).await;
-        let result = result.map_err(|error| error.at(partition).explain(&server.ck, redirect.as_ref()));
-        let error = result.as_ref().err().map(CallError::code);
-        let call = FinishedCall { operation: O::NAME, is_read, error, duration: begun.elapsed() };
-        server.calls.record(unix_seconds(), call);
+        let (needs, partition) = (operation.needs(), operation.partition(&self.server));
+        let request = CallInfo { name: O::NAME, kind: O::KIND, needs, partition, begun: Instant::now() };
+        let result = async {
+            let call = self.begin(&request, options)?;
+            match operation.read_size() {
+                Some(size) => call.admit(size, call.options.deadline, Box::pin(operation.run(call))).await?,
+                None => operation.run(call).await,
+            }
+        };
+        let result = result
+            .await
+            .map_err(|error| error.at(partition).explain(&self.server.ck, options.redirect.as_ref()));
+        self.record(&request, result.as_ref().err());
         result
     }
 
-    async fn run<O: Operation>(
-        &self,
-        operation: O,
-        partition: Option<PartitionId>,
-        options: &CallOptions,
-    ) -> Result<O::Output> {
-        let (Self { server, principal, client, memory }, needs) = (self, operation.needs());
-        self.authorize(O::NAME, needs, options)?;
+    /// Checks the permission and the session of a request, and returns the context for its operation.
+    fn begin<'a>(&'a self, request: &CallInfo, options: &'a CallOptions) -> Result<Call<'a>> {
+        let Self { server, principal, client, memory } = self;
+        self.authorize(request.name, request.needs, options)?;
         if let Some(session) = options.session {
-            check_session::<O>(session.partition, partition)?;
+            check_session(request, session.partition)?;
         }
         if let Some(memory) = memory {
-            memory.set_read_only(needs == Needs::Verb(Verb::Read));
+            memory.set_read_only(request.is_read());
         }
         let (closing, options, memory) = (&options.closing, &options.request, memory.as_ref());
-        let call = Call { server, principal, client: *client, options, closing, memory };
-        match operation.read_size() {
-            Some(size) => call.admit(size, options.deadline, Box::pin(operation.run(call))).await?,
-            None => operation.run(call).await,
-        }
+        Ok(Call { server, principal, client: *client, options, closing, memory })
     }
 
-    fn authorize(&self, name: &'static str, needs: Needs, options: &CallOptions) -> Result<()> {
+    fn record(&self, request: &CallInfo, error: Option<&CallError>) {
+        let (error, duration) = (error.map(CallError::code), request.begun.elapsed());
+        let call = FinishedCall { operation: request.name, is_read: request.is_read(), error, duration };
+        self.server.calls.record(unix_seconds(), call);
+    }
+
+    fn authorize(&self, name: &'static str, needs: Access, options: &CallOptions) -> Result<()> {
         let (service, _) = name.split_once('.').expect("the name of an operation starts with its service");
         let authorized = match needs {
-            Needs::Verb(verb) => {
+            Access::Verb(verb) => {
                 self.principal.authorize(service, options.request.namespace.as_str(), verb, name)
             }
-            Needs::AnyWrite => self.principal.authorize_any_write(name),
+            Access::AnyWrite => self.principal.authorize_any_write(name),
         };
         authorized.map_err(|denied| CallError::new(code::PERMISSION_DENIED, denied.to_string()))?;
         // Otherwise a user could read the kept responses of another user's session, or use up its numbers.
@@ -284,8 +301,8 @@ impl Caller {
 
 /// Refuses a request of a session for another partition than the one that the session is with. While this node doesn't know the
 /// partition, the operation itself reports that the cluster has not formed.
-fn check_session<O: Operation>(session: PartitionId, partition: Option<PartitionId>) -> Result<()> {
-    match (O::KIND, partition.filter(|partition| *partition != session)) {
+fn check_session(request: &CallInfo, session: PartitionId) -> Result<()> {
+    match (request.kind, request.partition.filter(|partition| *partition != session)) {
         (OperationKind::Write, _) => {
             Err(invalid("this request can't be part of a session; send it without a session"))
         }

@@ -70,7 +70,8 @@ async fn show(State(api): State<Api>, NodeInPath(node): NodeInPath) -> JsonResul
 }
 
 async fn stop_check(State(api): State<Api>, NodeInPath(node): NodeInPath) -> JsonResult<StopCheck> {
-    let obstacles = api.ck.stop_obstacles(&node).ok_or_else(|| unknown_node(&api.ck.topology(), &node))?;
+    let obstacles =
+        api.ck.admin().stop_obstacles(&node).ok_or_else(|| unknown_node(&api.ck.topology(), &node))?;
     let mut check = StopCheck { node: node.to_string(), safe: obstacles.is_empty(), ..Default::default() };
     for obstacle in obstacles {
         check.reasons.push(StopReason { code: obstacle.code().to_owned(), message: obstacle.to_string() });

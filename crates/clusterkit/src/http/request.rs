@@ -53,7 +53,7 @@ pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
 
 /// Checks that the `content-type` of a JSON body is `application/json`. Only an empty body needs none. This
 /// protects against cross-site requests: a browser sends JSON to another site only after a CORS preflight
-/// request, which this server never allows.
+/// request, which this server allows only for the admin pages of its cluster.
 ///
 /// # Errors
 ///

@@ -14,6 +14,7 @@ use clusterkit_api::graph::{
 };
 use clusterkit_api::text::{from_base64, to_base64_url};
 use clusterkit_core::id::PartitionId;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 
 use super::super::index;
@@ -52,7 +53,7 @@ impl GraphStore {
         let results = GraphResults { complete: true, ..GraphResults::default() };
         let (is_partial, positions) = (query.partial, BTreeMap::new());
         let mut execution = QueryExecution { reader, is_partial, results, positions };
-        execution.run(&query.find, near).await?;
+        execution.start(&query.find, near).await?;
         let QueryExecution { results, positions, .. } = execution;
         let complete = results.complete && results.next_cursor.is_none();
         Ok(GraphResults { complete, places: positions.into_values().collect(), ..results })
@@ -122,6 +123,11 @@ fn read_cursor(text: Option<&String>) -> Result<(PartitionId, Option<Bytes>)> {
 }
 
 impl QueryExecution<'_> {
+    /// Returns a box, because each crate that awaits a query would compile all kinds of queries again otherwise.
+    fn start<'a>(&'a mut self, find: &'a Find, near: Option<PartitionId>) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.run(find, near))
+    }
+
     async fn run(&mut self, find: &Find, near: Option<PartitionId>) -> Result<()> {
         let selection = selection(find);
         match find {

@@ -57,7 +57,7 @@ impl Seen {
 }
 
 fn fault(cluster: &Cluster, random: &mut Random) {
-    let (one, other) = (any_node(&mut random), any_node(&mut random));
+    let (one, other) = (any_node(random), any_node(random));
     let name = |number| node(number).as_str().to_owned();
     match random.below(4) {
         // Isolates one node.
