@@ -220,8 +220,9 @@ impl Faults {
         let share = random.between(150, 900);
         let drawn: Vec<Fault> = kinds.iter().copied().filter(|_| random.permille(share)).collect();
         let kinds = if drawn.is_empty() { kinds.to_vec() } else { drawn };
-        let (pause_max, latency) = (random.between(500, 8_000), random.millis(0, 3));
-        let sync_time = random.millis(0, 5);
+        let (pause_max, latency) = (random.between(500, 8_000), Duration::from_millis(random.between(0, 3)));
+        // Whole milliseconds, so that some runs have no delay at all.
+        let sync_time = Duration::from_millis(random.between(0, 5));
         Self {
             kinds,
             pause_max,

@@ -189,7 +189,7 @@ fn check_settled(outcome: SettleOutcome) -> Result<()> {
         )),
         SettleOutcome::Unknown => Err(CallError::new(
             code::JOB_NOT_FOUND,
-            "there is no such job: it was acknowledged, cancelled or purged; stop working on it",
+            "there is no such job: it was acknowledged, cancelled or purged, so nothing is left to do for it",
         )),
     }
 }

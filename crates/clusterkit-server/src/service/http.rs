@@ -365,7 +365,7 @@ impl Route for Endpoint<Server> {
                     // A missing key is a condition that doesn't hold, and no missing resource (RFC 9110, 13.1.1).
                     code::KEY_NOT_FOUND if request.headers.contains_key(header::IF_MATCH) => error.instead(
                         code::VERSION_MISMATCH,
-                        "there is no such key, so `if-match` fails; omit it to create the key",
+                        "there is no such key, so `if-match` fails; read the key again, or omit `if-match`",
                     ),
                     _ => error,
                 })?;

@@ -39,7 +39,8 @@
 //! and each segment starts with a table that names the newest entry of every stream. The log then opens,
 //! reports the damaged places and streams in [`Recovery::damage`], serves the other streams as usual and
 //! refuses to read the damaged ones. If the affected streams can't be identified, opening fails with
-//! [`OpenError::Damaged`].
+//! [`OpenError::Damaged`]. A damaged table that follows freed segments can affect all streams, because only
+//! that table says what happened to them in those segments.
 //!
 //! # Files
 //!

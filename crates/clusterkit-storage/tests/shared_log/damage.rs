@@ -15,6 +15,8 @@ use crate::model::{DIR, Streams, contents, open, options, reopen};
 use crate::support::{bytes, length};
 
 const HEADER: u64 = 48;
+/// Upper bound for the table at the start of each segment of a sample, with its header.
+const TABLE_BYTES_MAX: u64 = 512;
 
 /// A disk with a log, and the possible contents of the log if it isn't damaged.
 struct Sample {
@@ -169,8 +171,8 @@ fn damage_at_random_places_is_reported_or_harmless() {
             let length = length(&sample.disk, path);
             let (byte, kind) = (random.below(length), round % 4);
             let context = format!("ending {ending}, {}, byte {byte}, kind {kind}", path.display());
-            // A flipped bit damages at most one entry, and so at most one stream.
-            let streams_max = if kind < 2 { 1 } else { usize::MAX };
+            // A flipped bit damages at most one entry, and so at most one stream, unless the entry is a table.
+            let streams_max = if kind < 2 && byte >= TABLE_BYTES_MAX { 1 } else { usize::MAX };
             let outcome = sample.check(&context, streams_max, |disk| match kind {
                 0 | 1 => disk.flip_bit(path, byte, byte as u32).unwrap(),
                 2 => disk.lose_page(path, byte / PAGE_BYTES as u64).unwrap(),

@@ -28,7 +28,7 @@ pub struct DirectionFaults {
     /// Nothing arrives, and neither side is notified. Data and the end of the connection are delivered when
     /// the cut is lifted.
     pub is_cut: bool,
-    /// Additional latency of all data.
+    /// Additional latency of all data. Data that is sent while earlier data waits is delayed up to twice as long.
     pub delay: Duration,
 }
 

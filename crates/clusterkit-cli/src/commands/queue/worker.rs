@@ -19,9 +19,9 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
     let mut signals = Signals::listen(stops).map_err(Failure::Runtime)?;
     let (url, credentials) = crate::commands::context::resolve(&to.remote.endpoint)?;
     let client = Client::connect([url], credentials).await.map_err(Failure::Load)?;
-    let queue = client.queue(options.queue.as_str()).map_err(Failure::Load)?;
+    let queue = client.queue(options.queue.as_str())?;
     let queue = match &to.ns {
-        Some(ns) => queue.namespace(ns).map_err(Failure::Load)?,
+        Some(ns) => queue.namespace(ns)?,
         None => queue,
     };
     let settings =

@@ -164,6 +164,10 @@ type Written = (Option<(Bytes, Option<u64>)>, WriteOutcome);
 
 fn number(value: Option<Bytes>, by: i128, at: Option<u64>, version: Version) -> Result<Written, KvRefusal> {
     let text = value.map_or("0".to_owned(), |value| String::from_utf8_lossy(&value).into_owned());
+    // Appending to 0 gives a leading zero.
+    if text.len() > 1 && text.starts_with('0') {
+        return Err(KvRefusal::NotANumber);
+    }
     let number: i64 = text.parse().map_err(|_| KvRefusal::NotANumber)?;
     let value = i64::try_from(i128::from(number) + by).map_err(|_| KvRefusal::NumberOverflow)?;
     Ok((Some((value.to_string().into(), at)), WriteOutcome::Number { value, version }))
