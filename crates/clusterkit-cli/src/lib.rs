@@ -3,7 +3,8 @@
 //! Results go to standard output. An error is a single line on standard error that begins with `error: `, and
 //! sets the exit code.
 //!
-//! Release builds don't optimize this crate. Code that a node runs for a request belongs in `clusterkit-server`.
+//! The binary for distribution optimizes this crate for size, so code that a node runs for a request belongs in
+//! `clusterkit-server`.
 
 mod bench;
 mod cli;

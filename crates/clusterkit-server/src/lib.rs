@@ -1,8 +1,7 @@
 //! What a node of the `clusterkit` binary runs on top of the cluster layer: the key-value store, work queues and the graph
 //! store over HTTP, gRPC and SQS, the admin page, and the [`Sidecar`].
 //!
-//! `clusterkit-cli` configures, starts and stops a node. That crate isn't optimized, so all code that runs for a request
-//! belongs here. The public functions return boxed futures, because an `async fn` is compiled in the crate that awaits it.
+//! `clusterkit-cli` configures, starts and stops a node.
 
 mod code;
 mod compat;
