@@ -2,9 +2,6 @@
 //!
 //! Results go to standard output. An error is a single line on standard error that begins with `error: `, and
 //! sets the exit code.
-//!
-//! The binary for distribution optimizes this crate for size, so code that a node runs for a request belongs in
-//! `clusterkit-server`.
 
 mod bench;
 mod cli;
