@@ -42,7 +42,7 @@ impl Random {
         least + self.below(most.saturating_sub(least) + 1)
     }
 
-    /// Returns a random index into `count` elements, or 0 if there are none.
+    /// Returns a random index into `count` elements, or 0 if `count` is 0.
     pub fn index(&mut self, count: usize) -> usize {
         self.below(count as u64) as usize
     }
@@ -78,7 +78,7 @@ impl Random {
         range.start + Duration::from_micros(self.below(span.as_micros() as u64))
     }
 
-    /// Returns a random element, or `None` if there are none.
+    /// Returns a random element, or `None` if the slice is empty.
     pub fn pick<T: Clone>(&mut self, from: &[T]) -> Option<T> {
         if from.is_empty() { None } else { Some(from[self.index(from.len())].clone()) }
     }

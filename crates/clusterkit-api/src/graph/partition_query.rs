@@ -122,7 +122,7 @@ pub enum GraphPartitionResult {
     },
     /// The result for each requested id, in order. The list may be shorter than the request, to limit its
     /// size, but has at least one element: send another request for the remaining ids.
-    ElementLookup(Vec<ElementLookup>),
+    Lookups(Vec<ElementLookup>),
     /// CIDs of all stored versions, the latest first. Empty if the node or edge doesn't exist.
     History(Vec<Cid>),
     /// Indexes of the namespace, each with true if it is complete.

@@ -53,7 +53,7 @@ pub(crate) enum Claim {
 
 /// The sessions with one partition, and the request numbers in use.
 ///
-/// Invariant: there are at most [`SESSIONS_PER_PARTITION_MAX`] sessions, including the one that is being opened.
+/// Invariant: there are at most [`SESSIONS_PER_PARTITION_MAX`] sessions, including a session that is being opened.
 #[derive(Debug, Default)]
 pub(crate) struct SessionNumbers {
     open: Vec<(SessionId, SequenceNumbers)>,

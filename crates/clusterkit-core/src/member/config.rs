@@ -75,15 +75,15 @@ impl Default for Config {
 #[non_exhaustive]
 pub enum InvalidConfig {
     /// `dead_after` is not longer than `suspect_after`.
-    #[error("the dead timeout must be longer than the suspicion timeout")]
+    #[error("the dead timeout must be longer than the suspicion timeout; raise the dead timeout")]
     DeadBeforeSuspect,
     /// `heartbeat` is too short to be divided into timer intervals.
     #[error("the heartbeat interval is too short; use a longer one, such as 100ms")]
     HeartbeatTooShort,
     /// `probe_timeout` is not shorter than `dead_after`.
-    #[error("the probe timeout must be shorter than the dead timeout")]
+    #[error("the probe timeout must be shorter than the dead timeout; lower the probe timeout")]
     ProbeOutlastsSilence,
     /// `suspect_after` is shorter than two heartbeats, so one lost heartbeat would make a node suspect.
-    #[error("the suspicion timeout must be at least two heartbeat intervals")]
+    #[error("the suspicion timeout must be at least two heartbeat intervals; raise that timeout")]
     SuspectWithinTwoHeartbeats,
 }

@@ -35,7 +35,7 @@ pub(crate) fn query(
     match query {
         GraphPartitionQuery::Block(cid) => {
             let block = state.get(&row::block(namespace, cid))?;
-            Ok(GraphPartitionResult::ElementLookup(vec![
+            Ok(GraphPartitionResult::Lookups(vec![
                 block.map_or(ElementLookup::Missing, ElementLookup::Block),
             ]))
         }
@@ -326,7 +326,7 @@ impl Reader<'_> {
             }
             each.push(ElementLookup::Block(block));
         }
-        Ok(GraphPartitionResult::ElementLookup(each))
+        Ok(GraphPartitionResult::Lookups(each))
     }
 
     fn sums(&self, after: Option<&Bytes>) -> Result<GraphPartitionResult, StateError> {

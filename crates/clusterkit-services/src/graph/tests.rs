@@ -319,7 +319,7 @@ fn previous_blocks_can_be_read_up_to_the_maximum_history() {
             lab.ask(LAYOUT.of_block(cid), &GraphPartitionQuery::Owner(*cid)),
             GraphPartitionResult::Owner(owner)
         );
-        let GraphPartitionResult::ElementLookup(found) =
+        let GraphPartitionResult::Lookups(found) =
             lab.ask(LAYOUT.of(&node), &GraphPartitionQuery::Block(*cid))
         else {
             panic!("a block")

@@ -29,7 +29,7 @@
 //! The digest of a replica is the sum, modulo 2^128, of one hash for each entry: the 128-bit XXH3 hash of the
 //! value, seeded with the 64-bit XXH3 hash of the key. The sum doesn't depend on the order of the entries. A
 //! change costs only the hashes of the old and the new entry. Two replicas that applied the same log entries
-//! have equal digests at equal offsets, whatever store they use. Digests detect accidental differences, not
+//! have equal digests at equal offsets, also in different kinds of stores. Digests detect accidental differences, not
 //! entries that an attacker chose.
 
 mod digest;

@@ -315,7 +315,7 @@ impl GraphStore {
 
 /// Returns the block from a response to a query for a single element.
 fn only(found: GraphPartitionResult) -> Result<Option<Bytes>> {
-    let GraphPartitionResult::ElementLookup(each) = found else { return Err(UNEXPECTED) };
+    let GraphPartitionResult::Lookups(each) = found else { return Err(UNEXPECTED) };
     Ok(each.into_iter().next().and_then(|each| match each {
         ElementLookup::Block(block) => Some(block),
         ElementLookup::Missing | ElementLookup::Other => None,
@@ -473,7 +473,7 @@ fn limit_reached(limit: QueryLimit, max: u64) -> ServiceError {
 fn size(found: &GraphPartitionResult) -> usize {
     match found {
         GraphPartitionResult::Blocks { blocks, .. } => blocks.iter().map(|(_, block)| block.len()).sum(),
-        GraphPartitionResult::ElementLookup(each) => {
+        GraphPartitionResult::Lookups(each) => {
             each.iter().map(|each| if let ElementLookup::Block(block) = each { block.len() } else { 0 }).sum()
         }
         GraphPartitionResult::Counted { groups, .. } => {

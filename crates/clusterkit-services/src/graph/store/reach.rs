@@ -210,7 +210,7 @@ impl PartitionReader<'_> {
             let (kind, filter) = (ElementKind::Node, filter.cloned());
             let query = GraphPartitionQuery::Get { kind, ids: ids.clone(), filter };
             let Reply { value: found, position, .. } = self.read(partition, &query).await?;
-            let GraphPartitionResult::ElementLookup(each) = found else { return Err(UNEXPECTED) };
+            let GraphPartitionResult::Lookups(each) = found else { return Err(UNEXPECTED) };
             if each.is_empty() {
                 return Err(UNEXPECTED);
             }

@@ -269,12 +269,9 @@ mod tests {
 
     #[test]
     fn decoding_random_bytes_does_not_panic() {
-        let mut random = 1_u64;
+        let mut random = clusterkit_random::Random::new(1);
         for length in 0..200 {
-            let bytes = (0..length).map(|_| {
-                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                (random >> 56) as u8
-            });
+            let bytes = (0..length).map(|_| random.next_u64() as u8);
             drop(CommandBatch(std::iter::once(1).chain(bytes).collect()).commands());
         }
     }
