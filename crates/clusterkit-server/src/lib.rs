@@ -50,10 +50,10 @@ impl Stores {
         &self.data
     }
 
-    /// Registers the hooks, message handlers and metrics of the stores with the node.
+    /// Registers the hooks, message handlers, response headers and metrics of the stores with the node.
     pub fn attach(&self, builder: Builder) -> Builder {
         let (data, measures, calls) = (self.data.clone(), self.measures.clone(), self.calls.clone());
-        self.data.attach(builder).metrics(move || {
+        self.data.attach(builder).exposed_headers(page::EXPOSED_HEADERS).metrics(move || {
             let queues = measures.measures();
             [compat::metrics(&queues, data.log_size()), queues, calls.metrics()].concat()
         })

@@ -17,6 +17,7 @@ use clusterkit_core::placement::Strategy;
 use clusterkit_core::topology::{Node, RaftRole};
 use clusterkit_storage::disk::{Disk, RealDisk};
 use clusterkit_storage::worker::IoMode;
+use hyper::header::HeaderValue;
 #[cfg(any(test, feature = "testing"))]
 use tokio::sync::watch;
 
@@ -86,6 +87,8 @@ pub(crate) struct Settings {
     pub(crate) listen: String,
     pub(crate) advertise: Option<String>,
     pub(crate) allowed_hosts: Vec<String>,
+    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "pages use the public port"))]
+    pub(crate) exposed_headers: HeaderValue,
     /// `None` if the node is insecure.
     pub(crate) security: Option<Security>,
     #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "requests arrive at the public port"))]
@@ -132,6 +135,7 @@ impl Builder {
                 listen: LISTEN_DEFAULT.to_owned(),
                 advertise: None,
                 allowed_hosts: Vec::new(),
+                exposed_headers: HeaderValue::from_static("etag"),
                 security: Some(Security::default()),
                 request_memory_bytes: REQUEST_MEMORY_BYTES_DEFAULT,
                 data_dir: PathBuf::from(DATA_DIR_DEFAULT),
@@ -190,6 +194,13 @@ impl Builder {
     /// valid for the same names.
     pub fn allowed_hosts<S: Into<String>>(mut self, hosts: impl IntoIterator<Item = S>) -> Self {
         self.settings.allowed_hosts = hosts.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the response headers that the program's admin page may read if it was loaded from another node, as the
+    /// value of `access-control-expose-headers`. Default `etag`.
+    pub fn exposed_headers(mut self, names: HeaderValue) -> Self {
+        self.settings.exposed_headers = names;
         self
     }
 

@@ -1,10 +1,10 @@
 //! Serves the admin page. Its sources are in `ui/`; `cargo xtask ui build` writes the two files that are embedded here.
 
-use axum::http::HeaderMap;
 use axum::http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY,
     VARY, X_CONTENT_TYPE_OPTIONS,
 };
+use axum::http::{HeaderMap, HeaderValue};
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::{Endpoint, PAGE_PATH, Requirement};
 
@@ -12,6 +12,9 @@ use crate::service::Server;
 
 const PAGE: &[u8] = include_bytes!("index.html");
 const PAGE_GZIP: &[u8] = include_bytes!("index.html.gz");
+
+/// Response headers that the page may read if it was loaded from another node.
+pub(crate) const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static("etag, ck-expires-at");
 
 /// Returns the routes of the page. It has no data of the cluster, so it needs no credentials.
 pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {

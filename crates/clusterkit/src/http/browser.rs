@@ -83,9 +83,9 @@ pub(super) fn preflight() -> Response {
 }
 
 /// Lets the page at `origin` read a response.
-pub(super) fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
+pub(super) fn allow_origin(settings: &Settings, headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("etag, ck-expires-at"));
+    headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, settings.exposed_headers.clone());
     headers.append(header::VARY, HeaderValue::from_static("origin"));
 }
 

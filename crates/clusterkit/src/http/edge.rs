@@ -45,7 +45,7 @@ pub(super) async fn edge(State(api): State<Api>, request: Request, next: Next) -
     };
     let mut response = finish(response, &api.ck, &uri, &request_id);
     if let Some(origin) = member_origin {
-        browser::allow_origin(response.headers_mut(), origin);
+        browser::allow_origin(&api.ck.shared().settings, response.headers_mut(), origin);
     }
     let labels = HttpLabels { route, method, code: response.status().as_u16() };
     api.metrics.observe_request(labels, api.ck.shared().now().since(start));
