@@ -48,7 +48,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
             .header(TARGET, "The action, as in `AmazonSQS.SendMessage`.")
             .body_bytes(MEDIA_TYPE)
             .text(MEDIA_TYPE, "The result of the action.")
-            .requires(Requirement::CredentialOrSignature)
+            .requires(Requirement::CredentialOrSignature { action_header: TARGET })
             .refusals(|problem| SqsError::from(problem).into_response())
     };
     ["/sqs", "/sqs/", "/sqs/{namespace}", "/sqs/{namespace}/", "/sqs/{namespace}/{queue}"]

@@ -44,7 +44,11 @@ pub enum Requirement {
     Credential,
     /// As [`Credential`](Self::Credential), or an AWS Signature Version 4 with the access key of a token. AWS SDKs sign
     /// every request, so the signature of any other access key counts as no credential.
-    CredentialOrSignature,
+    CredentialOrSignature {
+        /// Header that says what a request does, in lower case. If a request has this header, the signature must
+        /// cover it.
+        action_header: &'static str,
+    },
     /// This permission for the cluster itself.
     Cluster(Verb),
     /// The certificate of a node, or the permission to administer the cluster.
@@ -113,7 +117,8 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
     })?;
     match (requirement, &principal.0) {
         (Requirement::Node, Kind::Node(_) | Kind::Trusted)
-        | (Requirement::Credential | Requirement::CredentialOrSignature | Requirement::Nothing, _) => {}
+        | (Requirement::Credential | Requirement::CredentialOrSignature { .. } | Requirement::Nothing, _) => {
+        }
         (Requirement::Node, _) => principal.authorize(CLUSTER_SERVICE, "", Verb::Admin, action)?,
         (Requirement::Cluster(verb), _) => principal.authorize(CLUSTER_SERVICE, "", verb, action)?,
     }
@@ -152,8 +157,8 @@ async fn authenticate(
     let is_forwarded = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(name));
     let is_trusted = connection.is_local && tls.options.trusts_local && !is_forwarded;
     let of_user = |user: Arc<TokenUser>| (Principal(Kind::User(user.clone())), Some(user.revoked.clone()));
-    if requirement == Requirement::CredentialOrSignature
-        && let Some(signature) = Signature::of(request)
+    if let Requirement::CredentialOrSignature { action_header } = requirement
+        && let Some(signature) = Signature::of(request, action_header)
     {
         return match signature.tokens() {
             Some(tokens) => {

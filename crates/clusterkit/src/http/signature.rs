@@ -24,8 +24,6 @@ const ID_PREFIX: &str = "CK";
 /// Number of these bytes. With them, the id has 20 characters, as those of AWS have.
 const ID_BYTES: usize = 9;
 const DATE: &str = "x-amz-date";
-/// Headers that the signature must cover if a request has them, because they decide what the request does.
-const COVERED_HEADERS: [&str; 3] = ["host", DATE, "x-amz-target"];
 
 /// Returns the access key of a token.
 pub(super) fn access_key(user_key: &hmac::Key, token: &TokenHash) -> AccessKey {
@@ -43,11 +41,13 @@ pub(super) struct Signature {
     /// Names of the signed headers, separated by semicolons.
     headers: String,
     value: Vec<u8>,
+    /// Header of the route that the signature must cover, in addition to the host and the date.
+    action_header: &'static str,
 }
 
 impl Signature {
     /// Returns the signature of a request; none if the request has no well-formed one.
-    pub(super) fn of(request: &Request) -> Option<Self> {
+    pub(super) fn of(request: &Request, action_header: &'static str) -> Option<Self> {
         let fields = request.headers().get(AUTHORIZATION)?.to_str().ok()?.strip_prefix(ALGORITHM)?;
         let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));
         let (key_id, scope) = field("Credential=")?.split_once('/')?;
@@ -56,6 +56,7 @@ impl Signature {
             scope: scope.to_owned(),
             headers: field("SignedHeaders=")?.to_owned(),
             value: from_hex(field("Signature=")?)?,
+            action_header,
         })
     }
 
@@ -73,22 +74,25 @@ impl Signature {
         body: &[u8],
         secret: &str,
         now: u64,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), String> {
         // With repeated names, a small request could make the node hash megabytes.
         if !self.headers.split(';').is_sorted_by(|earlier, later| earlier < later)
             || self.headers.bytes().any(|byte| byte.is_ascii_uppercase())
         {
-            return Err("the names of the signed headers must be in lower case, sorted, and distinct");
+            return Err("the names of the signed headers must be in lower case, sorted, and distinct".into());
         }
+        // These headers decide what the request does.
         let is_covered = |name| self.headers.split(';').any(|signed| signed == name);
-        if COVERED_HEADERS.into_iter().any(|name| header(request, name).is_some() && !is_covered(name)) {
-            return Err("the signature must cover the headers `host`, `x-amz-date` and `x-amz-target`");
+        let action = self.action_header;
+        if ["host", DATE, action].into_iter().any(|name| header(request, name).is_some() && !is_covered(name))
+        {
+            return Err(format!("the signature must cover the headers `host`, `{DATE}` and `{action}`"));
         }
         let date = header(request, DATE).unwrap_or_default();
         if parse_date(&date).is_none_or(|at| at.abs_diff(now) > millis(SIGNATURE_SKEW_MAX)) {
-            return Err(
-                "the signature has expired, or `x-amz-date` is invalid; check the clocks of the client and the node",
-            );
+            return Err(format!(
+                "the signature has expired, or `{DATE}` is invalid; check the clocks of the client and the node"
+            ));
         }
         let line = |name| format!("{name}:{}\n", header(request, name).unwrap_or_default());
         let canonical = [
@@ -106,7 +110,7 @@ impl Signature {
             hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref())
         });
         hmac::verify(&key, signed.as_bytes(), &self.value)
-            .map_err(|_| "the signature doesn't match the request; check the secret access key")
+            .map_err(|_| "the signature doesn't match the request; check the secret access key".into())
     }
 }
 
@@ -148,6 +152,7 @@ mod tests {
 
     use super::*;
 
+    const TARGET: &str = "x-amz-target";
     const SECRET: &str = "the secret";
     /// 2026-01-02T03:04:05Z.
     const SIGNED_AT: u64 = 1_767_323_045_000;
@@ -155,7 +160,7 @@ mod tests {
     const HEADERS: [(&str, &str); 4] = [
         ("host", "localhost:8080"),
         ("x-amz-date", "20260102T030405Z"),
-        ("x-amz-target", "AmazonSQS.ListQueues"),
+        (TARGET, "AmazonSQS.ListQueues"),
         (
             "authorization",
             "AWS4-HMAC-SHA256 Credential=CK0123456789ABCDEF01/20260102/local/sqs/aws4_request, \
@@ -172,7 +177,7 @@ mod tests {
     }
 
     fn is_valid(request: &Request, body: &str, secret: &str, now: u64) -> bool {
-        Signature::of(request).unwrap().verify(request, body.as_bytes(), secret, now).is_ok()
+        Signature::of(request, TARGET).unwrap().verify(request, body.as_bytes(), secret, now).is_ok()
     }
 
     #[test]
@@ -201,8 +206,10 @@ mod tests {
     fn repeated_headers_are_refused_before_they_are_hashed() {
         for names in ["=host;host;", "=HOST;host;"] {
             let request = request("=host;", names);
-            let refusal =
-                Signature::of(&request).unwrap().verify(&request, b"{}", SECRET, SIGNED_AT).unwrap_err();
+            let refusal = Signature::of(&request, TARGET)
+                .unwrap()
+                .verify(&request, b"{}", SECRET, SIGNED_AT)
+                .unwrap_err();
             assert!(refusal.contains("distinct"), "{refusal}");
         }
     }
@@ -211,7 +218,7 @@ mod tests {
     fn the_id_of_an_access_key_finds_its_token() {
         let token = TokenHash([0xab; 32]);
         let key = access_key(&hmac::Key::new(hmac::HMAC_SHA256, b"user"), &token);
-        let tokens = |id: &str| Signature::of(&request("CK0123456789ABCDEF01", id)).unwrap().tokens();
+        let tokens = |id: &str| Signature::of(&request("CK0123456789ABCDEF01", id), TARGET).unwrap().tokens();
         assert!(tokens(&key.id).unwrap().contains(&token));
         assert!(!tokens("CK0123456789ABCDEF01").unwrap().contains(&token));
         assert_eq!((tokens("CK"), tokens("AKIAEXAMPLE")), (None, None));
