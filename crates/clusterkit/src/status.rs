@@ -23,7 +23,7 @@ pub struct Status {
 }
 
 /// State of the control plane, as seen by one node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ControlPlaneStatus {
     /// Raft state of this node: leader, follower, candidate, learner, starting or shutdown.
@@ -47,24 +47,6 @@ pub struct ControlPlaneStatus {
     pub index_committed: u64,
     /// Index of the last entry that this node has applied.
     pub index_applied: u64,
-}
-
-impl ControlPlaneStatus {
-    /// Returns the status of a node that has not opened its Raft group yet.
-    pub(crate) fn starting() -> Self {
-        Self {
-            state: "starting",
-            term: 0,
-            controller: None,
-            controller_store: None,
-            voters: BTreeSet::new(),
-            learners: BTreeSet::new(),
-            log_index_last: 0,
-            log_term_last: 0,
-            index_committed: 0,
-            index_applied: 0,
-        }
-    }
 }
 
 /// Distribution of the partitions over the nodes.

@@ -1,7 +1,6 @@
 //! Checks whether a node can be stopped without making partitions or the control plane unavailable.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use clusterkit_core::handoff::Stage;
 use clusterkit_core::id::{NodeId, PartitionId};
@@ -10,16 +9,18 @@ use clusterkit_core::topology::{HealthReason, Liveness, MembershipStage, Node, P
 use crate::changes::Admin;
 
 /// A reason against stopping a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StopObstacle {
     /// Copies of these partitions on the node are catching up and would have to start again.
+    #[error("{} replicas on it are still catching up and would have to start again", partitions.len())]
     CatchingUp {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// The control plane would lose its majority, or has already lost it, so that the topology could not be
     /// changed.
+    #[error("only {alive} of {voters} voters would be left, so the cluster could not be changed")]
     ControlPlane {
         /// Number of voters.
         voters: usize,
@@ -27,21 +28,25 @@ pub enum StopObstacle {
         alive: usize,
     },
     /// The node is handing these partitions over. Their new leaders would have to be elected instead.
+    #[error("it is handing over {} partitions; wait until this is done", partitions.len())]
     HandingOver {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// These partitions would have no replica that can lead, although there is one now.
+    #[error("{} partitions would have no leader", partitions.len())]
     Leaderless {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// These partitions accept writes now, but would not without the node.
+    #[error("{} partitions would reject writes until another replica is back", partitions.len())]
     LosesQuorum {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// The responding node has no connection to a controller, so its topology may be outdated.
+    #[error("no controller is reachable; this check may be outdated")]
     NoController,
 }
 
@@ -56,34 +61,6 @@ impl StopObstacle {
             Self::Leaderless { .. } => "partitions_leaderless",
             Self::LosesQuorum { .. } => "partitions_losing_quorum",
             Self::NoController => "no_controller",
-        }
-    }
-}
-
-impl fmt::Display for StopObstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::CatchingUp { partitions } => {
-                let count = partitions.len();
-                write!(f, "{count} replicas on it are still catching up and would have to start again")
-            }
-            Self::HandingOver { partitions } => {
-                write!(f, "it is handing over {} partitions; wait until this is done", partitions.len())
-            }
-            Self::ControlPlane { voters, alive } => {
-                write!(
-                    f,
-                    "only {alive} of {voters} voters would be left, so the cluster could not be changed"
-                )
-            }
-            Self::Leaderless { partitions } => {
-                write!(f, "{} partitions would have no leader", partitions.len())
-            }
-            Self::LosesQuorum { partitions } => {
-                let count = partitions.len();
-                write!(f, "{count} partitions would reject writes until another replica is back")
-            }
-            Self::NoController => f.write_str("no controller is reachable; this check may be outdated"),
         }
     }
 }

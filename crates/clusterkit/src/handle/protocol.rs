@@ -236,8 +236,8 @@ impl Protocol<'_> {
     /// Returns the state of the control plane, as seen by this node.
     #[must_use]
     pub fn control_plane(self) -> ControlPlaneStatus {
-        let raft = self.ck.shared.raft.get();
-        raft.map_or_else(ControlPlaneStatus::starting, |raft| raft.status(&self.ck.topology()))
+        let starting = || ControlPlaneStatus { state: "starting", ..ControlPlaneStatus::default() };
+        self.ck.shared.raft.get().map_or_else(starting, |raft| raft.status(&self.ck.topology()))
     }
 
     /// Returns true if this node has recently heard from a controller that a majority of the voters answers.
