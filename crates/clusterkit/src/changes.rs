@@ -14,11 +14,7 @@ pub struct Admin<'a> {
     pub(crate) ck: &'a ClusterKit,
 }
 
-impl<'a> Admin<'a> {
-    pub(crate) fn new(ck: &'a ClusterKit) -> Self {
-        Self { ck }
-    }
-
+impl Admin<'_> {
     /// Drains `node`: moves everything it holds to other nodes, after which the node leaves the cluster.
     /// Returns once the drain is committed; the topology shows its progress. Idempotent.
     ///

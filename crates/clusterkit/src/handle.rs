@@ -372,7 +372,7 @@ impl ClusterKit {
     /// partitions, and the number of copies.
     #[must_use]
     pub fn admin(&self) -> Admin<'_> {
-        Admin::new(self)
+        Admin { ck: self }
     }
 
     /// Returns access to everything that only programs with a replication protocol of their own need.

@@ -71,11 +71,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         .fails(&[code::NOT_FORMED, code::REFUSED])
         .requires(Requirement::Credential);
     let restrict = |endpoint: Endpoint<Api>| {
-        let endpoint = endpoint.path_parameter(
-            "name",
-            "Name of a role or user, or id of a token.",
-            "^[A-Za-z0-9._-]{1,64}$",
-        );
+        let description = "Name of a role or user, or id of a token.";
+        let endpoint = endpoint.path_parameter("name", description, "^[A-Za-z0-9._-]{1,64}$");
         endpoint.fails(&[code::REFUSED]).requires(Requirement::Cluster(Verb::Admin))
     };
     endpoints.into_iter().map(restrict).chain([authority]).collect()
@@ -99,7 +96,8 @@ async fn set_role(
     Path(name): Path<String>,
     Body(body): Body<RolePermissions>,
 ) -> JsonResult<Changed> {
-    let parse = |text: &String| text.parse().map_err(|error| invalid(format!("{error}, not {text:?}")));
+    let parse =
+        |text: &String| text.parse().map_err(|error| Problem::invalid(format!("{error}, not {text:?}")));
     let permissions = body.permissions.iter().map(parse).collect::<Result<_, _>>()?;
     let summary = format!("role {name:?} has the permissions {:?}", body.permissions);
     change(&api, &by, AccessChange::SetRole { name, permissions }, &summary).await
@@ -158,15 +156,16 @@ async fn create_token(
         (TokenKind::User, Some(user)) => TokenPurpose::User(user),
         (TokenKind::Join, None) => TokenPurpose::Join,
         (TokenKind::JoinOnce, None) => TokenPurpose::JoinOnce(None),
-        _ => return Err(invalid("the token of a user needs `user`, and a join token has no `user`")),
+        _ => {
+            return Err(Problem::invalid("the token of a user needs `user`, and a join token has no `user`"));
+        }
     };
     let joins = if body.kind == TokenKind::User { None } else { Some(current_authority(&api).await?) };
     let lifetime = match body.ttl {
         Some(text) => {
-            let lifetime = parse_duration(&text).filter(|lifetime| !lifetime.is_zero());
-            Some(lifetime.ok_or_else(|| {
-                invalid(format!("invalid `ttl` {text:?}; use a duration as in 30m or 720h"))
-            })?)
+            let wrong =
+                || Problem::invalid(format!("invalid `ttl` {text:?}; use a duration as in 30m or 720h"));
+            Some(parse_duration(&text).filter(|lifetime| !lifetime.is_zero()).ok_or_else(wrong)?)
         }
         None => joins.as_ref().map(|_| JOIN_TOKEN_LIFETIME),
     };
@@ -194,8 +193,9 @@ async fn revoke_token(
     Path(id): Path<String>,
 ) -> JsonResult<Changed> {
     let hash = access(&api)?.tokens.keys().find(|hash| hash.to_string() == id).copied();
-    let hash =
-        hash.ok_or_else(|| invalid("there is no token with this id; `clusterkit token list` shows the ids"))?;
+    let hash = hash.ok_or_else(|| {
+        Problem::invalid("there is no token with this id; `clusterkit token list` shows the ids")
+    })?;
     change(&api, &by, AccessChange::RevokeToken { hash }, &format!("token {hash} is revoked")).await
 }
 
@@ -265,13 +265,8 @@ async fn current_authority(api: &Api) -> Result<Authority, Problem> {
 
 fn access(api: &Api) -> Result<Arc<Access>, Problem> {
     let shared = api.ck.shared();
-    let insecure = || {
-        Problem::new(
-            code::REFUSED,
-            "this node is insecure and has no users, tokens or certificates; see docs/security.md",
-        )
-    };
-    shared.tls.as_ref().map(|_| shared.access()).ok_or_else(insecure)
+    let detail = "this node is insecure and has no users, tokens or certificates; see docs/security.md";
+    shared.tls.as_ref().map(|_| shared.access()).ok_or_else(|| Problem::new(code::REFUSED, detail))
 }
 
 /// Makes a change, and writes `summary` to the audit log.
@@ -280,10 +275,6 @@ async fn change(api: &Api, by: &Principal, change: AccessChange, summary: &str) 
     let applied = api.ck.shared().change_access(change, by.token()).await?;
     tracing::info!(target: AUDIT_LOG, principal = %by, change = summary, "changed");
     Ok(Json(applied.into()))
-}
-
-fn invalid(detail: impl Into<String>) -> Problem {
-    Problem::new(code::INVALID_VALUE, detail)
 }
 
 impl From<CertificateError> for Problem {

@@ -5,8 +5,8 @@ use std::str::FromStr;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use super::Problem;
 use super::limits::{PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX};
-use super::{Problem, code};
 
 /// Selects a page of a list.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -28,8 +28,7 @@ impl PageQuery {
         key: impl Fn(&R) -> K,
     ) -> Result<(Vec<R>, Option<String>), Problem> {
         let limit = checked_limit(self.limit, PAGE_LIMIT_DEFAULT)?;
-        let detail = "invalid `cursor`; pass `next_cursor` of the previous page";
-        let wrong = |_| Problem::new(code::INVALID_VALUE, detail);
+        let wrong = |_| Problem::invalid("invalid `cursor`; pass `next_cursor` of the previous page");
         let after = self.cursor.as_deref().map(K::from_str).transpose().map_err(wrong)?;
         let mut rest = rows.filter(|row| after.as_ref().is_none_or(|after| key(row) > *after));
         let page: Vec<_> = rest.by_ref().take(limit).collect();
@@ -43,8 +42,7 @@ pub(super) fn checked_limit(limit: Option<usize>, default: usize) -> Result<usiz
     match limit.unwrap_or(default) {
         limit @ 1..=PAGE_LIMIT_MAX => Ok(limit),
         other => {
-            let detail = format!("`limit` must be between 1 and {PAGE_LIMIT_MAX}, not {other}");
-            Err(Problem::new(code::INVALID_VALUE, detail))
+            Err(Problem::invalid(format!("`limit` must be between 1 and {PAGE_LIMIT_MAX}, not {other}")))
         }
     }
 }

@@ -39,7 +39,7 @@ async fn move_partition(
 ) -> JsonResult<Changed> {
     let topology = api.ck.topology();
     find_partition(&topology, partition)?;
-    let node = NodeId::new(&to).map_err(|error| Problem::new(code::INVALID_VALUE, error.to_string()))?;
+    let node = NodeId::new(&to).map_err(|error| Problem::invalid(error.to_string()))?;
     find_node(&topology, &node)?;
     let kept: Vec<_> = keep.into_iter().map(PartitionId).collect();
     changed(&api, api.ck.admin().move_partition(partition, &node, &kept).await)

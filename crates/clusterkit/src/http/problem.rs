@@ -86,6 +86,10 @@ impl Problem {
         Self { code, body: Box::new(body) }
     }
 
+    pub(super) fn invalid(detail: impl Into<String>) -> Self {
+        Self::new(code::INVALID_VALUE, detail)
+    }
+
     pub(super) fn not_formed() -> Self {
         Self::new(code::NOT_FORMED, "the cluster has not formed yet and has no partitions; try again later")
     }

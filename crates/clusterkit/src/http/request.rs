@@ -133,7 +133,7 @@ fn field_problem(text: &str) -> Problem {
         Some((missing, _)) if text.contains("missing field") => {
             Problem::new(code::MISSING_PARAMETER, format!("`{missing}` is missing; add it to the request"))
         }
-        _ => Problem::new(code::INVALID_VALUE, text),
+        _ => Problem::invalid(text),
     }
 }
 
@@ -157,8 +157,7 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let query = AxumQuery::try_from_uri(&parts.uri);
-        query.map(|AxumQuery(query)| Self(query)).map_err(|rejection| query_problem(&rejection.body_text()))
+        decode_query(&parts.uri).map(Self)
     }
 }
 
@@ -168,19 +167,19 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
 ///
 /// Names the parameter that is wrong or unknown.
 pub fn parse_query<T: DeserializeOwned>(uri: &Uri, known: &[String]) -> Result<T, Problem> {
-    let AxumQuery(pairs): AxumQuery<Vec<(String, String)>> =
-        AxumQuery::try_from_uri(uri).map_err(|rejection| query_problem(&rejection.body_text()))?;
+    let pairs: Vec<(String, String)> = decode_query(uri)?;
     if let Some((unknown, _)) = pairs.iter().find(|(name, _)| !known.contains(name)) {
         let known: Vec<&str> = known.iter().map(String::as_str).collect();
         return Err(Problem::new(code::UNKNOWN_FIELD, unknown_field(unknown, &known)));
     }
-    let query = AxumQuery::try_from_uri(uri);
-    query.map(|AxumQuery(query)| query).map_err(|rejection| query_problem(&rejection.body_text()))
+    decode_query(uri)
 }
 
-fn query_problem(text: &str) -> Problem {
-    let text = text.strip_prefix("Failed to deserialize query string: ").unwrap_or(text);
-    field_problem(text)
+fn decode_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Problem> {
+    AxumQuery::try_from_uri(uri).map(|AxumQuery(query)| query).map_err(|rejection| {
+        let text = rejection.body_text();
+        field_problem(text.strip_prefix("Failed to deserialize query string: ").unwrap_or(&text))
+    })
 }
 
 /// Extracts a key from `?key=` or, in hexadecimal digits, from `?key_hex=`.
@@ -199,36 +198,25 @@ impl<S: Sync> FromRequestParts<S> for Key {
 fn key_of(query: &str) -> Result<Vec<u8>, Problem> {
     let mut keys = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        match pair.split_once('=').unwrap_or((pair, "")) {
-            ("key", text) => keys.push(key_from_text(text)?),
-            ("key_hex", text) => keys.push(key_from_hex(text)?),
+        let key = match pair.split_once('=').unwrap_or((pair, "")) {
+            ("key", text) => unescaped(&text.replace('+', " "))
+                .map(Vec::from)
+                .ok_or("in `key`, `%` must be followed by two hexadecimal digits"),
+            ("key_hex", text) => from_hex(text).ok_or("`key_hex` needs two hexadecimal digits for each byte"),
             (unknown, _) => {
                 return Err(Problem::new(code::UNKNOWN_FIELD, unknown_field(unknown, &["key", "key_hex"])));
             }
-        }
+        };
+        keys.push(key.map_err(Problem::invalid)?);
     }
     match <[Vec<u8>; 1]>::try_from(keys) {
         Ok([key]) if key.len() <= KEY_BYTES_MAX => Ok(key),
-        Ok(_) => Err(Problem::new(
-            code::INVALID_VALUE,
-            format!("the key is too long; use at most {KEY_BYTES_MAX} bytes"),
-        )),
+        Ok(_) => Err(Problem::invalid(format!("the key is too long; use at most {KEY_BYTES_MAX} bytes"))),
         Err(keys) if keys.is_empty() => {
             Err(Problem::new(code::MISSING_PARAMETER, "`key` is missing; pass `?key=` or `?key_hex=`"))
         }
-        Err(_) => Err(Problem::new(code::INVALID_VALUE, "pass only one key, as `key` or as `key_hex`")),
+        Err(_) => Err(Problem::invalid("pass only one key, as `key` or as `key_hex`")),
     }
-}
-
-fn key_from_text(text: &str) -> Result<Vec<u8>, Problem> {
-    let detail = "in `key`, `%` must be followed by two hexadecimal digits";
-    let wrong = || Problem::new(code::INVALID_VALUE, detail);
-    unescaped(&text.replace('+', " ")).map(Vec::from).ok_or_else(wrong)
-}
-
-fn key_from_hex(text: &str) -> Result<Vec<u8>, Problem> {
-    let wrong = || Problem::new(code::INVALID_VALUE, "`key_hex` needs two hexadecimal digits for each byte");
-    from_hex(text).ok_or_else(wrong)
 }
 
 /// Extracts a node id from the path. Doesn't check whether the node exists.
@@ -258,11 +246,11 @@ impl<S: Sync + Send> FromRequestParts<S> for PartitionInPath {
 
 async fn text_in_path<S: Sync + Send>(parts: &mut Parts, state: &S) -> Result<String, Problem> {
     let path = Path::<String>::from_request_parts(parts, state).await;
-    path.map(|Path(text)| text).map_err(|rejection| Problem::new(code::INVALID_VALUE, rejection.body_text()))
+    path.map(|Path(text)| text).map_err(|rejection| Problem::invalid(rejection.body_text()))
 }
 
 pub(super) fn parse_partition(text: &str) -> Result<PartitionId, Problem> {
-    text.parse().map_err(|error| Problem::new(code::INVALID_VALUE, format!("{error}, not \"{text}\"")))
+    text.parse().map_err(|error| Problem::invalid(format!("{error}, not \"{text}\"")))
 }
 
 /// Returns the record of a partition, or an error for the client if it doesn't exist.

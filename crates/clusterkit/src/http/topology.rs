@@ -11,7 +11,7 @@ use clusterkit_api::cluster::{self, HashConfig, Node, Route, RouteNode};
 use clusterkit_api::text::to_hex;
 use clusterkit_api::time::parse_duration;
 use clusterkit_core::hash::{KeyHash, slot_of};
-use clusterkit_core::id::{NodeId, RouteVersion};
+use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::Partition;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -87,7 +87,15 @@ async fn topology(
 ) -> Result<Response, Problem> {
     let (known, wait) = (IfNoneMatch::of(&headers), wait_of(&query)?);
     if let (IfNoneMatch { is_any: false, version: Some(version) }, Some(wait)) = (known, wait) {
-        wait_past(&api, version, wait, &closing).await;
+        // Also waits if this node's topology is older than the client's; otherwise the client would repeat its
+        // request in a busy loop.
+        let mut watch = api.ck.watch();
+        tokio::select! {
+            newest = watch.wait_for(|topology| topology.route_version > version) => drop(newest),
+            () = closing.0.cancelled() => {}
+            () = api.ck.shared().stop.cancelled() => {}
+            () = sleep(wait) => {}
+        }
     }
     let topology = api.ck.topology();
     Ok(unless_known(known, topology.route_version, || {
@@ -110,22 +118,8 @@ fn wait_of(query: &TopologyQuery) -> Result<Option<Duration>, Problem> {
     let wait = parse_duration(text).filter(|wait| *wait <= WAIT_MAX);
     wait.map(Some).ok_or_else(|| {
         let max = WAIT_MAX.as_secs();
-        let detail = format!("invalid `wait` \"{text}\"; use a duration of at most {max} s, such as 30s");
-        Problem::new(code::INVALID_VALUE, detail)
+        Problem::invalid(format!("invalid `wait` \"{text}\"; use a duration of at most {max} s, such as 30s"))
     })
-}
-
-/// Waits until the topology is newer than `known`, at most for `wait`. Also waits if this node's topology
-/// is older than the client's; otherwise the client would repeat its request in a busy loop.
-async fn wait_past(api: &Api, known: RouteVersion, wait: Duration, closing: &PortClosing) {
-    let mut watch = api.ck.watch();
-    // The caller reads the topology anyway, whether or not it changed in time.
-    tokio::select! {
-        newest = watch.wait_for(|topology| topology.route_version > known) => drop(newest),
-        () = closing.0.cancelled() => {}
-        () = api.ck.shared().stop.cancelled() => {}
-        () = sleep(wait) => {}
-    }
 }
 
 async fn route(State(api): State<Api>, Key(key): Key) -> JsonResult<Route> {
