@@ -69,19 +69,19 @@ fn check(name: &'static str, ok: bool, wrong: &str) -> Check {
 /// the same checks.
 #[cfg(feature = "grpc")]
 pub(crate) fn is_ready(shared: &Shared) -> bool {
-    part_checks(shared).iter().all(|check| check.ok)
+    passed(&member_checks(shared))
 }
 
 fn ready_checks(ck: &ClusterKit) -> Vec<Check> {
     let late = ck.protocol().hooks_in_progress().into_iter().filter(|status| status.overdue_since.is_some());
     let late: Vec<_> = late.map(|status| (status.stage, status.partition)).collect();
-    let mut checks = part_checks(ck.shared());
+    let mut checks = member_checks(ck.shared());
     checks.push(hooks_check(&late));
     checks
 }
 
 /// Checks that the node is a working member of its cluster.
-fn part_checks(shared: &Shared) -> Vec<Check> {
+fn member_checks(shared: &Shared) -> Vec<Check> {
     let phase = shared.phase.borrow().clone();
     let joined = matches!(phase, Phase::Registering | Phase::Ready);
     let registered = matches!(phase, Phase::Ready);

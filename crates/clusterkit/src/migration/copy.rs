@@ -22,7 +22,9 @@ use super::verifier::{StreamError, StreamVerifier};
 use super::{Inner, Migration};
 use crate::handle::ClusterKit;
 use crate::hooks::{CatchUp, HookError, HookResult};
-use crate::net::{Clock, Net};
+use crate::net::Clock;
+
+type Client = MigrationServiceClient<Channel>;
 
 impl Migration {
     /// Implements the hook [`catch_up`](crate::hooks::PartitionHandler::catch_up): deletes the existing data
@@ -56,18 +58,17 @@ impl Migration {
     /// See [`CopyError`]. Temporary errors are returned only after several attempts, each of which continues
     /// after the last stored key.
     pub async fn copy(&self, stage: &CatchUp, source: &Node) -> Result<Size, CopyError> {
-        let (topology, shared) = (stage.context.topology(), stage.context.ck().shared());
-        let settings = &shared.settings;
+        let (topology, ck) = (stage.context.topology(), stage.context.ck());
         let mut fence = Fence::of(topology, stage.partition, &source.id, &stage.context.node.id)?;
         // Use the record that the hook was called with: the source may not know a newer one yet.
         (fence.epoch, fence.version, fence.uid) = (stage.epoch, stage.version, stage.uid);
-        let mut client = self.client(&shared.public_net(), topology, &source.id)?;
+        let mut client = self.client(ck, topology, &source.id)?;
         let size =
             client.get_partition_size(v1::GetPartitionSizeRequest { partition: stage.partition.0 }).await;
         // Only needed for the progress display. If the request fails, the copy reports the error.
         let bytes_total = size.ok().map(|size| size.into_inner().bytes);
         let mut copying = IncomingCopy::begin(&self.0.journal, &fence);
-        let mut attempts = Attempts { clock: Arc::clone(&settings.clock), count: 0, keys: 0 };
+        let mut attempts = Attempts { clock: &*ck.shared().settings.clock, count: 0, keys: 0 };
         loop {
             let mut bytes = copying.progress.bytes_received;
             let heard = |entry: &v1::KeyValue| {
@@ -104,8 +105,8 @@ impl Migration {
         target: &NodeId,
     ) -> Result<(), CopyError> {
         let fence = Fence::of(&node.topology(), partition, node.node_id(), target)?;
-        let mut client = self.client(&node.shared().public_net(), &node.topology(), target)?;
-        let mut attempts = Attempts { clock: Arc::clone(&node.shared().settings.clock), count: 0, keys: 0 };
+        let mut client = self.client(node, &node.topology(), target)?;
+        let mut attempts = Attempts { clock: &*node.shared().settings.clock, count: 0, keys: 0 };
         let (mut after, mut keys) = (None, 0);
         loop {
             let error = match self.push(&mut client, node, &fence, after.clone()).await {
@@ -121,20 +122,15 @@ impl Migration {
         }
     }
 
-    fn client(
-        &self,
-        net: &Arc<dyn Net>,
-        topology: &Topology,
-        node: &NodeId,
-    ) -> Result<MigrationServiceClient<Channel>, CopyError> {
-        let client = MigrationServiceClient::new(self.0.channels.channel(net, topology, node)?);
+    fn client(&self, ck: &ClusterKit, topology: &Topology, node: &NodeId) -> Result<Client, CopyError> {
+        let client = Client::new(self.0.channels.channel(&ck.shared().public_net(), topology, node)?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Makes a single attempt to send the entries after a key.
     async fn push(
         &self,
-        client: &mut MigrationServiceClient<Channel>,
+        client: &mut Client,
         node: &ClusterKit,
         fence: &Fence,
         after: Option<Bytes>,
@@ -182,13 +178,13 @@ impl Inner {
 }
 
 /// Number of attempts since the copy last made progress.
-struct Attempts {
-    clock: Arc<dyn Clock>,
+struct Attempts<'a> {
+    clock: &'a dyn Clock,
     count: u32,
     keys: u64,
 }
 
-impl Attempts {
+impl Attempts<'_> {
     /// Waits before the next attempt. Returns the error if it is permanent, or after too many attempts
     /// without progress. `keys` is the number of entries copied so far.
     async fn again(&mut self, error: CopyError, keys: u64) -> Result<(), CopyError> {

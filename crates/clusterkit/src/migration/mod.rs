@@ -34,8 +34,8 @@
 //!   topology. They refuse copies that are based on an outdated record.
 //! - All copies that a node sends together stay below its [`Rate`].
 //!
-//! Security: anybody who can reach the port can read and write partitions. Restrict access to the nodes of
-//! the cluster.
+//! Security: only nodes and administrators may use the service. If the node is
+//! [insecure](crate::Builder::insecure), anybody who can reach the port can read and write partitions.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -73,6 +73,7 @@ use self::service::MigrationApi;
 use self::store::AnyStore;
 use crate::grpc::{Channels, guarded};
 use crate::handle::ClusterKit;
+use crate::http::Requirement;
 
 /// Copies the partitions of a program's storage between nodes. Clones share the same state.
 ///
@@ -115,17 +116,15 @@ impl Migration {
     }
 
     /// Returns the gRPC service as a router. Merge it with the other routes at the public address of `node`.
-    /// Only nodes and administrators may use it. It has no fallback route. Layers around it must not limit the duration of requests or responses.
+    /// Only nodes and administrators may use the service. The router has no fallback route. Layers around the router
+    /// must not limit the duration of requests or responses.
     pub fn routes(&self, node: &ClusterKit) -> axum::Router {
         let api = MigrationApi { migration: Arc::clone(&self.0), node: node.clone() };
         let service = MigrationServiceServer::new(api)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        guarded(
-            node,
-            crate::http::Requirement::Node,
-            Routes::from(axum::Router::new()).add_service(service).into_axum_router(),
-        )
+        let routes = Routes::from(axum::Router::new()).add_service(service);
+        guarded(node, Requirement::Node, routes.into_axum_router())
     }
 }
 
