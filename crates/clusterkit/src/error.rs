@@ -297,7 +297,7 @@ pub enum InvalidSettings {
 #[non_exhaustive]
 pub enum DataDirError {
     /// A file is damaged. A restart does not help. Keep a copy of the file for analysis.
-    #[error("{}; {ANEW}", Chain(source))]
+    #[error("{}; {START_EMPTY}", Chain(source))]
     Damaged {
         /// The damaged file.
         file: PathBuf,
@@ -319,7 +319,7 @@ pub enum DataDirError {
     },
     /// A file is missing that belongs to the control-plane log. The node can only start again if exactly this
     /// file is restored.
-    #[error("{} is gone, and the control-plane log in {} cannot be used without it; {ANEW}", file.display(), dir.display())]
+    #[error("{} is gone, and the control-plane log in {} cannot be used without it; {START_EMPTY}", file.display(), dir.display())]
     FileMissing {
         /// The missing file.
         file: PathBuf,
@@ -328,7 +328,7 @@ pub enum DataDirError {
     },
     /// A file is older than the files of the control plane: an old copy was restored, or the disk lost synced
     /// data. The node can only start again if the newest version of the file is restored.
-    #[error("{} is older than the control-plane files in {}, which cannot be used with it; {ANEW}", file.display(), dir.display())]
+    #[error("{} is older than the control-plane files in {}, which cannot be used with it; {START_EMPTY}", file.display(), dir.display())]
     FileOutdated {
         /// The outdated file, or the directory of the outdated log.
         file: PathBuf,
@@ -357,7 +357,7 @@ pub enum DataDirError {
         version: u16,
     },
     /// The control-plane log is damaged. As with [`Damaged`](Self::Damaged), keep a copy for analysis.
-    #[error("the control-plane log in {} is damaged: {}; {ANEW}", dir.display(), Chain(source))]
+    #[error("the control-plane log in {} is damaged: {}; {START_EMPTY}", dir.display(), Chain(source))]
     LogDamaged {
         /// The directory of the control-plane log.
         dir: PathBuf,
@@ -366,7 +366,7 @@ pub enum DataDirError {
     },
     /// The control-plane log is missing, although it was written before. The node can only start again if
     /// exactly this log is restored.
-    #[error("the control-plane log in {} is gone; {ANEW}", dir.display())]
+    #[error("the control-plane log in {} is gone; {START_EMPTY}", dir.display())]
     LogMissing {
         /// The directory of the control-plane log.
         dir: PathBuf,
@@ -385,7 +385,7 @@ pub enum DataDirError {
     },
     /// The control-plane log was opened, but could not be read. As with [`Damaged`](Self::Damaged), keep a
     /// copy for analysis.
-    #[error("the control-plane log in {} cannot be read: {}; {ANEW}", dir.display(), Chain(source))]
+    #[error("the control-plane log in {} cannot be read: {}; {START_EMPTY}", dir.display(), Chain(source))]
     LogUnreadable {
         /// The directory of the control-plane log.
         dir: PathBuf,
@@ -415,7 +415,7 @@ pub enum DataDirError {
         wanted: NodeId,
     },
     /// The control-plane log belongs to another data directory. Move each log back to its own directory.
-    #[error("the control-plane log in {} belongs to another data directory, {found} and not {wanted}; put it back there, or {ANEW}", dir.display())]
+    #[error("the control-plane log in {} belongs to another data directory, {found} and not {wanted}; put it back there, or {START_EMPTY}", dir.display())]
     OtherStore {
         /// The directory of the control-plane log.
         dir: PathBuf,
@@ -426,7 +426,7 @@ pub enum DataDirError {
     },
     /// A file can be read, but its contents are inconsistent, which is a bug in the release that wrote it. As
     /// with [`Damaged`](Self::Damaged), keep a copy for analysis.
-    #[error("{} has inconsistent contents: {}; {ANEW}", file.display(), Chain(source))]
+    #[error("{} has inconsistent contents: {}; {START_EMPTY}", file.display(), Chain(source))]
     State {
         /// Path of the file.
         file: PathBuf,
@@ -435,7 +435,7 @@ pub enum DataDirError {
     },
     /// A file has a valid checksum, but its contents cannot be decoded. As with [`Damaged`](Self::Damaged),
     /// keep a copy for analysis.
-    #[error("{} cannot be read: {}; {ANEW}", file.display(), Chain(source))]
+    #[error("{} cannot be read: {}; {START_EMPTY}", file.display(), Chain(source))]
     Unreadable {
         /// Path of the file.
         file: PathBuf,
@@ -456,8 +456,8 @@ pub enum DataDirError {
 /// Result of using the data directory.
 pub(crate) type DirResult<T> = Result<T, DataDirError>;
 
-/// Advice for every unusable file. It costs the contents of the data directory.
-const ANEW: &str = "start with an empty --data-dir: the node then comes back as a new replica";
+/// Advice for every unusable file. Following the advice discards the contents of the data directory.
+const START_EMPTY: &str = "start with an empty --data-dir: the node then comes back as a new replica";
 
 impl DataDirError {
     pub(crate) fn of_lock(dir: &Path, error: LockError) -> Self {

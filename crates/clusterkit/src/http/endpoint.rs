@@ -222,7 +222,8 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self.request_body(media_type, String::schema()).fails(&[code::BODY_TOO_LARGE, code::BODY_TOO_SLOW])
     }
 
-    /// Sets the maximum size of the request body; [`BODY_BYTES_MAX`] by default.
+    /// Declares the maximum size of the request body; [`BODY_BYTES_MAX`] by default. The router doesn't enforce the
+    /// limit: pass [`body_limit`](Self::body_limit) to [`read_body`](super::read_body) in the handler.
     pub fn body_bytes_max(mut self, bytes_max: usize) -> Self {
         self.body_bytes_max = bytes_max;
         self

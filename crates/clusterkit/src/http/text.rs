@@ -1,4 +1,4 @@
-//! Conversions between text and times, durations and names.
+//! Formats times, decodes hexadecimal digits, and finds misspelled names.
 
 use clusterkit_api::time;
 use clusterkit_core::replica::LogTime;

@@ -49,7 +49,7 @@ impl ControllerSupport {
         self.until.fetch_max(to_nanos(until), Ordering::Release);
     }
 
-    /// Ends support permanently, because the node stops. Wakes everyone who waits for it.
+    /// Ends support permanently, because the node stops. Wakes the tasks that wait for the end of a lease.
     pub(crate) fn end(&self) {
         self.until.store(ENDED, Ordering::Release);
         self.ended.notify_waiters();
