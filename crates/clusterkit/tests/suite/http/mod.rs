@@ -15,6 +15,7 @@ use std::time::Duration;
 use clusterkit::http::limits::{BODY_BYTES_MAX, HEADER_BYTES_MAX, KEY_BYTES_MAX};
 use clusterkit::metrics::{self, Metric};
 use clusterkit::{ClusterKit, NodeStatus, Topology, http};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -366,7 +367,8 @@ async fn a_node_without_a_cluster_reports_its_address() {
         "no_controller",
     );
     lint(&get(node.addr, "/metrics").await.text);
-    check_every_route(&node).await;
+    // Each route that needs the controller waits for it before it fails.
+    join_all(route_checks(node.addr)).await;
 }
 
 #[tokio::test]
@@ -712,21 +714,27 @@ async fn the_description_is_the_one_in_the_repository() {
 
 #[tokio::test]
 async fn every_route_is_described_and_answers() {
-    check_every_route(&single().await).await;
+    let node = single().await;
+    for check in route_checks(node.addr) {
+        check.await;
+    }
 }
 
-async fn check_every_route(node: &TestNode) {
+/// Returns a check of each route in the API description.
+fn route_checks(addr: SocketAddr) -> Vec<impl Future<Output = ()>> {
     let description: Value = serde_json::from_str(&http::openapi::<()>(&[])).expect("JSON");
     let paths = description["paths"].as_object().expect("paths");
     assert!(paths.len() > 40, "{} routes", paths.len());
+    let mut checks = Vec::new();
     for (path, methods) in paths {
         let path = path.replace("{node}", "node-1").replace("{partition}", "0");
         for (method, operation) in methods.as_object().expect("methods") {
             let ask = TestRequest::new(&method.to_uppercase(), &(path.clone() + query(operation)));
             let ask = if operation.get("requestBody").is_some() { ask.json("{}") } else { ask };
-            check_route(ask, node.addr, operation).await;
+            checks.push(check_route(ask, addr, operation.clone()));
         }
     }
+    checks
 }
 
 /// Returns a query with the parameters that a route requires.
@@ -743,7 +751,7 @@ fn query(operation: &Value) -> &'static str {
 }
 
 /// Checks that the status and the media type of the response are described.
-async fn check_route(ask: TestRequest, addr: SocketAddr, operation: &Value) {
+async fn check_route(ask: TestRequest, addr: SocketAddr, operation: Value) {
     let response = ask.clone().open(addr).await;
     let status = response.status().as_u16();
     let described = &operation["responses"][status.to_string()];
