@@ -171,10 +171,10 @@ pub(super) fn render(mut response: Response, instance: &str, request_id: &str) -
         return response;
     };
     (body.instance, body.request_id) = (instance.to_owned(), request_id.to_owned());
-    let headers = std::mem::take(response.headers_mut());
+    let mut headers = std::mem::take(response.headers_mut());
+    headers.remove(header::CONTENT_LENGTH);
     let mut rendered = (code.status(), Json(body)).into_response();
-    let kept = headers.into_iter().filter_map(|(name, value)| Some((name?, value)));
-    rendered.headers_mut().extend(kept.filter(|(name, _)| *name != header::CONTENT_LENGTH));
+    rendered.headers_mut().extend(headers);
     rendered.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
     rendered
 }
@@ -234,9 +234,13 @@ mod tests {
     fn rendering_a_problem_keeps_the_headers() {
         let mut bare = StatusCode::METHOD_NOT_ALLOWED.into_response();
         bare.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET,HEAD"));
+        for cookie in ["a=1", "b=2"] {
+            bare.headers_mut().append(header::SET_COOKIE, HeaderValue::from_static(cookie));
+        }
         let rendered = render(bare, "/livez", "r1");
         assert_eq!(rendered.status(), StatusCode::METHOD_NOT_ALLOWED);
         assert_eq!(rendered.headers()[header::ALLOW], "GET,HEAD");
+        assert_eq!(Vec::from_iter(rendered.headers().get_all(header::SET_COOKIE)), ["a=1", "b=2"]);
         assert_eq!(rendered.headers()[header::CONTENT_TYPE], PROBLEM_JSON);
     }
 
