@@ -98,7 +98,7 @@ impl Signature {
         let canonical = [
             request.method().as_str(),
             request.uri().path().replace('%', "%25").replace(':', "%3A").as_str(),
-            request.uri().query().unwrap_or_default(),
+            &canonical_query(request.uri().query().unwrap_or_default()),
             self.headers.split(';').map(line).collect::<String>().as_str(),
             &self.headers,
             &sha256_hex(body),
@@ -112,6 +112,14 @@ impl Signature {
         hmac::verify(&key, signed.as_bytes(), &self.value)
             .map_err(|_| "the signature doesn't match the request; check the secret access key".into())
     }
+}
+
+/// Returns the parameters of a query, sorted by name and value.
+fn canonical_query(query: &str) -> String {
+    let parameters = query.split('&').filter(|parameter| !parameter.is_empty());
+    let mut pairs: Vec<_> = parameters.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect();
+    pairs.sort_unstable();
+    pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&")
 }
 
 /// Returns the canonical value of a header. HTTP/2 has the host in the URI.
@@ -185,6 +193,17 @@ mod tests {
         let (request, skew) = (request("none", ""), millis(SIGNATURE_SKEW_MAX));
         let times = [SIGNED_AT - skew - 1, SIGNED_AT - skew, SIGNED_AT + skew, SIGNED_AT + skew + 1];
         assert_eq!(times.map(|now| is_valid(&request, "{}", SECRET, now)), [false, true, true, false]);
+    }
+
+    #[test]
+    fn the_order_of_query_parameters_does_not_matter() {
+        let with_query = "8259defb3cd13d6483b6660de8b6d8dfc37a10bb0faa9fbb5c660f9a972e2e78";
+        let mut request = request(HEADERS[3].1.rsplit('=').next().unwrap(), with_query);
+        for (query, is_signed) in [("b=1&a-b=3&a=2&c", true), ("a=2&a-b=3&b=1&c=", true), ("a=2&b=1", false)]
+        {
+            *request.uri_mut() = format!("/sqs?{query}").parse().unwrap();
+            assert_eq!(is_valid(&request, "{}", SECRET, SIGNED_AT), is_signed, "{query}");
+        }
     }
 
     #[test]
