@@ -22,6 +22,7 @@ use super::auth::{Requirement, guard};
 use super::code::{self, Code};
 use super::limits::BODY_BYTES_MAX;
 use super::problem::{PROBLEM_JSON, Problem, ProblemBody};
+use super::request::BodyLimit;
 use crate::net::BoxFuture;
 use crate::security::Verb;
 
@@ -222,8 +223,8 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self.request_body(media_type, String::schema()).fails(&[code::BODY_TOO_LARGE, code::BODY_TOO_SLOW])
     }
 
-    /// Declares the maximum size of the request body; [`BODY_BYTES_MAX`] by default. The router doesn't enforce the
-    /// limit: pass [`body_limit`](Self::body_limit) to [`read_body`](super::read_body) in the handler.
+    /// Sets the maximum size of the request body; [`BODY_BYTES_MAX`] by default. [`JsonBody`](super::JsonBody) enforces
+    /// the limit. A handler that reads the body itself passes the limit to [`read_body`](super::read_body).
     pub fn body_bytes_max(mut self, bytes_max: usize) -> Self {
         self.body_bytes_max = bytes_max;
         self
@@ -347,9 +348,13 @@ fn boxed<S: 'static, H: Handler<T, S>, T: 'static>(handler: H) -> AnyHandler<S> 
 fn method_parts(method: &HttpMethod) -> (&'static str, MethodFilter) {
     match method {
         HttpMethod::Delete => ("delete", MethodFilter::DELETE),
+        HttpMethod::Get => ("get", MethodFilter::GET),
+        HttpMethod::Head => ("head", MethodFilter::HEAD),
+        HttpMethod::Options => ("options", MethodFilter::OPTIONS),
+        HttpMethod::Patch => ("patch", MethodFilter::PATCH),
         HttpMethod::Post => ("post", MethodFilter::POST),
         HttpMethod::Put => ("put", MethodFilter::PUT),
-        _ => ("get", MethodFilter::GET),
+        HttpMethod::Trace => ("trace", MethodFilter::TRACE),
     }
 }
 
@@ -371,8 +376,11 @@ fn tag(path: &str) -> &'static str {
 pub(super) fn router(endpoints: Vec<Endpoint<Api>>) -> Router<Api> {
     endpoints.into_iter().fold(Router::new(), |router, endpoint| {
         let (_, filter) = method_parts(&endpoint.method);
-        let Endpoint { path, requirement, refuse, handler, .. } = endpoint;
-        let guarded = move |State(api): State<Api>, request: Request| async move {
+        let Endpoint { path, requirement, body_bytes_max, refuse, handler, .. } = endpoint;
+        let guarded = move |State(api): State<Api>, mut request: Request| async move {
+            if body_bytes_max != BODY_BYTES_MAX {
+                request.extensions_mut().insert(BodyLimit(body_bytes_max));
+            }
             let handle = |request| handler(request, Arc::clone(&api));
             guard(api.ck.shared(), requirement, request, handle).await.unwrap_or_else(refuse)
         };

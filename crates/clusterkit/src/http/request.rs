@@ -18,7 +18,12 @@ use super::limits::{BODY_BYTES_MAX, BODY_REFUSED_BYTES_MAX, BODY_TIMEOUT, KEY_BY
 use super::text::from_hex;
 use super::{Problem, code, nearest};
 
-/// Extracts a JSON request body of at most [`BODY_BYTES_MAX`] bytes.
+/// Extension of requests to a route with its own limit: the maximum size of the body, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct BodyLimit(pub(super) usize);
+
+/// Extracts a JSON request body of at most [`BODY_BYTES_MAX`] bytes, unless the route has
+/// [another limit](super::Endpoint::body_bytes_max).
 ///
 /// Unknown fields are errors if `T` denies them. An empty body counts as `{}`. The `content-type` must be
 /// `application/json`.
@@ -30,7 +35,8 @@ impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
         let (parts, body) = request.into_parts();
-        let body = read_body(&parts.headers, body, BODY_BYTES_MAX).await?;
+        let bytes_max = parts.extensions.get().map_or(BODY_BYTES_MAX, |BodyLimit(bytes_max)| *bytes_max);
+        let body = read_body(&parts.headers, body, bytes_max).await?;
         check_media_type(&parts.headers, &body)?;
         parse_json(&body).map(Self)
     }
