@@ -52,7 +52,7 @@ impl Claim {
 
 /// A call in the queue of a link. If it is dropped before it was sent, the caller retries with another link.
 pub(super) struct Call {
-    pub(super) parcel: OutgoingMessage,
+    pub(super) message: OutgoingMessage,
     pub(super) claim: Arc<Claim>,
     /// Receives the response. `None` for one-way messages.
     pub(super) answer: Option<ResponseSender>,
@@ -74,7 +74,7 @@ impl Call {
     /// Claims the call for sending it to `node`. Returns `None` if the call is for another node, which is
     /// reported to the caller, or if the caller has given up.
     pub(super) fn take_for(self, node: &NodeId) -> Option<Self> {
-        match &self.parcel.expected {
+        match &self.message.expected {
             Some(expected) if expected != node => {
                 self.fail(NotSent::OtherNode { found: node.clone() }.into());
                 None

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use clusterkit_core::id::{ClusterId, Incarnation, NodeId, StoreId};
-use clusterkit_wire::frame::{Frame, FrameError, MessageType, kind};
+use clusterkit_wire::frame::{FrameError, MessageType, kind};
 use clusterkit_wire::hello::{
     Hello, HelloError, Identity, PROTOCOLS, Refusal, Refused, TrafficClass, Welcome, common_protocol,
 };
@@ -18,7 +18,7 @@ use super::Shared;
 use super::limits::{CONNECT_TIMEOUT, HELLO_TIMEOUT};
 use super::link::ConnectionError;
 use super::secure::{self, PeerTrust};
-use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
+use super::stream::{FrameReader, FrameWriter, ReadError, own_frame, split};
 use crate::net::Connection;
 use crate::security::Tls;
 
@@ -48,11 +48,12 @@ pub(super) type DialResult = Result<EstablishedConnection, DialError>;
 pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: Identity) -> DialResult {
     let connecting = timeout(CONNECT_TIMEOUT, shared.options.net.connect(addr));
     let connection = connecting.await.map_err(|_| DialError::TimedOut)??;
+    let hello = Hello::new(class, own);
     let introducing = async {
         let Some(tls) = shared.options.tls.as_ref().filter(|tls| !tls.trusts(&connection)) else {
-            return introduce(shared, connection, class, own).await;
+            return introduce(shared, connection, hello).await;
         };
-        match introduce_with_tls(shared, tls, connection, class, own).await {
+        match introduce_with_tls(shared, tls, connection, hello).await {
             Err(error) => Err(secure::explain(shared, addr, error).await),
             established => established,
         }
@@ -60,15 +61,9 @@ pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: 
     timeout(HELLO_TIMEOUT, Box::pin(introducing)).await.map_err(|_| DialError::TimedOut)?
 }
 
-async fn introduce_with_tls(
-    shared: &Shared,
-    tls: &Tls,
-    connection: Connection,
-    class: TrafficClass,
-    own: Identity,
-) -> DialResult {
+async fn introduce_with_tls(shared: &Shared, tls: &Tls, connection: Connection, hello: Hello) -> DialResult {
     let (connection, certified) = tls.connect(connection).await?;
-    let established = introduce(shared, connection, class, own).await?;
+    let established = introduce(shared, connection, hello).await?;
     if established.peer.node.as_str() != certified.node {
         let error = io::Error::new(io::ErrorKind::InvalidData, "the certificate is that of another node");
         return Err(error.into());
@@ -76,19 +71,12 @@ async fn introduce_with_tls(
     Ok(EstablishedConnection { distrusted: certified.distrusted, ..established })
 }
 
-async fn introduce(
-    shared: &Shared,
-    connection: Connection,
-    class: TrafficClass,
-    own: Identity,
-) -> DialResult {
-    let (read_half, write_half) = connection.into_halves();
-    let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
-    let mut writer = FrameWriter::new(write_half, class.frame_bytes_max());
-    let cluster = own.cluster;
+async fn introduce(shared: &Shared, connection: Connection, hello: Hello) -> DialResult {
+    let (class, cluster) = (hello.class, hello.identity.cluster);
+    let (mut reader, mut writer) = split(connection, HELLO_BYTES_MAX, class.frame_bytes_max());
     // A busy node sends its refusal and closes without reading. Writing then fails, but the refusal can still
     // be read.
-    let sent = writer.send_first(&own_frame(kind::HELLO, cluster, Hello::new(class, own).encode())).await;
+    let sent = writer.send_first(&own_frame(kind::HELLO, cluster, hello.encode())).await;
     let answer = read_welcome(&mut reader).await;
     if let (Err(error), Err(DialError::Io(_))) = (sent, &answer) {
         return Err(error.into());
@@ -98,13 +86,8 @@ async fn introduce(
         return Err(DialError::Refused(Box::new(Refused { reason, identity: peer })));
     }
     reader.allow(class, shared.frame_memory[class.index()].clone());
-    Ok(EstablishedConnection {
-        reader,
-        writer,
-        peer: Arc::new(peer),
-        class,
-        distrusted: CancellationToken::new(),
-    })
+    let distrusted = CancellationToken::new();
+    Ok(EstablishedConnection { reader, writer, peer: Arc::new(peer), class, distrusted })
 }
 
 async fn read_welcome(reader: &mut FrameReader) -> Result<Identity, DialError> {
@@ -137,7 +120,7 @@ fn other_cluster(answering: &Identity, dialling: Option<ClusterId>) -> Option<Re
 }
 
 /// Reads the hello on an incoming connection and responds to it. Each established connection takes a permit
-/// from `seats`. If `evicted` is cancelled before the hello has been read, the connection is refused as busy.
+/// from `connection_permits`. If `evicted` is cancelled before the hello has been read, the connection is refused as busy.
 pub(super) async fn answer(
     shared: &Shared,
     connection: Connection,
@@ -145,13 +128,10 @@ pub(super) async fn answer(
 ) -> Result<(EstablishedConnection, OwnedSemaphorePermit), ConnectionError> {
     let (connection, trust) = secure::accept(shared, connection, evicted).await?;
     if let PeerTrust::Enrolling = trust {
-        let answered =
-            evicted.run_until_cancelled(secure::answer_enrolment(shared, connection, HELLO_TIMEOUT));
+        let answered = evicted.run_until_cancelled(secure::answer_enrolment(shared, connection));
         return Err(answered.await.and_then(Result::err).unwrap_or(ConnectionError::Enrolment));
     }
-    let (read_half, write_half) = connection.into_halves();
-    let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
-    let mut writer = FrameWriter::new(write_half, HELLO_BYTES_MAX);
+    let (mut reader, mut writer) = split(connection, HELLO_BYTES_MAX, HELLO_BYTES_MAX);
     let heard = tokio::select! {
         biased;
         heard = read_hello(&mut reader) => heard?,
@@ -164,17 +144,18 @@ pub(super) async fn answer(
     };
     let (own, heard) =
         if is_authentic { (shared.own(), heard) } else { (anonymous(), Err(Refusal::Unauthenticated)) };
-    let (protocol, hello, seat) = match heard.and_then(|hello| check_hello(shared, &own, hello)) {
+    let cluster = own.cluster;
+    let (protocol, hello, permit) = match heard.and_then(|hello| check_hello(shared, &own, hello)) {
         Ok(accepted) => accepted,
         Err(reason) => {
+            let refused = Refused { reason, identity: own };
             // The refusal is best effort: the other side may have disconnected.
-            if writer.send_first(&refusal(&own, reason.clone())).await.is_ok() {
+            if writer.send_first(&own_frame(kind::REFUSED, cluster, refused.encode())).await.is_ok() {
                 let _ = writer.shutdown().await;
             }
-            return Err(ConnectionError::Refused(reason));
+            return Err(ConnectionError::Refused(refused.reason));
         }
     };
-    let cluster = own.cluster;
     let welcome = Welcome { protocol, identity: own };
     writer.send_first(&own_frame(kind::WELCOME, cluster, welcome.encode())).await.map_err(ReadError::Io)?;
     reader.allow(hello.class, shared.frame_memory[hello.class.index()].clone());
@@ -184,7 +165,7 @@ pub(super) async fn answer(
         _ => CancellationToken::new(),
     };
     let (peer, class) = (Arc::new(hello.identity), hello.class);
-    Ok((EstablishedConnection { reader, writer, peer, class, distrusted }, seat))
+    Ok((EstablishedConnection { reader, writer, peer, class, distrusted }, permit))
 }
 
 /// Returns an identity that tells a stranger nothing about this node.
@@ -234,13 +215,8 @@ fn check_hello(shared: &Shared, own: &Identity, hello: Hello) -> Result<Accepted
     if theirs.node == own.node && theirs.store != own.store {
         return Err(Refusal::NodeIdClash { node: own.node.clone(), addr: own.node_addr.clone() });
     }
-    let seat = shared.connection_permits.clone().try_acquire_owned().map_err(|_| Refusal::Busy)?;
-    Ok((protocol, hello, seat))
-}
-
-fn refusal(own: &Identity, reason: Refusal) -> Frame {
-    let refused = Refused { reason, identity: own.clone() };
-    own_frame(kind::REFUSED, own.cluster, refused.encode())
+    let permit = shared.connection_permits.clone().try_acquire_owned().map_err(|_| Refusal::Busy)?;
+    Ok((protocol, hello, permit))
 }
 
 impl From<io::Error> for DialError {

@@ -5,7 +5,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use clusterkit_core::id::Epoch;
 use clusterkit_wire::frame::{Frame, MessageType, kind};
 use clusterkit_wire::hello::{Identity, TrafficClass};
@@ -13,7 +13,6 @@ use clusterkit_wire::limits::FRAME_HEADER_BYTES;
 use futures_util::FutureExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use super::call::permits;
@@ -53,18 +52,24 @@ async fn serve(shared: Arc<Shared>, connection: Connection, slot: Slot<String>) 
     let Some(answered) = shared.options.stop.run_until_cancelled(answering).await else { return };
     drop(slot);
     match answered {
-        Ok(Ok((greeted, seat))) => run_connection(shared, greeted, seat).await,
+        Ok(Ok((accepted, permit))) => run_connection(shared, accepted, permit).await,
         Ok(Err(error)) => debug!(peer = peer_addr, %error, "incoming connection refused"),
         Err(_) => debug!(peer = peer_addr, "handshake timed out"),
     }
 }
 
 /// Handles the requests of a connection until it ends.
-async fn run_connection(shared: Arc<Shared>, greeted: EstablishedConnection, _seat: OwnedSemaphorePermit) {
-    let EstablishedConnection { reader, writer, peer, class, distrusted } = greeted;
+async fn run_connection(shared: Arc<Shared>, accepted: EstablishedConnection, _permit: OwnedSemaphorePermit) {
+    let EstablishedConnection { reader, writer, peer, class, distrusted } = accepted;
     let closed = shared.options.stop.child_token();
     let (queue, answers) = mpsc::channel(shared.options.limits.in_flight_max);
-    shared.options.tracker.spawn(write_answers(shared.clone(), writer, answers, closed.clone()));
+    let (writing, writer_closed) = (write_responses(shared.clone(), writer, answers), closed.clone());
+    shared.options.tracker.spawn(async move {
+        if let Some(Err(error)) = writer_closed.run_until_cancelled(writing).await {
+            debug!(%error, "could not send responses to a node");
+        }
+        writer_closed.cancel();
+    });
     let answers = ResponseQueue { queue, room: Arc::new(Semaphore::new(BODY_BYTES_MAX)), class };
     let in_flight = Arc::new(Semaphore::new(shared.options.limits.in_flight_max));
     let bodies = Arc::new(Semaphore::new(BODY_BYTES_MAX));
@@ -189,29 +194,14 @@ fn encode(outcome: ServiceResult) -> (MessageType, Bytes) {
     match outcome {
         Ok(body) => (MessageType::Response, body),
         Err(ServiceError { code, body }) => {
-            let mut bytes = BytesMut::with_capacity(1 + body.len());
-            bytes.put_u8(code);
-            bytes.put_slice(&body);
-            (MessageType::ErrorResponse, bytes.freeze())
+            (MessageType::ErrorResponse, [&[code], &body[..]].concat().into())
         }
     }
 }
 
 /// The writing side of a connection: sends responses and pings.
-async fn write_answers(
-    shared: Arc<Shared>,
-    writer: FrameWriter,
-    answers: mpsc::Receiver<QueuedResponse>,
-    closed: CancellationToken,
-) {
-    if let Some(Err(error)) = closed.run_until_cancelled(write_responses(&shared, writer, answers)).await {
-        debug!(%error, "could not send responses to a node");
-    }
-    closed.cancel();
-}
-
 async fn write_responses(
-    shared: &Shared,
+    shared: Arc<Shared>,
     mut writer: FrameWriter,
     mut answers: mpsc::Receiver<QueuedResponse>,
 ) -> io::Result<()> {

@@ -84,10 +84,9 @@ pub(super) struct LinkHandle {
 impl LinkHandle {
     /// Sends a request and waits for its response. Returns `None` if nothing was sent, and the link has
     /// ended. Then retry with a new link.
-    pub(super) async fn call(&self, parcel: OutgoingMessage, deadline: Instant) -> Option<CallResult> {
+    pub(super) async fn call(&self, message: OutgoingMessage, deadline: Instant) -> Option<CallResult> {
         let claim = Arc::new(Claim::default());
-        let done = timeout_at(deadline, self.exchange(parcel, claim.clone())).await;
-        match done {
+        match timeout_at(deadline, self.exchange(message, claim.clone())).await {
             Ok(Some(result)) => Some(result),
             Ok(None) if claim.win() => None,
             Ok(None) => Some(Err(CallError::Lost)),
@@ -97,20 +96,20 @@ impl LinkHandle {
     }
 
     /// Queues the call and waits for its result. Returns `None` if the link or the connection ended before.
-    async fn exchange(&self, parcel: OutgoingMessage, claim: Arc<Claim>) -> Option<CallResult> {
+    async fn exchange(&self, message: OutgoingMessage, claim: Arc<Claim>) -> Option<CallResult> {
         let (answer, answered) = oneshot::channel();
-        let room = self.room.clone().acquire_many_owned(permits(&parcel.body)).await.ok()?;
-        let call = Call { parcel, claim, answer: Some(answer), room };
+        let room = self.room.clone().acquire_many_owned(permits(&message.body)).await.ok()?;
+        let call = Call { message, claim, answer: Some(answer), room };
         self.calls.send(call).await.ok()?;
         answered.await.ok()
     }
 
     /// Queues a one-way message. Returns `None` if the link has ended. Then retry with a new link.
-    pub(super) fn notify(&self, parcel: OutgoingMessage) -> Option<Result<(), CallError>> {
-        let Ok(room) = self.room.clone().try_acquire_many_owned(permits(&parcel.body)) else {
+    pub(super) fn notify(&self, message: OutgoingMessage) -> Option<Result<(), CallError>> {
+        let Ok(room) = self.room.clone().try_acquire_many_owned(permits(&message.body)) else {
             return Some(Err(NotSent::Busy.into()));
         };
-        match self.calls.try_send(Call { parcel, claim: Arc::default(), answer: None, room }) {
+        match self.calls.try_send(Call { message, claim: Arc::default(), answer: None, room }) {
             Ok(()) => Some(Ok(())),
             Err(TrySendError::Full(_)) => Some(Err(NotSent::Busy.into())),
             Err(TrySendError::Closed(_)) => None,
@@ -147,8 +146,8 @@ impl Link {
     async fn run(mut self) {
         while self.has_call().await {
             match dial(&self.shared, &self.addr, self.class, self.shared.own()).await {
-                Ok(greeted) => {
-                    let is_idle = self.run_connection(greeted).await;
+                Ok(connection) => {
+                    let is_idle = self.run_connection(connection).await;
                     if is_idle {
                         break;
                     }
@@ -191,13 +190,19 @@ impl Link {
 
     /// Uses a connection until it ends. Returns true if it ended because it was idle, and false if it was
     /// lost.
-    async fn run_connection(&mut self, greeted: EstablishedConnection) -> bool {
+    async fn run_connection(&mut self, connection: EstablishedConnection) -> bool {
         self.failures = 0;
-        let EstablishedConnection { reader, writer, peer, distrusted, .. } = greeted;
+        let EstablishedConnection { reader, writer, peer, distrusted, .. } = connection;
         let closed = self.shared.options.stop.child_token();
         let waiting = Arc::new(PendingCalls::default());
-        let responses = ResponseReader { shared: self.shared.clone(), reader, waiting: waiting.clone() };
-        self.shared.options.tracker.spawn(responses.run(closed.clone(), self.addr.clone()));
+        let reading = read_responses(self.shared.clone(), reader, waiting.clone());
+        let (addr, reader_closed) = (self.addr.clone(), closed.clone());
+        self.shared.options.tracker.spawn(async move {
+            if let Some(Err(error)) = reader_closed.run_until_cancelled(reading).await {
+                debug!(addr, %error, "outgoing connection ended");
+            }
+            reader_closed.cancel();
+        });
         let mut sender = RequestWriter {
             shared: self.shared.clone(),
             writer,
@@ -239,9 +244,7 @@ impl Link {
                     sender.write_call(call, in_flight).await?;
                     // Also write the queued calls, up to a limit, before the flush.
                     for _ in 1..BATCH_MAX {
-                        let Ok(in_flight) = sender.in_flight.clone().try_acquire_owned() else {
-                            break;
-                        };
+                        let Ok(in_flight) = sender.in_flight.clone().try_acquire_owned() else { break };
                         let Ok(call) = self.calls.try_recv() else { break };
                         sender.write_call(call, in_flight).await?;
                     }
@@ -296,7 +299,7 @@ impl RequestWriter {
         if let Some(answer) = call.answer {
             self.waiting.insert(id, answer, in_flight);
         }
-        let (kind, body) = (call.parcel.kind, call.parcel.body);
+        let (kind, body) = (call.message.kind, call.message.body);
         let cluster = self.shared.cluster();
         let frame = Frame { kind, exchange, call: id, cluster, epoch: Epoch::default(), body };
         self.writer.write(&frame).await?;
@@ -314,33 +317,22 @@ impl RequestWriter {
 }
 
 /// The reading side of a connection: passes responses to the waiting callers.
-struct ResponseReader {
+async fn read_responses(
     shared: Arc<Shared>,
-    reader: FrameReader,
+    mut reader: FrameReader,
     waiting: Arc<PendingCalls>,
-}
-
-impl ResponseReader {
-    async fn run(mut self, closed: CancellationToken, addr: String) {
-        if let Some(Err(error)) = closed.run_until_cancelled(self.read_responses()).await {
-            debug!(addr, %error, "outgoing connection ended");
+) -> Result<(), ConnectionError> {
+    loop {
+        let frame = reader.next(SILENCE_MAX).await?;
+        if differ(frame.cluster, shared.cluster()) {
+            return Err(ConnectionError::OtherCluster);
         }
-        closed.cancel();
-    }
-
-    async fn read_responses(&mut self) -> Result<(), ConnectionError> {
-        loop {
-            let frame = self.reader.next(SILENCE_MAX).await?;
-            if differ(frame.cluster, self.shared.cluster()) {
-                return Err(ConnectionError::OtherCluster);
-            }
-            match frame.exchange {
-                MessageType::Response => self.waiting.resolve(frame.call, Ok(frame.body)),
-                MessageType::ErrorResponse => self.waiting.resolve(frame.call, Err(remote(&frame.body)?)),
-                MessageType::OneWay if frame.kind == kind::PING => {}
-                MessageType::OneWay | MessageType::Request => {
-                    return Err(ConnectionError::Unexpected { kind: frame.kind });
-                }
+        match frame.exchange {
+            MessageType::Response => waiting.resolve(frame.call, Ok(frame.body)),
+            MessageType::ErrorResponse => waiting.resolve(frame.call, Err(remote(&frame.body)?)),
+            MessageType::OneWay if frame.kind == kind::PING => {}
+            MessageType::OneWay | MessageType::Request => {
+                return Err(ConnectionError::Unexpected { kind: frame.kind });
             }
         }
     }

@@ -31,7 +31,6 @@ mod public;
 mod secure;
 mod stream;
 
-use std::fmt;
 use std::io;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -130,9 +129,9 @@ impl Transport {
         timeout: Duration,
     ) -> CallResult {
         let deadline = Instant::now() + timeout.min(CALL_TIMEOUT_MAX);
-        let parcel = OutgoingMessage::new(to, class, kind, body)?;
+        let message = OutgoingMessage::new(to, class, kind, body)?;
         for _ in 0..LINK_ATTEMPTS_MAX {
-            if let Some(result) = self.link(to, class)?.call(parcel.clone(), deadline).await {
+            if let Some(result) = self.link(to, class)?.call(message.clone(), deadline).await {
                 return result;
             }
         }
@@ -146,9 +145,9 @@ impl Transport {
     ///
     /// If `kind` is reserved for the transport (`0xf0` and above).
     pub fn notify(&self, to: &Target, class: TrafficClass, kind: u8, body: Bytes) -> Result<(), CallError> {
-        let parcel = OutgoingMessage::new(to, class, kind, body)?;
+        let message = OutgoingMessage::new(to, class, kind, body)?;
         for _ in 0..LINK_ATTEMPTS_MAX {
-            if let Some(result) = self.link(to, class)?.notify(parcel.clone()) {
+            if let Some(result) = self.link(to, class)?.notify(message.clone()) {
                 return result;
             }
         }
@@ -164,30 +163,6 @@ impl Transport {
 
     fn link_ended(&self) -> NotSent {
         if self.shared.options.stop.is_cancelled() { NotSent::Stopping } else { NotSent::Closing }
-    }
-
-    /// Finds out which node responds at `addr`, on a separate connection. Returns within `timeout`.
-    pub async fn probe(&self, addr: &str, timeout: Duration) -> ProbeOutcome {
-        probe::probe(&self.shared, addr, timeout).await
-    }
-
-    /// Sends a request to the node at `addr`, which may belong to another cluster. Opens a new connection,
-    /// without a pause after failed attempts. The other node's service sees a sender without a cluster.
-    ///
-    /// # Panics
-    ///
-    /// If `kind` is reserved for the transport (`0xf0` and above).
-    pub async fn call_any_cluster(&self, addr: &str, kind: u8, body: Bytes, timeout: Duration) -> CallResult {
-        let to = Target { addr: addr.to_owned(), node: None };
-        let parcel = OutgoingMessage::new(&to, TrafficClass::Control, kind, body)?;
-        let call = probe::call_any_cluster(&self.shared, addr, parcel);
-        tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::TimedOut))
-    }
-
-    /// Sends `body` to [`Service::enrol`] of the node at `addr`, without a certificate of this node. The certificate of
-    /// that node must be of the CA whose key has the hash `pin`.
-    pub async fn enrol(&self, addr: &str, pin: [u8; 32], body: Bytes, timeout: Duration) -> CallResult {
-        secure::enrol(&self.shared, addr, pin, body, timeout).await
     }
 
     /// Returns true if there is an established connection that the process of `store` opened, so that the
@@ -206,12 +181,6 @@ impl Transport {
     /// a goodbye. This is only a hint that such a node may be dead. A slow subscriber misses the oldest ones.
     pub fn connection_losses(&self) -> broadcast::Receiver<NodeId> {
         self.shared.losses.subscribe()
-    }
-}
-
-impl fmt::Debug for Transport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transport").field("local_addr", &self.shared.local_addr).finish_non_exhaustive()
     }
 }
 
@@ -251,9 +220,7 @@ pub trait Service: Send + Sync + 'static {
     fn call(&self, peer: Peer, kind: u8, body: Bytes) -> BoxFuture<'static, ServiceResult>;
 
     /// Handles the only request of a stranger without a certificate, which has at most 4 KiB.
-    fn enrol(&self, _body: Bytes) -> BoxFuture<'static, Bytes> {
-        Box::pin(std::future::ready(Bytes::new()))
-    }
+    fn enrol(&self, body: Bytes) -> BoxFuture<'static, Bytes>;
 }
 
 /// State that all tasks of the transport share.

@@ -3,17 +3,17 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clusterkit_core::id::{ClusterId, Epoch};
 use clusterkit_wire::frame::{CallId, Frame, MessageType, kind};
 use clusterkit_wire::hello::{Identity, Refusal, TrafficClass};
-use tokio::time::timeout;
 
 use super::call::OutgoingMessage;
 use super::handshake::{DialError, EstablishedConnection, dial};
 use super::limits::SILENCE_MAX;
 use super::link::remote;
 use super::stream::own_frame;
-use super::{CallError, CallResult, Shared};
+use super::{CallError, CallResult, Shared, Target, Transport};
 
 /// Result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,33 +36,49 @@ pub enum ProbeOutcome {
     Unreachable(io::ErrorKind),
 }
 
-pub(super) async fn probe(shared: &Shared, addr: &str, patience: Duration) -> ProbeOutcome {
-    let found = timeout(patience, async {
-        let mut greeted = dial(shared, addr, TrafficClass::Control, shared.own()).await?;
-        send_bye(&mut greeted, shared.cluster()).await;
-        Ok::<_, DialError>(ProbeOutcome::Answered(Identity::clone(&greeted.peer)))
-    });
-    found.await.unwrap_or(Err(DialError::TimedOut)).unwrap_or_else(ProbeOutcome::from)
+impl Transport {
+    /// Finds out which node responds at `addr`, on a separate connection. Returns within `timeout`.
+    pub async fn probe(&self, addr: &str, timeout: Duration) -> ProbeOutcome {
+        let found = tokio::time::timeout(timeout, async {
+            let mut connection = dial(&self.shared, addr, TrafficClass::Control, self.shared.own()).await?;
+            send_bye(&mut connection, self.shared.cluster()).await;
+            Ok(ProbeOutcome::Answered(Identity::clone(&connection.peer)))
+        });
+        found.await.unwrap_or(Err(DialError::TimedOut)).unwrap_or_else(ProbeOutcome::from)
+    }
+
+    /// Sends a request to the node at `addr`, which may belong to another cluster. Opens a new connection,
+    /// without a pause after failed attempts. The other node's service sees a sender without a cluster.
+    ///
+    /// # Panics
+    ///
+    /// If `kind` is reserved for the transport (`0xf0` and above).
+    pub async fn call_any_cluster(&self, addr: &str, kind: u8, body: Bytes, timeout: Duration) -> CallResult {
+        let to = Target { addr: addr.to_owned(), node: None };
+        let call =
+            call_once(&self.shared, addr, OutgoingMessage::new(&to, TrafficClass::Control, kind, body)?);
+        tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::TimedOut))
+    }
 }
 
 /// Best effort: the result of the probe is already known.
-async fn send_bye(greeted: &mut EstablishedConnection, cluster: Option<ClusterId>) {
-    if greeted.writer.send(&own_frame(kind::BYE, cluster, Vec::new())).await.is_ok() {
-        let _ = greeted.writer.shutdown().await;
+async fn send_bye(connection: &mut EstablishedConnection, cluster: Option<ClusterId>) {
+    if connection.writer.send(&own_frame(kind::BYE, cluster, Vec::new())).await.is_ok() {
+        let _ = connection.writer.shutdown().await;
     }
 }
 
 /// Sends a single request to the node at `addr`. This node states no cluster in its hello, because nodes of
 /// another cluster would refuse it otherwise.
-pub(super) async fn call_any_cluster(shared: &Shared, addr: &str, parcel: OutgoingMessage) -> CallResult {
+async fn call_once(shared: &Shared, addr: &str, message: OutgoingMessage) -> CallResult {
     let own = Identity { cluster: None, ..shared.own() };
-    let mut greeted = dial(shared, addr, TrafficClass::Control, own).await?;
-    let OutgoingMessage { kind, body, .. } = parcel;
+    let mut connection = dial(shared, addr, TrafficClass::Control, own).await?;
+    let OutgoingMessage { kind, body, .. } = message;
     let (exchange, call, epoch) = (MessageType::Request, CallId::default().next(), Epoch::default());
     let request = Frame { kind, exchange, call, cluster: None, epoch, body };
-    greeted.writer.send(&request).await.map_err(|_| CallError::Lost)?;
+    connection.writer.send(&request).await.map_err(|_| CallError::Lost)?;
     let answer = loop {
-        let frame = greeted.reader.next(SILENCE_MAX).await.map_err(|_| CallError::Lost)?;
+        let frame = connection.reader.next(SILENCE_MAX).await.map_err(|_| CallError::Lost)?;
         match frame.exchange {
             MessageType::Response => break Ok(frame.body),
             MessageType::ErrorResponse => break Err(remote(&frame.body).map_err(|_| CallError::Lost)?),
@@ -70,7 +86,7 @@ pub(super) async fn call_any_cluster(shared: &Shared, addr: &str, parcel: Outgoi
             MessageType::OneWay | MessageType::Request => {}
         }
     };
-    send_bye(&mut greeted, None).await;
+    send_bye(&mut connection, None).await;
     answer
 }
 

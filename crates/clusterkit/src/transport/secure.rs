@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use clusterkit_wire::frame::{MessageType, kind};
 use clusterkit_wire::limits::{FRAME_BYTES_MAX_CONTROL, HELLO_BYTES_MAX};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::DialError;
+use super::limits::HELLO_TIMEOUT;
 use super::link::ConnectionError;
-use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
-use super::{CallError, CallResult, Shared};
+use super::stream::{ReadError, own_frame, split};
+use super::{CallError, CallResult, Shared, Transport};
 use crate::net::Connection;
 use crate::security::{Authenticated, TLS_FIRST_BYTE};
 
@@ -90,66 +90,49 @@ pub(super) async fn explain(shared: &Shared, addr: &str, error: DialError) -> Di
 /// Tells failures of TLS from those of the network.
 fn classify(error: DialError) -> DialError {
     let DialError::Io(cause) = error else { return error };
-    match cause.get_ref().and_then(|cause| cause.downcast_ref()) {
+    let advice = match cause.get_ref().and_then(|cause| cause.downcast_ref()) {
         // The other end has answered with something other than TLS.
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
-            DialError::NotClusterKit
+            return DialError::NotClusterKit;
         }
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-            let text = "its certificate is of another CA; check the seeds, or use a new join token";
-            DialError::Tls(Arc::new(io::Error::other(text)))
+            "its certificate is of another CA; check the seeds, or use a new join token"
         }
         Some(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA)) => {
-            let text = "the CA of this node's certificate is retired; start this node with a new join token";
-            DialError::Tls(Arc::new(io::Error::other(text)))
+            "the CA of this node's certificate is retired; start this node with a new join token"
         }
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidForName)) => {
-            let text = "its certificate names no node of this cluster; check the cluster name";
-            DialError::Tls(Arc::new(io::Error::other(text)))
+            "its certificate names no node of this cluster; check the cluster name"
         }
-        _ if cause.kind() == io::ErrorKind::InvalidData => DialError::Tls(cause),
-        _ => DialError::Io(cause),
+        _ if cause.kind() == io::ErrorKind::InvalidData => return DialError::Tls(cause),
+        _ => return DialError::Io(cause),
+    };
+    DialError::Tls(Arc::new(io::Error::other(advice)))
+}
+
+impl Transport {
+    /// Sends `body` to [`Service::enrol`](super::Service::enrol) of the node at `addr`, without a certificate of this
+    /// node. The certificate of that node must be of the CA whose key has the hash `pin`.
+    pub async fn enrol(&self, addr: &str, pin: [u8; 32], body: Bytes, timeout: Duration) -> CallResult {
+        let response = tokio::time::timeout(timeout, async {
+            let tls = self.shared.options.tls.as_ref().ok_or(DialError::NotClusterKit)?;
+            let connection = tls.connect_pinned(self.shared.options.net.connect(addr).await?, pin).await?;
+            let (mut reader, mut writer) = split(connection, FRAME_BYTES_MAX_CONTROL, HELLO_BYTES_MAX);
+            writer.send_first(&own_frame(kind::ENROL, None, body.into())).await?;
+            Ok(reader.first(timeout).await?.body)
+        });
+        response.await.unwrap_or(Err(DialError::TimedOut)).map_err(classify).map_err(CallError::from)
     }
 }
 
-/// Sends a join token to the node at `addr`, if its certificate is of the CA with the key `pin`.
-pub(super) async fn enrol(
-    shared: &Shared,
-    addr: &str,
-    pin: [u8; 32],
-    body: Bytes,
-    patience: Duration,
-) -> CallResult {
-    let exchange = async {
-        let tls = shared.options.tls.as_ref().ok_or(DialError::NotClusterKit)?;
-        let connection = tls.connect_pinned(shared.options.net.connect(addr).await?, pin).await?;
-        let (read_half, write_half) = connection.into_halves();
-        let mut writer = FrameWriter::new(write_half, HELLO_BYTES_MAX);
-        writer.send_first(&own_frame(kind::ENROL, None, body.into())).await?;
-        let mut reader = FrameReader::new(read_half, FRAME_BYTES_MAX_CONTROL);
-        Ok::<_, DialError>(reader.first(patience).await?.body)
-    };
-    timeout(patience, exchange)
-        .await
-        .unwrap_or(Err(DialError::TimedOut))
-        .map_err(classify)
-        .map_err(CallError::from)
-}
-
 /// Answers the only request of a node without a certificate.
-pub(super) async fn answer_enrolment(
-    shared: &Shared,
-    connection: Connection,
-    patience: Duration,
-) -> Result<(), ConnectionError> {
-    let (read_half, write_half) = connection.into_halves();
-    let mut reader = FrameReader::new(read_half, HELLO_BYTES_MAX);
-    let request = reader.first(patience).await?;
+pub(super) async fn answer_enrolment(shared: &Shared, connection: Connection) -> Result<(), ConnectionError> {
+    let (mut reader, mut writer) = split(connection, HELLO_BYTES_MAX, FRAME_BYTES_MAX_CONTROL);
+    let request = reader.first(HELLO_TIMEOUT).await?;
     if (request.kind, request.exchange) != (kind::ENROL, MessageType::OneWay) {
         return Err(ConnectionError::Unexpected { kind: request.kind });
     }
     let response = shared.options.service.enrol(request.body).await;
-    let mut writer = FrameWriter::new(write_half, FRAME_BYTES_MAX_CONTROL);
     writer.send_first(&own_frame(kind::ENROL, None, response.into())).await.map_err(ReadError::Io)?;
     Ok(writer.shutdown().await.map_err(ReadError::Io)?)
 }

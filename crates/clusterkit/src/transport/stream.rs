@@ -16,8 +16,23 @@ use super::limits::{
     ARRIVING_BYTES_MAX, FRAME_TIMEOUT, IMMEDIATE_FRAME_BYTES_MAX, PING_EVERY, READ_CHUNK_BYTES,
     READ_ROOM_BYTES_MIN, WRITE_BUFFER_BYTES,
 };
-use crate::net::{ReadHalf, WriteHalf};
+use crate::net::{Connection, ReadHalf, WriteHalf};
 use crate::shares::{FairShares, Share};
+
+/// Splits a connection into a reader and a writer. The arguments are their maximum frame sizes, in bytes.
+pub(super) fn split(connection: Connection, read_max: usize, write_max: usize) -> (FrameReader, FrameWriter) {
+    let (read_half, write_half) = connection.into_halves();
+    let reader = FrameReader {
+        half: read_half,
+        buffer: BytesMut::new(),
+        incomplete_since: None,
+        bytes_max: read_max,
+        memory: None,
+        reserved: None,
+    };
+    let half = BufWriter::with_capacity(WRITE_BUFFER_BYTES, write_half);
+    (reader, FrameWriter { half, bytes_max: write_max, written_at: Instant::now() })
+}
 
 /// Memory for the large frames that are arriving on all connections of one class.
 ///
@@ -60,17 +75,6 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    pub(super) fn new(half: ReadHalf, bytes_max: usize) -> Self {
-        Self {
-            half,
-            buffer: BytesMut::new(),
-            incomplete_since: None,
-            bytes_max,
-            memory: None,
-            reserved: None,
-        }
-    }
-
     /// Accepts the frames of `class` from now on. Large ones wait for `memory` before they are read.
     pub(super) fn allow(&mut self, class: TrafficClass, memory: FrameMemory) {
         (self.bytes_max, self.memory) = (class.frame_bytes_max(), Some(memory));
@@ -124,12 +128,9 @@ impl FrameReader {
         if self.buffer.capacity() - self.buffer.len() < READ_ROOM_BYTES_MIN {
             self.buffer.reserve(READ_CHUNK_BYTES.min(self.bytes_max));
         }
-        match timeout(silence_max, self.half.read_buf(&mut self.buffer)).await {
-            Ok(Ok(0)) => Err(ReadError::Ended),
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(ReadError::Io(error)),
-            Err(_) => Err(ReadError::Silent),
-        }
+        let read = timeout(silence_max, self.half.read_buf(&mut self.buffer)).await;
+        let count = read.map_err(|_| ReadError::Silent)?.map_err(ReadError::Io)?;
+        if count == 0 { Err(ReadError::Ended) } else { Ok(()) }
     }
 }
 
@@ -159,11 +160,6 @@ pub(super) struct FrameWriter {
 }
 
 impl FrameWriter {
-    pub(super) fn new(half: WriteHalf, bytes_max: usize) -> Self {
-        let half = BufWriter::with_capacity(WRITE_BUFFER_BYTES, half);
-        Self { half, bytes_max, written_at: Instant::now() }
-    }
-
     /// Writes the preface and the first frame, and flushes.
     pub(super) async fn send_first(&mut self, frame: &Frame) -> io::Result<()> {
         self.half.write_all(&PREFACE).await?;

@@ -72,6 +72,10 @@ impl Service for TestService {
             Ok(body)
         })
     }
+
+    fn enrol(&self, _body: Bytes) -> BoxFuture<'static, Bytes> {
+        Box::pin(std::future::ready(Bytes::new()))
+    }
 }
 
 /// A transport with everything that a test controls. Dropping it stops the transport.
