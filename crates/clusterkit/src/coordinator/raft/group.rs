@@ -2,13 +2,12 @@
 //! leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit_core::control::{Applied, Command, ControlState, Rejected, VoterSet, VoterStep};
+use clusterkit_core::control::{Command, ControlState, VoterSet, VoterStep};
 use clusterkit_core::forming::Candidate;
 use clusterkit_core::id::StoreId;
 use clusterkit_core::topology::Topology;
@@ -24,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::config::raft_config;
-use super::files::{RaftFiles, Recovered};
+use super::files::RaftFiles;
 use super::heartbeat_timer::HeartbeatTimer;
 use super::log_store::LogStore;
 use super::log_worker::{LogFailure, LogWorkerHandle};
@@ -32,7 +31,9 @@ use super::network::NetworkFactory;
 use super::quorum::QuorumAge;
 use super::quorum_check::QuorumCheck;
 use super::state_machine::StateMachine;
-use super::types::{BatchTooLarge, CommandBatch, Raft, RaftNode, SnapshotMeta, TypeConfig, Vote};
+use super::types::{
+    BatchOutcome, BatchTooLarge, CommandBatch, Raft, RaftNode, SnapshotMeta, TypeConfig, Vote,
+};
 use crate::error::{ControlPlaneError, StartError};
 use crate::node::message::{self, kind};
 use crate::node::{Shared, node_of_store};
@@ -56,7 +57,7 @@ pub(crate) struct RaftGroup {
     /// The applied state. Only the latest one is kept.
     pub(crate) views: watch::Receiver<Arc<View>>,
     quorum: Arc<QuorumAge>,
-    heartbeat_timer: Arc<HeartbeatTimer>,
+    heartbeat_timer: HeartbeatTimer,
     worker: LogWorkerHandle,
 }
 
@@ -100,25 +101,9 @@ impl RaftGroup {
         let (worker, recovered) = files.into_worker(Some(lock));
         let worker = LogWorkerHandle::start(worker, &shared.settings.io);
         let worker = worker.map_err(|source| ControlPlaneError::Thread { source })?;
-        let joined = Self::join(shared, cluster_name, worker.clone(), recovered, &snapshot_path).await;
-        if joined.is_err() {
-            worker.end().await;
-        }
-        joined
-    }
-
-    async fn join(
-        shared: &Shared,
-        cluster_name: &str,
-        worker: LogWorkerHandle,
-        recovered: Recovered,
-        snapshot_path: &Path,
-    ) -> Result<Self, StartError> {
         let (sender, views) = watch::channel(Arc::new(View::default()));
-        let snapshot = recovered.snapshot.clone();
         let events = Arc::clone(&shared.events);
-        let machine = StateMachine::open(worker.clone(), snapshot.as_deref(), sender, events)
-            .map_err(|error| error.in_file(snapshot_path))?;
+        let machine = StateMachine::open(worker.clone(), recovered.snapshot.as_deref(), sender, events);
         let log = LogStore::new(worker.clone(), recovered);
         let config = Arc::new(raft_config(cluster_name).validate().expect("valid configuration constants"));
         let forced_term = Arc::new(AtomicU64::new(0));
@@ -130,15 +115,20 @@ impl RaftGroup {
             quorum_check: Arc::clone(&quorum_check),
         };
         let quorum = Arc::new(QuorumAge::new(Arc::clone(&shared.settings.clock)));
-        let raft = Raft::new(shared.store.0, config, network, log, machine)
-            .await
-            .map_err(|fatal| failure_of(&worker.failure, fatal))?;
+        let started = match machine {
+            Ok(machine) => {
+                let raft = Raft::new(shared.store.0, config, network, log, machine).await;
+                raft.map_err(|fatal| failure_of(&worker.failure, fatal).into())
+            }
+            Err(error) => Err(StartError::from(error.in_file(&snapshot_path))),
+        };
+        if started.is_err() {
+            worker.end().await;
+        }
+        let raft = started?;
         quorum_check.listen(raft.metrics());
-        let heartbeat_timer = Arc::new(HeartbeatTimer::default());
-        tokio::spawn({
-            let (raft, heartbeat_timer) = (raft.clone(), Arc::clone(&heartbeat_timer));
-            async move { heartbeat_timer.run(&raft).await }
-        });
+        let heartbeat_timer = HeartbeatTimer::default();
+        tokio::spawn(heartbeat_timer.clone().run(raft.clone()));
         Ok(Self { raft, store: shared.store, forced_term, views, quorum, heartbeat_timer, worker })
     }
 
@@ -164,8 +154,7 @@ impl RaftGroup {
 
     /// Writes `commands` as one log entry, and waits until it is applied on this node.
     pub(crate) async fn propose(&self, commands: &[Command]) -> ProposeResult {
-        let response = self.raft.client_write(CommandBatch::new(commands)?).await?;
-        Ok(response.data.0)
+        Ok(self.raft.client_write(CommandBatch::new(commands)?).await?.data)
     }
 
     /// Waits until this node, as the leader, has applied all entries that were committed before the call.
@@ -231,22 +220,21 @@ impl RaftGroup {
             kind::RAFT_SNAPSHOT => {
                 let (vote, meta, bytes): (Vote, SnapshotMeta, Vec<u8>) = self.decode(body)?;
                 let snapshot = Snapshot { meta, snapshot: Bytes::from(bytes) };
-                message::encode(
-                    &self.raft.install_full_snapshot(vote, snapshot).await.map_err(RaftError::from)?,
-                )
+                let answer = self.raft.install_full_snapshot(vote, snapshot).await;
+                message::encode(&answer.map_err(RaftError::from)?)
             }
             kind::RAFT_TRANSFER => {
                 let answer = self.raft.handle_transfer_leader(self.decode(body)?).await;
                 message::encode(&answer.map_err(RaftError::from)?)
             }
-            other => return Err(RaftMessageError::Kind { kind: other }),
+            other => return Err(RaftMessageError::Kind(other)),
         })
     }
 
     /// Decodes a message. Fails if it is addressed to another data directory.
     fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, RaftMessageError> {
         let (store, message): (StoreId, T) = message::decode(body)?;
-        if store == self.store { Ok(message) } else { Err(RaftMessageError::OtherStore { store }) }
+        if store == self.store { Ok(message) } else { Err(RaftMessageError::OtherStore(store)) }
     }
 
     /// Returns the members of the group, as seen by its leader.
@@ -269,19 +257,14 @@ impl RaftGroup {
     /// Returns true if a change of the voters is incomplete. Until it is completed, every decision needs a
     /// majority of both the old and the new voters.
     pub(crate) fn is_changing(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().get_joint_config().len() > 1
+        self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
     /// Completes a change of the voters that was interrupted by a change of the leader or a lost
     /// connection.
     pub(crate) async fn end_change(&self) -> Result<(), ProposeError> {
-        let voters = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default()
-        };
+        let config = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+        let voters = config.membership().get_joint_config().last().cloned().unwrap_or_default();
         in_time(self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true)).await
     }
 
@@ -354,12 +337,10 @@ impl RaftGroup {
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let is_alone = metrics.membership_config.membership().voter_ids().count() <= 1;
-        if is_alone {
-            Some(Duration::ZERO)
-        } else {
-            metrics.last_quorum_acked.and_then(|at| self.quorum.of(*at))
+        if metrics.membership_config.membership().voter_ids().count() <= 1 {
+            return Some(Duration::ZERO);
         }
+        self.quorum.of(*metrics.last_quorum_acked?)
     }
 
     /// Stops the group. Everything that was promised stays on disk. Returns even if the disk hangs; the
@@ -385,10 +366,8 @@ impl RaftGroup {
 async fn in_time<T>(
     change: impl Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
 ) -> Result<(), ProposeError> {
-    match timeout(MEMBERSHIP_TIMEOUT, change).await {
-        Ok(outcome) => Ok(outcome.map(drop)?),
-        Err(_) => Err(ProposeError::OutcomeUnknown),
-    }
+    timeout(MEMBERSHIP_TIMEOUT, change).await.map_err(|_| ProposeError::OutcomeUnknown)??;
+    Ok(())
 }
 
 fn server_state(state: ServerState) -> &'static str {
@@ -412,11 +391,10 @@ fn failure_of(log: &LogFailure, fatal: Fatal<TypeConfig>) -> ControlPlaneError {
 }
 
 /// Results of the proposed commands, in the same order.
-pub(crate) type ProposeResult = Result<Vec<Result<Applied, Rejected>>, ProposeError>;
+pub(crate) type ProposeResult = Result<BatchOutcome, ProposeError>;
 
 /// Reason why a proposal was not applied, as far as known.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub(crate) enum ProposeError {
     /// The group has failed or was stopped. Nothing more can be written on this node.
     #[error("the control plane of this node has stopped: {0}")]
@@ -457,23 +435,16 @@ impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for ProposeError 
 
 /// Reason why a Raft message was not processed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub(crate) enum RaftMessageError {
     /// The body can't be decoded.
     #[error("cannot decode the Raft message")]
     Decode(#[from] DecodeError),
     /// The kind of the message is unknown.
-    #[error("unknown Raft message kind {kind}")]
-    Kind {
-        /// Unknown kind.
-        kind: u8,
-    },
+    #[error("unknown Raft message kind {0}")]
+    Kind(u8),
     /// The message is addressed to another data directory, which was or is at this address.
-    #[error("the message is addressed to store {store}, not to this node")]
-    OtherStore {
-        /// Store that the message is addressed to.
-        store: StoreId,
-    },
+    #[error("the message is addressed to store {0}, not to this node")]
+    OtherStore(StoreId),
     /// The group has failed or was stopped.
     #[error("the Raft group has stopped")]
     Stopped(#[from] RaftError<TypeConfig>),

@@ -26,7 +26,7 @@ const _: () = assert!(TICK_PAUSE.as_millis() + HEARTBEAT.as_millis() / 4 < ELECT
 
 /// Time of the last message from the leader, or of the last heartbeat if this node is the leader. Other
 /// periodic messages are sent at the same time, so that the node wakes up only once.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct HeartbeatTimer(watch::Sender<Option<Instant>>);
 
 impl HeartbeatTimer {
@@ -47,7 +47,7 @@ impl HeartbeatTimer {
     }
 
     /// Triggers heartbeats, and enables or disables openraft's ticks, until the group stops.
-    pub(super) async fn run(&self, raft: &Raft) {
+    pub(super) async fn run(self, raft: Raft) {
         let (mut metrics, mut heard) = (raft.server_metrics(), self.subscribe());
         loop {
             let state = metrics.borrow_watched().state;

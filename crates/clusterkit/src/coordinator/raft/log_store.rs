@@ -67,15 +67,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
     /// Returns as many entries as fit into one append message. Always includes the first one, because
     /// otherwise an oversized entry would block all later ones.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let mut bytes = 0;
-        let mut fits = |stored: &&Stored| {
-            let is_first = bytes == 0;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for (_, stored) in self.cache().entries.range(start..end) {
             bytes += stored.bytes;
-            is_first || bytes <= APPEND_BYTES_MAX
-        };
-        let cache = self.cache();
-        let stored = cache.entries.range(start..end).map(|(_, stored)| stored);
-        Ok(stored.take_while(|stored| fits(stored)).map(|stored| stored.entry.clone()).collect())
+            if bytes > APPEND_BYTES_MAX && !entries.is_empty() {
+                break;
+            }
+            entries.push(stored.entry.clone());
+        }
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -101,11 +101,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let note = LogNote { vote: Some(*vote), ..self.cache().note };
         // The vote may be the last change before a power failure. Without a durable mark, a damaged vote
         // would then be taken for an incomplete write, and the node could vote twice in the same term.
-        let save = self.worker.change(move |log| {
+        let save = move |log: &mut SharedLog| {
             log.set_note(STREAM, &encode(&note))?;
             Ok(log.sync_with_mark()?)
-        });
-        save.await?;
+        };
+        self.worker.change(Box::new(save)).await?;
         self.cache().note = note;
         Ok(())
     }
@@ -121,13 +121,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         };
         let records: Vec<_> = entries.iter().map(encode).collect();
-        let stored = entries.into_iter().zip(&records).map(|(entry, record)| {
-            let index = entry.log_id.index;
-            (index, Stored { entry, bytes: record.len() })
-        });
-        self.cache().entries.extend(stored);
+        let stored = entries.into_iter().zip(&records).map(|(entry, it)| Stored { entry, bytes: it.len() });
+        self.cache().entries.extend(stored.map(|stored| (stored.entry.log_id.index, stored)));
         let append = move |log: &mut SharedLog| log.append(STREAM, first, &records);
-        self.worker.begin_change(append, |outcome| callback.io_completed(outcome)).await
+        self.worker.begin_change(Box::new(append), Box::new(|outcome| callback.io_completed(outcome))).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -137,7 +134,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let records = log.stream(STREAM).map_or(0..0, |stream| stream.records);
             log.truncate(STREAM, first_gone.clamp(records.start, records.end))
         };
-        self.worker.change(truncate).await
+        self.worker.change(Box::new(truncate)).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
@@ -147,7 +144,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             cache.note.purged = Some(log_id);
             cache.note
         };
-        self.worker.change(move |log| files::purge(log, &note)).await
+        self.worker.change(Box::new(move |log| files::purge(log, &note))).await
     }
 }
 

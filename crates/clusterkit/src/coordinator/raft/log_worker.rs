@@ -17,6 +17,8 @@ use clusterkit_storage::worker::IoMode;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+use crate::error::BoxError;
+
 /// Timeout for completing pending writes when the worker is ended.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of queued requests. Callers wait if the queue is full.
@@ -58,20 +60,13 @@ impl LogWorkerHandle {
     }
 
     /// Changes the log, and returns once the change is durable.
-    pub(super) async fn change(
-        &self,
-        change: impl FnOnce(&mut SharedLog) -> Result<(), ChangeError> + Send + 'static,
-    ) -> io::Result<()> {
-        self.ask(|reply| Request::Change(Box::new(change), reply)).await
+    pub(super) async fn change(&self, change: LogChange) -> io::Result<()> {
+        self.ask(|reply| Request::Change(change, reply)).await
     }
 
     /// Queues a change of the log. `reply` is called once the change is durable, in the order of the calls.
-    pub(super) async fn begin_change(
-        &self,
-        change: impl FnOnce(&mut SharedLog) -> Result<(), ChangeError> + Send + 'static,
-        reply: impl FnOnce(io::Result<()>) + Send + 'static,
-    ) -> io::Result<()> {
-        self.send(Request::Change(Box::new(change), Box::new(reply))).await
+    pub(super) async fn begin_change(&self, change: LogChange, reply: Reply<()>) -> io::Result<()> {
+        self.send(Request::Change(change, reply)).await
     }
 
     pub(super) async fn save_snapshot(&self, bytes: Bytes) -> io::Result<()> {
@@ -159,19 +154,15 @@ impl LogWorker {
         for request in batch.drain(..) {
             match request {
                 Request::Change(change, reply) => {
-                    let changed = self.guard(|worker| change(&mut worker.log).map_err(io::Error::other));
-                    unsynced.push((changed, reply));
+                    unsynced.push((self.guard(|worker| change(&mut worker.log)), reply));
                 }
                 Request::End => {}
-                Request::ReadSnapshot(reply) => reply(self.guard(|worker| {
-                    read_checked(worker.disk.as_ref(), &worker.snapshot).map_err(io::Error::other)
-                })),
+                Request::ReadSnapshot(reply) => {
+                    reply(self.guard(|worker| read_checked(&*worker.disk, &worker.snapshot)))
+                }
                 Request::SaveSnapshot(bytes, reply) => {
                     self.sync(&mut unsynced);
-                    reply(self.guard(|worker| {
-                        write_checked(worker.disk.as_ref(), &worker.snapshot, &bytes)
-                            .map_err(io::Error::other)
-                    }));
+                    reply(self.guard(|worker| write_checked(&*worker.disk, &worker.snapshot, &bytes)));
                 }
             }
         }
@@ -184,7 +175,7 @@ impl LogWorker {
             return;
         }
         // An error is kept by `guard`, and checked below for each change.
-        drop(self.guard(|worker| worker.log.sync().map_err(io::Error::other)));
+        drop(self.guard(|worker| worker.log.sync()));
         for (changed, reply) in unsynced.drain(..) {
             reply(changed.and_then(|()| self.check()));
         }
@@ -196,7 +187,7 @@ impl LogWorker {
         drop(self.guard(|worker| match worker.log.prepare_next() {
             // The log still has room, and the next call tries again.
             Ok(()) | Err(ChangeError::DiskFull(_)) => Ok(()),
-            Err(error) => Err(io::Error::other(error)),
+            Err(error) => Err(error),
         }));
     }
 
@@ -210,9 +201,12 @@ impl LogWorker {
 
     /// Runs `action`, unless an earlier action has failed. After a failed sync, the content of the disk is
     /// unknown, so nothing more may be promised.
-    fn guard<T>(&mut self, action: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
+    fn guard<T, E: Into<BoxError>>(
+        &mut self,
+        action: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> io::Result<T> {
         self.check()?;
-        action(self).map_err(|error| {
+        action(self).map_err(io::Error::other).map_err(|error| {
             tracing::error!(
                 target: "clusterkit::storage", %error,
                 "the control-plane log failed; this node is stopping"
@@ -259,9 +253,9 @@ mod tests {
     #[tokio::test]
     async fn every_request_fails_after_the_first_error() {
         let (worker, _) = LogWorkerHandle::on_disk(&SimDisk::new());
-        let error = worker.change(|_| Err(ChangeError::SegmentsFull)).await.unwrap_err();
+        let error = worker.change(Box::new(|_| Err(ChangeError::SegmentsFull))).await.unwrap_err();
         assert_eq!(error.to_string(), "the log is full (limit 512 segments)");
-        assert!(worker.change(|_| Ok(())).await.is_err());
+        assert!(worker.change(Box::new(|_| Ok(()))).await.is_err());
         assert!(worker.save_snapshot(Bytes::new()).await.is_err());
     }
 }

@@ -1,7 +1,6 @@
 //! Sends Raft messages over the transport between nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::Future;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -15,14 +14,14 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    TransferLeaderResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::config::{APPEND_TIMEOUT, append_timeout};
 use super::quorum_check::QuorumCheck;
-use super::types::{RaftNode, TypeConfig, Vote};
+use super::types::{RaftNode, TypeConfig, Vote, VoteRequest, VoteResponse};
 use crate::node::message::{self, kind};
 use crate::transport::{CallError, NotSent, Target, Transport};
 
@@ -167,30 +166,18 @@ pub(super) struct Network {
     node: RaftNode,
 }
 
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+
 impl Network {
-    fn target(&self) -> Target {
+    fn encode(&self, request: &impl Serialize) -> Bytes {
+        message::encode(&(self.store, request))
+    }
+
+    async fn call<A: DeserializeOwned>(&self, kind: u8, body: Bytes, ttl: Duration) -> RpcResult<A> {
+        let class = if kind == kind::RAFT_SNAPSHOT { TrafficClass::Bulk } else { TrafficClass::Control };
         let addr = self.common.book.addr(self.store).unwrap_or_else(|| self.node.addr.clone());
-        Target { addr, node: NodeId::new(&self.node.node).ok() }
-    }
-
-    async fn call<Q: Serialize, A: DeserializeOwned>(
-        &self,
-        kind: u8,
-        request: &Q,
-        ttl: Duration,
-    ) -> Result<A, RPCError<TypeConfig>> {
-        self.call_class(TrafficClass::Control, kind, message::encode(&(self.store, request)), ttl).await
-    }
-
-    async fn call_class<A: DeserializeOwned>(
-        &self,
-        class: TrafficClass,
-        kind: u8,
-        body: Bytes,
-        ttl: Duration,
-    ) -> Result<A, RPCError<TypeConfig>> {
-        let answer =
-            self.common.transport.call(&self.target(), class, kind, body, ttl).await.map_err(rpc_error)?;
+        let target = Target { addr, node: NodeId::new(&self.node.node).ok() };
+        let answer = self.common.transport.call(&target, class, kind, body, ttl).await.map_err(rpc_error)?;
         message::decode(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 }
@@ -202,31 +189,23 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         self.common.quorum_check.check().map_err(|silent| Unreachable::new(&silent))?;
         // Ignores the timeout of openraft, which is shorter than a heartbeat interval: no disk is always
         // that fast. Openraft itself limits the duration of heartbeats.
-        let body = message::encode(&(self.store, &rpc));
+        let body = self.encode(&rpc);
         let ttl = append_timeout(APPEND_TIMEOUT, body.len());
-        self.call_class(TrafficClass::Control, kind::RAFT_APPEND, body, ttl).await
+        self.call(kind::RAFT_APPEND, body, ttl).await
     }
 
-    async fn vote(
-        &mut self,
-        mut rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn vote(&mut self, mut rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
         rpc.leadership_transfer |= rpc.vote.leader_id.term == self.common.forced_term.load(Ordering::Relaxed);
         // Uses all the time for which openraft accepts the response, because the voter needs two syncs.
-        self.call(kind::RAFT_VOTE, &rpc, option.hard_ttl()).await
+        self.call(kind::RAFT_VOTE, self.encode(&rpc), option.hard_ttl()).await
     }
 
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(kind::RAFT_PRE_VOTE, &rpc, option.soft_ttl()).await
+    async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
+        self.call(kind::RAFT_PRE_VOTE, self.encode(&rpc), option.soft_ttl()).await
     }
 
     async fn full_snapshot(
@@ -237,8 +216,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         self.common.quorum_check.check().map_err(|silent| Unreachable::new(&silent))?;
-        let body = message::encode(&(self.store, (vote, snapshot.meta, &snapshot.snapshot[..])));
-        let call = self.call_class(TrafficClass::Bulk, kind::RAFT_SNAPSHOT, body, option.soft_ttl());
+        let body = self.encode(&(vote, snapshot.meta, &snapshot.snapshot[..]));
+        let call = self.call(kind::RAFT_SNAPSHOT, body, option.soft_ttl());
         tokio::select! {
             closed = cancel => Err(closed.into()),
             answer = call => answer.map_err(StreamingError::from),
@@ -249,21 +228,19 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(kind::RAFT_TRANSFER, &req, option.soft_ttl()).await
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
+        self.call(kind::RAFT_TRANSFER, self.encode(&req), option.soft_ttl()).await
     }
 }
 
 /// Converts a transport error. A member that can't be connected to is unreachable, so openraft waits before
 /// the next attempt. After other errors, it tries again immediately.
 fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
-    match error {
-        CallError::NotSent { ref reason }
-            if !matches!(reason, NotSent::OtherNode { .. } | NotSent::Stopping) =>
-        {
+    match &error {
+        CallError::NotSent { reason } if !matches!(reason, NotSent::OtherNode { .. } | NotSent::Stopping) => {
             RPCError::Unreachable(Unreachable::new(&error))
         }
-        error => RPCError::Network(NetworkError::new(&error)),
+        _ => RPCError::Network(NetworkError::new(&error)),
     }
 }
 

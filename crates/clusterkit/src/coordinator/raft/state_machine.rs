@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::group::View;
 use super::log_worker::LogWorkerHandle;
-use super::types::{BatchOutcome, Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use super::types::{Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use crate::error::DataDirError;
 use crate::events::EventLog;
 use crate::node::message;
@@ -88,16 +88,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = item?;
             self.applied.last_applied = Some(entry.log_id);
             let outcome = match entry.payload {
-                EntryPayload::Blank => BatchOutcome::default(),
+                EntryPayload::Blank => Vec::new(),
                 EntryPayload::Normal(batch) => {
                     // If this release can't decode the batch, the node stops: skipping it would lead to a
                     // different state than on other nodes.
                     let commands = batch.commands().map_err(io::Error::other)?;
-                    BatchOutcome(commands.iter().map(|command| self.applied.state.apply(command)).collect())
+                    commands.iter().map(|command| self.applied.state.apply(command)).collect()
                 }
                 EntryPayload::Membership(membership) => {
                     self.applied.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    BatchOutcome::default()
+                    Vec::new()
                 }
             };
             self.publish();
@@ -153,12 +153,9 @@ pub(super) fn replay<'a>(
     snapshot: Option<&[u8]>,
     entries: impl IntoIterator<Item = &'a Entry>,
 ) -> Result<(ControlState, Option<LogId>), SnapshotError> {
-    let (mut state, mut last) = match snapshot {
-        Some(bytes) => decode_snapshot(bytes).map(|record| (record.state, record.last_applied))?,
-        None => (ControlState::default(), None),
-    };
-    let applied = last;
-    for entry in entries.into_iter().filter(|entry| Some(entry.log_id) > applied) {
+    let record = snapshot.map(decode_snapshot).transpose()?.unwrap_or_default();
+    let (mut state, mut last) = (record.state, record.last_applied);
+    for entry in entries.into_iter().filter(|entry| Some(entry.log_id) > record.last_applied) {
         if let EntryPayload::Normal(batch) = &entry.payload {
             batch.commands()?.iter().for_each(|command| drop(state.apply(command)));
         }
@@ -196,7 +193,6 @@ pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
 
 /// The snapshot is unusable. Nothing changed, and a retry with the same bytes fails again.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub(crate) enum SnapshotError {
     /// The snapshot was written by an incompatible release, or is damaged although its checksum is correct.
     #[error("cannot decode the snapshot")]

@@ -23,6 +23,8 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, super::state_machine::StateMac
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
+pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
@@ -89,8 +91,7 @@ pub(crate) struct BatchTooLarge {
 }
 
 /// Results of the commands of a batch, in the same order.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BatchOutcome(pub(crate) Vec<Result<Applied, Rejected>>);
+pub(crate) type BatchOutcome = Vec<Result<Applied, Rejected>>;
 
 #[cfg(test)]
 mod tests {
