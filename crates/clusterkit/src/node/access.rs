@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use super::identity::DataDir;
 use super::message::{self, Enrol, EnrolResponse, kind};
 use super::notes::StoredRecord;
-use super::shared::{CONTROLLER_TIMEOUT, Phase, Shared, node_of_store};
+use super::shared::{CONTROLLER_TIMEOUT, Shared, node_of_store};
 use crate::coordinator::raft::RaftGroup;
 use crate::error::{BoxError, ChangeError, StartError};
 use crate::security::{
@@ -48,8 +48,6 @@ pub(super) struct AccessTask {
     file: StoredRecord<Arc<Access>>,
     /// When the certificate of this node was issued, in milliseconds since 1970.
     issued_at: u64,
-    /// The last problem that was logged.
-    problem: Option<String>,
     /// True if the file lacks the adopted version.
     unsaved: bool,
 }
@@ -69,8 +67,7 @@ impl AccessTask {
         {
             Arc::make_mut(&mut access).authorities.push(authority.clone());
         }
-        let mut task =
-            Self { shared: Arc::clone(shared), tls, file, issued_at: 0, problem: None, unsaved: false };
+        let mut task = Self { shared: Arc::clone(shared), tls, file, issued_at: 0, unsaved: false };
         task.adopt(access)?;
         Ok(Some(task))
     }
@@ -103,10 +100,11 @@ impl AccessTask {
         let shared = Arc::clone(&self.shared);
         let mut phase = shared.phase.subscribe();
         let work = async {
+            let mut logged = None;
             loop {
                 let latest = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
                 let problem = self.update(latest.clone()).await.err().map(|error| error.to_string());
-                if let Some(error) = problem.as_ref().filter(|_| problem != self.problem) {
+                if let Some(error) = problem.as_ref().filter(|_| problem != logged) {
                     warn!(target: LOG, error, "cannot update certificates and tokens; trying again");
                 }
                 let pause = match &problem {
@@ -114,7 +112,7 @@ impl AccessTask {
                     None if latest.is_none() || self.lacks_authority() => RETRY_PAUSE,
                     None => self.until_due(),
                 };
-                self.problem = problem;
+                logged = problem;
                 tokio::select! {
                     Some(()) = replaced(&shared, latest) => {}
                     Ok(()) = phase.changed() => {}
@@ -151,7 +149,7 @@ impl AccessTask {
     /// Returns true unless `access` of the control plane should replace the adopted one. The control plane of a starting
     /// node replays older versions first.
     fn is_followed(&self, access: &Access) -> bool {
-        let (own, is_ready) = (self.shared.access(), matches!(*self.shared.phase.borrow(), Phase::Ready));
+        let (own, is_ready) = (self.shared.access(), self.shared.is_ready());
         // Until the CA of a founding token is in the control plane, the nodes need it to reach each other.
         let awaits_founding = access.authorities.is_empty() && !own.authorities.is_empty();
         awaits_founding || *access == *own || (access.version <= own.version && !is_ready)

@@ -89,7 +89,7 @@ impl Agent {
         let clock = Arc::clone(&shared.settings.clock);
         let mut topology = self.shared.topology.subscribe();
         topology.mark_changed();
-        let raft = self.shared.raft.get().expect("the Raft group starts before the agent");
+        let raft = shared.raft.get().expect("the Raft group starts before the agent");
         let interval = self.shared.settings.controller.detector.heartbeat;
         let mut schedule = HeartbeatSchedule::new(interval, raft.heartbeat_times());
         let mut inputs = Vec::with_capacity(INPUTS_PER_STEP);
@@ -114,7 +114,10 @@ impl Agent {
             }
             self.runner.publish();
             self.report();
-            check_own_run_status(&self.shared);
+            // This node's own topology may already say that it has left.
+            if service::run_status(&raft.view(), &heartbeat(&shared)) == RunStatus::Left {
+                shared.note_run_status(RunStatus::Left);
+            }
         }
     }
 
@@ -130,8 +133,7 @@ impl Agent {
         }
     }
 
-    fn note_support(&mut self, heard: SupportHeard) {
-        let SupportHeard { until, version } = heard;
+    fn note_support(&mut self, SupportHeard { until, version }: SupportHeard) {
         if version <= self.shared.adopted.borrow().version {
             self.extend(until);
             return;
@@ -245,8 +247,11 @@ impl Reporter {
 }
 
 pub(super) fn heartbeat(shared: &Shared) -> Heartbeat {
-    let unanswered = shared.unanswered();
-    Heartbeat { node: shared.node.clone(), incarnation: shared.incarnation(), unanswered }
+    Heartbeat {
+        node: shared.node.clone(),
+        incarnation: shared.incarnation(),
+        unanswered: shared.unanswered(),
+    }
 }
 
 /// Sends a heartbeat. The controller itself doesn't send any: its followers elect another one if it fails.
@@ -374,14 +379,6 @@ fn heartbeat_target(shared: &Shared, ticks: usize) -> Option<Target> {
     let others: Vec<_> = topology.nodes.values().filter(|node| node.id != shared.node).collect();
     let other = others.get(ticks / 2 % others.len().max(1));
     other.map(|node| node.as_ref().into()).or(known.flatten())
-}
-
-/// Stops this node if its own topology already says that it has left.
-fn check_own_run_status(shared: &Shared) {
-    let run_status = shared.raft.get().map(|raft| service::run_status(&raft.view(), &heartbeat(shared)));
-    if run_status == Some(RunStatus::Left) {
-        shared.note_run_status(RunStatus::Left);
-    }
 }
 
 /// Sends a message to the controller, one way. Lost messages are repeated at the next heartbeat.

@@ -78,9 +78,8 @@ fn may_be_heard(shared: &Shared, leader: Option<StoreId>, lost_at: Instant) -> b
 fn candidate_rank(me: StoreId, dead: Option<StoreId>, topology: &Topology, raft: &RaftGroup) -> Option<u32> {
     let live = |store: &StoreId| topology.nodes.values().any(|node| node.store == *store && node.is_live());
     let view = raft.view();
-    let candidates = view.voters.iter().filter(|store| Some(**store) != dead && live(store));
-    let rank = candidates.into_iter().position(|store| *store == me)?;
-    u32::try_from(rank).ok()
+    let mut candidates = view.voters.iter().filter(|store| Some(**store) != dead && live(store));
+    u32::try_from(candidates.position(|store| *store == me)?).ok()
 }
 
 #[cfg(test)]

@@ -15,7 +15,6 @@ use clusterkit_core::limits::EXPECT_MAX;
 use clusterkit_core::time::Instant;
 use clusterkit_wire::hello::{Refusal, TrafficClass};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 use super::identity::{DataDir, Membership};
 use super::message::{self, Join, JoinRefusal, JoinResponse, kind};
@@ -268,8 +267,7 @@ async fn greet_node(shared: &Shared, addr: &str, greeting: &Greeting) -> Result<
         transport.call_any_cluster(addr, kind::GREETING, body, GREETING_TIMEOUT).await?
     } else {
         let target = Target { addr: addr.to_owned(), node: None };
-        let call = transport.call(&target, TrafficClass::Control, kind::GREETING, body, GREETING_TIMEOUT);
-        timeout(GREETING_TIMEOUT * 2, call).await.unwrap_or(Err(CallError::TimedOut))?
+        transport.call(&target, TrafficClass::Control, kind::GREETING, body, GREETING_TIMEOUT).await?
     };
     message::decode(&answer).map_err(|_| CallError::TimedOut)
 }
@@ -277,22 +275,16 @@ async fn greet_node(shared: &Shared, addr: &str, greeting: &Greeting) -> Result<
 /// Returns why no node at an address could answer a greeting. Returns a refusal if the node there has the same
 /// id as this node, but another data directory.
 fn unreachable(error: CallError) -> Result<Unreachable, JoinRefusal> {
-    Ok(match error {
-        CallError::NotSent { reason: NotSent::NotClusterKit } => Unreachable::NotClusterKit,
-        CallError::NotSent { reason: NotSent::Refused { reason: Refusal::NodeIdClash { node, addr } } } => {
-            let in_use = Rejected::NodeIdInUse { node, node_addr: addr };
-            return Err(JoinRefusal::Rejected(in_use));
+    let CallError::NotSent { reason } = error else { return Ok(Unreachable::TimedOut) };
+    Ok(match reason {
+        NotSent::NotClusterKit => Unreachable::NotClusterKit,
+        NotSent::Refused { reason: Refusal::NodeIdClash { node, addr } } => {
+            return Err(JoinRefusal::Rejected(Rejected::NodeIdInUse { node, node_addr: addr }));
         }
-        CallError::NotSent { reason: NotSent::Refused { reason: Refusal::OtherCluster { name, .. } } } => {
-            Unreachable::OtherCluster { name }
-        }
-        CallError::NotSent { reason: NotSent::Refused { reason } } => {
-            Unreachable::Declined { reason: reason.to_string() }
-        }
-        CallError::NotSent { reason: NotSent::Tls(error) } => {
-            Unreachable::Declined { reason: error.to_string() }
-        }
-        CallError::NotSent { reason: NotSent::Unreachable(_) } => Unreachable::Refused,
+        NotSent::Refused { reason: Refusal::OtherCluster { name, .. } } => Unreachable::OtherCluster { name },
+        NotSent::Refused { reason } => Unreachable::Declined { reason: reason.to_string() },
+        NotSent::Tls(error) => Unreachable::Declined { reason: error.to_string() },
+        NotSent::Unreachable(_) => Unreachable::Refused,
         _ => Unreachable::TimedOut,
     })
 }

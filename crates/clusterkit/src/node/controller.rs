@@ -143,8 +143,7 @@ impl ControllerTerm<'_> {
     }
 
     async fn catch_up(&mut self, inbox: &mut mpsc::Receiver<ControllerInput>) -> bool {
-        let barrier = self.raft.barrier();
-        tokio::pin!(barrier);
+        let mut barrier = std::pin::pin!(self.raft.barrier());
         loop {
             tokio::select! {
                 is_done = &mut barrier => return is_done,
@@ -330,15 +329,21 @@ impl ControllerTerm<'_> {
         }
     }
 
+    /// Works in the background, and passes the result to the controller.
+    fn spawn(&self, work: impl Future<Output = ControllerTaskResult> + Send + 'static) {
+        let results = self.results.clone();
+        self.shared.spawn(async move { drop(results.send(work.await).await) });
+    }
+
     fn probe(&self, node: NodeId, token: ProbeToken) {
-        let (shared, results) = (Arc::clone(self.shared), self.results.clone());
+        let shared = Arc::clone(self.shared);
         let record = self.raft.view().state.topology.nodes.get(&node).cloned();
-        self.shared.spawn(async move {
+        self.spawn(async move {
             let outcome = match record {
                 Some(record) => probe(&shared, &record).await,
                 None => ProbeOutcome::TimedOut,
             };
-            drop(results.send(ControllerTaskResult::Probe { node, token, outcome }).await);
+            ControllerTaskResult::Probe { node, token, outcome }
         });
     }
 
@@ -364,11 +369,11 @@ impl ControllerTerm<'_> {
     }
 
     fn propose(&self, token: u64, commands: Vec<Command>) {
-        let (shared, raft, results) = (Arc::clone(self.shared), self.raft.clone(), self.results.clone());
-        self.shared.spawn(async move {
+        let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
+        self.spawn(async move {
             let outcome = timed_propose(&shared, &raft, &commands).await;
             log_proposal(&commands, &outcome);
-            drop(results.send(ControllerTaskResult::Proposal { token, written: outcome.is_ok() }).await);
+            ControllerTaskResult::Proposal { token, written: outcome.is_ok() }
         });
     }
 
@@ -387,10 +392,7 @@ impl ControllerTerm<'_> {
 
     fn admit(&self, join: Join, reply: oneshot::Sender<JoinResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
-        self.shared.spawn(async move {
-            let answer = admission::admit(&shared, &raft, join).await;
-            drop(reply.send(answer));
-        });
+        self.shared.spawn(async move { drop(reply.send(admission::admit(&shared, &raft, join).await)) });
     }
 
     /// Moves the set of voters one step closer to the desired one.
@@ -432,20 +434,19 @@ impl ControllerTerm<'_> {
         F: Future<Output = Result<(), ProposeError>> + Send + 'static,
     {
         self.changing_voters = true;
-        let results = self.results.clone();
-        self.shared.spawn(async move {
+        self.spawn(async move {
             if let Err(error) = change.await {
                 warn!(target: LOG, %error, "cannot {what}; trying again");
             }
-            drop(results.send(ControllerTaskResult::VoterStep).await);
+            ControllerTaskResult::VoterStep
         });
     }
 
     fn successor(&self, topology: &Topology) -> Option<StoreId> {
         let is_member = |node: &Arc<Node>| node.stage == MembershipStage::Member;
         let stays = |node: &Arc<Node>| is_member(node) && node.is_live() && !node.is_stopping();
-        let others = self.raft.voter_set().voters.into_iter().filter(|store| *store != self.shared.store);
-        others.into_iter().find(|store| node_of_store(topology, *store).is_some_and(stays))
+        let mut others = self.raft.voter_set().voters.into_iter().filter(|store| *store != self.shared.store);
+        others.find(|store| node_of_store(topology, *store).is_some_and(stays))
     }
 }
 

@@ -25,17 +25,11 @@ impl HeartbeatSchedule {
     pub(super) async fn next(&mut self) {
         if let Some(last) = self.last {
             let (soonest, latest) = (last + self.every / 4 * 3, last + self.every / 5 * 6);
-            let along = async {
-                while self.raft_heartbeats.changed().await.is_ok() {
-                    if Instant::now() >= soonest {
-                        return;
-                    }
+            loop {
+                tokio::select! {
+                    Ok(()) = self.raft_heartbeats.changed() => if Instant::now() >= soonest { break },
+                    () = sleep_until(latest) => break,
                 }
-                std::future::pending::<()>().await;
-            };
-            tokio::select! {
-                () = along => {}
-                () = sleep_until(latest) => {}
             }
         }
         self.last = Some(Instant::now());

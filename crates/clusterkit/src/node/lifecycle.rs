@@ -195,10 +195,10 @@ fn share(
 }
 
 pub(crate) fn random_u64() -> Result<u64, StartError> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(|error| StartError::Randomness { source: Arc::new(error.into()) })?;
+    let random =
+        getrandom::u64().map_err(|error| StartError::Randomness { source: Arc::new(error.into()) })?;
     // Zero is never a valid id, so that an unset field can't be mistaken for one.
-    Ok(u64::from_le_bytes(bytes).max(1))
+    Ok(random.max(1))
 }
 
 /// Runs the node until it is told to stop or fails.
@@ -212,7 +212,7 @@ async fn run(shared: Arc<Shared>, mut data_dir: DataDir, inboxes: Inboxes, acces
     stop::shut_down(&shared, &reason).await;
     free(&shared, data_dir);
     match &reason {
-        StopReason::Failed(error) if matches!(*shared.phase.borrow(), Phase::Ready) => {
+        StopReason::Failed(error) if shared.is_ready() => {
             error!(target: LOG, reason = %error, "the node has failed and is stopping");
         }
         StopReason::Left => info!(target: LOG, node = %shared.node, "left the cluster"),
@@ -452,13 +452,11 @@ fn note_addrs(shared: &Shared, topology: &Topology) {
 /// Waits until this node's own topology contains this run.
 async fn wait_until_visible(shared: &Shared, incarnation: Incarnation) -> Result<(), StartError> {
     let mut topology = shared.topology.subscribe();
-    let visible = |topology: &Arc<Topology>| {
-        topology.node(&shared.node).is_some_and(|node| node.incarnation >= incarnation)
-    };
+    let recorded = |topology: &Topology| topology.node(&shared.node).map(|node| node.incarnation);
     // The sender exists as long as `shared`.
-    drop(topology.wait_for(visible).await);
+    drop(topology.wait_for(|topology| recorded(topology) >= Some(incarnation)).await);
     shared.events.open();
-    let is_replaced = shared.topology().node(&shared.node).is_none_or(|node| node.incarnation > incarnation);
+    let is_replaced = recorded(&shared.topology()).is_none_or(|recorded| recorded > incarnation);
     if is_replaced { Err(StartError::Replaced) } else { Ok(()) }
 }
 

@@ -201,7 +201,7 @@ pub(crate) enum EnrolResponse {
 pub(crate) struct HeartbeatResponse {
     /// True if the receiver leads the control plane and a majority has answered it recently.
     pub(crate) in_charge: bool,
-    /// Standing of the sender, according to the receiver's topology.
+    /// Status of the sender's run, according to the receiver's topology.
     pub(crate) run_status: RunStatus,
     /// How long no other node is made leader of the partitions that the sender leads, counted from when the
     /// heartbeat was sent. `None` if nothing is promised. Valid only once the sender has adopted `version`.

@@ -79,22 +79,20 @@ fn warn_of_ignored(shared: &Shared, config: &ClusterConfig) {
 
 /// Asks the controller if it is known, otherwise the other members.
 async fn ask(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
-    match shared.join(join.clone()).await {
-        JoinResponse::TryAgain => {}
-        answer => return answer,
+    let mut answer = shared.join(join.clone()).await;
+    if answer == JoinResponse::TryAgain {
+        // The controller may have a new address or have been replaced, which other members know. Or it may have
+        // just been elected and not be ready yet; then it answers sooner than a silent member times out. So ask
+        // both.
+        answer = tokio::select! {
+            answer = ask_others(shared, join) => answer,
+            answer = ask_controller(shared, join) => answer,
+        };
     }
-    // The controller may have a new address or have been replaced, which other members know. Or it may have
-    // just been elected and not be ready yet; then it answers sooner than a silent member times out. So ask
-    // both.
-    let answer = tokio::select! {
-        answer = ask_others(shared, join) => answer,
-        answer = ask_controller(shared, join) => answer,
-    };
-    if answer != JoinResponse::TryAgain {
-        return answer;
+    if answer == JoinResponse::TryAgain {
+        tokio::time::sleep(PAUSE).await;
     }
-    tokio::time::sleep(PAUSE).await;
-    JoinResponse::TryAgain
+    answer
 }
 
 /// Asks the known members in turn, until one has a definite answer.

@@ -20,7 +20,7 @@ use tracing::warn;
 use super::cluster::greet;
 use super::identity::Membership;
 use super::notes::{KnownMembers, StoredRecord};
-use super::shared::{Phase, Shared, StopReason};
+use super::shared::{Shared, StopReason};
 use crate::error::StartError;
 
 /// Timeout of a greeting. Shorter than the time that other nodes wait before they vote. So a node that
@@ -39,7 +39,7 @@ pub(super) async fn run(
     membership: Membership,
     notes: StoredRecord<KnownMembers>,
     known: KnownMembers,
-    mut inbox: mpsc::Receiver<Greeting>,
+    inbox: mpsc::Receiver<Greeting>,
 ) {
     let stop = shared.stop.clone();
     let config = SearchConfig {
@@ -62,9 +62,12 @@ pub(super) async fn run(
         members: members.collect(),
         known,
         answers,
+        outcomes,
         shared,
     };
-    stop.run_until_cancelled(search.run(&mut inbox, outcomes)).await;
+    if let Some(Err(error)) = stop.run_until_cancelled(search.run(inbox)).await {
+        search.shared.stop_reason.send_replace(Some(StopReason::Failed(error)));
+    }
 }
 
 struct Search {
@@ -80,38 +83,41 @@ struct Search {
     /// Other members with their latest addresses.
     members: BTreeMap<StoreId, Candidate>,
     answers: mpsc::Sender<Greeted>,
+    outcomes: mpsc::Receiver<Greeted>,
 }
 
 impl Search {
     /// Runs the search. Returns only if the node must not continue.
-    async fn run(&mut self, inbox: &mut mpsc::Receiver<Greeting>, mut outcomes: mpsc::Receiver<Greeted>) {
+    async fn run(&mut self, mut inbox: mpsc::Receiver<Greeting>) -> Result<(), StartError> {
         let clock = Arc::clone(&self.shared.settings.clock);
         let mut tick_at = clock.now();
-        let error = loop {
-            let step = tokio::select! {
-                // The first beat sets the members, which are needed to judge any greeting.
+        loop {
+            tokio::select! {
+                // The first tick sets the members, which are needed to judge any greeting.
                 biased;
                 () = clock.sleep_until(tick_at) => {
                     tick_at = clock.now() + SEARCH_INTERVAL;
-                    self.handle_tick().await
+                    self.handle_tick().await?;
                 }
                 Some(greeting) = inbox.recv() => {
                     let heard = self.core.handle_greeting(clock.now(), &greeting);
-                    self.take(heard, &greeting).await
+                    self.take(heard, &greeting).await?;
                 }
-                Some((addr, answer)) = outcomes.recv() => self.handle_response(&addr, answer).await,
-            };
-            if let Err(error) = step {
-                break error;
+                Some((addr, answer)) = self.outcomes.recv() => match answer {
+                    Some(answer) => {
+                        let heard = self.core.handle_answer(clock.now(), &addr, &answer);
+                        self.take(heard, &answer).await?;
+                    }
+                    None => self.core.handle_unreachable(clock.now(), &addr),
+                },
             }
-        };
-        self.shared.stop_reason.send_replace(Some(StopReason::Failed(error)));
+        }
     }
 
     async fn handle_tick(&mut self) -> Result<(), StartError> {
         self.update_members();
         // The older cluster had time to claim this node again before it became ready.
-        self.known.is_superseded &= !matches!(*self.shared.phase.borrow(), Phase::Ready);
+        self.known.is_superseded &= !self.shared.is_ready();
         self.save().await?;
         let now = self.shared.now();
         self.core.handle_members(now, contact(&self.shared), &self.others());
@@ -124,7 +130,7 @@ impl Search {
     /// Updates the members from the topology, with the latest addresses that they have been heard from.
     /// Until this node is ready, its topology may be outdated, so the stored members are kept as well.
     fn update_members(&mut self) {
-        if matches!(*self.shared.phase.borrow(), Phase::Ready) {
+        if self.shared.is_ready() {
             self.members.clear();
         }
         let topology = self.shared.topology();
@@ -182,42 +188,28 @@ impl Search {
         });
     }
 
-    async fn handle_response(&mut self, addr: &str, answer: Option<Greeting>) -> Result<(), StartError> {
-        let now = self.shared.now();
-        let Some(answer) = answer else {
-            self.core.handle_unreachable(now, addr);
-            return Ok(());
-        };
-        let heard = self.core.handle_answer(now, addr, &answer);
-        self.take(heard, &answer).await
-    }
-
     async fn take(&mut self, heard: SearchResult, greeting: &Greeting) -> Result<(), StartError> {
         let Candidate { node, store, node_addr: addr } = greeting.candidate.clone();
         match heard {
-            SearchResult::Nothing => Ok(()),
-            SearchResult::Member => {
-                // If there is a controller, it decides who may register under the id of a member.
-                if !self.shared.has_controller() {
-                    self.shared.book.note(store, &addr);
-                }
-                Ok(())
-            }
+            SearchResult::Nothing => {}
+            // If there is a controller, it decides who may register under the id of a member.
+            SearchResult::Member if self.shared.has_controller() => {}
+            SearchResult::Member => self.shared.book.note(store, &addr),
             SearchResult::Report(problem) => {
                 warn!(target: "clusterkit::membership", %problem, "a node is claimed by two clusters");
-                Ok(())
             }
             SearchResult::Superseded { cluster: theirs } => {
                 self.known.is_superseded = true;
                 self.save().await?;
-                Err(StartError::Superseded { ours: self.cluster, theirs, node, addr })
+                return Err(StartError::Superseded { ours: self.cluster, theirs, node, addr });
             }
-            SearchResult::OtherCluster { .. } if self.shared.is_registered() => Ok(()),
+            SearchResult::OtherCluster { .. } if self.shared.is_registered() => {}
             SearchResult::OtherCluster { cluster: theirs } => {
                 let name = greeting.cluster_name.clone();
-                Err(StartError::OtherCluster { ours: self.cluster, theirs, name, addr })
+                return Err(StartError::OtherCluster { ours: self.cluster, theirs, name, addr });
             }
         }
+        Ok(())
     }
 }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::forming::Greeting;
-use clusterkit_core::topology::MembershipStage;
+use clusterkit_core::topology::{MembershipStage, Partition};
 use tokio::sync::oneshot;
 
 use super::controller::{ControllerInput, Support};
 use super::message::code::{MALFORMED, NO_HANDLER, NOT_READY, REFUSED};
 use super::message::{self, AdoptionRequest, CopyNotice, Heartbeat, HeartbeatResponse, RunStatus, kind};
-use super::shared::{Phase, Shared};
+use super::shared::Shared;
 use crate::coordinator::raft::View;
 use crate::error::reason_of;
 use crate::handle::ClusterKit;
@@ -65,9 +65,8 @@ impl Service for NodeService {
 /// ready, and the sender's record has the same data directory as its hello.
 fn recipient<'a>(shared: &'a Shared, peer: &Peer) -> Result<&'a Arc<dyn AnyHandler>, ServiceError> {
     let sender = &peer.identity;
-    let takes_part = matches!(*shared.phase.borrow(), Phase::Ready);
     let is_member = || shared.topology.borrow().node(&sender.node).is_some_and(|it| it.store == sender.store);
-    if !is_ours(shared, peer) || !takes_part || !is_member() {
+    if !is_ours(shared, peer) || !shared.is_ready() || !is_member() {
         return Err(not_ready());
     }
     shared.settings.messages.as_ref().ok_or_else(|| ServiceError::of(NO_HANDLER))
@@ -110,13 +109,12 @@ fn greet(shared: &Shared, greeting: Greeting) -> ServiceResult {
 }
 
 async fn heartbeat(shared: &Shared, beat: Heartbeat) -> ServiceResult {
-    // Read before the standing: only the controller has the latest state and may tell a node to stop.
+    // Read before the status of the run: only the controller has the latest state and may tell a node to stop.
     let in_charge = shared.is_active_controller();
     let run_status = shared.raft.get().map_or(RunStatus::Known, |raft| run_status(&raft.view(), &beat));
     let (reply, answer) = oneshot::channel();
     to_controller(shared, ControllerInput::Heartbeat { beat, reply })?;
-    let patience = shared.patience();
-    let answer = tokio::time::timeout(patience, answer).await;
+    let answer = tokio::time::timeout(shared.patience(), answer).await;
     // Without a controller, or if it is too busy, nothing is promised.
     let Support { given: support, version } = answer.ok().and_then(Result::ok).unwrap_or_default();
     Ok(message::encode(&HeartbeatResponse { in_charge, run_status, support, version }))
@@ -140,12 +138,9 @@ async fn adopted(shared: &Shared, asked: AdoptionRequest) -> ServiceResult {
 /// Handles the beginning or the end of a copy on another node. Returns true if the copy counts.
 fn copy_counts(shared: &Shared, peer: &Peer, notice: CopyNotice) -> bool {
     let CopyNotice { partition, copy, is_complete } = notice;
-    let leads = shared
-        .adopted
-        .borrow()
-        .partition(partition)
-        .is_some_and(|record| record.leader.as_ref() == Some(&shared.node) && record.epoch == copy.epoch);
-    if !leads {
+    let leads =
+        |record: &Partition| record.leader.as_ref() == Some(&shared.node) && record.epoch == copy.epoch;
+    if !shared.adopted.borrow().partition(partition).is_some_and(leads) {
         return false;
     }
     let gate = shared.leases.gate(partition);
@@ -153,7 +148,7 @@ fn copy_counts(shared: &Shared, peer: &Peer, notice: CopyNotice) -> bool {
     if is_complete { replicas.end_copy(node, copy) } else { replicas.begin_copy(node, copy) }
 }
 
-/// Returns the standing of the run that sent `beat`, according to `view`.
+/// Returns the status of the run that sent `beat`, according to `view`.
 ///
 /// A drained node has left only when the Raft group no longer needs its vote. If it stopped earlier, the
 /// remaining voters might be without a majority in the middle of a membership change. After that, `Left` is
@@ -217,6 +212,7 @@ mod tests {
     use clusterkit_wire::hello::Identity;
 
     use super::super::cluster::join_request;
+    use super::super::shared::Phase;
     use super::*;
     use crate::testing::Cluster;
 

@@ -246,11 +246,16 @@ impl Shared {
     /// Returns the reason why a drained node can't leave yet.
     pub(crate) fn obstacle(&self, node: &NodeId) -> Option<DrainBlocker> {
         // Checked first because it is cheap: this method is called often, and most nodes aren't leaving.
-        if self.topology.borrow().node(node).is_none_or(|node| node.stage == MembershipStage::Member) {
+        if !self.is_leaving(node) {
             return None;
         }
         let view = self.raft.get()?.view();
         drain_blocker(&view.state, &view.voters, node)
+    }
+
+    /// Returns true if the node is a working member.
+    pub(crate) fn is_ready(&self) -> bool {
+        matches!(*self.phase.borrow(), Phase::Ready)
     }
 
     /// Returns true if this run has an incarnation.
@@ -333,8 +338,8 @@ impl Shared {
     pub(crate) async fn propose(&self, propose: Propose) -> ProposeResponse {
         let answer = match self.controller() {
             Some(None) => {
-                self.ask_self(|reply| ControllerInput::Propose { request: Box::new(propose.request), reply })
-                    .await
+                let request = Box::new(propose.request);
+                self.ask_self(|reply| ControllerInput::Propose { request, reply }).await
             }
             Some(Some(target)) if !propose.forwarded => {
                 let propose = Propose { forwarded: true, ..propose };
@@ -460,8 +465,7 @@ impl Shared {
                 self.until_known(partition, version).await;
                 self.settings.handler.position(partition).await
             };
-            let position = tokio::time::timeout(patience, position).await;
-            position.ok().map(|position| (partition, position))
+            Some((partition, tokio::time::timeout(patience, position).await.ok()?))
         });
         let positions = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
         Positions { incarnation, positions }
@@ -493,8 +497,8 @@ impl Shared {
     /// Returns how long this node's heartbeats have been unanswered.
     pub(crate) fn unanswered(&self) -> Duration {
         let contacts = self.contacts();
-        let deaf_since = contacts.answered_at.filter(|_| contacts.is_waiting);
-        deaf_since.map_or(Duration::ZERO, |since| self.now().since(since))
+        let waiting_since = contacts.answered_at.filter(|_| contacts.is_waiting);
+        waiting_since.map_or(Duration::ZERO, |since| self.now().since(since))
     }
 
     /// Stops this node if the cluster no longer considers its run a member. Anything that it still did
@@ -504,15 +508,15 @@ impl Shared {
             RunStatus::Known => return,
             RunStatus::Left => StopReason::Left,
             // The record may be deleted before the node learns that it has left.
-            RunStatus::Removed if self.was_leaving() => StopReason::Left,
+            RunStatus::Removed if self.is_leaving(&self.node) => StopReason::Left,
             RunStatus::Removed => StopReason::Failed(StartError::Removed),
             RunStatus::Replaced => StopReason::Failed(StartError::Replaced),
         };
         self.stop_reason.send_replace(Some(reason));
     }
 
-    fn was_leaving(&self) -> bool {
-        self.topology().node(&self.node).is_some_and(|node| node.stage != MembershipStage::Member)
+    fn is_leaving(&self, node: &NodeId) -> bool {
+        self.topology.borrow().node(node).is_some_and(|node| node.stage != MembershipStage::Member)
     }
 
     /// Returns the time without contact after which a node counts as dead.

@@ -185,7 +185,7 @@ impl Shared {
     /// Returns the number of partitions that this node leads but doesn't serve. `None` if the node isn't
     /// ready.
     pub(super) fn partitions_unserved(&self) -> Option<usize> {
-        if !matches!(*self.phase.borrow(), Phase::Ready) {
+        if !self.is_ready() {
             return None;
         }
         let topology = self.topology();
