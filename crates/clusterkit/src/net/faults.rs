@@ -54,7 +54,7 @@ impl FaultSwitch {
         self.links.send_replace(links);
     }
 
-    fn way(&self, addr: &str, part: fn(&LinkFaults) -> DirectionFaults) -> FaultyDirection {
+    fn direction(&self, addr: &str, part: fn(&LinkFaults) -> DirectionFaults) -> FaultyDirection {
         FaultyDirection { links: self.links.subscribe(), addr: addr.to_owned(), part }
     }
 }
@@ -80,10 +80,10 @@ impl Net for FaultNet {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         // Connecting needs a packet in each direction, so it waits for both.
         Box::pin(async move {
-            let mut sending = self.switch.way(addr, |faults| faults.sending);
-            let mut receiving = self.switch.way(addr, |faults| faults.receiving);
-            sending.pass(Instant::now()).await;
-            receiving.pass(Instant::now()).await;
+            let mut sending = self.switch.direction(addr, |faults| faults.sending);
+            let mut receiving = self.switch.direction(addr, |faults| faults.receiving);
+            sending.pass().await;
+            receiving.pass().await;
             let connection = self.net.connect(addr).await?;
             Ok(with_faults(connection, sending, receiving))
         })
@@ -108,12 +108,12 @@ fn with_faults(connection: Connection, sending: FaultyDirection, receiving: Faul
 }
 
 /// Relays received data until the local reader is dropped.
-async fn relay_inbound(from: ReadHalf, to: DuplexStream, way: FaultyDirection) {
+async fn relay_inbound(from: ReadHalf, to: DuplexStream, direction: FaultyDirection) {
     let (mut unread, to) = tokio::io::split(to);
     // Never receives anything: completes when the reader is dropped.
     let reader_gone = unread.read_u8();
     tokio::select! {
-        _ = relay(from, to, way) => {}
+        _ = relay(from, to, direction) => {}
         _ = reader_gone => {}
     }
 }
@@ -123,13 +123,13 @@ async fn relay_inbound(from: ReadHalf, to: DuplexStream, way: FaultyDirection) {
 async fn relay(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    mut way: FaultyDirection,
+    mut direction: FaultyDirection,
 ) -> io::Result<()> {
     let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
     loop {
         chunk.clear();
         let count = from.read_buf(&mut chunk).await?;
-        way.pass(Instant::now()).await;
+        direction.pass().await;
         if count == 0 {
             return to.shutdown().await;
         }
@@ -145,9 +145,9 @@ struct FaultyDirection {
 }
 
 impl FaultyDirection {
-    /// Waits until data that was sent at `sent_at` may arrive.
-    async fn pass(&mut self, sent_at: Instant) {
-        let (addr, part) = (&self.addr, self.part);
+    /// Waits until data that is sent now may arrive.
+    async fn pass(&mut self) {
+        let (addr, part, sent_at) = (&self.addr, self.part, Instant::now());
         let faults = |links: &BTreeMap<String, LinkFaults>| links.get(addr).map(part).unwrap_or_default();
         // The switch was dropped during a cut, so the cut is permanent.
         if self.links.wait_for(|links| !faults(links).is_cut).await.is_err() {

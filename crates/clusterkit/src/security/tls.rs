@@ -111,10 +111,8 @@ impl Tls {
         let credentials =
             issue(authorities, &subject, self.time.0.wall(), self.options.certificate_lifetime)?;
         let trusted = authorities.iter().filter(|authority| !authority.is_retired);
-        self.use_for_node(
-            credentials,
-            trusted.map(|authority| authority.certificate.clone().into()).collect(),
-        )
+        let roots = trusted.map(|authority| authority.certificate.clone().into()).collect();
+        self.use_for_node(credentials, roots)
     }
 
     /// Reads the operator's certificates again. Returns true if they have changed. Blocks.

@@ -47,7 +47,7 @@ impl MemNet {
     #[must_use]
     pub fn stepped() -> Self {
         let net = Self::default();
-        net.shared.with(State::step_by_hand);
+        net.shared.with(|state| state.stepped = Some(tokio::time::Instant::now()));
         net
     }
 
@@ -193,7 +193,7 @@ impl MemHost {
 
 impl fmt::Debug for MemHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemHost").field("name", &self.name).field("life", &self.generation).finish()
+        f.debug_struct("MemHost").field("name", &self.name).field("generation", &self.generation).finish()
     }
 }
 

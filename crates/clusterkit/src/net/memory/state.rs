@@ -43,7 +43,7 @@ pub(super) struct State {
     pipe_next: u64,
     pub(super) released: Released,
     /// The current time of a stepped network.
-    stepped: Option<Instant>,
+    pub(super) stepped: Option<Instant>,
 }
 
 /// Wakers and backlogs that have to be woken or dropped after the lock was released.
@@ -54,10 +54,6 @@ pub(super) struct Released {
 }
 
 impl State {
-    pub(super) fn step_by_hand(&mut self) {
-        self.stepped = Some(Instant::now());
-    }
-
     pub(super) fn step(&mut self, time: Duration) {
         let Some(before) = self.stepped else { return };
         let now = before + time;
@@ -71,7 +67,7 @@ impl State {
         self.stepped.unwrap_or_else(Instant::now)
     }
 
-    /// Returns the current life of `host`.
+    /// Returns the current generation of `host`.
     pub(super) fn generation(&self, host: &str) -> Generation {
         self.hosts.get(host).map_or(0, |host| host.generation)
     }
@@ -239,8 +235,7 @@ impl State {
 
     fn forget_unheld(&mut self, id: PipeId) {
         if self.pipe(id).reader_gone && self.pipe(id).writer_gone {
-            let pipe = self.pipes.remove(&id);
-            self.released.wakers.extend(pipe.into_iter().flat_map(|mut pipe| pipe.take_wakers()));
+            self.released.wakers.extend(self.pipes.remove(&id).expect(HELD).take_wakers());
         }
     }
 
@@ -282,7 +277,7 @@ impl Ends {
     }
 }
 
-/// A host that holds an end of a pipe, with its life at that time.
+/// A host that holds an end of a pipe, with its generation at that time.
 #[derive(Clone, Default)]
 pub(super) struct End {
     pub(super) host: Arc<str>,
