@@ -120,7 +120,8 @@ fn other_cluster(answering: &Identity, dialling: Option<ClusterId>) -> Option<Re
 }
 
 /// Reads the hello on an incoming connection and responds to it. Each established connection takes a permit
-/// from `connection_permits`. If `evicted` is cancelled before the hello has been read, the connection is refused as busy.
+/// from `connection_permits`. If `evicted` is cancelled before the hello has been read, the connection is refused
+/// as busy.
 pub(super) async fn answer(
     shared: &Shared,
     connection: Connection,

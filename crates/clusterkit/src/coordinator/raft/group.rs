@@ -102,9 +102,6 @@ impl RaftGroup {
         let worker = LogWorkerHandle::start(worker, &shared.settings.io);
         let worker = worker.map_err(|source| ControlPlaneError::Thread { source })?;
         let (sender, views) = watch::channel(Arc::new(View::default()));
-        let events = Arc::clone(&shared.events);
-        let machine = StateMachine::open(worker.clone(), recovered.snapshot.as_deref(), sender, events);
-        let log = LogStore::new(worker.clone(), recovered);
         let config = Arc::new(raft_config(cluster_name).validate().expect("valid configuration constants"));
         let forced_term = Arc::new(AtomicU64::new(0));
         let quorum_check = Arc::new(QuorumCheck::default());
@@ -115,13 +112,15 @@ impl RaftGroup {
             quorum_check: Arc::clone(&quorum_check),
         };
         let quorum = Arc::new(QuorumAge::new(Arc::clone(&shared.settings.clock)));
-        let started = match machine {
-            Ok(machine) => {
-                let raft = Raft::new(shared.store.0, config, network, log, machine).await;
-                raft.map_err(|fatal| failure_of(&worker.failure, fatal).into())
-            }
-            Err(error) => Err(StartError::from(error.in_file(&snapshot_path))),
+        let starting = async {
+            let (snapshot, events) = (recovered.snapshot.as_deref(), Arc::clone(&shared.events));
+            let machine = StateMachine::open(worker.clone(), snapshot, sender, events)
+                .map_err(|error| error.in_file(&snapshot_path))?;
+            let log = LogStore::new(worker.clone(), recovered);
+            let raft = Raft::new(shared.store.0, config, network, log, machine).await;
+            raft.map_err(|fatal| StartError::from(failure_of(&worker.failure, fatal)))
         };
+        let started = starting.await;
         if started.is_err() {
             worker.end().await;
         }
@@ -452,7 +451,7 @@ pub(crate) enum RaftMessageError {
 
 #[cfg(all(test, feature = "http", feature = "testing"))]
 mod tests {
-    use clusterkit_core::control::{InvalidReason, Registration};
+    use clusterkit_core::control::{InvalidReason, Registration, Rejected};
     use clusterkit_core::limits::ENTRY_BYTES_MAX;
     use clusterkit_wire::limits::FRAME_BYTES_MAX_CONTROL;
 

@@ -121,8 +121,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         };
         let records: Vec<_> = entries.iter().map(encode).collect();
-        let stored = entries.into_iter().zip(&records).map(|(entry, it)| Stored { entry, bytes: it.len() });
-        self.cache().entries.extend(stored.map(|stored| (stored.entry.log_id.index, stored)));
+        let stored = entries.into_iter().zip(&records).map(|(entry, record)| {
+            let index = entry.log_id.index;
+            (index, Stored { entry, bytes: record.len() })
+        });
+        self.cache().entries.extend(stored);
         let append = move |log: &mut SharedLog| log.append(STREAM, first, &records);
         self.worker.begin_change(Box::new(append), Box::new(|outcome| callback.io_completed(outcome))).await
     }

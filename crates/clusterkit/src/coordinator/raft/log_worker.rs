@@ -158,7 +158,7 @@ impl LogWorker {
                 }
                 Request::End => {}
                 Request::ReadSnapshot(reply) => {
-                    reply(self.guard(|worker| read_checked(&*worker.disk, &worker.snapshot)))
+                    reply(self.guard(|worker| read_checked(&*worker.disk, &worker.snapshot)));
                 }
                 Request::SaveSnapshot(bytes, reply) => {
                     self.sync(&mut unsynced);

@@ -236,11 +236,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
 /// Converts a transport error. A member that can't be connected to is unreachable, so openraft waits before
 /// the next attempt. After other errors, it tries again immediately.
 fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
-    match &error {
-        CallError::NotSent { reason } if !matches!(reason, NotSent::OtherNode { .. } | NotSent::Stopping) => {
+    match error {
+        CallError::NotSent { ref reason }
+            if !matches!(reason, NotSent::OtherNode { .. } | NotSent::Stopping) =>
+        {
             RPCError::Unreachable(Unreachable::new(&error))
         }
-        _ => RPCError::Network(NetworkError::new(&error)),
+        error => RPCError::Network(NetworkError::new(&error)),
     }
 }
 

@@ -123,6 +123,6 @@ async fn address_in_use_is_an_error() {
         limits: Limits::DEFAULT,
         memory: a.transport.shared.options.memory.clone(),
     };
-    let error = Transport::start(options).await.unwrap_err();
+    let error = Transport::start(options).await.err().unwrap();
     assert_matches!(error, error if error.kind() == std::io::ErrorKind::AddrInUse);
 }
