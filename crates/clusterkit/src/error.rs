@@ -184,6 +184,7 @@ pub enum FormingProblem {
 
 fn unreachable_text(reason: &Unreachable) -> Cow<'static, str> {
     match reason {
+        Unreachable::ConnectFailed { reason } => format!("could not connect: {reason}").into(),
         Unreachable::Refused => "nothing listens there".into(),
         Unreachable::Declined { reason } => format!("the node declined the connection: {reason}").into(),
         Unreachable::TimedOut => "no response".into(),

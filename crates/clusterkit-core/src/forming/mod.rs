@@ -224,7 +224,7 @@ impl ClusterFormation {
                 self.report(now, SearchProblem::ClusterNameDiffers { addr, theirs: name });
             }
             Unreachable::Declined { reason } => self.report(now, SearchProblem::Declined { addr, reason }),
-            Unreachable::Refused | Unreachable::TimedOut => {
+            Unreachable::ConnectFailed { .. } | Unreachable::Refused | Unreachable::TimedOut => {
                 if failing_since.is_some_and(|since| self.is_overdue(now, since)) {
                     self.report(now, SearchProblem::NoAnswer { addr });
                 }
@@ -536,6 +536,11 @@ pub enum Action {
 /// Why a greeting got no valid response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unreachable {
+    /// The connection failed without being refused, for example because the host name doesn't resolve.
+    ConnectFailed {
+        /// Error of the operating system.
+        reason: String,
+    },
     /// The node at the address declined the connection, for example because its version is too different.
     Declined {
         /// Reason that the node gave.

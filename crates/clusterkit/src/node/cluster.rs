@@ -4,6 +4,7 @@
 //! persists its vote and carries out the result.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -284,16 +285,16 @@ fn unreachable(error: CallError) -> Result<Unreachable, JoinRefusal> {
         NotSent::Refused { reason: Refusal::OtherCluster { name, .. } } => Unreachable::OtherCluster { name },
         NotSent::Refused { reason } => Unreachable::Declined { reason: reason.to_string() },
         NotSent::Tls(error) => Unreachable::Declined { reason: error.to_string() },
-        NotSent::Unreachable(_) => Unreachable::Refused,
+        NotSent::Unreachable(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            Unreachable::Refused
+        }
+        NotSent::Unreachable(error) => Unreachable::ConnectFailed { reason: error.to_string() },
         _ => Unreachable::TimedOut,
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::sync::Arc;
-
     use super::*;
 
     #[test]
@@ -302,6 +303,15 @@ mod tests {
         check(NotSent::TimedOut, Unreachable::TimedOut);
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         check(NotSent::Unreachable(Arc::new(refused)), Unreachable::Refused);
+    }
+
+    #[test]
+    fn an_unknown_host_is_not_reported_as_a_closed_port() {
+        let error = NotSent::Unreachable(Arc::new(io::Error::other("unknown name")));
+        assert_eq!(
+            unreachable(error.into()),
+            Ok(Unreachable::ConnectFailed { reason: "unknown name".into() })
+        );
     }
 
     #[test]
