@@ -25,11 +25,10 @@ impl ControlState {
             return Err(Rejected::NotFormed);
         }
         registration.check()?;
-        let known = self.topology.nodes.get(&registration.node).cloned();
-        if known.is_none() && self.topology.nodes.len() >= NODES_MAX {
-            return Err(Rejected::Invalid { reason: InvalidReason::TooManyNodes });
-        }
-        let Some(known) = known else {
+        let Some(known) = self.topology.nodes.get(&registration.node).cloned() else {
+            if self.topology.nodes.len() >= NODES_MAX {
+                return Err(InvalidReason::TooManyNodes.into());
+            }
             return Ok(self.insert_node(registration, self.incarnation_removed.next()));
         };
         let same_store = known.store == registration.store;
@@ -230,8 +229,7 @@ pub(super) fn revoke(record: &mut Partition, epoch: Epoch) -> CommandResult {
 }
 
 pub(super) fn cancel_transfer(record: &mut Partition) -> CommandResult {
-    ensure(record, record.transfer_target.is_some())?;
-    record.transfer_target = None;
+    record.transfer_target.take().ok_or(other_state(record))?;
     Ok(Applied::Changed)
 }
 
@@ -293,23 +291,21 @@ impl ControlState {
     }
 
     fn check_droppable(&self, record: &Partition, node: &NodeId) -> Result<(), Rejected> {
-        let leads =
-            [&record.leader, &record.transfer_target].into_iter().flatten().any(|leader| leader == node);
-        ensure(record, !leads)?;
+        ensure(record, !record.is_led_by(node) && record.transfer_target.as_ref() != Some(node))?;
         let left = record.in_sync.iter().filter(|member| *member != node).count();
-        // A planned removal must leave more in-sync replicas than a crash may: a majority of the remaining
-        // replicas.
-        let needed = record.min_in_sync.min(self.min_in_sync_wanted()).max(self.copies_kept_min(record));
+        let needed = self.copies_kept_min(record);
         if left < needed as usize || !self.has_other_candidate(record, node) {
             return Err(Rejected::BelowMinInSync { partition: record.id, min_in_sync: needed });
         }
         Ok(())
     }
 
-    /// Returns how many in-sync replicas must remain after a planned removal.
+    /// Returns how many in-sync replicas must remain after a planned removal. That is more than a crash may
+    /// leave: at least a majority of the remaining replicas.
     pub(super) fn copies_kept_min(&self, record: &Partition) -> u32 {
         let left = u32::try_from(record.replicas.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        self.topology.replication_factor_effective().min(left) / 2 + 1
+        let majority = self.topology.replication_factor_effective().min(left) / 2 + 1;
+        record.min_in_sync.min(self.min_in_sync_wanted()).max(majority)
     }
 
     /// Removes the replica on `node`. The minimum of in-sync replicas is lowered only if the configuration
@@ -377,13 +373,13 @@ impl ControlState {
         let is_lost = |partition: &PartitionId| {
             !self.has_other_candidate(&self.topology.partitions[partition.index()], node)
         };
-        let partitions: Vec<_> = held.into_iter().filter(is_lost).collect();
+        let partitions: Vec<_> = held.iter().copied().filter(is_lost).collect();
         if !partitions.is_empty() {
             return Err(Rejected::WouldLoseData { partitions });
         }
         self.topology.nodes.remove(node);
         self.incarnation_removed = self.incarnation_removed.max(incarnation);
-        self.change_partitions(self.partitions_of(node), |state, record| {
+        self.change_partitions(held, |state, record| {
             state.take_replica(record, node);
             // A forced removal may leave fewer in-sync replicas than a majority. The remaining ones have every
             // acknowledged write, so the minimum is lowered to their number.

@@ -130,13 +130,12 @@ impl Controller {
     /// that the node has applied so far.
     #[must_use]
     pub fn new(config: ControllerConfig, me: NodeId, state: ControlState, now: Instant) -> Self {
-        let detector = Detector::new(config.detector.clone(), now);
         let mut controller = Self {
+            detector: Detector::new(config.detector.clone(), now),
             config,
             me,
             is_stopping: false,
             state: ControlState::default(),
-            detector,
             unrecorded: BTreeMap::new(),
             reports: Reports::default(),
             stranded: StuckMoves::default(),
@@ -167,10 +166,8 @@ impl Controller {
         let topology = &self.state.topology;
         self.reports.retain(topology);
         self.unrecorded.retain(|id, change| {
-            let node = topology.node(id);
-            node.is_some_and(|node| {
-                node.incarnation == change.incarnation && node.liveness != change.liveness
-            })
+            let run = topology.node(id).filter(|node| node.incarnation == change.incarnation);
+            run.is_some_and(|node| node.liveness != change.liveness)
         });
         self.watch_members(now);
         self.stranded.handle_state(now, &self.state.topology);
@@ -278,7 +275,7 @@ impl Controller {
     /// Handles the successful write of the proposal with `token`. `state` is the state after it was applied.
     /// Some of its commands may have been rejected.
     pub fn handle_proposed(&mut self, now: Instant, token: u64, state: ControlState) {
-        self.proposal = self.proposal.take().filter(|proposal| proposal.token != token);
+        self.proposal.take_if(|proposal| proposal.token == token);
         // Earlier proposals precede this one in the log, or they will never be written.
         self.pending_deaths.retain(|_, condemned_by| *condemned_by > token);
         self.handle_state(now, state);
@@ -296,9 +293,7 @@ impl Controller {
     /// Handles the time returned by [`poll_timeout`](Self::poll_timeout).
     pub fn handle_timeout(&mut self, now: Instant) {
         self.detector.handle_timeout(now);
-        if self.proposal.take_if(|proposal| proposal.expires <= now).is_some() {
-            self.dirty = true;
-        }
+        self.dirty |= self.proposal.take_if(|proposal| proposal.expires <= now).is_some();
         // A new round is needed only if time alone changed a result, for example because membership is
         // settled or a dead node is gone.
         let given_up = self.stranded.given_up(now, self.config.move_patience);
@@ -341,7 +336,7 @@ impl Controller {
 
     fn watch_members(&mut self, now: Instant) {
         let (me, topology) = (&self.me, &self.state.topology);
-        let holds = |node| topology.partitions.iter().any(|record| record.replica(node).is_some());
+        let holds = |node| topology.partitions.iter().any(|record| record.holds(node));
         let nodes = topology.nodes.values();
         let others = nodes.filter(|node| node.id != *me && node.stage != MembershipStage::Left);
         let watched = others.map(|node| Member {

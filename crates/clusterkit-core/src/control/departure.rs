@@ -67,10 +67,8 @@ pub fn drain_blocker(state: &ControlState, voters: &BTreeSet<StoreId>, id: &Node
     match leaving.stage {
         MembershipStage::Member => None,
         MembershipStage::Leaving => {
-            let is_stuck = |record: &&alloc::sync::Arc<Partition>| {
-                record.holds(id) && !can_make_progress(state, record, id)
-            };
-            let partitions = topology.partitions.iter().filter(is_stuck).count();
+            let held = topology.partitions.iter().filter(|record| record.holds(id));
+            let partitions = held.filter(|record| !can_make_progress(state, record, id)).count();
             let missing = names_of_down(&Node::is_placement_target);
             (partitions > 0).then_some(DrainBlocker::Copies { partitions, missing })
         }
@@ -96,9 +94,7 @@ fn can_make_progress(state: &ControlState, record: &Partition, node: &NodeId) ->
     }
     let comes = |other: &NodeId| other != node && topology.is_live(other) && !record.in_sync.contains(other);
     let left = record.in_sync.iter().filter(|member| *member != node && topology.is_live(member)).count();
-    let needed =
-        record.min_in_sync.min(state.min_in_sync_wanted()).max(state.copies_kept_min(record)) as usize;
-    left >= needed
+    left >= state.copies_kept_min(record) as usize
         || topology.nodes.values().any(|other| can_take(other, record))
         || record.holders().any(comes)
 }

@@ -43,9 +43,8 @@ pub(super) fn is_given_up(topology: &Topology, record: &Partition) -> bool {
 
 /// Returns the node with the most data among all that reported. A node without a position has the least.
 pub(super) fn most_complete(statuses: &BTreeMap<NodeId, MemberStatus>) -> Option<&NodeId> {
-    let key =
-        |(node, status): &(&NodeId, &MemberStatus)| (status.position.map(rank), Reverse((*node).clone()));
-    statuses.iter().max_by_key(key).map(|(node, _)| node)
+    let best = statuses.iter().max_by_key(|&(node, status)| (status.position.map(rank), Reverse(node)));
+    best.map(|(node, _)| node)
 }
 
 /// Returns a key that orders positions by the amount of data. Of two equal positions, an undamaged one is
@@ -75,12 +74,12 @@ pub(super) struct Elections {
 
 #[derive(Debug)]
 struct PositionRequest {
-    epoch: Epoch,
     /// Version of the record when the request was sent. Responses to earlier requests carry an earlier
     /// version.
     version: PartitionVersion,
     electors: BTreeMap<NodeId, AskedReplica>,
-    statuses: BTreeMap<NodeId, MemberStatus>,
+    /// The epoch that the request is for, and the responses so far.
+    reported: ElectionStatuses,
     deadline: Instant,
     /// True if an earlier request in the same epoch led to no election.
     is_repeated: bool,
@@ -89,7 +88,7 @@ struct PositionRequest {
 impl PositionRequest {
     /// Returns true if all nodes have responded.
     fn is_complete(&self) -> bool {
-        self.statuses.len() == self.electors.len()
+        self.reported.statuses.len() == self.electors.len()
     }
 
     /// Returns true if all nodes have responded or the deadline has passed.
@@ -120,20 +119,18 @@ impl Elections {
             if electors.is_empty() {
                 continue;
             }
-            let stands = |known: &PositionRequest| {
-                known.epoch == record.epoch && known.electors == electors && known.again_at() > now
-            };
-            let is_repeated = earlier.get(&record.id).is_some_and(|known| known.epoch == record.epoch);
-            if let Some(known) = earlier.remove(&record.id).filter(stands) {
+            let known = earlier.remove(&record.id).filter(|known| known.reported.epoch == record.epoch);
+            let is_repeated = known.is_some();
+            if let Some(known) = known.filter(|known| known.electors == electors && known.again_at() > now) {
                 self.asked.insert(record.id, known);
                 continue;
             }
             for node in electors.keys() {
                 position_requests.entry(node.clone()).or_default().insert(record.id, record.version);
             }
-            let (epoch, version, statuses) = (record.epoch, record.version, BTreeMap::new());
-            let request =
-                PositionRequest { epoch, version, electors, statuses, deadline: now + patience, is_repeated };
+            let reported = ElectionStatuses { epoch: record.epoch, statuses: BTreeMap::new() };
+            let (version, deadline) = (record.version, now + patience);
+            let request = PositionRequest { version, electors, reported, deadline, is_repeated };
             self.asked.insert(record.id, request);
         }
         position_requests
@@ -152,8 +149,8 @@ impl Elections {
             let Some(request) = self.asked.get_mut(partition) else { continue };
             let is_of_run = request.electors.get(node).is_some_and(|asked| asked.incarnation == incarnation);
             let Some(position) = positions.get(partition).copied() else { continue };
-            if request.version == *version && is_of_run && !request.statuses.contains_key(node) {
-                request.statuses.insert(node.clone(), MemberStatus { incarnation, position });
+            if request.version == *version && is_of_run && !request.reported.statuses.contains_key(node) {
+                request.reported.statuses.insert(node.clone(), MemberStatus { incarnation, position });
                 decided |= request.is_complete();
             }
         }
@@ -163,11 +160,7 @@ impl Elections {
     /// Returns the elections for which all candidates have responded or the deadline has passed.
     pub(super) fn ballots(&self, now: Instant) -> BTreeMap<PartitionId, ElectionStatuses> {
         let ready = self.asked.iter().filter(|(_, asked)| asked.has_ended(now));
-        let statuses = |asked: &PositionRequest| ElectionStatuses {
-            epoch: asked.epoch,
-            statuses: asked.statuses.clone(),
-        };
-        ready.map(|(partition, asked)| (*partition, statuses(asked))).collect()
+        ready.map(|(partition, asked)| (*partition, asked.reported.clone())).collect()
     }
 
     /// Returns true if the first request of an election still waits for responses. Repeated requests don't count,

@@ -253,11 +253,10 @@ impl Round<'_> {
         let nodes = record.replicas.iter().filter_map(|replica| self.state.topology.node(&replica.node));
         for node in nodes.filter(|node| node.is_live()) {
             let incarnation = node.incarnation;
-            let status = reported.statuses.get(&node.id).filter(|status| status.incarnation == incarnation);
-            let status = match status {
-                Some(status) => *status,
-                None if node.reports_position => return None,
-                None => MemberStatus { incarnation, position: None },
+            let status = match reported.statuses.get(&node.id) {
+                Some(status) if status.incarnation == incarnation => *status,
+                _ if node.reports_position => return None,
+                _ => MemberStatus { incarnation, position: None },
             };
             statuses.insert(node.id.clone(), status);
         }
@@ -315,9 +314,8 @@ impl Round<'_> {
         let is_ready = |replica: &&ReplicaPlacement| {
             caught_up.is_some_and(|uids| uids.contains(&replica.uid)) && !record.is_electable(&replica.node)
         };
-        let ready =
-            record.replicas.iter().filter(is_ready).filter_map(|replica| topology.node(&replica.node));
-        let ready = ready.filter(|node| node.is_live());
+        let ready = record.replicas.iter().filter(is_ready);
+        let ready = ready.filter_map(|replica| topology.node(&replica.node)).filter(|node| node.is_live());
         let added: BTreeMap<_, _> = ready.map(|node| (node.id.clone(), node.incarnation)).collect();
         let mut in_sync: BTreeSet<_> = record.in_sync.iter().chain(added.keys()).cloned().collect();
         let spare_count = in_sync.len().saturating_sub(record.min_in_sync as usize);
@@ -373,10 +371,9 @@ impl Round<'_> {
         for (&partition, &epoch) in &self.facts.stalled {
             let Some(record) = self.state.topology.partition(partition) else { continue };
             let Some(leader) = &record.leader else { continue };
-            let version = record.version;
             if record.in_sync.iter().any(|node| node != leader && self.can_lead(record, node)) {
                 self.relieved.insert(partition, leader.clone());
-                self.propose(Command::Revoke { partition, version, epoch });
+                self.propose(Command::Revoke { partition, version: record.version, epoch });
             }
         }
     }
@@ -389,9 +386,8 @@ impl Round<'_> {
         let over = over.map(|record| (record.id, None));
         for (partition, overrun) in over.chain(self.facts.overruns.clone()).collect::<Vec<_>>() {
             let Some(record) = self.state.topology.partition(partition) else { continue };
-            let version = record.version;
             if record.overrun != overrun {
-                self.propose(Command::RecordLateHook { partition, version, overrun });
+                self.propose(Command::RecordLateHook { partition, version: record.version, overrun });
             }
         }
     }
@@ -563,8 +559,7 @@ impl Round<'_> {
     fn transfer(&mut self, partition: PartitionId, target: NodeId) {
         let record = &self.state.topology.partitions[partition.index()];
         if !self.facts.handovers_avoided.contains(&partition) && self.can_take_over(record, &target) {
-            let version = record.version;
-            self.propose(Command::BeginTransfer { partition, version, target });
+            self.propose(Command::BeginTransfer { partition, version: record.version, target });
         }
     }
 

@@ -1,13 +1,12 @@
 //! Creates a new cluster from the data of one node, after the majority of the old cluster was lost for good.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
 use super::command::Rejected;
 use super::state::ControlState;
 use crate::id::{ClusterId, Epoch, NodeId, PartitionId};
-use crate::topology::{DataLoss, Liveness, MembershipStage, Partition, ReplicaPlacement};
+use crate::topology::{Cluster, DataLoss, Liveness, MembershipStage, Node, Partition, ReplicaPlacement};
 
 /// How far versions and epochs jump ahead of the last ones that the surviving node knew. Other nodes may have
 /// continued without it, and clients and stores refuse versions and epochs lower than those they have seen.
@@ -41,21 +40,16 @@ impl ControlState {
         survivor: &NodeId,
         cluster: ClusterId,
     ) -> Result<(Self, BTreeMap<PartitionId, RecoveredData>), Rejected> {
-        let Some(earlier) = &self.topology.cluster else { return Err(Rejected::NotFormed) };
-        let Some(node) = self.topology.node(survivor) else {
-            return Err(Rejected::UnknownNode { node: survivor.clone() });
-        };
+        let earlier = self.topology.cluster.as_ref().ok_or(Rejected::NotFormed)?;
+        let node = self.topology.node(survivor).ok_or(Rejected::UnknownNode { node: survivor.clone() })?;
         let mut state = self.clone();
         state.topology.version.0 += GENERATION_GAP;
         state.topology.route_version.0 += GENERATION_GAP;
-        let mut renewed = earlier.as_ref().clone();
-        renewed.id = cluster;
-        state.topology.cluster = Some(Arc::new(renewed));
+        state.topology.cluster = Some(Arc::new(Cluster { id: cluster, ..earlier.as_ref().clone() }));
         // A node that registers again starts with a higher incarnation than any known one.
         let runs = self.topology.nodes.values().map(|node| node.incarnation);
         state.incarnation_removed = runs.chain([self.incarnation_removed]).max().unwrap_or_default();
-        let mut node = node.clone();
-        (node.liveness, node.stage) = (Liveness::Dead, MembershipStage::Member);
+        let node = Node { liveness: Liveness::Dead, stage: MembershipStage::Member, ..node.clone() };
         state.topology.nodes = BTreeMap::from([(survivor.clone(), Arc::new(node))]);
         let mut kept = BTreeMap::new();
         for record in &mut state.topology.partitions {
@@ -81,10 +75,10 @@ fn recovered(record: &Partition, survivor: &NodeId) -> (Partition, RecoveredData
     partition.end_epoch(None);
     partition.version = record.version.next();
     partition.in_sync = replica.iter().map(|replica| replica.node.clone()).collect();
-    partition.replicas = replica.into_iter().collect::<Vec<ReplicaPlacement>>();
-    partition.tainted = BTreeSet::new();
+    partition.replicas = replica.into_iter().collect();
+    partition.tainted.clear();
     partition.min_in_sync = 1;
-    partition.intact = Vec::new();
+    partition.intact.clear();
     partition.replica_move = None;
     partition.overrun = None;
     if record.epoch > Epoch(0) || kept != RecoveredData::Complete {

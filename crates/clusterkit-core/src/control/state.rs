@@ -179,15 +179,10 @@ impl ControlState {
     fn change_topology(&mut self, change: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
         let before = self.topology.clone();
         let outcome = change(self);
-        self.advance_versions(&before);
-        outcome
-    }
-
-    fn advance_versions(&mut self, before: &Topology) {
-        let delta = self.topology.diff(before);
+        let delta = self.topology.diff(&before);
         let nodes_changed = !delta.nodes_changed.is_empty() || !delta.nodes_removed.is_empty();
         if delta.cluster.is_none() && !nodes_changed && delta.partitions_changed.is_empty() {
-            return;
+            return outcome;
         }
         self.topology.version = before.version.next();
         delta.partitions_changed.iter().for_each(|record| record.assert_invariants());
@@ -204,14 +199,13 @@ impl ControlState {
         if routes_changed {
             self.topology.route_version = before.route_version.next();
         }
+        outcome
     }
 
     /// Returns the record of `node` for a change.
     pub(super) fn node_mut(&mut self, node: &NodeId) -> Result<&mut Node, Rejected> {
-        match self.topology.nodes.get_mut(node) {
-            Some(record) => Ok(Arc::make_mut(record)),
-            None => Err(Rejected::UnknownNode { node: node.clone() }),
-        }
+        let record = self.topology.nodes.get_mut(node).map(Arc::make_mut);
+        record.ok_or_else(|| Rejected::UnknownNode { node: node.clone() })
     }
 
     /// Returns the record of `partition` if its version is `version`.
@@ -220,9 +214,7 @@ impl ControlState {
         partition: PartitionId,
         version: PartitionVersion,
     ) -> Result<&Partition, Rejected> {
-        let Some(record) = self.topology.partition(partition) else {
-            return Err(Rejected::UnknownPartition { partition });
-        };
+        let record = self.topology.partition(partition).ok_or(Rejected::UnknownPartition { partition })?;
         if record.version != version {
             return Err(Rejected::StaleVersion { partition, current: record.version });
         }
