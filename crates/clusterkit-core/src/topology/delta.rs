@@ -20,13 +20,13 @@ pub struct TopologyDelta {
 }
 
 impl Topology {
-    /// Returns the changes since `older`. Records that both versions share are compared by pointer only.
+    /// Returns the changes since `older`. Records that both versions share are compared by pointer only,
+    /// as `Arc` does for all types that are `Eq`.
     #[must_use]
     pub fn diff(&self, older: &Self) -> TopologyDelta {
-        let nodes = self.nodes.values().filter(|node| !is_same(older.nodes.get(&node.id), node));
-        let partitions = self.partitions.iter();
-        let partitions =
-            partitions.filter(|record| !is_same(older.partitions.get(record.id.index()), record));
+        let nodes = self.nodes.values().filter(|node| older.nodes.get(&node.id) != Some(node));
+        let records = self.partitions.iter();
+        let partitions = records.filter(|record| older.partitions.get(record.id.index()) != Some(record));
         TopologyDelta {
             cluster: self.cluster.as_ref().filter(|_| self.cluster != older.cluster).cloned(),
             nodes_changed: nodes.cloned().collect(),
@@ -34,8 +34,4 @@ impl Topology {
             partitions_changed: partitions.cloned().collect(),
         }
     }
-}
-
-fn is_same<T: PartialEq>(older: Option<&Arc<T>>, newer: &Arc<T>) -> bool {
-    older.is_some_and(|older| Arc::ptr_eq(older, newer) || older == newer)
 }

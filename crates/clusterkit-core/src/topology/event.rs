@@ -254,7 +254,7 @@ fn node_events(older: Option<&Node>, newer: &Node, events: &mut Vec<TopologyEven
 
 fn partition_events(older: Option<&Partition>, newer: &Partition, events: &mut Vec<TopologyEvent>) {
     let partition = newer.id;
-    // Falling out of sync doesn't make a replica another one, so `lapses` isn't compared.
+    // Falling out of sync doesn't make a replica another one, so `out_of_sync_count` isn't compared.
     let has = |record: &Partition, replica: &ReplicaPlacement| {
         record.replicas.iter().any(|other| (&other.node, other.uid) == (&replica.node, replica.uid))
     };
@@ -311,10 +311,6 @@ fn advance_event(older: Option<&Partition>, newer: &Partition) -> Option<Topolog
     let seals = newer.transfer_target.is_some()
         && older.is_none_or(|old| old.transfer_target != newer.transfer_target);
     let arrives = newer.is_led_by(&target) && older.is_none_or(|old| old.leader != newer.leader);
-    let stage = match (seals, arrives) {
-        (true, _) => handoff::Stage::Seal,
-        (false, true) => handoff::Stage::Activate,
-        (false, false) => return None,
-    };
-    Some(TopologyEvent::MoveAdvanced { partition: newer.id, source, target, stage })
+    let stage = if seals { handoff::Stage::Seal } else { handoff::Stage::Activate };
+    (seals || arrives).then_some(TopologyEvent::MoveAdvanced { partition: newer.id, source, target, stage })
 }

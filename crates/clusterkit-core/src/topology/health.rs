@@ -203,9 +203,8 @@ impl fmt::Display for HealthReason {
             }
             Self::DataMissing { partitions, copies } => {
                 write!(f, "{partitions} partitions have no complete copy available")?;
-                f.write_str(if copies.is_empty() { "" } else { "; complete copies are on: " })?;
                 for (number, copy) in copies.iter().enumerate() {
-                    let separator = if number == 0 { "" } else { ", " };
+                    let separator = if number == 0 { "; complete copies are on: " } else { ", " };
                     write!(f, "{separator}{}", copy.node)?;
                     if copy.is_exchanged {
                         write!(f, " (with its earlier data directory, store {})", copy.store)?;
@@ -228,17 +227,17 @@ impl fmt::Display for HealthReason {
                 let (free, needed) = (free_bytes >> 20, needed_bytes >> 20);
                 write!(
                     f,
-                    "the disk of {node} is nearly full ({free} MiB free): writes that add data are refused "
-                )?;
-                write!(f, "until {needed} MiB are free; delete data or make room on the disk")
+                    "the disk of {node} is nearly full ({free} MiB free): writes that add data are refused \
+                     until {needed} MiB are free; delete data or make room on the disk"
+                )
             }
             Self::DiskScarce { node, free_bytes, reserve_bytes } => {
                 let (free, reserve) = (free_bytes >> 20, reserve_bytes >> 20);
                 write!(
                     f,
-                    "the disk of {node} is getting full ({free} MiB free): below {reserve} MiB, writes that "
-                )?;
-                f.write_str("add data are refused; delete data or make room on the disk")
+                    "the disk of {node} is getting full ({free} MiB free): below {reserve} MiB, writes that \
+                     add data are refused; delete data or make room on the disk"
+                )
             }
             Self::HookOverran { node, stage, partition, partitions: 1 } => {
                 write!(f, "{stage} of {partition} on {node} is past its deadline")
@@ -251,11 +250,8 @@ impl fmt::Display for HealthReason {
             Self::NodeLeaving { node } => write!(f, "{node} is leaving"),
             Self::NodeStarting { waits_for } => write!(f, "the contacted node is starting: {waits_for}"),
             Self::UnderReplicated { partitions, wanted, too_few_nodes } => {
-                write!(f, "{partitions} partitions have fewer than {wanted} in-sync replicas")?;
-                if *too_few_nodes {
-                    f.write_str(" (there are fewer nodes than replicas)")?;
-                }
-                Ok(())
+                let cause = if *too_few_nodes { " (there are fewer nodes than replicas)" } else { "" };
+                write!(f, "{partitions} partitions have fewer than {wanted} in-sync replicas{cause}")
             }
         }
     }

@@ -183,46 +183,29 @@ impl Partition {
         let is_placed = |movement: &ReplicaMove| {
             nodes.contains(&movement.target) && movement.source.iter().all(|source| nodes.contains(source))
         };
-        let in_sync_enough = self.min_in_sync >= 1 && self.in_sync.len() >= self.min_in_sync as usize;
+        let in_sync_enough =
+            nodes.is_empty() || self.min_in_sync >= 1 && self.in_sync.len() >= self.min_in_sync as usize;
+        let in_sync_placed = self.in_sync.iter().all(|node| nodes.contains(node));
+        let leader_fits = self.leader.as_ref().is_none_or(|leader| self.is_electable(leader));
+        let epoch_fits = self.epoch > Epoch(0) || !is_led && self.stepped_down_leader.is_none();
+        let unclean_fits = self.unclean.is_none_or(|unclean| unclean <= self.epoch);
+        let transfer_fits = self.transfer_target.as_ref().is_none_or(may_transfer);
+        let move_fits = self.replica_move.as_ref().is_none_or(is_placed);
+        let intact_fits =
+            intact.len() == self.intact.len() && intact.is_subset(&nodes) && (!is_led || intact.is_empty());
         let invariants = [
             (nodes.len() == self.replicas.len(), "a node holds two replicas"),
             (uids.len() == self.replicas.len(), "two replicas have the same uid"),
-            (
-                self.in_sync.iter().all(|node| nodes.contains(node)),
-                "the in-sync set contains a node without a replica",
-            ),
+            (in_sync_placed, "the in-sync set contains a node without a replica"),
             (self.tainted.is_subset(&self.in_sync), "a tainted node is not in the in-sync set"),
-            (
-                self.leader.as_ref().is_none_or(|leader| self.is_electable(leader)),
-                "the leader is tainted or not in the in-sync set",
-            ),
-            (
-                self.epoch > Epoch(0) || !is_led && self.stepped_down_leader.is_none(),
-                "the partition has or had a leader, but its epoch is 0",
-            ),
-            (
-                self.unclean.is_none_or(|unclean| unclean <= self.epoch),
-                "the last unclean epoch is later than the current epoch",
-            ),
+            (leader_fits, "the leader is tainted or not in the in-sync set"),
+            (epoch_fits, "the partition has or had a leader, but its epoch is 0"),
+            (unclean_fits, "the last unclean epoch is later than the current epoch"),
             (self.version > PartitionVersion(0), "the version of the record is 0"),
-            (
-                nodes.is_empty() || in_sync_enough,
-                "the in-sync set is smaller than the minimum, or the minimum is zero",
-            ),
-            (
-                self.transfer_target.as_ref().is_none_or(may_transfer),
-                "the leadership transfer is not from the leader to another replica",
-            ),
-            (
-                self.replica_move.as_ref().is_none_or(is_placed),
-                "the source or the target of the move holds no replica",
-            ),
-            (
-                intact.len() == self.intact.len()
-                    && intact.is_subset(&nodes)
-                    && (!is_led || intact.is_empty()),
-                "the list of intact replicas is invalid, or there is a leader",
-            ),
+            (in_sync_enough, "the in-sync set is smaller than the minimum, or the minimum is zero"),
+            (transfer_fits, "the leadership transfer is not from the leader to another replica"),
+            (move_fits, "the source or the target of the move holds no replica"),
+            (intact_fits, "the list of intact replicas is invalid, or there is a leader"),
         ];
         invariants.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, broken)| Err(broken))
     }
