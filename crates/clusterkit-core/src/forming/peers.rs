@@ -77,11 +77,9 @@ impl Peers {
     /// Returns the addresses of the members of this node's vote: those in the vote, and those in their last
     /// greetings.
     pub(super) fn pinned_addrs(&self) -> Vec<String> {
-        let candidates = self
-            .pinned
-            .iter()
-            .flat_map(|member| [Some(member), self.by_key.get(&key(member)).map(|peer| &peer.candidate)]);
-        candidates.flatten().map(|candidate| candidate.node_addr.clone()).collect()
+        let greeted = |member| self.by_key.get(&key(member)).map(|peer| &peer.candidate);
+        let candidates = self.pinned.iter().flat_map(|member| [Some(member), greeted(member)]).flatten();
+        candidates.map(|candidate| candidate.node_addr.clone()).collect()
     }
 
     /// Returns the nodes from which this node has recently received a greeting.

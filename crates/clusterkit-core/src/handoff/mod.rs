@@ -120,13 +120,9 @@ impl HookScheduler {
     /// Handles a new topology. The resulting actions end every lease that the topology takes away.
     pub fn handle_topology(&mut self, now: Instant, topology: &Topology) {
         let first = self.topology.cluster.is_none();
-        let changed: BTreeSet<_> = topology
-            .diff(&self.topology)
-            .partitions_changed
-            .iter()
-            .map(|record| record.id)
-            .chain(self.replicas.keys().copied().filter(|_| first))
-            .collect();
+        let records = topology.diff(&self.topology).partitions_changed;
+        let recovered = self.replicas.keys().copied().filter(|_| first);
+        let changed: BTreeSet<_> = records.iter().map(|record| record.id).chain(recovered).collect();
         self.topology = topology.clone();
         // End leases first, so that no lease outlives the version that took it away.
         for partition in &changed {
@@ -235,9 +231,7 @@ impl HookScheduler {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let attempts = self.attempts().filter_map(|attempt| self.wake_at(attempt));
-        let pending_lease =
-            self.pending_leases.iter().filter_map(|partition| self.replicas[partition].pending_lease);
-        let late = pending_lease.map(|pending_lease| pending_lease.late_at);
+        let late = self.pending_leases.iter().filter_map(|id| Some(self.replicas[id].pending_lease?.late_at));
         attempts.chain(late).chain(self.slots.poll_timeout()).min()
     }
 
@@ -302,9 +296,8 @@ impl HookScheduler {
 // Steps of a single partition.
 impl HookScheduler {
     fn role_of(&self, partition: PartitionId) -> RequiredRole {
-        self.topology
-            .partition(partition)
-            .map_or(RequiredRole::None, |record| RequiredRole::of(record, &self.me, self.stopping))
+        let Some(record) = self.topology.partition(partition) else { return RequiredRole::None };
+        RequiredRole::of(record, &self.me, self.stopping)
     }
 
     /// Ends the lease of an epoch that is over.
@@ -327,10 +320,9 @@ impl HookScheduler {
     fn advance(&mut self, now: Instant, partition: PartitionId) {
         let role = self.role_of(partition);
         if let Some(uid) = role.uid() {
-            let (notes, leads_at_once) = (&mut self.notes, self.leads_at_once);
             self.replicas.entry(partition).or_insert_with(|| {
-                notes.wanted.insert((partition, uid));
-                ReplicaStages::new(uid, leads_at_once)
+                self.notes.wanted.insert((partition, uid));
+                ReplicaStages::new(uid, self.leads_at_once)
             });
         }
         let Some(stages) = self.replicas.get_mut(&partition) else { return };
@@ -356,7 +348,12 @@ impl HookScheduler {
                 self.lead(partition, epoch, LeasePhase::Open);
                 self.actions.push_back(HookAction::OpenLease { partition, epoch });
             }
-            ReplicaStep::Close(epoch, call) => self.close(now, partition, epoch, call),
+            ReplicaStep::Close(epoch, call) => {
+                let token = self.next_token();
+                self.lead(partition, epoch, LeasePhase::Draining(token));
+                self.begin_attempt(now, partition, call);
+                self.actions.push_back(HookAction::CloseLease { token, partition, epoch });
+            }
             ReplicaStep::Call(call) => self.attempt(now, partition, call),
         }
     }
@@ -390,13 +387,6 @@ impl HookScheduler {
         if attempt.is_some_and(|attempt| attempt.call.stage() != Stage::Activate) {
             self.forget_attempt(partition);
         }
-    }
-
-    fn close(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, call: HookCall) {
-        let token = self.next_token();
-        self.lead(partition, epoch, LeasePhase::Draining(token));
-        self.begin_attempt(now, partition, call);
-        self.actions.push_back(HookAction::CloseLease { token, partition, epoch });
     }
 
     fn lead(&mut self, partition: PartitionId, epoch: Epoch, phase: LeasePhase) {

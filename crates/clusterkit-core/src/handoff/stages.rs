@@ -2,6 +2,7 @@
 //! what comes next.
 
 use alloc::string::String;
+use core::time::Duration;
 
 use super::Stage;
 use super::call::{ActivateCause, HookCall, Progress, SealCause, Token};
@@ -9,7 +10,6 @@ use super::config::{DEFERRAL_MIN, HookConfig};
 use crate::id::{Epoch, NodeId, PartitionId, PartitionVersion, ReplicaUid};
 use crate::time::{Instant, backoff};
 use crate::topology::{EpochOrigin, Partition};
-use core::time::Duration;
 
 /// The role that a partition's record assigns to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,12 +123,7 @@ pub(super) struct PendingLease {
     pub(super) late_at: Instant,
 }
 
-impl LedEpoch {
-    fn is_sealed(&self) -> bool {
-        matches!(self.phase, LeasePhase::Sealed(_))
-    }
-}
-
+/// State of the lease of an epoch that this replica leads or has led.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LeasePhase {
     /// `activate` was called.
@@ -150,8 +145,9 @@ impl ReplicaStages {
 
     /// Forgets an epoch that is over and sealed.
     pub(super) fn settle(&mut self, role: &RequiredRole) {
-        let is_over = |epoch| role.end_of(self.uid, epoch) == Some(SealCause::Deposed);
-        self.led.take_if(|led| led.is_sealed() && is_over(led.epoch));
+        if self.is_sealed() && self.deposed(role).is_some() {
+            self.led = None;
+        }
     }
 
     /// Measures the time until a lease is opened, and gives up the leadership if it takes too long.
@@ -209,11 +205,10 @@ impl ReplicaStages {
     }
 
     fn give_up(&mut self, epoch: Epoch, reason: String) {
-        let activation = self
-            .attempt
-            .as_mut()
-            .filter(|attempt| attempt.call.stage() == Stage::Activate && attempt.is_of(epoch));
-        if let Some(attempt) = activation {
+        if let Some(attempt) = &mut self.attempt
+            && attempt.call.stage() == Stage::Activate
+            && attempt.is_of(epoch)
+        {
             attempt.decline(&reason);
         }
         self.pending_lease = None;
@@ -282,7 +277,7 @@ impl ReplicaStages {
                 RequiredRole::Lead { origin, .. } => ReplicaStep::Call(activate(partition, epoch, *origin)),
                 _ => ReplicaStep::Rest,
             },
-            (LeasePhase::Draining(_), None) | (LeasePhase::Drained { begun: false }, None) => {
+            (LeasePhase::Draining(_) | LeasePhase::Drained { begun: false }, None) => {
                 ReplicaStep::Reopen(epoch)
             }
             (LeasePhase::Draining(_), Some(_)) => ReplicaStep::Drain,
@@ -331,7 +326,7 @@ impl ReplicaStages {
 
     /// Returns true if every epoch that this replica led is sealed.
     pub(super) fn is_sealed(&self) -> bool {
-        self.led.as_ref().is_none_or(LedEpoch::is_sealed)
+        self.led.as_ref().is_none_or(|led| matches!(led.phase, LeasePhase::Sealed(_)))
     }
 
     /// Returns true if `target` has everything that this replica wrote as the leader. A replica that waits

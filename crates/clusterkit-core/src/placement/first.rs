@@ -6,7 +6,7 @@ use core::cmp::Ordering;
 
 use sha2::{Digest, Sha256};
 
-use super::even::Reach;
+use super::even::{Reach, even_out};
 use super::leaders::Leaders;
 use super::nodes::{NodeIndex, Nodes};
 use super::solve::solve;
@@ -61,7 +61,7 @@ fn balanced(nodes: &Nodes, partition_count: usize, factor: u32) -> Vec<Vec<NodeI
     solve(&mut table);
     let mut table: Vec<_> = table.rows.into_iter().map(|row| row.copies).collect();
     let mut leaders = Leaders::choose(nodes, &table);
-    leaders.even_out(Reach::Chains);
+    even_out(&mut leaders, Reach::Chains);
     for (index, row) in table.iter_mut().enumerate() {
         row.sort_by_key(|&node| leaders.leader(index) != Some(node));
     }

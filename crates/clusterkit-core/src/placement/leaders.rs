@@ -4,7 +4,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::even::{Graph, Reach, Step, even_out};
+use super::even::{Graph, Step};
 use super::nodes::{Counted, NodeIndex, Nodes, PerNode};
 use super::table::Row;
 use super::{PartitionPlacement, PlacementState};
@@ -60,10 +60,6 @@ impl<'a> Leaders<'a> {
 
     pub(super) fn leader(&self, row: usize) -> Option<NodeIndex> {
         self.rows[row].leader
-    }
-
-    pub(super) fn even_out(&mut self, reach: Reach) {
-        even_out(self, reach);
     }
 
     /// Hands over the leadership of up to `rows_max` rows whose leader is on a leaving node.

@@ -57,7 +57,9 @@ impl Nodes {
         let mut by_id: BTreeMap<_, _> = nodes.iter().map(|node| (&node.id, Some(node))).collect();
         let listed: Vec<_> = by_id.keys().copied().collect();
         let is_stranger = |id: &&NodeId| listed.binary_search(id).is_err();
-        by_id.extend(rows.iter().flat_map(named).filter(is_stranger).map(|id| (id, None)));
+        let move_targets = rows.iter().filter_map(|row| row.busy.as_ref()).map(|(_, target)| target);
+        let named = rows.iter().flat_map(|row| &row.replicas).chain(move_targets);
+        by_id.extend(named.filter(is_stranger).map(|id| (id, None)));
         let mut zones = BTreeMap::new();
         let nodes = by_id.into_iter().enumerate().map(|(index, (id, node))| {
             let zone = node.and_then(|node| node.zone.as_deref());
@@ -172,10 +174,4 @@ impl Counted {
     fn giving(self) -> Self {
         Self { count: 2 * self.count - 1, ..self }
     }
-}
-
-/// Returns the nodes that `row` refers to, including the target of a move in progress.
-fn named(row: &PartitionPlacement) -> impl Iterator<Item = &NodeId> {
-    let target = row.busy.iter().map(|(_, target)| target);
-    row.replicas.iter().chain(target)
 }

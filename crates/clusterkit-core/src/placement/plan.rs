@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::even::Reach;
+use super::even::{Reach, even_out};
 use super::leaders::Leaders;
 use super::nodes::{NodeIndex, Nodes};
 use super::solve::solve;
@@ -44,7 +44,7 @@ pub fn repair(
     // While replicas move, the leaders that can be evened out now differ from those in the final table, so chains
     // of changes wait until all replicas are in place.
     let is_busy = !changes.is_empty() || table.rows.iter().any(|row| row.frozen);
-    leaders.even_out(if is_busy { Reach::Direct } else { Reach::Chains });
+    even_out(&mut leaders, if is_busy { Reach::Direct } else { Reach::Chains });
     let id = |node: NodeIndex| nodes[node].id.clone();
     let planned_move = |change: Change| PlannedMove {
         partition: partition_id(change.row),
