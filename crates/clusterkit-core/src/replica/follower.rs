@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::action::{Action, Alarm, LogChange};
-use super::leader::Peer;
 use super::log::Log;
 use super::message::{ReplicaMessageBody, SnapshotHeader};
 use super::mistake::Mistake;
@@ -101,16 +100,12 @@ impl Replica {
         records: Vec<Record>,
         commit: u64,
     ) {
-        let Some(phase) = self.phase() else { return };
-        let streams = phase == Phase::Streaming;
-        if !streams && !matches!(phase, Phase::Attaching { .. }) {
-            return;
-        }
+        let Some(phase @ (Phase::Streaming | Phase::Attaching { .. })) = self.phase() else { return };
         let continues = start == self.log.end && previous_epoch == self.log.epochs.last();
         if !(continues || start > self.log.end && cx.makes(Mistake::AppendAnywhere)) {
             // These records were already taken. Acknowledge them again, because the first acknowledgement
             // may have been lost.
-            if streams && start < self.log.end {
+            if phase == Phase::Streaming && start < self.log.end {
                 self.acknowledge(cx);
             }
             return;
@@ -183,12 +178,6 @@ impl Replica {
         if self.phase() == Some(Phase::Installing) {
             self.set_phase(Phase::Flushing);
         }
-    }
-
-    /// Confirms to the leader that this replica still follows it (rule L5).
-    pub(super) fn handle_barrier(&mut self, from: &Peer<'_>, round: u64) {
-        let message = self.message(from.uid, from.incarnation, ReplicaMessageBody::BarrierAck { round });
-        self.actions.push_back(Action::Send { to: from.node.clone(), message });
     }
 
     /// Marks the replica as damaged, because required data is missing or wrong (rule D2).

@@ -289,11 +289,11 @@ impl Replicas {
     fn handle_replica_message(&mut self, now: Instant, wall_ms: u64, from: &NodeId, message: ReplicaMessage) {
         let Some(record) = self.topology.partition(message.partition) else { return };
         let known = record.epoch;
-        if message.epoch > known {
-            let ReplicaMessage { partition, epoch, .. } = message;
+        let ReplicaMessage { partition, epoch, .. } = message;
+        if epoch > known {
             return self.actions.push_back(Action::RefreshTopology { partition, epoch });
         }
-        if message.epoch < known {
+        if epoch < known {
             if message.body != ReplicaMessageBody::Fenced {
                 let body = ReplicaMessageBody::Fenced;
                 let message = Message::Replica(ReplicaMessage { epoch: known, body, ..message });
@@ -301,7 +301,6 @@ impl Replicas {
             }
             return;
         }
-        let partition = message.partition;
         self.with(now, wall_ms, partition, |replica, cx| replica.handle_message(cx, from, message));
     }
 

@@ -81,7 +81,7 @@ pub struct Write {
 
 impl Leader {
     fn is_quiet(&self, now: Instant) -> bool {
-        now < self.wait_until || !self.step_down.is_none()
+        now < self.wait_until || !self.step_down.accepts_writes()
     }
 }
 
@@ -185,7 +185,7 @@ impl Replica {
         if write.entry == Operation::OpenSession && write.ack == Ack::Leader {
             return Err(ProposeError::SessionNeedsQuorum);
         }
-        if !leader.step_down.is_none() {
+        if !leader.step_down.accepts_writes() {
             return Err(ProposeError::HandingOver);
         }
         let pending = leader.writes.iter().chain([&self.committed_unanswered]);
@@ -250,11 +250,9 @@ impl Replica {
         if !matches {
             return self.send(from, ReplicaMessageBody::Diverge { epoch, end, log_end, last_epoch });
         }
-        if progress.is_late(from.incarnation, log_end) {
-            return;
+        if !progress.is_late(from.incarnation, log_end) {
+            progress.attach(cx, from.incarnation, log_end, log_start);
         }
-        progress.attach(cx, from.incarnation, log_end, log_start);
-        progress.require_message();
     }
 
     pub(super) fn send_records(&mut self, cx: &Context<'_>, to: &NodeId, start: u64, records: Vec<Record>) {

@@ -141,14 +141,11 @@ impl Log {
     /// size exceeds `bytes_max`. The latter have to be read from the disk when they are needed. Records
     /// that are not durable yet stay in memory, because they could not be read from the disk.
     pub(super) fn trim(&mut self, needed: u64, bytes_max: usize) {
-        while !self.tail.is_empty() {
-            let first = self.remembered();
-            if first >= self.durable || first >= needed && self.tail_bytes <= bytes_max {
-                return;
-            }
-            if let Some(record) = self.tail.pop_front() {
-                self.tail_bytes -= record.bytes();
-            }
+        while self.remembered() < self.durable
+            && (self.remembered() < needed || self.tail_bytes > bytes_max)
+            && let Some(record) = self.tail.pop_front()
+        {
+            self.tail_bytes -= record.bytes();
         }
     }
 }

@@ -377,7 +377,10 @@ impl Replica {
             ReplicaMessageBody::Diverge { epoch, end, log_end, last_epoch } if of_me => {
                 self.handle_diverge(cx, epoch, end, (log_end, last_epoch));
             }
-            ReplicaMessageBody::Barrier { round } if !self.damaged => self.handle_barrier(&peer, round),
+            // Confirms that this replica still follows the leader (rule L5).
+            ReplicaMessageBody::Barrier { round } if !self.damaged => {
+                self.send(&peer, ReplicaMessageBody::BarrierAck { round });
+            }
             ReplicaMessageBody::BarrierAck { round } => self.handle_barrier_ack(cx, from, round),
             _ => return,
         }

@@ -89,10 +89,9 @@ impl SendWindows {
 
     /// Removes the windows of nodes that left the cluster and have no records in flight.
     pub(super) fn forget(&mut self, topology: &Topology) {
-        let count = &mut self.waiting_count;
         self.ways.retain(|node, way| {
             let stays = way.bytes > 0 || topology.node(node).is_some();
-            *count -= if stays { 0 } else { way.waiting.len() };
+            self.waiting_count -= if stays { 0 } else { way.waiting.len() };
             stays
         });
     }

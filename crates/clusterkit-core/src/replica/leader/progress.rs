@@ -87,6 +87,8 @@ impl Progress {
         self.rewind();
         self.waiting_since = self.snapshot.map(|_| cx.now);
         self.missed_responses = 0;
+        // The follower repeats `Attach` until it gets a response.
+        self.needs_message = true;
         if !is_same_run {
             self.lag_since = cx.now;
         }
@@ -99,11 +101,6 @@ impl Progress {
         self.in_flight_bytes = 0;
         self.is_fetching = false;
         self.commit_sent = self.commit_known;
-    }
-
-    /// Ensures that the follower gets a message, even if there is nothing new.
-    pub(super) fn require_message(&mut self) {
-        self.needs_message = true;
     }
 
     /// Stops sending until a snapshot was transferred, because the log no longer has the records that the
@@ -200,7 +197,7 @@ impl Progress {
     pub(super) fn resend_if_due(&mut self, cx: &Context<'_>) {
         if self.waiting_since.is_some_and(|since| cx.now.since(since) >= self.response_timeout(cx)) {
             self.rewind();
-            self.require_message();
+            self.needs_message = true;
             // While a snapshot is in flight, nothing else is sent. Check again later.
             self.waiting_since = self.snapshot.is_some().then_some(cx.now);
             self.missed_responses = (self.missed_responses + 1).min(16);

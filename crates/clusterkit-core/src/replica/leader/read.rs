@@ -167,7 +167,7 @@ impl Replica {
     /// result is returned as it is, because reads must not depend on writes.
     fn log_time(&mut self, cx: &Context<'_>, passed: LogTime) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
-        if !leader.step_down.is_none() {
+        if !leader.step_down.accepts_writes() {
             // The next leader determines the time. Until then, the time of the log applies.
             return Some(self.applied);
         }
@@ -213,14 +213,9 @@ impl Replica {
     }
 
     fn fail_reads(&mut self, which: impl Fn(&PendingRead) -> bool, error: &ReadError) {
-        let actions = &mut self.actions;
-        self.reads.0.retain(|id, read| {
-            let fails = which(read);
-            if fails {
-                actions.push_back(Action::FailRead { read: *id, error: error.clone() });
-            }
-            !fails
-        });
+        for (read, _) in self.reads.0.extract_if(.., |_, pending| which(pending)) {
+            self.actions.push_back(Action::FailRead { read, error: error.clone() });
+        }
     }
 }
 

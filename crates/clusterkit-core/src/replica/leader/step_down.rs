@@ -30,7 +30,7 @@ pub(crate) enum StepDown {
 
 impl StepDown {
     /// Returns true if writes are accepted.
-    pub(super) fn is_none(self) -> bool {
+    pub(super) fn accepts_writes(self) -> bool {
         matches!(self, Self::None | Self::LeavingLater { .. } | Self::Paused { .. })
     }
 
@@ -46,11 +46,7 @@ impl StepDown {
         match self {
             Self::Resigned { .. } => Self::LeavingLater { until: later },
             Self::HandedOff { .. } => Self::None,
-            Self::None
-            | Self::Leaving { .. }
-            | Self::LeavingLater { .. }
-            | Self::Draining { .. }
-            | Self::Paused { .. } => self,
+            other => other,
         }
     }
 
