@@ -250,8 +250,8 @@ pub enum Command {
     ChangeAccess {
         /// The change.
         change: AccessChange,
-        /// The token that has requested the change. It is checked again, because the node that has accepted it may have
-        /// missed its revocation.
+        /// The token of the request. It is checked again, because the node that accepted the request may have missed
+        /// the revocation of the token.
         by: Option<TokenHash>,
     },
 }

@@ -192,7 +192,7 @@ impl ClusterFormation {
         if greeting.candidate == self.config.me {
             return self.contacts.forget(from_addr);
         }
-        // A recall of other nodes is for a node that used this address before.
+        // A claim that lists only other nodes is meant for a node that used this address before.
         let is_for_me = |recall: &MembershipClaim| {
             recall.nodes.contains(&self.config.me.node) && greeting.cluster_name == self.config.cluster_name
         };
@@ -302,8 +302,8 @@ impl ClusterFormation {
     /// Handles a greeting from another node with the same cluster name.
     fn record_greeting(&mut self, now: Instant, greeting: Greeting) {
         let until = now + CANDIDATE_TIMEOUT;
-        // A node that only joins has nothing to report that it doesn't send by itself, and there may be many such
-        // nodes.
+        // Nodes that only join aren't greeted: their own greetings contain all that they know, and there may be
+        // many of them.
         if greeting.expect.is_some() || greeting.vote.is_some() || greeting.formed.is_some() {
             self.contacts.mention(now, &greeting.candidate.node_addr, until);
         }

@@ -10,7 +10,7 @@
 //! - stops serving its own cluster if it has formed one, because the other cluster existed before.
 //!
 //! An old node that is switched on again, or an unrelated node with the address of a dead member, must not
-//! stop a cluster that works. So a cluster yields only if the recall lists all its members, and only while it
+//! stop a cluster that works. So a cluster yields only if the claim lists all its members, and only while it
 //! is young: for a day to a controller that is backed by a majority ([`YIELDS_FOR`]), and for ten minutes to
 //! any other member ([`YIELDS_TO_ALL_FOR`]). In all other cases both sides report the conflict and continue.
 //!
@@ -163,7 +163,7 @@ impl MemberSearch {
         self.contacts.take_due(now, GREETS_PER_BEAT_MAX)
     }
 
-    /// Returns the recall to send in these greetings.
+    /// Returns the claim to send in these greetings.
     #[must_use]
     pub fn recall(&self) -> MembershipClaim {
         let has_majority = self.contact == ControllerContact::IsController;

@@ -147,7 +147,7 @@ impl HookCall {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SealCause {
-    /// This node takes over the leadership and must have every write.
+    /// The given node takes over the leadership and must have every write.
     Handover(NodeId),
     /// Another epoch has begun, or the replica was removed. Writes accepted since then are void.
     Deposed,

@@ -122,7 +122,7 @@ impl Replica {
     }
 
     /// Truncates records that the leader doesn't have, and asks for another comparison (rule T3). The leader's
-    /// log differs after `end`, in `epoch`. `log` are the end and the last epoch of the log that this follower
+    /// log differs after `end`, in `epoch`. `log` has the end and the last epoch of the log that this follower
     /// reported.
     pub(super) fn handle_diverge(&mut self, cx: &Context<'_>, epoch: Epoch, end: u64, log: (u64, Epoch)) {
         let unchecked = cx.makes(Mistake::DivergeUnchecked);

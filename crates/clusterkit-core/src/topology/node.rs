@@ -114,7 +114,8 @@ pub enum MembershipStage {
     Member,
     /// The node is drained: it gets no new replicas, and its replicas move to other nodes.
     Leaving,
-    /// The node has been drained and stays out of the cluster until it registers again.
+    /// The node has been drained and stays out of the cluster until its drain is cancelled, or until it
+    /// registers with another data directory.
     Left,
 }
 

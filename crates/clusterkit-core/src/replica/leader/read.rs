@@ -273,7 +273,7 @@ impl Replica {
         Some(ReadLease { epoch, commit: self.commit, until, clock, time_last })
     }
 
-    /// Returns true if a read waits that a promise of support could let through.
+    /// Returns true if a promise of support could let a waiting read continue.
     pub(in super::super) fn awaits_support(&self) -> bool {
         self.reads.0.values().any(|read| read.waits() || read.is_asked())
     }
