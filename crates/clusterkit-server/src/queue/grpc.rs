@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use clusterkit::http::PortClosing;
 use clusterkit_api::codec::millis;
 use clusterkit_api::queue::json::QueueSettings;
 use clusterkit_api::queue::{
@@ -13,13 +12,10 @@ use clusterkit_api::queue::{
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1;
 use clusterkit_wire::grpc::queue::v1::queue_service_server::{QueueService, QueueServiceServer};
-use tonic::Request;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT, WAIT_MAX};
 use super::{rate, settings};
-use crate::service::{
-    CallOptions, Caller, GrpcResult, Result, Server, grpc_options, grpc_service, invalid, parse,
-};
+use crate::service::{Caller, Result, Server, grpc_options, grpc_service, invalid, parse};
 
 fn held(jobs: Vec<v1::HeldJob>) -> Result<Vec<HeldJob>> {
     let held = |job: v1::HeldJob| Ok(HeldJob { job: parse(&job.job_id)?, lease: LeaseId(job.lease_id) });
@@ -119,25 +115,7 @@ async fn change(
 grpc_service! {
     QueueService in QueueServiceServer, BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX;
 
-    {
-        async fn lease(&self, request: Request<v1::LeaseRequest>) -> GrpcResult<v1::LeaseResponse> {
-            let caller = Caller::new(self.0.clone(), request.extensions());
-            let closing = request.extensions().get::<PortClosing>().cloned().unwrap_or_default().0;
-            let v1::LeaseRequest { queue, max_jobs, visibility_ms, wait_ms, namespace, timeout_ms } =
-                request.into_inner();
-            let options = CallOptions { closing, ..grpc_options(&namespace, timeout_ms, 0)? };
-            let wait = Duration::from_millis(wait_ms.into());
-            if wait > WAIT_MAX {
-                let max = WAIT_MAX.as_millis();
-                return Err(invalid(format!("invalid `wait_ms` {wait_ms}; use at most {max}")).into());
-            }
-            let visibility = visibility_ms.map(Duration::from_millis);
-            let lease = Lease { queue: parse(&queue)?, jobs_max: max_jobs, visibility, wait };
-            let jobs = caller.call(lease, &options).await?.into_iter().map(leased_job).collect();
-            caller.respond(v1::LeaseResponse { jobs })
-        }
-    }
-
+    {}
     |caller|
 
     enqueue(EnqueueRequest { queue, jobs, namespace, timeout_ms }) -> EnqueueResponse {
@@ -146,6 +124,18 @@ grpc_service! {
         let jobs = caller.call(Enqueue { queue: parse(&queue)?, jobs }, &options).await?.into_iter();
         let jobs = jobs.map(|(job, duplicate)| v1::Enqueued { job_id: job.to_string(), duplicate }).collect();
         v1::EnqueueResponse { jobs }
+    }
+
+    lease(LeaseRequest { queue, max_jobs, visibility_ms, wait_ms, namespace, timeout_ms }) -> LeaseResponse {
+        let options = grpc_options(&namespace, timeout_ms, 0)?;
+        let wait = Duration::from_millis(wait_ms.into());
+        if wait > WAIT_MAX {
+            let max = WAIT_MAX.as_millis();
+            return Err(invalid(format!("invalid `wait_ms` {wait_ms}; use at most {max}")).into());
+        }
+        let visibility = visibility_ms.map(Duration::from_millis);
+        let lease = Lease { queue: parse(&queue)?, jobs_max: max_jobs, visibility, wait };
+        v1::LeaseResponse { jobs: caller.call(lease, &options).await?.into_iter().map(leased_job).collect() }
     }
 
     ack(AckRequest { jobs, namespace, timeout_ms }) -> SettleResponse {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
 use clusterkit::PartitionId;
-use clusterkit::http::{ClientId, RequestMemory};
+use clusterkit::http::{ClientId, PortClosing, RequestMemory};
 use clusterkit::security::{Principal, Verb};
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
@@ -31,8 +31,6 @@ pub(crate) struct CallOptions {
     pub(crate) session: Option<SessionName>,
     /// If another node leads: redirect the client there.
     pub(crate) redirect: Option<Redirect>,
-    /// Cancelled when the port of the request closes. Calls that wait for something then end.
-    pub(crate) closing: CancellationToken,
 }
 
 /// The name of a session, as a client has sent it.
@@ -57,6 +55,8 @@ pub(crate) struct Caller {
     principal: Principal,
     client: ClientId,
     memory: Option<RequestMemory>,
+    /// Cancelled when the port of the request closes. Calls that wait for something then end.
+    closing: PortClosing,
 }
 
 /// The permission that an operation needs. The service is the start of the operation's name.
@@ -212,14 +212,14 @@ impl CallInfo {
 }
 
 impl Caller {
-    /// Returns the sender of a request with these extensions. Without a principal, the sender may do nothing.
-    pub(crate) fn new(server: Server, extensions: &Extensions) -> Self {
-        let (principal, client) = (extensions.get().cloned(), extensions.get().copied());
+    /// Takes the sender of a request out of its extensions. Without a principal, the sender may do nothing.
+    pub(crate) fn new(server: Server, extensions: &mut Extensions) -> Self {
         Self {
             server,
-            principal: principal.unwrap_or_default(),
-            client: client.unwrap_or_default(),
-            memory: extensions.get().cloned(),
+            principal: extensions.remove().unwrap_or_default(),
+            client: extensions.remove().unwrap_or_default(),
+            memory: extensions.remove(),
+            closing: extensions.remove().unwrap_or_default(),
         }
     }
 
@@ -257,7 +257,7 @@ impl Caller {
 
     /// Checks the permission and the session of a request, and returns the context for its operation.
     fn begin<'a>(&'a self, request: &CallInfo, options: &'a CallOptions) -> Result<Call<'a>> {
-        let Self { server, principal, client, memory } = self;
+        let Self { server, principal, client, memory, closing: PortClosing(closing) } = self;
         self.authorize(request.name, request.needs, options)?;
         if let Some(session) = options.session {
             check_session(request, session.partition)?;
@@ -265,7 +265,7 @@ impl Caller {
         if let Some(memory) = memory {
             memory.set_read_only(request.is_read());
         }
-        let (closing, options, memory) = (&options.closing, &options.request, memory.as_ref());
+        let (options, memory) = (&options.request, memory.as_ref());
         Ok(Call { server, principal, client: *client, options, closing, memory })
     }
 

@@ -30,9 +30,9 @@ macro_rules! grpc_service {
 
             $(async fn $method(
                 &self,
-                request: tonic::Request<v1::$request>,
+                mut request: tonic::Request<v1::$request>,
             ) -> crate::service::GrpcResult<v1::$response> {
-                let $server = &crate::service::Caller::new(self.0.clone(), request.extensions());
+                let $server = &crate::service::Caller::new(self.0.clone(), request.extensions_mut());
                 let v1::$request { $($field)* } = request.into_inner();
                 let response = { $($body)* };
                 $server.respond(response)

@@ -15,8 +15,7 @@ use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use clusterkit::http::{
-    ClientConnection, Endpoint, HttpMethod, PortClosing, Requirement, check_media_type, parse_json,
-    parse_query, read_body,
+    ClientConnection, Endpoint, HttpMethod, Requirement, check_media_type, parse_json, parse_query, read_body,
 };
 use clusterkit_api::Reply;
 use clusterkit_api::graph::{Direction, ElementId};
@@ -156,7 +155,6 @@ pub(crate) struct HttpRequest {
     pub(crate) name: Bytes,
     uri: Uri,
     scheme: &'static str,
-    closing: PortClosing,
 }
 
 impl HttpRequest {
@@ -213,7 +211,6 @@ impl HttpRequest {
         options.redirect = query
             .redirect
             .then(|| Redirect { scheme: self.scheme, path_and_query: path_and_query(&self.uri) });
-        options.closing = self.closing.0.clone();
         Ok(options)
     }
 }
@@ -276,11 +273,10 @@ impl Handler {
             None => Bytes::new(),
         };
         let request = HttpRequest {
-            caller: Caller::new(server, &extensions),
+            caller: Caller::new(server, &mut extensions),
             scheme: extensions.get().map_or("http", ClientConnection::scheme),
             query,
             name,
-            closing: extensions.remove().unwrap_or_default(),
             body: match self.body_limit {
                 Some(bytes_max) => read_body(&headers, body, bytes_max).await?,
                 None => Bytes::new(),

@@ -21,9 +21,10 @@ use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::limits::SIGNED_BODY_BYTES_MAX;
-use clusterkit::http::{ClientConnection, Endpoint, PortClosing, Requirement, parse_json, read_body};
+use clusterkit::http::{ClientConnection, Endpoint, Requirement, parse_json, read_body};
 use clusterkit_api::Namespace;
 use clusterkit_api::queue::{GetQueueAttributes, QueueName};
+use clusterkit_services::RequestOptions;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
@@ -57,7 +58,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
 }
 
 async fn handle(State(server): State<Server>, request: Request) -> Result<Response> {
-    let (Parts { uri, headers, extensions, .. }, body) = request.into_parts();
+    let (Parts { uri, headers, mut extensions, .. }, body) = request.into_parts();
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let body = read_body(&headers, body, SIGNED_BODY_BYTES_MAX).await?;
     let Some(action) = header(TARGET).and_then(|target| target.strip_prefix("AmazonSQS.")) else {
@@ -68,10 +69,9 @@ async fn handle(State(server): State<Server>, request: Request) -> Result<Respon
     let host = uri.authority().map(Authority::as_str).or(header(HOST.as_str())).unwrap_or("localhost");
     let namespace = uri.path().split('/').nth(2).filter(|segment| !segment.is_empty());
     let sqs = Sqs {
-        caller: Caller::new(server, &extensions),
+        caller: Caller::new(server, &mut extensions),
         endpoint: format!("{scheme}://{host}/sqs"),
         namespace: namespace.map(parse).transpose()?.unwrap_or_default(),
-        closing: extensions.get().cloned().unwrap_or_default(),
     };
     let result = dispatch(&sqs, action, &body)?.await?;
     Ok(([(CONTENT_TYPE, MEDIA_TYPE)], result.to_string()).into_response())
@@ -123,18 +123,11 @@ struct Sqs {
     endpoint: String,
     /// Namespace of the actions that have no queue URL.
     namespace: Namespace,
-    closing: PortClosing,
 }
 
 impl Sqs {
-    fn options(&self, namespace: Namespace) -> CallOptions {
-        let mut options = CallOptions { closing: self.closing.0.clone(), ..CallOptions::default() };
-        options.request.namespace = namespace;
-        options
-    }
-
     fn queue(&self, namespace: Namespace, name: QueueName) -> Queue<'_> {
-        Queue { sqs: self, name, options: self.options(namespace) }
+        Queue { sqs: self, name, options: options(namespace) }
     }
 
     /// Returns the queue of a URL, or of a bare name. The host is ignored, because every node serves all queues.
@@ -183,6 +176,11 @@ impl Queue<'_> {
     async fn settings(&self) -> Result<Settings> {
         self.call(GetQueueAttributes(self.name.clone())).await.map(Settings)
     }
+}
+
+fn options(namespace: Namespace) -> CallOptions {
+    let request = RequestOptions { namespace, ..RequestOptions::default() };
+    CallOptions { request, ..CallOptions::default() }
 }
 
 /// Returns the time since 1970.

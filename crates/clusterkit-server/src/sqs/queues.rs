@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::error::{ErrorKind, Result, invalid};
 use super::settings::{self, FIFO};
-use super::{Queue, Sqs, wall_time};
+use super::{Queue, Sqs, options, wall_time};
 use crate::service::parse;
 
 /// Start of the names under which tags are stored among the attributes.
@@ -85,7 +85,7 @@ pub(super) async fn list(sqs: &Sqs, input: ListInput) -> Result<Value> {
     if !(1..=PAGE_QUEUES_MAX).contains(&count_max) {
         return Err(invalid(format!("invalid MaxResults; use 1 to {PAGE_QUEUES_MAX}")));
     }
-    let queues = sqs.caller.call(ListQueues, &sqs.options(sqs.namespace.clone())).await?;
+    let queues = sqs.caller.call(ListQueues, &options(sqs.namespace.clone())).await?;
     let mut names = queues.into_keys().filter(|name| {
         name.as_str().starts_with(&input.queue_name_prefix) && name.as_str() > input.next_token.as_str()
     });

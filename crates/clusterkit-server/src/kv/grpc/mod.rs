@@ -2,7 +2,6 @@
 
 mod convert;
 
-use clusterkit::http::PortClosing;
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, DeletePrefix, Get, GetInfo, ListKeys, OpenSession, Write,
     WriteAtomic,
@@ -16,8 +15,8 @@ use super::follow::{Keys, WatchKeys};
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT};
 use super::parse_cursor;
 use crate::service::{
-    CallError, CallOptions, Caller, GrpcResult, Result, Server, grpc_options, grpc_position, grpc_read,
-    grpc_read_many, grpc_service, grpc_write, invalid,
+    CallError, CallOptions, Caller, GrpcResult, Result, Server, grpc_position, grpc_read, grpc_read_many,
+    grpc_service, grpc_write, invalid,
 };
 
 /// Carries out a write of one key.
@@ -41,17 +40,15 @@ grpc_service! {
     {
         type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
 
-        async fn watch(&self, request: Request<v1::WatchRequest>) -> GrpcResult<Self::WatchStream> {
-            let caller = Caller::new(self.0.clone(), request.extensions());
-            let closing = request.extensions().get::<PortClosing>().cloned().unwrap_or_default().0;
+        async fn watch(&self, mut request: Request<v1::WatchRequest>) -> GrpcResult<Self::WatchStream> {
+            let caller = Caller::new(self.0.clone(), request.extensions_mut());
             let v1::WatchRequest { target, partition, namespace, resume } = request.into_inner();
             let keys = match target {
                 Some(v1::watch_request::Target::Key(key)) => Keys::One(key),
                 Some(v1::watch_request::Target::Prefix(prefix)) => Keys::Prefix(prefix),
                 None => return Err(invalid("give `key` or `prefix`").into()),
             };
-            let options = CallOptions { closing, ..grpc_options(&namespace, None, 0)? };
-            let watch = caller.call(WatchKeys { keys, partition, resume }, &options).await?;
+            let watch = caller.call_in(&namespace, WatchKeys { keys, partition, resume }).await?;
             // The first message tells the client that the watch has begun, and where to resume it.
             let first = v1::WatchResponse { resume: watch.position(), ..v1::WatchResponse::default() };
             let rest = stream::unfold(watch, |mut watch| async move {
