@@ -19,7 +19,8 @@ use super::limits::{OPERATIONS_MAX, PAGE_LIMIT_MAX};
 use super::read::{read_many, read_one};
 use crate::code;
 use crate::service::{
-    Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations, session_name,
+    Access, Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations,
+    session_name,
 };
 
 impl From<KvRefusal> for CallError {
@@ -71,14 +72,14 @@ fn partition_of(server: &Server, key: &[u8]) -> Option<PartitionId> {
 
 operations! {
     // Returns a result for each operation.
-    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_verb),
+    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_access),
         Write, |Batch(operations), call| batch(operations, call);
     // Returns the number of deleted keys.
     DeletePrefix => u64: "kv.delete_prefix", needs Write, Write, |request, call| delete_prefix(request, call);
     ListKeys => ScanPage: "kv.list", needs Read reads (list_size),
         Read, |request, call| list(request, call);
     // Returns the name of the session.
-    OpenSession => Reply<String>: "kv.open_session", needs AnyWrite, Read [0],
+    OpenSession => Reply<String>: "kv.open_session", needs (|_| Access::AnyWrite), Read [0],
         |OpenSession(key), call| open_session(&key, call);
     WatchKeys => KeyWatch: "kv.watch", needs Read, Read, |request, call| watch(request, call);
     Write => Reply<Option<WriteOutcome>>: "kv.write", needs Write, SessionWrite [key],
@@ -92,9 +93,9 @@ operations! {
         |GetInfo(key), call| call.server.kv.describe(&key, call.options);
 }
 
-fn batch_verb(Batch(operations): &Batch) -> Verb {
+fn batch_access(Batch(operations): &Batch) -> Access {
     let only_reads = operations.iter().all(|operation| matches!(operation, BatchOperation::Get(_)));
-    if only_reads { Verb::Read } else { Verb::Write }
+    Access::Verb(if only_reads { Verb::Read } else { Verb::Write })
 }
 
 fn list_size(list: &ListKeys) -> ReadSize {

@@ -141,12 +141,19 @@ pub(crate) trait Operation: Send + Sized + 'static {
     fn run(self, call: Call<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
 }
 
-/// Implements [`Operation`] for requests. Each row has the request and its result, its name in metrics, its kind, the
-/// permission that it needs, maybe a function that says how much it reads, and the call that carries it out. A request for one partition also has the field that `partition_of` maps to the
-/// partition, in brackets, or a function that returns the partition, in parentheses.
+/// Implements [`Operation`] for requests. Each row has, in this order:
+///
+/// - the request, its result, and its name in metrics;
+/// - after `needs`: a [`Verb`], or in parentheses a function that returns the [`Access`];
+/// - optionally after `reads`: a function that returns the [`ReadSize`];
+/// - the [`OperationKind`];
+/// - for a request to one partition: in brackets the field that `partition_of` maps to the partition, or in parentheses
+///   a function that returns the partition;
+/// - the call that carries out the request.
 macro_rules! operations {
     ($(
-        $request:ident => $output:ty: $name:literal, needs $needs:tt $(reads ($size:expr))?,
+        $request:ident => $output:ty: $name:literal,
+        needs $($verb:ident)? $(($access:expr))? $(reads ($size:expr))?,
         $kind:ident $([$key:tt])? $((|$located:pat_param, $server:pat_param| $partition:expr))?,
         |$operation:pat_param, $call:ident| $run:expr;
     )+) => {$(
@@ -156,7 +163,8 @@ macro_rules! operations {
             const KIND: OperationKind = OperationKind::$kind;
 
             fn needs(&self) -> $crate::service::Access {
-                $crate::service::needs!(self, $needs)
+                $($crate::service::Access::Verb(clusterkit::security::Verb::$verb))?
+                $(($access as fn(&Self) -> Access)(self))?
             }
 
             $(fn read_size(&self) -> Option<ReadSize> {
@@ -181,20 +189,6 @@ macro_rules! operations {
     )+};
 }
 pub(crate) use operations;
-
-/// Returns the permission of a row of [`operations`]: a verb, `AnyWrite`, or a function of the request in parentheses.
-macro_rules! needs {
-    ($request:ident, AnyWrite) => {
-        $crate::service::Access::AnyWrite
-    };
-    ($request:ident, $verb:ident) => {
-        $crate::service::Access::Verb(clusterkit::security::Verb::$verb)
-    };
-    ($request:ident, ($verb_of:path)) => {
-        $crate::service::Access::Verb($verb_of($request))
-    };
-}
-pub(crate) use needs;
 
 /// The facts about a request that don't depend on the type of its operation.
 struct CallInfo {

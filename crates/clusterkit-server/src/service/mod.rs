@@ -19,7 +19,7 @@ use clusterkit_services::queue::QueueStore;
 
 pub(crate) use self::admission::ReadSize;
 use self::admission::{ReadTurns, SessionOpenings};
-pub(crate) use self::call::{Access, Call, CallOptions, Caller, Operation, OperationKind, needs, operations};
+pub(crate) use self::call::{Access, Call, CallOptions, Caller, Operation, OperationKind, operations};
 pub(crate) use self::error::{CallError, Result, invalid, missing, parse};
 pub(crate) use self::grpc::grpc_service;
 pub(crate) use self::options::{
