@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::http::{HeaderValue, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use clusterkit::PartitionId;
 use clusterkit::http::Endpoint;
@@ -235,17 +235,12 @@ fn element(request: &HttpRequest) -> Result<(ElementId, Option<Cid>)> {
 fn changed(reply: Reply<Vec<ChangedElement>>, _: &HttpRequest) -> Result<Response> {
     let other = || invalid("the session already used this number for another request; use a new number");
     let changed = reply.value.into_iter().next().ok_or_else(other)?;
-    let body = (position_headers(reply.position), Json(changed.clone()));
-    Ok(with_etag(changed.cid, body))
+    Ok(with_etag(changed.cid, (position_headers(reply.position), Json(changed))))
 }
 
-/// Adds the name of a block as `ETag`.
+/// Adds the CID of a block as `ETag`.
 fn with_etag(cid: Cid, response: impl IntoResponse) -> Response {
-    let mut response = response.into_response();
-    let etag =
-        HeaderValue::try_from(format!("\"{cid}\"")).expect("letters, digits and quotes are valid in headers");
-    response.headers_mut().insert(header::ETAG, etag);
-    response
+    ([(header::ETAG, format!("\"{cid}\""))], response).into_response()
 }
 
 fn cids(cids: Vec<Cid>, _: &HttpRequest) -> Json<GraphHistory> {

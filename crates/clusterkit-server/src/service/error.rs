@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::Problem;
 use clusterkit::{ClusterKit, Epoch, HealthReason, NodeId, PartitionId};
@@ -152,12 +152,9 @@ impl CallError {
         if let Some(leader) = &mut details.leader {
             let node = leader.node.as_ref().and_then(|node| topology.node(node));
             leader.public_addr = node.map(|node| node.public_addr.clone());
-            details.location = match (&leader.public_addr, redirect) {
-                (Some(addr), Some(Redirect { scheme, path_and_query })) => {
-                    Some(format!("{scheme}://{addr}{path_and_query}"))
-                }
-                _ => None,
-            };
+            let target = leader.public_addr.as_ref().zip(redirect);
+            details.location =
+                target.map(|(addr, url)| format!("{}://{addr}{}", url.scheme, url.path_and_query));
         }
         if self.code == code::NOT_LEADER && redirect.is_some() && details.location.is_none() {
             // No leader is known: a client that wants to be redirected can only try again.
@@ -283,17 +280,9 @@ impl IntoResponse for CallError {
         if let Some(Leader { public_addr, epoch, .. }) = leader {
             problem = public_addr.into_iter().fold(problem, Problem::leader).epoch(epoch);
         }
-        let mut response = problem.into_response();
-        let headers: [(HeaderName, Option<String>); 2] = [
-            (header::ETAG, etag.map(|etag| format!("\"{etag}\""))),
-            (header::RETRY_AFTER, retry_after.map(|pause| pause.as_millis().div_ceil(1_000).to_string())),
-        ];
-        for (name, value) in headers {
-            if let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) {
-                response.headers_mut().insert(name, value);
-            }
-        }
-        response
+        let etag = etag.map(|etag| [(header::ETAG, format!("\"{etag}\""))]);
+        let seconds = retry_after.map(|pause| pause.as_millis().div_ceil(1_000).to_string());
+        (etag, seconds.map(|seconds| [(header::RETRY_AFTER, seconds)]), problem).into_response()
     }
 }
 
