@@ -13,8 +13,6 @@ mod send;
 mod settings;
 mod settle;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use axum::extract::{Request, State};
 use axum::http::header::{CONTENT_TYPE, HOST};
 use axum::http::request::Parts;
@@ -23,7 +21,7 @@ use axum::response::{IntoResponse, Response};
 use clusterkit::http::limits::SIGNED_BODY_BYTES_MAX;
 use clusterkit::http::{ClientConnection, Endpoint, Requirement, parse_json, read_body};
 use clusterkit_api::Namespace;
-use clusterkit_api::queue::{GetQueueAttributes, QueueName};
+use clusterkit_api::queue::{GetQueueAttributes, QueueAction, QueueName};
 use clusterkit_services::RequestOptions;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -85,12 +83,12 @@ fn dispatch<'a>(sqs: &'a Sqs, action: &str, body: &[u8]) -> Result<BoxFuture<'a,
         "CreateQueue" => queues::create(sqs, input(body)?).boxed(),
         "DeleteMessage" => settle::delete(queue()?, input(body)?).boxed(),
         "DeleteMessageBatch" => settle::delete_batch(queue()?, input(body)?).boxed(),
-        "DeleteQueue" => queues::delete(queue()?).boxed(),
+        "DeleteQueue" => queues::change(queue()?, QueueAction::Delete).boxed(),
         "GetQueueAttributes" => queues::attributes(queue()?, input(body)?).boxed(),
         "GetQueueUrl" => queues::url(sqs, input(body)?).boxed(),
         "ListQueues" => queues::list(sqs, input(body)?).boxed(),
         "ListQueueTags" => queues::tags(queue()?).boxed(),
-        "PurgeQueue" => queues::purge(queue()?).boxed(),
+        "PurgeQueue" => queues::change(queue()?, QueueAction::Purge).boxed(),
         "ReceiveMessage" => receive::receive(queue()?, input(body)?).boxed(),
         "SendMessage" => send::send(queue()?, input(body)?).boxed(),
         "SendMessageBatch" => send::send_batch(queue()?, input(body)?).boxed(),
@@ -181,9 +179,4 @@ impl Queue<'_> {
 fn options(namespace: Namespace) -> CallOptions {
     let request = RequestOptions { namespace, ..RequestOptions::default() };
     CallOptions { request, ..CallOptions::default() }
-}
-
-/// Returns the time since 1970.
-fn wall_time() -> std::time::Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::error::{ErrorKind, Result, invalid};
 use super::settings::{self, FIFO};
-use super::{Queue, Sqs, options, wall_time};
+use super::{Queue, Sqs, options};
+use crate::monitoring::unix_seconds;
 use crate::service::parse;
 
 /// Start of the names under which tags are stored among the attributes.
@@ -41,7 +42,7 @@ pub(super) async fn create(sqs: &Sqs, input: CreateInput) -> Result<Value> {
     // Programs create their queues at each start. That needs no permission to administer if the queues exist.
     let actual = match describe(&queue).await {
         Err(error) if error.kind == ErrorKind::QueueDoesNotExist => {
-            let times = [CREATED, MODIFIED].map(|name| (name.to_owned(), now()));
+            let times = [CREATED, MODIFIED].map(|name| (name.to_owned(), unix_seconds().to_string()));
             let attributes = wanted.clone().into_iter().chain(times).chain(as_tags(input.tags)).collect();
             queue.call(CreateQueue { queue: queue.name.clone(), attributes }).await?;
             describe(&queue).await?
@@ -99,15 +100,10 @@ pub(super) async fn list(sqs: &Sqs, input: ListInput) -> Result<Value> {
     Ok(response)
 }
 
-pub(super) async fn delete(queue: Queue<'_>) -> Result<Value> {
-    queue
-        .call(ChangeQueue { queue: queue.name.clone(), action: QueueAction::Delete })
-        .await
-        .map(|_| json!({}))
-}
-
-pub(super) async fn purge(queue: Queue<'_>) -> Result<Value> {
-    queue.call(ChangeQueue { queue: queue.name.clone(), action: QueueAction::Purge }).await.map(|_| json!({}))
+/// Deletes or purges a queue.
+pub(super) async fn change(queue: Queue<'_>, action: QueueAction) -> Result<Value> {
+    queue.call(ChangeQueue { queue: queue.name.clone(), action }).await?;
+    Ok(json!({}))
 }
 
 #[derive(Deserialize)]
@@ -148,10 +144,9 @@ pub(super) async fn set_attributes(queue: Queue<'_>, input: SetAttributesInput) 
     let checked = settings::check(&queue, input.attributes).await?;
     let (removed, mut set): (QueueAttributes, _) =
         checked.into_iter().partition(|(_, value)| value.is_empty());
-    set.insert(MODIFIED.to_owned(), now());
-    queue
-        .call(SetQueueAttributes { queue: queue.name.clone(), set, remove: removed.into_keys().collect() })
-        .await?;
+    set.insert(MODIFIED.to_owned(), unix_seconds().to_string());
+    let remove = removed.into_keys().collect();
+    queue.call(SetQueueAttributes { queue: queue.name.clone(), set, remove }).await?;
     Ok(json!({}))
 }
 
@@ -178,9 +173,4 @@ pub(super) async fn change_tags(queue: Queue<'_>, input: TagsInput) -> Result<Va
 
 fn as_tags(tags: QueueAttributes) -> QueueAttributes {
     tags.into_iter().map(|(key, value)| (format!("{TAG_PREFIX}{key}"), value)).collect()
-}
-
-/// Returns the time in seconds since 1970.
-fn now() -> String {
-    wall_time().as_secs().to_string()
 }

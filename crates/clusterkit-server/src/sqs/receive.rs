@@ -1,15 +1,16 @@
 //! `ReceiveMessage`. It also applies the retention period and the redrive policy to the messages that it finds.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use clusterkit_api::queue::{HeldJob, JobHandle, Lease, LeasedJob, Settle, SettleAction};
+use clusterkit_api::queue::{HeldJob, JobHandle, Lease, LeasedJob, SettleAction};
 use clusterkit_api::text::to_base64;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::Queue;
 use super::batch::ENTRIES_MAX;
 use super::dead_letter::move_to_dead_letters;
 use super::error::{Result, invalid};
@@ -18,7 +19,7 @@ use super::message::{
     is_valid_text, md5_of_attributes, md5_of_body, message_id, receipt_handle, sequence_number,
 };
 use super::settings::{RETENTION, Settings, VISIBILITY, VISIBILITY_MIN, WAIT};
-use super::{Queue, wall_time};
+use super::settle::settle_one;
 
 /// Maximum number of leases in one call, while all messages that it finds leave the queue instead of being delivered.
 const ROUNDS_MAX: usize = 32;
@@ -67,10 +68,10 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
 /// Removes a message that is too old, or moves one that was received too often. Returns true if the message must not be
 /// delivered. After a temporary error it comes back when its lease ends.
 async fn retire(queue: &Queue<'_>, settings: &Settings, handle: JobHandle, job: &LeasedJob) -> bool {
-    let age = wall_time().saturating_sub(Duration::from_millis(job.enqueued_at.0));
+    let age =
+        UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(job.enqueued_at.0));
     if settings.seconds(&RETENTION).is_some_and(|retention| age > retention) {
-        let jobs = vec![HeldJob { job: handle, lease: job.lease }];
-        drop(queue.call(Settle { jobs, action: SettleAction::Ack }).await);
+        drop(settle_one(queue, HeldJob { job: handle, lease: job.lease }, SettleAction::Ack).await);
         return true;
     }
     match settings.redrive().filter(|policy| u64::from(job.tries) > policy.receives_max) {

@@ -161,8 +161,6 @@ fn check_id(header: &str, id: Option<String>) -> Result<Option<String>> {
     if id.as_ref().is_none_or(is_valid) {
         return Ok(id);
     }
-    Err(invalid(format!(
-        "invalid {}; use 1 to {GROUP_BYTES_MAX} ASCII letters, digits and punctuation",
-        &header[1..]
-    )))
+    let name = &header[1..];
+    Err(invalid(format!("invalid {name}; use 1 to {GROUP_BYTES_MAX} ASCII letters, digits and punctuation")))
 }

@@ -57,12 +57,8 @@ impl Number {
     }
 
     fn rule(&self) -> String {
-        format!(
-            "invalid {}; use a whole number from {} to {}",
-            self.name,
-            self.range.start(),
-            self.range.end()
-        )
+        let (min, max) = (self.range.start(), self.range.end());
+        format!("invalid {}; use a whole number from {min} to {max}", self.name)
     }
 }
 
@@ -112,10 +108,8 @@ pub(super) fn defaults(queue: &Queue<'_>, visibility: Duration) -> QueueAttribut
     ];
     let numbers = numbers.map(|(number, value)| (number.name.to_owned(), value.to_string()));
     let choices = FIFO_CHOICES.iter().filter(|_| queue.is_fifo());
-    numbers
-        .into_iter()
-        .chain(choices.map(|(name, values)| ((*name).to_owned(), values[0].to_owned())))
-        .collect()
+    let choices = choices.map(|(name, values)| ((*name).to_owned(), values[0].to_owned()));
+    numbers.into_iter().chain(choices).collect()
 }
 
 /// Checks attributes that a client wants to set, and returns them as they are stored. An empty value removes one.
@@ -161,16 +155,11 @@ async fn check_redrive(queue: &Queue<'_>, text: &str) -> Result<String> {
             "the dead-letter queue must be another queue of the same namespace and the same type",
         ));
     }
-    match target.settings().await {
-        Ok(_) => {
-            Ok(json!({"deadLetterTargetArn": target.arn(), "maxReceiveCount": policy.receives_max})
-                .to_string())
-        }
-        Err(error) if error.kind == ErrorKind::QueueDoesNotExist => {
-            Err(invalid("the dead-letter queue doesn't exist; create it first"))
-        }
-        Err(error) => Err(error),
-    }
+    target.settings().await.map_err(|error| match error.kind {
+        ErrorKind::QueueDoesNotExist => invalid("the dead-letter queue doesn't exist; create it first"),
+        _ => error,
+    })?;
+    Ok(json!({"deadLetterTargetArn": target.arn(), "maxReceiveCount": policy.receives_max}).to_string())
 }
 
 fn parse_redrive(text: &str) -> Result<RedrivePolicy> {
