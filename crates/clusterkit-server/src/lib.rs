@@ -66,7 +66,7 @@ impl Stores {
         let server = service::Services::new(node, &self.data, &self.measures, &self.calls);
         let routes = routes::app(&server);
         let background = async move {
-            let measures = server.measures.clone().keep(server.data.clone());
+            let measures = server.measures.keep(&server.data, &server.queue);
             tokio::join!(server.kv.expire(), server.queue.tick(), server.graph.deliver(), measures);
         };
         (routes, Box::pin(background))

@@ -69,7 +69,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     };
     let permits = partitions.len().div_ceil(SMALL_WATCH_PARTITIONS_MAX);
     let permit = call.server.watches.take(call.client, permits).ok_or_else(busy)?;
-    let data = call.server.kv.data();
+    let data = &call.server.data;
     let watches = partitions.into_iter().map(|partition| match resume.get(&partition) {
         Some(next) => (partition, data.watch(partition, *next)),
         None => (partition, data.watch_from_now(partition)),
@@ -98,7 +98,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
 /// Returns the partitions to watch.
 fn partitions(server: &Server, keys: &Keys, partition: Option<u32>) -> Result<Vec<PartitionId>> {
     let not_formed = || CallError::new(code::NOT_FORMED, "the cluster has not formed yet; try again later");
-    let count = server.kv.data().partition_count().ok_or_else(not_formed)?;
+    let count = server.data.partition_count().ok_or_else(not_formed)?;
     match (keys, partition) {
         (Keys::One(key), _) if key.is_empty() => Err(KvRefusal::KeyEmpty.into()),
         (Keys::One(key), None) => Ok(vec![server.kv.partition(key)?]),

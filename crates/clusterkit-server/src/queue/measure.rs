@@ -12,7 +12,7 @@ use clusterkit::metrics::{Metric, MetricValue};
 use clusterkit::net::{Clock, SystemClock};
 use clusterkit_api::Namespace;
 use clusterkit_api::queue::{QueueName, QueueStatus};
-use clusterkit_data::{Data, LogTime, ReadConsistency};
+use clusterkit_data::{Data, LogTime};
 use clusterkit_services::RequestOptions;
 use clusterkit_services::queue::QueueStore;
 use tokio::time::{MissedTickBehavior, interval};
@@ -55,15 +55,10 @@ impl QueueMeasures {
     }
 
     /// Reads the counts of the queues at intervals, for as long as it is polled. Skips partitions without new commands.
-    pub(crate) async fn keep(self, data: Data) {
-        let (store, mut rounds) = (QueueStore::new(data.clone()), interval(MEASURE_INTERVAL));
+    pub(crate) async fn keep(&self, data: &Data, store: &QueueStore) {
+        let mut rounds = interval(MEASURE_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let options = RequestOptions {
-            read: ReadConsistency::Leader,
-            deadline: MEASURE_INTERVAL,
-            forward: false,
-            ..RequestOptions::default()
-        };
+        let options = RequestOptions::of_leader(MEASURE_INTERVAL);
         loop {
             rounds.tick().await;
             let led = data.led_partitions();

@@ -40,12 +40,6 @@ impl KvStore {
         Self { data }
     }
 
-    /// Returns the partitions that store the entries.
-    #[must_use]
-    pub fn data(&self) -> &Data {
-        &self.data
-    }
-
     /// Removes expired entries from the partitions that this node leads, until the future is dropped. Run it
     /// once on each node. Without it, expired entries take up space, and replicas that aren't the leader may
     /// still return them.
