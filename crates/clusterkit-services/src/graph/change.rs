@@ -43,7 +43,11 @@ pub(super) fn execute(
         let cid = writer.apply(operation).map_err(|abort| abort.at(position))?;
         changed.push(ChangedElement { id: operation.id().clone(), cid });
     }
-    writer.finish(waiting);
+    let Writer { state, stats, next, .. } = writer;
+    state.put(row::stats(namespace), row::write(&stats));
+    if next.index > 0 {
+        state.put(row::total(), row::write(&(waiting + u64::from(next.index))));
+    }
     Ok(changed)
 }
 
@@ -65,25 +69,18 @@ struct Writer<'a, 's> {
 }
 
 impl Writer<'_, '_> {
-    fn finish(self, waiting: u64) {
-        self.state.put(row::stats(self.namespace), row::write(&self.stats));
-        if self.next.index > 0 {
-            self.state.put(row::total(), row::write(&(waiting + u64::from(self.next.index))));
-        }
-    }
-
     /// Applies an operation. Returns the new CID of the node or edge, or its last CID if it was deleted.
     fn apply(&mut self, operation: &GraphOperation) -> Result<Cid, Abort> {
         match operation {
             GraphOperation::CreateNode { id, properties } => {
                 self.must_be_missing(ElementKind::Node, id)?;
                 self.stats.nodes += 1;
-                self.reindex((ElementKind::Node, None), id, (None, Some(properties)));
+                self.reindex(None, id, None, Some(properties));
                 Ok(self.set(ElementKind::Node, id, check_block(node_block(id, properties))?, None))
             }
             GraphOperation::UpdateNode { id, properties, expect } => {
                 let (head, before) = self.find(ElementKind::Node, id, *expect)?;
-                self.reindex((ElementKind::Node, None), id, (Some(before.properties()), Some(properties)));
+                self.reindex(None, id, Some(before.properties()), Some(properties));
                 Ok(self.set(ElementKind::Node, id, check_block(node_block(id, properties))?, Some(&head)))
             }
             GraphOperation::DeleteNode { id, expect } => self.delete_node(id, *expect),
@@ -94,7 +91,7 @@ impl Writer<'_, '_> {
                 let (head, before) = self.find(ElementKind::Edge, id, *expect)?;
                 let Edge { label, from, to, properties: before, .. } = edge_of(before);
                 let block = check_block(edge_block(id, &label, (&from, &to), properties))?;
-                self.reindex((ElementKind::Edge, Some(&label)), id, (Some(&before), Some(properties)));
+                self.reindex(Some(&label), id, Some(&before), Some(properties));
                 Ok(self.set_edge(id, &label, (&from, &to), block, Some(&head)))
             }
             GraphOperation::DeleteEdge { id, expect } => {
@@ -124,8 +121,7 @@ impl Writer<'_, '_> {
         id: &ElementId,
         expect: Option<Cid>,
     ) -> Result<(ElementRow, Block), Abort> {
-        let missing = || GraphRefusal::NotFound(id.clone());
-        let head = self.head(kind, id)?.ok_or_else(missing)?;
+        let head = self.head(kind, id)?.ok_or_else(|| GraphRefusal::NotFound(id.clone()))?;
         if expect.is_some_and(|expect| expect != head.cid) {
             return Err(GraphRefusal::Changed { id: id.clone(), current: head.cid }.into());
         }
@@ -184,7 +180,7 @@ impl Writer<'_, '_> {
             self.delete_edge(&head, &edge);
         }
         self.stats.nodes -= 1;
-        self.reindex((ElementKind::Node, None), id, (Some(before.properties()), None));
+        self.reindex(None, id, Some(before.properties()), None);
         self.remove(ElementKind::Node, id, &head);
         Ok(head.cid)
     }
@@ -205,7 +201,7 @@ impl Writer<'_, '_> {
         }
         self.must_be_missing(ElementKind::Edge, id)?;
         self.stats.edges += 1;
-        self.reindex((ElementKind::Edge, Some(label)), id, (None, Some(properties)));
+        self.reindex(Some(label), id, None, Some(properties));
         let block = check_block(edge_block(id, label, (from, to), properties))?;
         Ok(self.set_edge(id, label, (from, to), block, None))
     }
@@ -232,7 +228,7 @@ impl Writer<'_, '_> {
     fn delete_edge(&mut self, head: &ElementRow, edge: &Edge) {
         let Edge { id, label, from, to, properties, .. } = edge;
         self.stats.edges -= 1;
-        self.reindex((ElementKind::Edge, Some(label)), id, (Some(properties), None));
+        self.reindex(Some(label), id, Some(properties), None);
         self.state.delete(row::edge(self.namespace, false, from, label, id));
         self.remove(ElementKind::Edge, id, head);
         let namespace = self.namespace.to_string();
@@ -240,16 +236,15 @@ impl Writer<'_, '_> {
         self.send(self.layout.of(&to), &Message::EdgeGone { namespace, to, label, id });
     }
 
-    /// Updates the indexes after a change of properties.
+    /// Updates the indexes after a change of properties. `label` is that of an edge; none for a node.
     fn reindex(
         &mut self,
-        (kind, label): (ElementKind, Option<&Label>),
+        label: Option<&Label>,
         id: &ElementId,
-        (before, after): (Option<&Properties>, Option<&Properties>),
+        before: Option<&Properties>,
+        after: Option<&Properties>,
     ) {
-        let covers =
-            |(_, def): &&(u64, IndexRow)| def.index.kind() == kind && def.index.label.as_ref() == label;
-        for (number, def) in self.indexes.iter().filter(covers) {
+        for (number, def) in self.indexes.iter().filter(|(_, def)| def.index.label.as_ref() == label) {
             let entry = |properties: Option<&Properties>| {
                 let value = index::key(properties?.get(&def.index.property)?)?;
                 Some(row::entry(*number, &value, id))

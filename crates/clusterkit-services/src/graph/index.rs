@@ -12,8 +12,7 @@ use super::row::{self, ElementRow, IndexRow};
 use crate::rows::{first, prefix_range};
 use clusterkit_api::Namespace;
 use clusterkit_api::graph::{
-    Block, Cid, Edge, ElementId, ElementSelection, Filter, GraphRefusal, GraphResponse, PropertyIndex,
-    PropertyValue,
+    Block, Cid, Edge, ElementId, ElementSelection, Filter, GraphRefusal, PropertyIndex, PropertyValue,
 };
 
 /// First byte of an index key, by type of the value. Values are sorted by type first.
@@ -139,7 +138,7 @@ pub(super) fn create(
     index: &PropertyIndex,
     number: u64,
     state: &mut Transaction<'_>,
-) -> Result<GraphResponse, Abort> {
+) -> Result<(), Abort> {
     let known = list(namespace, state)?;
     if known.iter().all(|(_, stored)| stored.index != *index) {
         if known.len() >= INDEXES_MAX {
@@ -148,26 +147,26 @@ pub(super) fn create(
         let stored = IndexRow { index: index.clone(), building: Some(Bytes::new()) };
         state.put(row::index(namespace, number), row::write(&stored));
     }
-    Ok(GraphResponse::Done { more: false })
+    Ok(())
 }
 
 pub(super) fn delete(
     namespace: &Namespace,
     index: &PropertyIndex,
     state: &mut Transaction<'_>,
-) -> Result<GraphResponse, StateError> {
+) -> Result<(), StateError> {
     for (number, stored) in list(namespace, state)? {
         if stored.index == *index {
             state.delete(row::index(namespace, number));
             state.put(row::garbage(number), Bytes::new());
         }
     }
-    Ok(GraphResponse::Done { more: false })
+    Ok(())
 }
 
 /// Continues the maintenance of indexes: removes some entries of a deleted index, or else adds some elements
-/// to an index that is being built.
-pub(super) fn tick(state: &mut Transaction<'_>) -> Result<GraphResponse, StateError> {
+/// to an index that is being built. Returns false if there was nothing to do.
+pub(super) fn tick(state: &mut Transaction<'_>) -> Result<bool, StateError> {
     if let Some((garbage, _)) = state.range(&first(&row::all_garbage(), None, 1))?.entries.pop() {
         let entries = row::entries_from(row::read_garbage(&garbage), &[]).all();
         let found = state.range(&first(&entries, None, INDEXED_AT_ONCE_MAX))?;
@@ -175,12 +174,12 @@ pub(super) fn tick(state: &mut Transaction<'_>) -> Result<GraphResponse, StateEr
         if found.is_complete {
             state.delete(garbage);
         }
-        return Ok(GraphResponse::Done { more: true });
+        return Ok(true);
     }
     let found = state.range(&first(&row::all_indexes(), None, usize::MAX))?;
-    let indexes = found.entries.into_iter().map(|(at, stored)| (at, row::read::<IndexRow>(&stored)));
-    let Some((at, mut stored)) = indexes.into_iter().find(|(_, stored)| stored.building.is_some()) else {
-        return Ok(GraphResponse::Done { more: false });
+    let mut indexes = found.entries.into_iter().map(|(at, stored)| (at, row::read::<IndexRow>(&stored)));
+    let Some((at, mut stored)) = indexes.find(|(_, stored)| stored.building.is_some()) else {
+        return Ok(false);
     };
     let (namespace, number) = row::read_index(&at);
     let heads = row::heads(&namespace, stored.index.kind());
@@ -190,8 +189,8 @@ pub(super) fn tick(state: &mut Transaction<'_>) -> Result<GraphResponse, StateEr
     while let Some((row, head)) = entries.next() {
         let ElementRow { cid, .. } = row::read(&head);
         let bytes = state.get(&row::block(&namespace, &cid))?.expect("every node and edge has a block");
-        if let Some(entry) = entry((number, &stored.index), cid, &bytes) {
-            state.put(entry.0, entry.1);
+        if let Some((key, value)) = entry(number, &stored.index, cid, &bytes) {
+            state.put(key, value);
         }
         read_bytes += bytes.len();
         let is_last = entries.len() == 0;
@@ -201,12 +200,12 @@ pub(super) fn tick(state: &mut Transaction<'_>) -> Result<GraphResponse, StateEr
         }
     }
     state.put(at, row::write(&stored));
-    Ok(GraphResponse::Done { more: true })
+    Ok(true)
 }
 
 /// Returns the index entry of a node or edge. Returns `None` if it has another label or doesn't have the
 /// property.
-fn entry((number, index): (u64, &PropertyIndex), cid: Cid, bytes: &Bytes) -> Option<(Bytes, Bytes)> {
+fn entry(number: u64, index: &PropertyIndex, cid: Cid, bytes: &Bytes) -> Option<(Bytes, Bytes)> {
     let block = Block::read_named(cid, bytes)?;
     let value = key(block.properties().get(&index.property)?)?;
     let id: ElementId = match block {

@@ -11,7 +11,7 @@ use clusterkit_storage::state_store::StateError;
 use super::row;
 use crate::rows::first;
 use clusterkit_api::Namespace;
-use clusterkit_api::graph::{Block, GraphResponse, Message, MessageId, ReceivedMessages, check_label};
+use clusterkit_api::graph::{Block, Message, MessageId, ReceivedMessages, check_label};
 
 /// Processes messages of another partition, except for those that were processed before.
 pub(super) fn receive(batch: &ReceivedMessages, state: &mut Transaction<'_>) -> Result<(), StateError> {
@@ -56,7 +56,7 @@ pub(super) fn apply(message: &Message, state: &mut Transaction<'_>) {
 pub(super) fn remove(
     delivered: &[(PartitionId, MessageId)],
     state: &mut Transaction<'_>,
-) -> Result<GraphResponse, StateError> {
+) -> Result<(), StateError> {
     let mut count = 0;
     for (to, through) in delivered {
         let range = row::messages(*to, Some(*through));
@@ -66,7 +66,7 @@ pub(super) fn remove(
     }
     let waiting = waiting(state)?;
     state.put(row::total(), row::write(&waiting.saturating_sub(count)));
-    Ok(GraphResponse::Done { more: false })
+    Ok(())
 }
 
 /// Returns the number of undelivered messages.

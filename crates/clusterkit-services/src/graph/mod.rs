@@ -61,16 +61,16 @@ pub(crate) fn apply(
     command.check_parts().map_err(Abort::Refused)?;
     match command {
         GraphCommand::Execute { operations, layout } => {
-            let changed = change::execute(namespace, operations, *layout, entry, state)?;
-            Ok(GraphResponse::Executed(changed))
+            return change::execute(namespace, operations, *layout, entry, state)
+                .map(GraphResponse::Executed);
         }
         GraphCommand::Deliver(batches) => {
-            batches.iter().try_for_each(|batch| messages::receive(batch, state))?;
-            Ok(GraphResponse::Done { more: false })
+            batches.iter().try_for_each(|batch| messages::receive(batch, state))?
         }
-        GraphCommand::Delivered(delivered) => Ok(messages::remove(delivered, state)?),
-        GraphCommand::CreateIndex(index) => index::create(namespace, index, entry.offset + 1, state),
-        GraphCommand::DeleteIndex(index) => Ok(index::delete(namespace, index, state)?),
-        GraphCommand::Tick => Ok(index::tick(state)?),
+        GraphCommand::Delivered(delivered) => messages::remove(delivered, state)?,
+        GraphCommand::CreateIndex(index) => index::create(namespace, index, entry.offset + 1, state)?,
+        GraphCommand::DeleteIndex(index) => index::delete(namespace, index, state)?,
+        GraphCommand::Tick => return Ok(GraphResponse::Done { more: index::tick(state)? }),
     }
+    Ok(GraphResponse::Done { more: false })
 }

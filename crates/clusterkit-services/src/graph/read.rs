@@ -34,10 +34,9 @@ pub(crate) fn query(
     let reader = Reader { namespace, state };
     match query {
         GraphPartitionQuery::Block(cid) => {
-            let block = state.get(&row::block(namespace, cid))?;
-            Ok(GraphPartitionResult::Lookups(vec![
-                block.map_or(ElementLookup::Missing, ElementLookup::Block),
-            ]))
+            let found =
+                state.get(&row::block(namespace, cid))?.map_or(ElementLookup::Missing, ElementLookup::Block);
+            Ok(GraphPartitionResult::Lookups(vec![found]))
         }
         GraphPartitionQuery::Count { selection, by, page } => reader.count(selection, by.as_ref(), page),
         GraphPartitionQuery::Edges { nodes, direction, labels, filter, page } => {
@@ -268,13 +267,11 @@ impl Reader<'_> {
         for node in nodes.iter().take(ASKED_MAX) {
             for incoming in directions {
                 let of = |label| row::edges(self.namespace, *incoming, node, label);
-                match labels {
-                    [] => ranges.push(of(None)),
-                    labels => {
-                        let valid = labels.iter().take(LABELS_MAX).filter(|label| check_label(label).is_ok());
-                        ranges.extend(valid.map(|label| of(Some(label))));
-                    }
+                if labels.is_empty() {
+                    ranges.push(of(None));
                 }
+                let valid = labels.iter().take(LABELS_MAX).filter(|label| check_label(label).is_ok());
+                ranges.extend(valid.map(|label| of(Some(label))));
             }
         }
         if page.behind.as_ref().is_some_and(|after| ranges.iter().all(|range| !range.contains(after))) {
@@ -347,23 +344,18 @@ impl Reader<'_> {
     }
 
     fn work(&self, skipped: &[PartitionId]) -> Result<GraphPartitionResult, StateError> {
-        let has = |range| Ok::<_, StateError>(!self.range(&range, 1)?.entries.is_empty());
         let indexes = self.range(&row::all_indexes(), usize::MAX)?.entries;
         let is_building = indexes.iter().any(|(_, stored)| row::read::<IndexRow>(stored).building.is_some());
-        let tick = is_building || has(row::all_garbage())?;
+        let tick = is_building || !self.range(&row::all_garbage(), 1)?.entries.is_empty();
         let (mut messages, mut next) = (Vec::new(), Some(PartitionId(0)));
-        while let Some(from) = next.filter(|_| messages.len() < RECEIVERS_MAX) {
-            let first = self.range(&row::messages_from(from), 1)?.entries.pop();
-            next = match first {
-                None => None,
-                Some((first, _)) => {
-                    let (to, _) = row::read_message(&first);
-                    if !skipped.contains(&to) {
-                        messages.push((to, self.messages(to)?));
-                    }
-                    to.0.checked_add(1).map(PartitionId)
-                }
-            };
+        while let Some(from) = next.filter(|_| messages.len() < RECEIVERS_MAX)
+            && let Some((first, _)) = self.range(&row::messages_from(from), 1)?.entries.pop()
+        {
+            let (to, _) = row::read_message(&first);
+            if !skipped.contains(&to) {
+                messages.push((to, self.messages(to)?));
+            }
+            next = to.0.checked_add(1).map(PartitionId);
         }
         Ok(GraphPartitionResult::Work { messages, tick })
     }

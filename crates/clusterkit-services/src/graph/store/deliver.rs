@@ -10,8 +10,9 @@ use futures_util::stream::{self, StreamExt};
 use super::GraphStore;
 use crate::graph::limits::{DELIVERED_BYTES_MAX, DELIVERED_MAX, IN_FLIGHT_BYTES_MAX, PARTITIONS_AT_ONCE_MAX};
 use crate::request::RequestOptions;
+use clusterkit_api::Reply;
 use clusterkit_api::graph::{
-    GraphCommand, GraphPartitionQuery, GraphPartitionResult, Message, MessageId, ReceivedMessages,
+    GraphCommand, GraphPartitionQuery, GraphPartitionResult, MessageId, ReceivedMessages,
 };
 
 /// Interval at which new messages are looked for.
@@ -27,15 +28,6 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a partition is skipped after a failed delivery. It may have no leader, and must not delay
 /// the others.
 const SKIP_TIME: Duration = Duration::from_secs(3);
-
-/// The undelivered messages and other work of a partition.
-struct Work {
-    from: PartitionId,
-    /// Offset up to which the partition was applied when it responded.
-    applied: u64,
-    messages: Vec<(PartitionId, Vec<(MessageId, Message)>)>,
-    tick: bool,
-}
 
 impl GraphStore {
     /// Delivers the messages of the partitions that this node leads, and builds their indexes, until the
@@ -79,17 +71,21 @@ impl GraphStore {
     ) -> usize {
         let now = self.data.now();
         skipped.retain(|_, until| *until > now);
-        let skipped_ids: Vec<_> = skipped.keys().copied().collect();
-        let works = stream::iter(wanted).map(|partition| self.work_of(partition, &skipped_ids));
-        let mut works = works.buffer_unordered(PARTITIONS_AT_ONCE_MAX).filter_map(std::future::ready).boxed();
+        let query = GraphPartitionQuery::Work(skipped.keys().copied().collect());
+        let options = RequestOptions::of_leader(TIMEOUT);
+        let works = stream::iter(wanted).map(|partition| self.read(partition, &query, &options));
+        let mut works = works.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
         let mut outgoing: BTreeMap<PartitionId, Vec<ReceivedMessages>> = BTreeMap::new();
         let (mut bytes, mut ticks, mut settled) = (0, Vec::new(), 0);
         while bytes < IN_FLIGHT_BYTES_MAX
-            && let Some(Work { from, applied, messages, tick }) = works.next().await
+            && let Some(work) = works.next().await
         {
+            let Ok(Reply { value, position, .. }) = work else { continue };
+            let GraphPartitionResult::Work { messages, tick } = value else { continue };
+            let from = position.partition;
             // The partition may have messages to partitions that are skipped at the moment.
-            if messages.is_empty() && !tick && skipped_ids.is_empty() {
-                done.insert(from, applied);
+            if messages.is_empty() && !tick && skipped.is_empty() {
+                done.insert(from, position.end);
                 settled += 1;
             }
             if tick {
@@ -119,13 +115,6 @@ impl GraphStore {
         let commands: Vec<_> = removals.chain(ticked).collect();
         stream::iter(commands).buffer_unordered(PARTITIONS_AT_ONCE_MAX).collect::<()>().await;
         settled
-    }
-
-    async fn work_of(&self, partition: PartitionId, skipped: &[PartitionId]) -> Option<Work> {
-        let query = GraphPartitionQuery::Work(skipped.to_vec());
-        let reply = self.read(partition, &query, &RequestOptions::of_leader(TIMEOUT)).await.ok()?;
-        let GraphPartitionResult::Work { messages, tick } = reply.value else { return None };
-        Some(Work { from: partition, applied: reply.position.end, messages, tick })
     }
 
     /// Sends a command to a partition that this node leads. If the command fails, the next round repeats it.

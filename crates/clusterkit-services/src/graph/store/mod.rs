@@ -316,10 +316,8 @@ impl GraphStore {
 /// Returns the block from a response to a query for a single element.
 fn only(found: GraphPartitionResult) -> Result<Option<Bytes>> {
     let GraphPartitionResult::Lookups(each) = found else { return Err(UNEXPECTED) };
-    Ok(each.into_iter().next().and_then(|each| match each {
-        ElementLookup::Block(block) => Some(block),
-        ElementLookup::Missing | ElementLookup::Other => None,
-    }))
+    let Some(ElementLookup::Block(block)) = each.into_iter().next() else { return Ok(None) };
+    Ok(Some(block))
 }
 
 /// Sends the parts of a query to partitions, with a common deadline and common limits.

@@ -154,10 +154,9 @@ impl QueryExecution<'_> {
             }
         }
         // If none of the nodes exists, there is no path.
-        if self.results.nodes.is_empty() {
-            return Ok(());
+        if !self.results.nodes.is_empty() {
+            self.results.edges = edges;
         }
-        self.results.edges = edges;
         Ok(())
     }
 
@@ -230,10 +229,7 @@ impl PartitionReader<'_> {
         for id in ids {
             groups.entry(layout.of(id)).or_default().push(id.clone());
         }
-        let chunks = groups.into_iter().flat_map(|(partition, ids)| {
-            let chunks: Vec<_> = ids.chunks(ASKED_MAX).map(|ids| (partition, ids.to_vec())).collect();
-            chunks
-        });
+        let chunks = groups.iter().flat_map(|(at, ids)| ids.chunks(ASKED_MAX).map(|ids| (*at, ids.to_vec())));
         Ok(chunks.collect())
     }
 }
