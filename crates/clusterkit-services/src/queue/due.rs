@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Abort;
 use super::change::{Changes, index_key};
 use super::limits::{DUE_MAX, GARBAGE_QUEUES_MAX, GARBAGE_ROWS_MAX, LOST_LEASES_MAX, RETRIES_UNLIMITED};
-use super::row::{self, Due, Job, KeyRow, Owned};
+use super::row::{self, Due, Job, KeyRow};
 use clusterkit_api::queue::{JobId, JobState, QueueId, QueueResponse};
 
 impl Changes<'_, '_> {
@@ -72,7 +72,7 @@ impl Changes<'_, '_> {
                 let found = self.range(&row::owned(kind, queue).all(), rows_max)?;
                 rows_max -= found.entries.len();
                 for (row, value) in found.entries {
-                    self.remove_garbage(queue, row, &value);
+                    self.remove_garbage(queue, kind, row, &value);
                 }
                 if !found.is_complete {
                     return Ok(false);
@@ -84,17 +84,14 @@ impl Changes<'_, '_> {
     }
 
     /// Removes a row of a queue, together with the rows that it refers to.
-    fn remove_garbage(&mut self, queue: QueueId, row: Bytes, value: &Bytes) {
-        match row::read_owned(queue, &row) {
-            Owned::Head => {}
-            Owned::Job(id) => {
-                self.state.delete(row::body(id));
-                self.state.delete(index_key(id, &row::read(value)));
-            }
-            Owned::Key(key) => {
-                let key_row: KeyRow = row::read(value);
-                self.state.delete(row::timer(key_row.until, &Due::Key(queue, key)));
-            }
+    fn remove_garbage(&mut self, queue: QueueId, kind: u8, row: Bytes, value: &Bytes) {
+        if kind == row::JOB {
+            let id = row::read_job_id(queue, &row);
+            self.state.delete(row::body(id));
+            self.state.delete(index_key(id, &row::read(value)));
+        } else if kind == row::KEY {
+            let KeyRow { until, .. } = row::read(value);
+            self.state.delete(row::timer(until, &Due::Key(queue, row::read_key(&row))));
         }
         self.state.delete(row);
     }

@@ -1,6 +1,6 @@
 //! Adds jobs to a queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use clusterkit_core::replica::LogTime;
@@ -123,11 +123,8 @@ impl Changes<'_, '_> {
 
 /// Returns the number of jobs, without those that repeat a key.
 fn count<'a>(jobs: impl Iterator<Item = &'a NewJob>) -> u64 {
-    let (mut keys, mut count) = (std::collections::BTreeSet::new(), 0);
-    for job in jobs {
-        count += u64::from(job.key.as_ref().is_none_or(|key| keys.insert(key.clone())));
-    }
-    count
+    let mut keys = BTreeSet::new();
+    jobs.filter(|job| job.key.as_ref().is_none_or(|key| keys.insert(key))).count() as u64
 }
 
 /// Returns true if the key was derived from a request of a session. Such a key outlives its job, because the
@@ -154,13 +151,11 @@ impl Bucket {
         // A thousandth of a token per second is a millionth per millisecond.
         let gained = (now.0.saturating_sub(self.filled_at.0)).saturating_mul(rate.refill_millis);
         let available = self.tokens_micros.saturating_add(gained).min(capacity(rate));
-        match available.checked_sub(wanted) {
-            Some(tokens_micros) => Ok(Self { tokens_micros, filled_at: now }),
-            None => {
-                let after_millis = (wanted - available).div_ceil(rate.refill_millis);
-                Err(QueueRefusal::RateLimited { after_millis })
-            }
+        if available < wanted {
+            let after_millis = (wanted - available).div_ceil(rate.refill_millis);
+            return Err(QueueRefusal::RateLimited { after_millis });
         }
+        Ok(Self { tokens_micros: available - wanted, filled_at: now })
     }
 }
 

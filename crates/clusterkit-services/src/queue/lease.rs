@@ -13,13 +13,6 @@ use clusterkit_api::queue::{
     JobId, JobLease, JobState, LeaseId, LeasedJob, Millis, QueueName, QueueResponse, SettleOutcome,
 };
 
-/// The error of failed jobs, and the delay before their retry.
-pub(super) struct Failure<'a> {
-    pub(super) reason: &'a str,
-    pub(super) delay: Option<Millis>,
-    pub(super) seed: u64,
-}
-
 impl Changes<'_, '_> {
     pub(super) fn lease(
         &mut self,
@@ -83,16 +76,21 @@ impl Changes<'_, '_> {
         })
     }
 
-    pub(super) fn nack(&mut self, held: &[JobLease], failure: &Failure<'_>) -> Result<QueueResponse, Abort> {
+    pub(super) fn nack(
+        &mut self,
+        held: &[JobLease],
+        reason: &str,
+        delay: Option<Millis>,
+        seed: u64,
+    ) -> Result<QueueResponse, Abort> {
         let now = self.now;
         self.each_held(held, |changes, id, mut job| {
             changes.queue(id.queue)?.totals.nacked += 1;
             recover_lease(&mut job);
             (job.lease, job.failures) = (None, job.failures.saturating_add(1));
-            let delay =
-                failure.delay.map_or_else(|| backoff(job.failures, mixed(failure.seed, id)), |it| it.0);
+            let delay = delay.map_or_else(|| backoff(job.failures, mixed(seed, id)), |it| it.0);
             let state = match (job.failures > job.retries_max, millis::of(delay)) {
-                (true, _) => JobState::Dead { at: now, reason: failure.reason.to_owned() },
+                (true, _) => JobState::Dead { at: now, reason: reason.to_owned() },
                 (false, 0) => JobState::Ready { since: now },
                 (false, _) => JobState::Delayed { until: later(now, delay) },
             };
@@ -102,15 +100,11 @@ impl Changes<'_, '_> {
     }
 
     pub(super) fn cancel(&mut self, jobs: &[JobId]) -> Result<QueueResponse, Abort> {
-        let mut outcomes = Vec::with_capacity(jobs.len());
-        for id in jobs {
-            let job = self.job_in(*id)?;
-            outcomes.push(if job.is_some() { SettleOutcome::Done } else { SettleOutcome::Unknown });
-            if let Some(job) = job {
-                self.discard(*id, &job)?;
-            }
-        }
-        Ok(QueueResponse::Settled(outcomes))
+        let outcomes = jobs.iter().map(|id| match self.job_in(*id)? {
+            Some(job) => self.discard(*id, &job).map(|()| SettleOutcome::Done),
+            None => Ok(SettleOutcome::Unknown),
+        });
+        Ok(QueueResponse::Settled(outcomes.collect::<Result<_, _>>()?))
     }
 
     /// Calls `act` for each job whose latest lease is the given one. A lease stays valid after it expired, until

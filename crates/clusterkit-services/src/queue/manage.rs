@@ -19,10 +19,7 @@ impl Changes<'_, '_> {
         if let QueueSetting::Lanes(lanes) = change {
             self.check_lanes_change(name, *lanes)?;
         }
-        let queue = match self.find(name)? {
-            Some(queue) => queue,
-            None => self.create(name),
-        };
+        let queue = self.find(name)?.unwrap_or_else(|| self.create(name));
         let wakes_workers = match change {
             QueueSetting::Paused(false) => self.queue(queue)?.counts.ready > 0,
             // Workers then also watch the new lanes.
@@ -50,7 +47,7 @@ impl Changes<'_, '_> {
             QueueSetting::RetriesMax(retries_max) => queue.settings.retries_max = *retries_max,
             QueueSetting::Visibility(visibility) => queue.settings.visibility = *visibility,
         }
-        Ok(QueueResponse::Done { jobs: 0, more: false })
+        Ok(done(0, false))
     }
 
     /// Refuses a change of the number of lanes, unless the queue is empty and has one lane. A node that knows of

@@ -50,7 +50,6 @@ pub use store::{JobPage, LeaseRequest, QueueStore, ReadyWatch};
 pub(crate) use read::query;
 
 use change::Changes;
-use lease::Failure;
 
 /// Reason why a command stops early.
 type Abort = crate::Abort<QueueRefusal>;
@@ -61,7 +60,7 @@ impl From<QueueRefusal> for Abort {
     }
 }
 
-/// Applies a command. A refused command is refused before it changes anything.
+/// Applies a command. If it is refused, the caller has to roll back the transaction.
 pub(crate) fn apply(
     namespace: &Namespace,
     command: &QueueCommand,
@@ -81,9 +80,7 @@ pub(crate) fn apply(
         QueueCommand::Lease { queue, jobs_max, visibility, lanes } => {
             changes.lease(queue, *lanes, *jobs_max, *visibility)
         }
-        QueueCommand::Nack { jobs, reason, delay, random } => {
-            changes.nack(jobs, &Failure { reason, delay: *delay, seed: *random })
-        }
+        QueueCommand::Nack { jobs, reason, delay, random } => changes.nack(jobs, reason, *delay, *random),
         QueueCommand::Purge(queue) => changes.purge(queue),
         QueueCommand::PurgeDead { queue, jobs_max } => changes.purge_dead(queue, *jobs_max),
         QueueCommand::Replay { queue, jobs_max } => changes.replay(queue, *jobs_max),

@@ -114,9 +114,8 @@ impl Reader<'_> {
 
     fn is_ready(&self, name: &QueueName) -> Result<QueueQueryResult, StateError> {
         let Some((_, queue)) = self.find(name)? else { return Ok(QueueQueryResult::QueueUnknown) };
-        let Queue { counts, settings, .. } = queue;
-        let is_ready = counts.ready > 0 && !settings.is_paused;
-        Ok(QueueQueryResult::Ready { is_ready, lanes: settings.lanes })
+        let is_ready = queue.counts.ready > 0 && !queue.settings.is_paused;
+        Ok(QueueQueryResult::Ready { is_ready, lanes: queue.settings.lanes })
     }
 
     fn status(&self, name: &QueueName) -> Result<QueueQueryResult, StateError> {
@@ -125,9 +124,8 @@ impl Reader<'_> {
     }
 
     fn status_of(&self, id: QueueId, queue: &Queue) -> Result<QueueStatus, StateError> {
-        let Queue { settings, counts, totals, .. } = queue;
+        let Queue { settings, counts, totals, .. } = *queue;
         let ready_since = if counts.ready > 0 { self.ready_since(id)? } else { None };
-        let (settings, counts, totals) = (*settings, *counts, *totals);
         Ok(QueueStatus { settings, counts, totals, ready_since, now: self.now })
     }
 

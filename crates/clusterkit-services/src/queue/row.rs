@@ -141,21 +141,9 @@ pub(super) fn key(id: QueueId, key: &[u8]) -> Bytes {
     owned(KEY, id).bytes(key).into()
 }
 
-/// A row that belongs to a queue.
-pub(super) enum Owned {
-    /// The head of a group.
-    Head,
-    Job(JobId),
-    /// An idempotency key.
-    Key(Bytes),
-}
-
-pub(super) fn read_owned(id: QueueId, row: &Bytes) -> Owned {
-    match row[1] {
-        HEAD => Owned::Head,
-        JOB => Owned::Job(read_job_id(id, row)),
-        _ => Owned::Key(row.slice(10..)),
-    }
+/// Returns the idempotency key from the key of its row.
+pub(super) fn read_key(row: &Bytes) -> Bytes {
+    row.slice(10..)
 }
 
 /// Returns the key of the row with the head of a group.

@@ -123,9 +123,8 @@ impl QueueStore {
         attributes: QueueAttributes,
         options: &RequestOptions,
     ) -> Result<()> {
-        self.run(self.partition(&queue)?, &QueueCommand::Create { queue, attributes }, options)
-            .await
-            .map(drop)
+        let partition = self.partition(&queue)?;
+        self.run(partition, &QueueCommand::Create { queue, attributes }, options).await.map(drop)
     }
 
     /// Removes the attributes with the names in `remove`, then adds or replaces those in `set`.
