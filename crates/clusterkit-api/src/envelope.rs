@@ -71,10 +71,9 @@ pub trait ServiceResponse: Serialize + DeserializeOwned {
     /// If no service could read the request, or the bytes are malformed.
     fn decode(bytes: &[u8]) -> Result<Self, ResponseError> {
         match bytes {
-            [VERSION, SERVICE_NONE, body @ ..] => Err(match codec::read::<RequestError>(body) {
-                Some(error) => error.into(),
-                None => ResponseError::Malformed,
-            }),
+            [VERSION, SERVICE_NONE, body @ ..] => {
+                Err(codec::read(body).map_or(ResponseError::Malformed, ResponseError::Request))
+            }
             [VERSION, found, body @ ..] if *found == Self::SERVICE => {
                 codec::read(body).ok_or(ResponseError::Malformed)
             }

@@ -122,15 +122,13 @@ impl Health {
 
 /// Formats the health and its reasons as one line.
 fn sentence(health: &topology::Health, node_count: usize, partition_count: usize) -> String {
-    let counted = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-    let reasons: Vec<_> = health.reasons.iter().map(ToString::to_string).collect();
-    match reasons.is_empty() {
-        true => {
-            let (nodes, partitions) = (counted(node_count, "node"), counted(partition_count, "partition"));
-            format!("{}: {nodes}, {partitions}, all led and in sync", health.state)
-        }
-        false => format!("{}: {}", health.state, reasons.join("; ")),
+    if health.reasons.is_empty() {
+        let counted = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        let (nodes, partitions) = (counted(node_count, "node"), counted(partition_count, "partition"));
+        return format!("{}: {nodes}, {partitions}, all led and in sync", health.state);
     }
+    let reasons: Vec<_> = health.reasons.iter().map(ToString::to_string).collect();
+    format!("{}: {}", health.state, reasons.join("; "))
 }
 
 impl From<Applied> for Changed {

@@ -107,10 +107,8 @@ impl Filter {
         let wrong = |problem| Err((String::new(), problem));
         let below = |at: String| move |(pointer, problem): (String, _)| (format!("/{at}{pointer}"), problem);
         let size = if let Self::In { values, .. } = self { 1 + values.len() } else { 1 };
-        *left = match left.checked_sub(size) {
-            Some(left) => left,
-            None => return wrong(TOO_MANY),
-        };
+        let Some(rest) = left.checked_sub(size) else { return wrong(TOO_MANY) };
+        *left = rest;
         match self {
             _ if depth == 0 => wrong(TOO_DEEP),
             Self::And(filters) | Self::Or(filters) => {

@@ -272,7 +272,7 @@ impl GraphQuery {
                 check_range("/find/nodes/limit", *limit, PAGE_MAX)
             }
             Find::Edges(FindEdges { label, filter, limit, .. }) => {
-                check_labels("/find/edges/label", label)?;
+                check_labels("/find/edges/label", label.as_slice())?;
                 check_filter("/find/edges/filter", filter.as_ref())?;
                 check_range("/find/edges/limit", *limit, PAGE_MAX)
             }
@@ -282,20 +282,20 @@ impl GraphQuery {
                     return Err(InvalidQuery::new("/find/walk/start", problem));
                 }
                 check_range("/find/walk/depth", *depth, DEPTH_MAX)?;
-                check_label_list("/find/walk/labels", labels)?;
+                check_labels("/find/walk/labels", labels)?;
                 check_filter("/find/walk/edges", edges.as_ref())?;
                 check_filter("/find/walk/nodes", nodes.as_ref())?;
                 check_range("/find/walk/limit", *limit, WALK_MAX)
             }
             Find::Path(Path { depth, labels, edges, nodes, .. }) => {
                 check_range("/find/path/depth", *depth, DEPTH_MAX)?;
-                check_label_list("/find/path/labels", labels)?;
+                check_labels("/find/path/labels", labels)?;
                 check_filter("/find/path/edges", edges.as_ref())?;
                 check_filter("/find/path/nodes", nodes.as_ref())
             }
             Find::Count(Count { of, filter, .. }) => {
                 if let Counted::Edges { label } = of {
-                    check_labels("/find/count/of/edges/label", label)?;
+                    check_labels("/find/count/of/edges/label", label.as_slice())?;
                 }
                 check_filter("/find/count/filter", filter.as_ref())
             }
@@ -319,16 +319,12 @@ fn check_range(at: &str, number: Option<u32>, most: u32) -> Result<(), InvalidQu
     if is_valid { Ok(()) } else { Err(InvalidQuery::new(at, format!("the number must be 1 to {most}"))) }
 }
 
-fn check_labels<'a>(at: &str, labels: impl IntoIterator<Item = &'a Label>) -> Result<(), InvalidQuery> {
-    let wrong = labels.into_iter().find_map(|label| check_label(label).err());
-    wrong.map_or(Ok(()), |refusal| Err(InvalidQuery::new(at, refusal.to_string())))
-}
-
-fn check_label_list(at: &str, labels: &[Label]) -> Result<(), InvalidQuery> {
+fn check_labels(at: &str, labels: &[Label]) -> Result<(), InvalidQuery> {
     if labels.len() > LABELS_MAX {
         return Err(InvalidQuery::new(at, format!("a query has at most {LABELS_MAX} labels")));
     }
-    check_labels(at, labels)
+    let checked = labels.iter().try_for_each(|label| check_label(label));
+    checked.map_err(|refusal| InvalidQuery::new(at, refusal.to_string()))
 }
 
 /// Converts the position of an error to a JSON pointer.

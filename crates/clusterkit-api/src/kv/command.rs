@@ -111,10 +111,6 @@ impl Write {
             _ => Ok(()),
         }
     }
-
-    fn bytes(&self) -> usize {
-        self.key.len() + self.change.bytes()
-    }
 }
 
 /// The change of an entry. An expired entry counts as missing. Every change gives the entry a new version, a
@@ -238,7 +234,8 @@ fn check_batch(writes: &[Write]) -> Result<(), RefusedWrite> {
     for (position, write) in writes.iter().enumerate() {
         write.check().map_err(|refusal| RefusedWrite::at(position, refusal))?;
     }
-    Ok(KvLimit::BatchBytes.check(writes.iter().map(Write::bytes).sum(), BATCH_BYTES_MAX)?)
+    let bytes = writes.iter().map(|write| write.key.len() + write.change.bytes()).sum();
+    Ok(KvLimit::BatchBytes.check(bytes, BATCH_BYTES_MAX)?)
 }
 
 pub(super) fn check_key(key: &[u8]) -> Result<(), KvRefusal> {

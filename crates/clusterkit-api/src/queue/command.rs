@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::limits::{
     ATTRIBUTES_BYTES_MAX, BATCH_BYTES_MAX, DELAY_MAX, JOBS_MAX, LANES_MAX, REASON_BYTES_MAX, VISIBILITY_MAX,
 };
-use super::{JobId, JobLease, NewJob, QueueLimit, QueueName, QueueRefusal};
+use super::{JobId, JobLease, NewJob, QueueLimit, QueueName, QueueRefusal, job_bytes};
 use crate::codec::{self, millis};
 
 /// A change of queues and jobs. Returns a [`QueueResponse`](super::QueueResponse).
@@ -245,7 +245,8 @@ fn check_count(jobs: usize) -> Result<(), QueueRefusal> {
 pub fn check_jobs(jobs: &[NewJob]) -> Result<(), QueueRefusal> {
     check_count(jobs.len())?;
     jobs.iter().try_for_each(NewJob::check)?;
-    QueueLimit::BatchBytes.check(jobs.iter().map(NewJob::bytes).sum(), BATCH_BYTES_MAX)
+    let bytes = jobs.iter().map(|job| job_bytes(&job.payload, &job.headers)).sum();
+    QueueLimit::BatchBytes.check(bytes, BATCH_BYTES_MAX)
 }
 
 /// Checks the size of the attributes of a queue.

@@ -147,7 +147,7 @@ impl NewJob {
     }
 
     pub(super) fn check(&self) -> Result<(), QueueRefusal> {
-        QueueLimit::JobBytes.check(self.bytes(), JOB_BYTES_MAX)?;
+        QueueLimit::JobBytes.check(job_bytes(&self.payload, &self.headers), JOB_BYTES_MAX)?;
         QueueLimit::Headers.check(self.headers.len(), HEADERS_MAX)?;
         QueueLimit::Priority.check(usize::from(self.priority), usize::from(PRIORITY_MAX))?;
         QueueLimit::KeyBytes.check(self.key.as_ref().map_or(0, Bytes::len), KEY_BYTES_MAX)?;
@@ -159,10 +159,6 @@ impl NewJob {
             return Err(QueueRefusal::GroupEmpty);
         }
         if self.delay > DELAY_MAX { Err(QueueRefusal::DelayInvalid) } else { Ok(()) }
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        job_bytes(&self.payload, &self.headers)
     }
 }
 
