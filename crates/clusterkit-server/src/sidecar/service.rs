@@ -49,11 +49,9 @@ impl Owner {
 
     fn lease(&self, wanted: v1::Lease) -> Result<Lease, Status> {
         let lease = self.node()?.lead(PartitionId(wanted.partition)).map_err(no_lease)?;
-        if lease.epoch().0 != wanted.epoch {
-            return Err(no_lease(format_args!(
-                "the partition is in {} now; call FindOwner again",
-                lease.epoch()
-            )));
+        let epoch = lease.epoch();
+        if epoch.0 != wanted.epoch {
+            return Err(no_lease(format_args!("the partition is in {epoch} now; call FindOwner again")));
         }
         Ok(lease)
     }
@@ -64,12 +62,8 @@ impl OwnerService for Owner {
     type AttachStream = BoxStream<'static, Result<Call, Status>>;
 
     async fn attach(&self, request: Request<Streaming<CallReply>>) -> GrpcResult<Self::AttachStream> {
-        let taken = || {
-            Status::failed_precondition(
-                "a program has attached before; start a separate sidecar for each program",
-            )
-        };
-        let mut calls = self.program.attach().ok_or_else(taken)?;
+        let taken = "a program has attached before; start a separate sidecar for each program";
+        let mut calls = self.program.attach().ok_or_else(|| Status::failed_precondition(taken))?;
         let (program, mut replies) = (self.program.clone(), request.into_inner());
         tokio::spawn(async move {
             let log = |status: &Status| {
@@ -103,9 +97,8 @@ impl OwnerService for Owner {
             Status::invalid_argument("`lease` is missing; pass the lease that FindOwner returned")
         })?;
         if body.len() > WRITE_BYTES_MAX {
-            return Err(Status::invalid_argument(format!(
-                "the write is too large; send at most {WRITE_BYTES_MAX} bytes"
-            )));
+            let message = format!("the write is too large; send at most {WRITE_BYTES_MAX} bytes");
+            return Err(Status::invalid_argument(message));
         }
         let permit = self.lease(lease)?.begin().map_err(no_lease)?;
         let sequence = self.write_count.fetch_add(1, Ordering::Relaxed);
@@ -132,9 +125,8 @@ impl OwnerService for Owner {
         let to =
             node.parse::<NodeId>().map_err(|error| Status::invalid_argument(format!("`node`: {error}")))?;
         if body.len() > BODY_BYTES_MAX {
-            return Err(Status::invalid_argument(format!(
-                "the request is too large; send at most {BODY_BYTES_MAX} bytes"
-            )));
+            let message = format!("the request is too large; send at most {BODY_BYTES_MAX} bytes");
+            return Err(Status::invalid_argument(message));
         }
         let message = encode(Kind::Request(ProgramRequest { sender: String::new(), body }));
         match self.node()?.request(&to, Lane::Bulk, message, ASK_TIMEOUT).await {

@@ -26,10 +26,10 @@ pub(super) fn entry(entry: ScanEntry) -> v1::Entry {
     v1::Entry { key: entry.key, description: Some(info(entry.description)), value: entry.value }
 }
 
-pub(super) fn outcome(outcome: &WriteOutcome) -> v1::Written {
+pub(super) fn outcome(outcome: WriteOutcome) -> v1::Written {
     let version = outcome.version().map(|version| version.0);
     let mut written = v1::Written { version, ..v1::Written::default() };
-    match outcome.clone() {
+    match outcome {
         WriteOutcome::Appended { value_bytes, .. } => written.value_bytes = Some(value_bytes),
         WriteOutcome::Checked => {}
         WriteOutcome::Deleted { existed } => written.existed = Some(existed),
@@ -78,26 +78,24 @@ fn change(event: KvEvent) -> v1::Change {
 
 /// Reads a condition. An unknown one is an error: ignoring it could overwrite a value.
 pub(super) fn condition(condition: Option<v1::Condition>) -> Result<kv::Condition> {
+    use v1::condition::Condition as Message;
     match condition.map(|condition| condition.condition) {
         None => Ok(kv::Condition::Any),
-        Some(Some(v1::condition::Condition::Version(version))) => {
-            Ok(kv::Condition::VersionIs(Version(version)))
-        }
-        Some(Some(v1::condition::Condition::Exists(true))) => Ok(kv::Condition::MustExist),
-        Some(Some(v1::condition::Condition::Exists(false))) => Ok(kv::Condition::MustNotExist),
+        Some(Some(Message::Version(version))) => Ok(kv::Condition::VersionIs(Version(version))),
+        Some(Some(Message::Exists(true))) => Ok(kv::Condition::MustExist),
+        Some(Some(Message::Exists(false))) => Ok(kv::Condition::MustNotExist),
         Some(None) => Err(unknown_value("condition")),
     }
 }
 
 pub(super) fn expiry(expiry: Option<v1::Expiry>) -> Result<kv::Expiry> {
+    use v1::expiry::Expiry as Message;
     match expiry.map(|expiry| expiry.expiry) {
         None => Ok(kv::Expiry::Never),
-        Some(Some(v1::expiry::Expiry::TtlMs(ttl))) => {
-            Ok(kv::Expiry::Set(Deadline::After(Duration::from_millis(ttl))))
-        }
-        Some(Some(v1::expiry::Expiry::AtMs(at))) => Ok(kv::Expiry::Set(Deadline::At(LogTime(at)))),
-        Some(Some(v1::expiry::Expiry::Keep(true))) => Ok(kv::Expiry::Keep),
-        Some(Some(v1::expiry::Expiry::Keep(false)) | None) => Err(unknown_value("expiry")),
+        Some(Some(Message::TtlMs(ttl))) => Ok(kv::Expiry::Set(Deadline::After(Duration::from_millis(ttl)))),
+        Some(Some(Message::AtMs(at))) => Ok(kv::Expiry::Set(Deadline::At(LogTime(at)))),
+        Some(Some(Message::Keep(true))) => Ok(kv::Expiry::Keep),
+        Some(Some(Message::Keep(false)) | None) => Err(unknown_value("expiry")),
     }
 }
 

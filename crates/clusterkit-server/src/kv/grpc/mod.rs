@@ -28,7 +28,7 @@ async fn write(
 ) -> Result<v1::WriteResponse> {
     let reply = caller.call(write.only_if(convert::condition(condition)?), options).await?;
     Ok(v1::WriteResponse {
-        written: Some(reply.value.as_ref().map(convert::outcome).unwrap_or_default()),
+        written: Some(reply.value.map(convert::outcome).unwrap_or_default()),
         place: Some(grpc_position(reply.position)),
         replayed: reply.replayed,
     })
@@ -139,9 +139,7 @@ grpc_service! {
         let options = grpc_write(&namespace, options)?;
         let operations = convert::writes(writes)?.into_iter().map(BatchOperation::Write).collect();
         let results = caller.call(Batch(operations), &options).await?.into_iter().map(|result| match result {
-            Ok(BatchOutcome::Written(outcome)) => {
-                v1::write_result::Result::Written(convert::outcome(&outcome))
-            }
+            Ok(BatchOutcome::Written(outcome)) => v1::write_result::Result::Written(convert::outcome(outcome)),
             Ok(BatchOutcome::Read(_)) => v1::write_result::Result::Written(v1::Written::default()),
             Err(error) => v1::write_result::Result::Failure(error.into()),
         });
@@ -157,7 +155,7 @@ grpc_service! {
         }
         let reply = caller.call(WriteAtomic(writes), &options).await?;
         v1::AtomicWriteResponse {
-            written: reply.value.iter().map(convert::outcome).collect(),
+            written: reply.value.into_iter().map(convert::outcome).collect(),
             place: Some(grpc_position(reply.position)),
             replayed: reply.replayed,
         }
