@@ -16,7 +16,7 @@ pub fn write<T: Serialize>(value: &T, into: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, into).expect("every value here knows its lengths")
 }
 
-/// Decodes a value; none if the bytes are malformed or have something behind it.
+/// Decodes a value; none if the bytes are malformed or continue after the value.
 #[must_use]
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     match postcard::take_from_bytes(bytes) {
@@ -60,7 +60,7 @@ pub mod millis {
 ///
 /// # Errors
 ///
-/// If there are more elements, and those of the deserializer.
+/// Fails if there are more elements, or if the deserializer fails.
 pub fn bounded<'de, const MAX: usize, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,

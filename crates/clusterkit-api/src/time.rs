@@ -5,7 +5,7 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat, Utc};
 use clusterkit_core::replica::LogTime;
 
-/// Formats a time as in `2026-01-31T12:00:00.250Z` (RFC 3339). Times that no calendar has are shown as its last day.
+/// Formats a time as in `2026-01-31T12:00:00.250Z` (RFC 3339). Times out of range are shown as the latest valid time.
 #[must_use]
 pub fn rfc3339(at: LogTime) -> String {
     let time = i64::try_from(at.0).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
@@ -33,7 +33,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     }
 }
 
-/// Formats a duration in the largest unit that shows it exactly, rounded up to a millisecond: nothing expires early.
+/// Formats a duration in whole seconds, or else in milliseconds, rounded up so that nothing expires early.
 #[must_use]
 pub fn format_duration(duration: Duration) -> String {
     let millis = duration.as_nanos().div_ceil(1_000_000);

@@ -29,7 +29,7 @@ const MODE: &str = "server-side";
 /// Header in which browsers say whether another site caused a request.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Metrics of queues that earlier products had, with their names there.
+/// Metrics of queues that earlier products also had: the current name and the old name.
 const METRICS: [(&str, &str); 8] = [
     ("clusterkit_queue_ready_jobs", "rivetq_jobs_ready"),
     ("clusterkit_queue_leased_jobs", "rivetq_jobs_inflight"),
@@ -41,7 +41,7 @@ const METRICS: [(&str, &str); 8] = [
     ("clusterkit_queue_rate_limited_requests", "rivetq_rate_limit_rejections"),
 ];
 
-/// Returns those of the metrics that earlier products had, under their names there.
+/// Returns the metrics that earlier products also had, under their old names.
 pub(crate) fn metrics(metrics: &[Metric], log: Option<LogSize>) -> Vec<Metric> {
     let renamed = metrics.iter().filter_map(|metric| {
         let (_, name) = METRICS.iter().find(|(name, _)| *name == metric.name)?;

@@ -27,7 +27,7 @@ pub struct GetNode(pub ElementId);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetEdge(pub ElementId);
 
-/// Lists the names of the latest blocks of a node or edge, the newest first.
+/// Lists the CIDs of the latest blocks of a node or edge, the newest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetHistory {
     /// Whether the id is of a node or an edge.
@@ -36,7 +36,7 @@ pub struct GetHistory {
     pub id: ElementId,
 }
 
-/// Reads a block by its name, from whichever partition has it.
+/// Reads a block by its CID, from whichever partition has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GetBlock(pub Cid);
 

@@ -19,7 +19,7 @@ pub struct GetInfo(pub Bytes);
 pub struct WriteAtomic(pub Vec<Write>);
 
 /// Carries out several operations on any partitions: all writes, then all reads. The writes of one partition are carried out all or
-/// none. Each partition succeeds or fails separately, and the values that are read are not of one moment.
+/// none. Each partition succeeds or fails separately, and the reads are not a consistent snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch(pub Vec<BatchOperation>);
 

@@ -16,7 +16,7 @@ use crate::service::{
     Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations,
 };
 
-/// A query that reads all nodes or edges, in all partitions at once. One client runs one of them at a time.
+/// A query that reads all nodes or edges, in all partitions at once. A client runs one such query at a time.
 const WHOLE_GRAPH: ReadSize = ReadSize::Graph(8 << 20);
 /// Any other query. Most are small and wait for other nodes, so one client runs 16 at a time.
 const PART_OF_GRAPH: ReadSize = ReadSize::Graph(512 << 10);

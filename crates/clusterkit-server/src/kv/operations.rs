@@ -40,7 +40,7 @@ impl From<KvRefusal> for CallError {
     }
 }
 
-/// Names the operation of a batch that is to blame.
+/// Converts the error of a batch, and adds the position of the refused operation.
 fn in_batch(error: ServiceError) -> CallError {
     match error {
         ServiceError::Kv(RefusedWrite { position, refusal }) if !refusal.is_of_all() => {
@@ -177,7 +177,7 @@ async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_
     }
     let deleted = call.server.kv.delete_prefix(&prefix, call.options).await;
     deleted.map_err(|error| match error {
-        // A refusal is of the first command.
+        // Only the first command can be refused, so no key was deleted.
         ServiceError::Kv(_) => error.into(),
         _ => CallError::from(error)
             .partial("some keys may already be deleted; send the same request again to delete the rest"),

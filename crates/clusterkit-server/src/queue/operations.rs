@@ -49,7 +49,7 @@ operations! {
             lease(call, &queue, LeaseRequest { jobs_max, visibility }, Instant::now() + wait);
     Pop => Option<(JobHandle, LeasedJob)>: "queue.pop", needs Write, Write [queue], |request, call| pop(request, call);
     WaitForJob => bool: "queue.wait", needs Read, Read [queue], |request, call| wait(request, call);
-    // Both return a result for each job.
+    // `Settle` and `CancelJobs` return a result for each job.
     Settle => Vec<Result<()>>: "queue.settle", needs Write,
         SessionWrite (|settle, _| common_partition(settle.jobs.iter().map(|held| held.job))),
         |request, call| settle(request, call);
@@ -102,7 +102,7 @@ async fn lease(
         if !is_empty || until <= Instant::now() {
             return Ok(leased?);
         }
-        // A job that the leader alone knows is soon leased, or found to be gone.
+        // Reads at the leader are enough: the lease that follows confirms that the job exists.
         let reads = RequestOptions { read: ReadConsistency::Leader, ..call.options.clone() };
         permit = wait_for_job(call, queue, &reads, until).await?;
         if permit.is_none() {
@@ -162,7 +162,7 @@ async fn cancel(jobs: Vec<JobHandle>, call: Call<'_>) -> Result<Vec<Result<()>>>
     Ok(settled(call.server, jobs.into_iter(), outcomes))
 }
 
-/// Returns the partition of jobs that are all in the same.
+/// Returns the partition of the jobs; none if there are no jobs, or they are in several partitions.
 fn common_partition(mut jobs: impl Iterator<Item = JobHandle>) -> Option<PartitionId> {
     let first = jobs.next()?.partition;
     jobs.all(|job| job.partition == first).then_some(first)

@@ -52,7 +52,7 @@ pub(super) async fn wait_for_job(
     Ok(call.closing.run_until_cancelled(waiting).await.unwrap_or(Ok(None))?)
 }
 
-/// The queue may be created in the meantime.
+/// Waits until a job is ready or the time is up. Also waits if the queue doesn't exist yet.
 async fn until_ready(
     server: &Server,
     queue: &QueueName,

@@ -1,4 +1,4 @@
-//! The one entry point for requests of clients, whichever protocol they came by.
+//! The one entry point for requests of clients, for all protocols.
 //!
 //! HTTP and gRPC handlers translate a request into an [`Operation`] and [`CallOptions`], pass both to
 //! [`Caller::call`], and translate the [`Reply`](clusterkit_api::Reply) or the

@@ -48,7 +48,7 @@ pub(crate) struct Services {
     pub(crate) watches: Arc<FairShares>,
     /// Permits for requests that wait for jobs.
     pub(crate) waits: Arc<FairShares>,
-    /// Permits for those of them that look for a job at the same time.
+    /// Limits how many of the waiting requests look for a job at the same time.
     pub(crate) lease_permits: LeasePermits,
     pub(crate) read_turns: ReadTurns,
     pub(crate) graph_turns: ReadTurns,

@@ -1,4 +1,4 @@
-//! How a request is carried out, as HTTP and gRPC say it.
+//! Parses the options of HTTP and gRPC requests: namespace, acknowledgement, consistency, timeout and session.
 
 use std::time::Duration;
 

@@ -110,7 +110,7 @@ pub(super) fn queue(id: QueueId) -> Bytes {
     owned(QUEUE, id).into()
 }
 
-/// Returns the queue of a row that has no more in its key.
+/// Returns the id of the queue from the key of a queue row or a garbage row.
 pub(super) fn read_queue(row: &Bytes) -> QueueId {
     QueueId(row.slice(2..).get_u64())
 }
