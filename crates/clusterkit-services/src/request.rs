@@ -43,7 +43,7 @@ impl Default for RequestOptions {
 }
 
 impl RequestOptions {
-    /// The options of background work in the partitions that this node leads.
+    /// Returns the options of background work in the partitions that this node leads.
     pub fn of_leader(deadline: Duration) -> Self {
         Self { read: ReadConsistency::Leader, deadline, forward: false, repeat: false, ..Self::default() }
     }

@@ -176,6 +176,7 @@ impl Queue<'_> {
     }
 }
 
+/// Returns the options of a call in a namespace.
 fn options(namespace: Namespace) -> CallOptions {
     let request = RequestOptions { namespace, ..RequestOptions::default() };
     CallOptions { request, ..CallOptions::default() }

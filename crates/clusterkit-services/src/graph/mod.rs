@@ -65,7 +65,7 @@ pub(crate) fn apply(
                 .map(GraphResponse::Executed);
         }
         GraphCommand::Deliver(batches) => {
-            batches.iter().try_for_each(|batch| messages::receive(batch, state))?
+            batches.iter().try_for_each(|batch| messages::receive(batch, state))?;
         }
         GraphCommand::Delivered(delivered) => messages::remove(delivered, state)?,
         GraphCommand::CreateIndex(index) => index::create(namespace, index, entry.offset + 1, state)?,
