@@ -69,8 +69,8 @@ fn run(command: Command) -> Result {
         Command::Ready(endpoint) => wait(Box::pin(commands::status::ready(&endpoint))),
         Command::Recover(options) => commands::recover::run(&options),
         Command::Role(command) => wait(Box::pin(commands::access::role(command))),
-        Command::Serve(options) => serve::run(*options),
-        Command::Sidecar(options) => serve::sidecar::run(*options),
+        Command::Serve(options) => wait(Box::pin(serve::run(*options))),
+        Command::Sidecar(options) => wait(Box::pin(serve::sidecar::run(*options))),
         Command::Status(options) => wait(Box::pin(commands::status::run(&options))),
         Command::Token(command) => wait(Box::pin(commands::access::token(command))),
         Command::Top(endpoint) => wait(Box::pin(commands::top::run(&endpoint))),
@@ -83,6 +83,7 @@ fn run(command: Command) -> Result {
 fn wait(command: Pin<Box<dyn Future<Output = Result> + '_>>) -> Result {
     let runtime = tokio::runtime::Runtime::new().map_err(Failure::Runtime)?;
     let outcome = runtime.block_on(command);
+    // Tasks that are still running are no longer needed, or have exceeded their time limit.
     runtime.shutdown_background();
     outcome
 }

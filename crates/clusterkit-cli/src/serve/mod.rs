@@ -11,7 +11,6 @@ mod systemd;
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use clusterkit::security::Security;
 use clusterkit::{Builder, ClusterKit, RaftRole, StartError};
 use clusterkit_data::Options;
 use clusterkit_server::{Stores, logging};
@@ -36,19 +35,15 @@ const REQUESTS_TIMEOUT: Duration = Duration::from_secs(3);
 const PARTITIONS_DIR: &str = "partitions";
 
 /// Runs a node until it is stopped, has left its cluster, or fails.
-pub(crate) fn run(options: Serve) -> Result {
-    let config =
-        config::resolve(options.settings, options.config.as_deref(), |name| std::env::var(name).ok())?;
-    let security = config::security(&config.settings)?;
-    let runtime = tokio::runtime::Runtime::new().map_err(Failure::Runtime)?;
+pub(crate) async fn run(options: Serve) -> Result {
     let parent = Parent::new(options.parent_pipe, options.parent_faults);
-    let outcome = runtime.block_on(async {
-        let outcome = Box::pin(serve(&config, security, &parent)).await;
-        disk_space::restart_if_full(outcome, &config, &parent).await
-    });
-    // Tasks that are still running have exceeded their time limit.
-    runtime.shutdown_background();
-    outcome
+    let config = config_of(options)?;
+    let outcome = Box::pin(serve(&config, &parent)).await;
+    disk_space::restart_if_full(outcome, &config, &parent).await
+}
+
+fn config_of(options: Serve) -> Result<Config> {
+    Ok(config::resolve(options.settings, options.config.as_deref(), |name| std::env::var(name).ok())?)
 }
 
 /// The resources that every node needs before it starts.
@@ -56,16 +51,17 @@ struct Prepared {
     builder: Builder,
     /// The public ports.
     listeners: Vec<TcpListener>,
-    /// The local address of the first one.
+    /// The local address of the first public port.
     http_local: String,
     format: LogFormat,
     stop_requests: StopRequests,
     hangups: Signal,
 }
 
-/// Starts the log, and opens the public ports.
-async fn prepare(config: &Config, security: Option<Security>, parent: &Parent) -> Result<Prepared> {
+/// Reads the join token, starts the log, and opens the public ports.
+async fn prepare(config: &Config, parent: &Parent) -> Result<Prepared> {
     let settings = &config.settings;
+    let security = config::security(settings)?;
     let format = start_logging(settings)?;
     descriptors::raise()?;
     systemd::feed_watchdog();
@@ -87,11 +83,8 @@ async fn prepare(config: &Config, security: Option<Security>, parent: &Parent) -
 
 /// Returns the format of the log: the configured one, or text on a terminal and JSON otherwise.
 fn start_logging(settings: &Layer) -> Result<LogFormat> {
-    let format = settings.log_format.unwrap_or(if terminal::is_terminal() {
-        LogFormat::Text
-    } else {
-        LogFormat::Json
-    });
+    let default = if terminal::is_terminal() { LogFormat::Text } else { LogFormat::Json };
+    let format = settings.log_format.unwrap_or(default);
     let output = match format {
         LogFormat::Text => logging::Output::Text { has_colours: terminal::has_colours() },
         LogFormat::Json => logging::Output::Json,
@@ -101,10 +94,10 @@ fn start_logging(settings: &Layer) -> Result<LogFormat> {
     Ok(format)
 }
 
-async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> Result {
+async fn serve(config: &Config, parent: &Parent) -> Result {
     let (begun, settings) = (Instant::now(), &config.settings);
     let Prepared { builder, listeners, http_local, format, mut stop_requests, hangups } =
-        prepare(config, security, parent).await?;
+        prepare(config, parent).await?;
     let bytes = |Size(bytes): Size| bytes.get();
     let options = Options::new(PARTITIONS_DIR);
     let options = option(options, settings.cache_size.map(Size::in_memory), Options::cache_bytes);
@@ -118,14 +111,14 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
     let started = Started { config, node: &node, http_local: &http_local, format };
     started.announce()?;
     let hurry = CancellationToken::new();
-    // A node that cannot serve data anymore doesn't wait.
-    let delay = shutdown_delay(config.shutdown_delay, hurry.run_until_cancelled(data.stopped()));
+    // A node that cannot serve data anymore doesn't wait for load balancers.
+    let clients = serve_clients(&started, app, listeners, hurry.run_until_cancelled(data.stopped()));
     let life = async {
         until_ended(&started, begun).await?;
         data.stopped().await.map_err(Failure::Storage)
     };
     tokio::select! {
-        outcome = async { tokio::try_join!(serve_clients(&node, app, listeners, delay), life) } => {
+        outcome = async { tokio::try_join!(clients, life) } => {
             outcome?;
             Ok(started.ended().await?)
         }
@@ -139,28 +132,22 @@ async fn serve(config: &Config, security: Option<Security>, parent: &Parent) -> 
 async fn until_ended(started: &Started<'_>, begun: Instant) -> Result {
     // The boot of the machine must not wait for a majority of the cluster, nor for a drained node.
     systemd::notify(NotifyState::Ready);
+    let life = async {
+        match started.node.ready().await {
+            // The node was stopped before it was ready, or it had already left the cluster.
+            Err(StartError::Left | StartError::Stopped) => {}
+            outcome => {
+                outcome?;
+                started.node.protocol().wait_until_serving().await;
+                started.ready(begun.elapsed())?;
+            }
+        }
+        started.node.stopped().await.map_err(Failure::NodeFailed)
+    };
     tokio::select! {
-        outcome = join_and_run(started, begun) => outcome,
+        outcome = life => outcome,
         () = systemd::report_health(started.node) => unreachable!("the future never completes"),
     }
-}
-
-async fn join_and_run(started: &Started<'_>, begun: Instant) -> Result {
-    match started.node.ready().await {
-        // The node was stopped before it was ready, or it had already left the cluster.
-        Err(StartError::Left | StartError::Stopped) => {}
-        outcome => {
-            outcome?;
-            started.node.protocol().wait_until_serving().await;
-            started.ready(begun.elapsed())?;
-        }
-    }
-    started.node.stopped().await.map_err(Failure::NodeFailed)
-}
-
-/// Waits until load balancers have noticed that the node is not ready, or until `hurry` completes.
-async fn shutdown_delay(delay: Duration, hurry: impl Future) {
-    drop(tokio::time::timeout(delay, hurry).await);
 }
 
 /// Waits for a stop request, and then stops the node in order. Returns only if the stop is aborted, by a
@@ -251,14 +238,14 @@ fn option<B, T>(builder: B, value: Option<T>, set: fn(B, T) -> B) -> B {
     }
 }
 
-/// Serves HTTP and gRPC on the public ports until the node is about to stop and `delay` has completed. Then closes the
-/// ports, and waits for open requests, at most [`REQUESTS_TIMEOUT`]. The node continues to stop when this function
-/// returns.
+/// Serves HTTP and gRPC on the public ports until the node is about to stop. Then gives load balancers the shutdown delay to
+/// notice that the node is not ready, unless `hurry` completes earlier. Then closes the ports, and waits for open requests,
+/// at most [`REQUESTS_TIMEOUT`]. The node continues to stop when this function returns.
 async fn serve_clients(
-    node: &ClusterKit,
+    &Started { node, config, .. }: &Started<'_>,
     app: Router,
     listeners: Vec<TcpListener>,
-    delay: impl Future<Output = ()>,
+    hurry: impl Future,
 ) -> Result {
     let serving = node.register_server();
     let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
@@ -269,7 +256,7 @@ async fn serve_clients(
     tokio::select! {
         // The task also ends if it panics.
         _ = tasks.join_next() => return Err(Failure::PublicPortEnded),
-        () = async { serving.stopping().await; delay.await } => {}
+        _ = async { serving.stopping().await; tokio::time::timeout(config.shutdown_delay, hurry).await } => {}
     }
     stop.cancel();
     let all = async { while tasks.join_next().await.is_some() {} };

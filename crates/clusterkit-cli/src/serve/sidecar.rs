@@ -1,47 +1,30 @@
 //! `clusterkit sidecar`: runs a node whose data another process keeps. docs/sidecar.md describes it.
 
-use std::path::Path;
 use std::time::Instant;
 
-use clusterkit::security::Security;
 use tokio_util::sync::CancellationToken;
 
 use super::parent::Parent;
 use super::summary::Started;
-use super::{Prepared, handle_stop_requests, prepare, serve_clients, shutdown_delay, stop, until_ended};
+use super::{Prepared, config_of, handle_stop_requests, prepare, serve_clients, stop, until_ended};
 use crate::cli::Sidecar;
-use crate::config::{self, Config};
 use crate::failure::{Failure, Result};
 
 /// Default name of the cluster. It differs from that of `serve`, so that the two kinds of nodes refuse each other.
 const CLUSTER_NAME_DEFAULT: &str = "clusterkit-sidecars";
 
 /// Runs a node until it is stopped, has left its cluster, or its program has ended.
-pub(crate) fn run(Sidecar { socket, in_memory, node }: Sidecar) -> Result {
-    let mut config = config::resolve(node.settings, node.config.as_deref(), |name| std::env::var(name).ok())?;
+pub(crate) async fn run(Sidecar { socket, in_memory, node }: Sidecar) -> Result {
+    let parent = Parent::new(node.parent_pipe, false);
+    let mut config = config_of(node)?;
     if config.settings.cluster_name.is_none() {
         CLUSTER_NAME_DEFAULT.clone_into(&mut config.cluster_name);
     }
-    let security = config::security(&config.settings)?;
-    let runtime = tokio::runtime::Runtime::new().map_err(Failure::Runtime)?;
-    let parent = Parent::new(node.parent_pipe, false);
-    let outcome = runtime.block_on(Box::pin(serve(&config, security, &parent, &socket, in_memory)));
-    runtime.shutdown_background();
-    outcome
-}
-
-async fn serve(
-    config: &Config,
-    security: Option<Security>,
-    parent: &Parent,
-    socket: &Path,
-    in_memory: bool,
-) -> Result {
     let Prepared { builder, listeners, http_local, format, mut stop_requests, hangups } =
-        prepare(config, security, parent).await?;
+        prepare(&config, &parent).await?;
     let unusable =
         |source| Failure::Listen { option: "--socket", addr: socket.display().to_string(), source };
-    let sidecar = clusterkit_server::Sidecar::listen(socket).map_err(unusable)?;
+    let sidecar = clusterkit_server::Sidecar::listen(&socket).map_err(unusable)?;
     tracing::info!(socket = %socket.display(), "waiting for the program to attach");
     tokio::select! {
         () = sidecar.attached() => {}
@@ -52,18 +35,17 @@ async fn serve(
     let builder = if in_memory { builder.in_memory() } else { builder };
     let node = &sidecar.attach(builder).launch().await?;
     let app = sidecar.run(node);
-    let started = Started { config, node, http_local: &http_local, format };
+    let started = Started { config: &config, node, http_local: &http_local, format };
     started.announce()?;
     let hurry = CancellationToken::new();
-    let delay = shutdown_delay(config.shutdown_delay, hurry.cancelled());
-    let clients = serve_clients(node, app, listeners, delay);
+    let clients = serve_clients(&started, app, listeners, hurry.cancelled());
     tokio::select! {
         outcome = async { tokio::try_join!(clients, until_ended(&started, begun)) } => {
             outcome?;
             Ok(started.ended().await?)
         }
         () = sidecar.detached() => Err(Failure::ProgramEnded),
-        failure = handle_stop_requests(&mut stop_requests, node, config, &hurry) => Err(failure),
+        failure = handle_stop_requests(&mut stop_requests, node, &config, &hurry) => Err(failure),
         () = stop::ignore(hangups) => unreachable!("the future never completes"),
     }
 }

@@ -20,26 +20,24 @@ pub(super) struct Started<'a> {
 impl Started<'_> {
     /// Prints the settings of the node, before it joins its cluster.
     pub(super) fn announce(&self) -> io::Result<()> {
-        match self.format {
-            LogFormat::Text => terminal::print(&self.block()),
-            LogFormat::Json => {
-                tracing::info!(
-                    version = env!("CARGO_PKG_VERSION"),
-                    node = %self.node.node_id(),
-                    settings = %self.config.sources,
-                    data_dir = %self.config.data_dir.display(),
-                    store = %self.node.protocol().store_id(),
-                    public_addr = self.node.protocol().public_addr(),
-                    http_local = self.http_local,
-                    node_addr = self.node.protocol().node_addr(),
-                    cluster_name = %self.config.cluster_name,
-                    seeds = %self.config.settings.seeds.join(","),
-                    security = security_text(self.config),
-                    "starting"
-                );
-                Ok(())
-            }
+        if self.format == LogFormat::Text {
+            return terminal::print(&self.block());
         }
+        tracing::info!(
+            version = env!("CARGO_PKG_VERSION"),
+            node = %self.node.node_id(),
+            settings = %self.config.sources,
+            data_dir = %self.config.data_dir.display(),
+            store = %self.node.protocol().store_id(),
+            public_addr = self.node.protocol().public_addr(),
+            http_local = self.http_local,
+            node_addr = self.node.protocol().node_addr(),
+            cluster_name = %self.config.cluster_name,
+            seeds = %self.config.settings.seeds.join(","),
+            security = security_text(self.config),
+            "starting"
+        );
+        Ok(())
     }
 
     /// Reports that the node is ready.
