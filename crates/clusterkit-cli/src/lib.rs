@@ -49,7 +49,7 @@ pub fn main() -> ExitCode {
 fn run(command: Command) -> Result {
     if !matches!(command, Command::Completions { .. } | Command::Version(_)) {
         let text = |text: OsString| text.to_string_lossy().into_owned();
-        config::check_variables(std::env::vars_os().map(|(name, value)| (text(name), text(value))))?;
+        config::environment::check(std::env::vars_os().map(|(name, value)| (text(name), text(value))))?;
     }
     match command {
         Command::Bench(command) => wait(Box::pin(bench::run(&command))),

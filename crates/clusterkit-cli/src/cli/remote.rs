@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
 use super::{Format, Output};
-use crate::config::CONTEXT_VARIABLE;
+use crate::config::environment;
 
 /// Default of `--url`.
 pub(crate) const URL_DEFAULT: &str = "http://127.0.0.1:8080";
@@ -18,7 +18,7 @@ pub(crate) struct Endpoint {
     #[arg(long)]
     pub(crate) url: Option<String>,
     /// Saved address and credentials to use, instead of CK_URL, CK_CA and CK_TOKEN
-    #[arg(long, value_name = "NAME", env = CONTEXT_VARIABLE, hide_env_values = true)]
+    #[arg(long, value_name = "NAME", env = environment::CONTEXT, hide_env_values = true)]
     pub(crate) context: Option<String>,
     /// Certificate of the cluster's certificate authority [default: CK_CA, or the system's certificates]
     #[arg(long, value_name = "FILE")]

@@ -15,7 +15,8 @@ use serde_json::json;
 
 use super::{EMPTY, admin, body, context, print, table};
 use crate::cli::{self, Remote, Sent};
-use crate::config::{Address, JOIN_TOKEN_VARIABLE};
+use crate::config::environment::JOIN_TOKEN;
+use crate::config::port_of;
 use crate::failure::{Failure, Result};
 use crate::terminal::typed;
 
@@ -110,7 +111,7 @@ async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
 fn join_command(token: &str, topology: &Topology) -> String {
     let alive: Vec<_> = topology.nodes.iter().filter(|node| node.status == "alive").take(SEEDS_MAX).collect();
     let seeds = alive.iter().map(|node| node.node_addr.as_str()).collect::<Vec<_>>().join(",");
-    let any_host = |addr: &str| format!(":{}", Address::parse(addr).map_or(0, |addr| addr.port));
+    let any_host = |addr: &str| format!(":{}", port_of(addr).unwrap_or(0));
     let mut options = vec!["--seeds".to_owned(), seeds];
     if let Some(node) = alive.first() {
         let (listen, public) = (any_host(&node.node_addr), any_host(&node.public_addr));
@@ -121,7 +122,7 @@ fn join_command(token: &str, topology: &Topology) -> String {
         options.extend(["--cluster-name".to_owned(), cluster.name.clone()]);
     }
     let options = typed(options.iter().map(String::as_str));
-    format!("{JOIN_TOKEN_VARIABLE}={token} clusterkit serve --node-id \"$(uname -n)\" {options}")
+    format!("{JOIN_TOKEN}={token} clusterkit serve --node-id \"$(uname -n)\" {options}")
 }
 
 fn tokens_text(list: &TokenList) -> String {

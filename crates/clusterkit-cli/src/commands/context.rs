@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{print, table};
 use crate::cli::{self, Endpoint, URL_DEFAULT};
-use crate::config::{CA_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE, read_secret, text_of_variable};
+use crate::config::{environment, read_secret, text_of_variable};
 use crate::failure::{Failure, Result};
 use crate::terminal;
 
@@ -53,7 +53,7 @@ pub(crate) fn run(command: cli::Context) -> Result {
         }
         cli::Context::Add { name, url, ca, token_file } => {
             let context = Context { url, ..Context::default() }
-                .with(ca.as_deref(), read_secret(token_file.as_deref(), Some(TOKEN_VARIABLE))?)?;
+                .with(ca.as_deref(), read_secret(token_file.as_deref(), Some(environment::TOKEN))?)?;
             Admin::with_options(&context.url, &context.options())?;
             all.contexts.insert(name.clone(), context);
             let current = all.current.get_or_insert_with(|| name.clone());
@@ -84,12 +84,12 @@ pub(crate) fn resolve(endpoint: &Endpoint) -> Result<(String, Options)> {
     let saved = match endpoint.context_in_use()? {
         Some(name) => Contexts::load()?.find(&name)?.clone(),
         None => Context {
-            url: text(URL_VARIABLE).unwrap_or_else(|| URL_DEFAULT.to_owned()),
+            url: text(environment::URL).unwrap_or_else(|| URL_DEFAULT.to_owned()),
             ..Context::default()
         },
     };
-    let ca = endpoint.ca.clone().or_else(|| text(CA_VARIABLE));
-    let token = read_secret(endpoint.token_file.as_deref(), variable(TOKEN_VARIABLE))?;
+    let ca = endpoint.ca.clone().or_else(|| text(environment::CA));
+    let token = read_secret(endpoint.token_file.as_deref(), variable(environment::TOKEN))?;
     let context = saved.with(ca.as_deref().map(Path::new), token)?;
     Ok((endpoint.url.as_ref().unwrap_or(&context.url).clone(), context.options()))
 }
@@ -125,7 +125,7 @@ impl Endpoint {
 
     fn context_in_use(&self) -> Result<Option<String>> {
         match self.named_context() {
-            None if self.url.is_none() && text_of_variable(URL_VARIABLE).is_none() => {
+            None if self.url.is_none() && text_of_variable(environment::URL).is_none() => {
                 Ok(Contexts::load()?.current)
             }
             named => Ok(named.cloned()),

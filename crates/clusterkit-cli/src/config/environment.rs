@@ -94,20 +94,14 @@ pub(crate) fn names() -> Vec<String> {
 /// Refuses variables that begin with `CK_` but are not settings, since they are probably misspelled. Empty
 /// variables are ignored.
 pub(crate) fn check(variables: impl IntoIterator<Item = (String, String)>) -> Result<(), ConfigError> {
-    let names = names();
-    let known = || {
-        names
-            .iter()
-            .map(String::as_str)
-            .chain([CA, CONTEXT, TOKEN, URL])
-            .filter_map(|name| name.strip_prefix(PREFIX))
-    };
+    let names = [names(), [CA, CONTEXT, TOKEN, URL].map(str::to_owned).into()].concat();
+    let known: Vec<_> = names.iter().filter_map(|name| name.strip_prefix(PREFIX)).collect();
     for (name, text) in variables {
         let Some(setting) = name.strip_prefix(PREFIX) else { continue };
-        if text.is_empty() || known().any(|known| known == setting) || is_of_a_service(&name, &text) {
+        if text.is_empty() || known.contains(&setting) || is_of_a_service(&name, &text) {
             continue;
         }
-        let nearest = nearest(setting, known()).map(|known| format!("{PREFIX}{known}"));
+        let nearest = nearest(setting, known).map(|known| format!("{PREFIX}{known}"));
         return Err(ConfigError::UnknownVariable { name, nearest });
     }
     Ok(())

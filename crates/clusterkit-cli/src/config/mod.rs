@@ -1,7 +1,7 @@
 //! The configuration of a node. Command line options override environment variables, which override the
 //! configuration file, which overrides the defaults.
 
-mod environment;
+pub(crate) mod environment;
 mod file;
 mod layer;
 mod security;
@@ -16,16 +16,11 @@ use clusterkit::ControllerConfig;
 use clusterkit::core::member;
 use clusterkit_data::SHARDS_MAX;
 
-pub(crate) use self::environment::{
-    CA as CA_VARIABLE, CONFIG as CONFIG_VARIABLE, CONTEXT as CONTEXT_VARIABLE,
-    JOIN_TOKEN as JOIN_TOKEN_VARIABLE, TOKEN as TOKEN_VARIABLE, URL as URL_VARIABLE,
-    check as check_variables, names as variables,
-};
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::file::{parse_toml, parse_yaml};
 pub(crate) use self::layer::Layer;
 pub(crate) use self::security::{read_secret, security, text_of_variable};
-pub(crate) use self::value::{Address, Cluster, LogFormat, Role, Size, Span};
+pub(crate) use self::value::{Cluster, LogFormat, Role, Size, Span, port_of};
 
 /// Default listen address for clients, reachable only from this machine.
 pub(crate) const HTTP_ADDR_DEFAULT: &str = "127.0.0.1:8080";
@@ -40,7 +35,7 @@ pub(crate) const LOG_LEVEL_DEFAULT: &str = "info";
 /// A complete configuration. It was checked as far as possible without access to disk or network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Config {
-    /// The merged settings of all sources. The other fields have what is derived from them.
+    /// The merged settings of all sources. The other fields are derived from these settings.
     pub(crate) settings: Layer,
     pub(crate) node_id: String,
     pub(crate) http_addr: String,
@@ -80,10 +75,8 @@ pub(crate) fn resolve(
     file: Option<&Path>,
     lookup: impl Fn(&str) -> Option<String>,
 ) -> Result<Config, ConfigError> {
-    let file = file.map(Path::to_owned).or_else(|| {
-        let named = lookup(CONFIG_VARIABLE).filter(|name| !name.is_empty());
-        named.map(PathBuf::from)
-    });
+    let named = || lookup(environment::CONFIG).filter(|name| !name.is_empty()).map(PathBuf::from);
+    let file = file.map(Path::to_owned).or_else(named);
     let from_file = file.as_deref().map(file::read).transpose()?.unwrap_or_default();
     let (from_environment, variables) = environment::read(lookup)?;
     let sources = Sources { file, variables, options: options != Layer::default() };
@@ -107,32 +100,31 @@ impl Config {
             settings,
             sources,
         };
-        config.check_addresses()?;
-        if let Some(shards) =
-            config.settings.shards.filter(|count| !count.is_power_of_two() || *count > SHARDS_MAX)
-        {
-            return Err(ConfigError::Shards { shards });
-        }
+        check(&config.settings)?;
         Ok(config)
-    }
-
-    fn check_addresses(&self) -> Result<(), ConfigError> {
-        let Layer { advertise, advertise_http, grpc_addr, seeds, .. } = &self.settings;
-        let advertised = [("--advertise", advertise), ("--advertise-http", advertise_http)];
-        let advertised = advertised.into_iter().filter_map(|(option, addr)| Some((option, addr.as_ref()?)));
-        for (option, addr) in advertised.chain(seeds.iter().map(|seed| ("--seeds", seed))) {
-            check_address(option, addr)?;
-        }
-        let grpc = grpc_addr.iter().map(|addr| ("--grpc-addr", addr));
-        for (option, addr) in grpc.chain([("--http-addr", &self.http_addr), ("--listen", &self.listen)]) {
-            check_address(option, addr)?;
-        }
-        Ok(())
     }
 }
 
-fn check_address<'a>(option: &'static str, addr: &'a str) -> Result<Address<'a>, ConfigError> {
-    Address::parse(addr).ok_or_else(|| ConfigError::Address { option, addr: addr.to_owned() })
+/// Checks the addresses and the number of shards.
+fn check(settings: &Layer) -> Result<(), ConfigError> {
+    for (option, addrs) in [
+        ("--advertise", settings.advertise.as_slice()),
+        ("--advertise-http", settings.advertise_http.as_slice()),
+        ("--seeds", settings.seeds.as_slice()),
+        ("--grpc-addr", settings.grpc_addr.as_slice()),
+        ("--http-addr", settings.http_addr.as_slice()),
+        ("--listen", settings.listen.as_slice()),
+    ] {
+        if let Some(addr) = addrs.iter().find(|addr| port_of(addr).is_none()) {
+            return Err(ConfigError::Address { option, addr: addr.clone() });
+        }
+    }
+    match settings.shards {
+        Some(shards) if !shards.is_power_of_two() || shards > SHARDS_MAX => {
+            Err(ConfigError::Shards { shards })
+        }
+        _ => Ok(()),
+    }
 }
 
 fn expectation(expect: Option<u32>, bootstrap: Option<bool>) -> Result<Option<u32>, ConfigError> {

@@ -129,23 +129,12 @@ pub(super) fn pairs_of_map<'de, D: Deserializer<'de>>(deserializer: D) -> Result
     Ok(BTreeMap::deserialize(deserializer)?.into_iter().collect())
 }
 
-/// The address of a listener or of a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Address<'a> {
-    /// Host name or IP address, without the brackets of an IPv6 address. Empty means all interfaces.
-    pub(crate) host: &'a str,
-    pub(crate) port: u16,
-}
-
-impl<'a> Address<'a> {
-    /// Parses `host:port`, or `:port` for all interfaces. Returns `None` if the port is missing or invalid.
-    pub(crate) fn parse(text: &'a str) -> Option<Self> {
-        let (host, port) = text.rsplit_once(':')?;
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let is_ambiguous = bare.is_none() && host.contains(':');
-        let port = port.parse().ok()?;
-        (!is_ambiguous).then_some(Self { host: bare.unwrap_or(host), port })
-    }
+/// Returns the port of `host:port`, or of `:port` for all interfaces. Returns `None` if the port is missing or invalid,
+/// or if an IPv6 address has no brackets.
+pub(crate) fn port_of(addr: &str) -> Option<u16> {
+    let (host, port) = addr.rsplit_once(':')?;
+    let is_ambiguous = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
+    port.parse().ok().filter(|_| !is_ambiguous)
 }
 
 #[cfg(test)]
@@ -209,14 +198,11 @@ mod tests {
 
     #[test]
     fn addresses_need_a_port() {
-        let check = |text: &str, expect: Option<(&str, u16)>| {
-            let parsed = Address::parse(text).map(|address| (address.host, address.port));
-            assert_eq!(parsed, expect, "{text}");
-        };
-        check("10.0.0.1:7000", Some(("10.0.0.1", 7000)));
-        check(":8080", Some(("", 8080)));
-        check("[::1]:8080", Some(("::1", 8080)));
-        check("host.example:0", Some(("host.example", 0)));
+        let check = |text: &str, expect: Option<u16>| assert_eq!(port_of(text), expect, "{text}");
+        check("10.0.0.1:7000", Some(7000));
+        check(":8080", Some(8080));
+        check("[::1]:8080", Some(8080));
+        check("host.example:0", Some(0));
         check("10.0.0.1", None);
         check("10.0.0.1:", None);
         check("10.0.0.1:http", None);

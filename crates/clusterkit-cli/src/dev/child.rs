@@ -11,7 +11,7 @@ use clusterkit_client::Options;
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::layout::NodePlan;
-use crate::config;
+use crate::config::environment;
 use crate::terminal::typed;
 
 /// Number of replicas of each partition, if there are enough nodes.
@@ -69,13 +69,13 @@ impl NodeProcess {
         command.args(arguments).arg("--parent-pipe");
         command.args(options.obeys_faults.then_some("--parent-faults")).stdin(Stdio::piped());
         command.stdout(log.try_clone()?).stderr(log);
-        for name in config::variables() {
+        for name in environment::names() {
             command.env_remove(name);
         }
         if let Some(token) = &options.founding {
             command
                 .args(["--trust-local=false", "--cert-lifetime", CERTIFICATE_LIFETIME])
-                .env(config::JOIN_TOKEN_VARIABLE, token.reveal());
+                .env(environment::JOIN_TOKEN, token.reveal());
         }
         // Ctrl-C must reach only this process, which then stops the children in order.
         command.process_group(0).kill_on_drop(true);
@@ -123,7 +123,7 @@ fn arguments(plan: &NodePlan, options: &ClusterOptions) -> Vec<String> {
 /// Returns the shell command that starts the node. It unsets the variables that are set in this process,
 /// since they are probably set in the shell, too, and the node must ignore them.
 fn by_hand(program: &Path, arguments: &[String]) -> String {
-    let names = config::variables();
+    let names = environment::names();
     let is_set = |name: &&String| std::env::var_os(name).is_some();
     let unset: Vec<_> = names.iter().filter(is_set).flat_map(|name| ["-u", name]).collect();
     let program = program.to_string_lossy();
