@@ -70,7 +70,7 @@ pub(crate) async fn ca(Sent { command, to }: Sent<cli::Ca, Remote>) -> Result {
     match command {
         cli::Ca::Show => show(&to, Method::GET, "/v1/ca", EMPTY, text).await,
         cli::Ca::Rotate { force } => {
-            let authority = admin(&to)?.rotate_authority(force).await?;
+            let authority = admin(&to.endpoint)?.rotate_authority(force).await?;
             print(to.output(), &authority, text)?;
             if let Some(name) = context::replace_ca(&to.endpoint, &authority.certificate)? {
                 eprintln!("context {name} has the new certificate");
@@ -92,7 +92,7 @@ async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
         (true, true) => TokenKind::JoinOnce,
     };
     let request = NewToken { kind, user: options.user, ttl: options.ttl.map(|ttl| ttl.to_string()) };
-    let admin = admin(to)?;
+    let admin = admin(&to.endpoint)?;
     let created = admin.create_token(&request).await?;
     if let Some(key) = created.access_key.as_ref().filter(|_| options.aws) {
         let variables = format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}", key.id, key.secret);

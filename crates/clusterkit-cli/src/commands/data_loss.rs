@@ -9,7 +9,7 @@ use crate::terminal::counted;
 
 pub(crate) async fn run(Sent { command, to }: Sent<cli::DataLoss, Remote>) -> Result {
     match command {
-        cli::DataLoss::List => print(to.output(), &admin(&to)?.data_loss().await?, text),
+        cli::DataLoss::List => print(to.output(), &admin(&to.endpoint)?.data_loss().await?, text),
         cli::DataLoss::Accept { yes: _, partitions } => decide(partitions, &to, true).await,
         cli::DataLoss::Dismiss { partitions } => decide(partitions, &to, false).await,
     }
@@ -32,7 +32,7 @@ fn text(DataLoss { partitions }: &DataLoss) -> String {
 
 /// Accepts or dismisses the loss of the given partitions, or of all that are affected if none are given.
 async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result {
-    let (admin, output) = (admin(to)?, to.output());
+    let (admin, output) = (admin(&to.endpoint)?, to.output());
     if partitions.is_empty() {
         let state = if accepts { "waiting" } else { "suffered" };
         let losses = admin.data_loss().await?.partitions;

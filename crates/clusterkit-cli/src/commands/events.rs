@@ -1,18 +1,16 @@
 //! `clusterkit events`: prints recent events, and new ones with `--follow`.
 
-use axum::http::Request;
 use clusterkit::EventId;
 use clusterkit_api::cluster::{Event, EventsLost};
 
-use super::{EMPTY, admin, print_event};
+use super::{admin, get_request, print_event};
 use crate::cli;
 use crate::failure::{Failure, Result};
 
 pub(crate) async fn run(options: &cli::Events) -> Result {
-    let (admin, output) = (admin(&options.remote)?, options.remote.output());
+    let (admin, output) = (admin(&options.remote.endpoint)?, options.remote.output());
     // The stream is opened before the list is requested, so that no event is missed in between.
-    let request = Request::get("/v1/events").body(EMPTY).expect("a valid path");
-    let stream = if options.follow { Some(admin.stream(request).await?) } else { None };
+    let stream = if options.follow { Some(admin.stream(get_request("/v1/events")).await?) } else { None };
     let mut last = None;
     for event in admin.events().await? {
         last = id(&event);

@@ -27,7 +27,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::cli::{Format, KvRemote, Output, Remote};
+use crate::cli::{Endpoint, Format, KvRemote, Output};
 use crate::failure::{Failure, Result};
 use crate::terminal;
 
@@ -61,7 +61,7 @@ struct Target {
 
 impl Target {
     fn new(to: &KvRemote) -> Result<Self> {
-        Ok(Self { admin: admin(&to.remote)?, ns: to.ns.clone() })
+        Ok(Self { admin: admin(&to.remote.endpoint)?, ns: to.ns.clone() })
     }
 
     /// Returns the path with the namespace.
@@ -80,6 +80,11 @@ impl Target {
 /// The body of requests without parameters.
 const EMPTY: Bytes = Bytes::new();
 
+/// Returns a `GET` request for an escaped path.
+pub(crate) fn get_request(path: &str) -> Request<Bytes> {
+    Request::get(path).body(EMPTY).expect("an escaped path is valid")
+}
+
 /// Returns the JSON of the body of a request.
 fn body(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("text and numbers make JSON").into()
@@ -97,8 +102,8 @@ async fn show<T: DeserializeOwned + Serialize>(
     print(to.remote.output(), &response, text)
 }
 
-fn admin(remote: &Remote) -> Result<Admin> {
-    let (url, options) = context::resolve(&remote.endpoint)?;
+fn admin(endpoint: &Endpoint) -> Result<Admin> {
+    let (url, options) = context::resolve(endpoint)?;
     Ok(Admin::with_options(&url, &options)?)
 }
 

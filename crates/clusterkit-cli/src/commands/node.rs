@@ -14,7 +14,7 @@ use crate::failure::{EXIT_FAILED, Failure, Result};
 const STOP_CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(Sent { command, to }: &Sent<cli::Node, Remote>) -> Result {
-    let (admin, output) = (admin(to)?, to.output());
+    let (admin, output) = (admin(&to.endpoint)?, to.output());
     match command {
         cli::Node::List => {
             let status = admin.status().await?;

@@ -11,7 +11,7 @@ use crate::failure::Result;
 use crate::terminal::counted;
 
 pub(crate) async fn run(Sent { command, to }: &Sent<cli::Partition, Remote>) -> Result {
-    let (admin, output) = (admin(to)?, to.output());
+    let (admin, output) = (admin(&to.endpoint)?, to.output());
     match command {
         cli::Partition::List => print(output, &admin.topology().await?.partitions, |found| rows(found)),
         cli::Partition::Explain { partition } => {

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use axum::http::Request;
 use clap::builder::styling::{AnsiColor, Style};
 use clusterkit_api::cluster::{Move, NodeStatus, PartitionCounts, Status};
 use clusterkit_client::{Admin, Error};
@@ -10,7 +9,7 @@ use tokio::time::sleep;
 
 use super::partition::direction;
 use super::table::{self, row};
-use super::{EMPTY, admin, context, print};
+use super::{admin, get_request, print};
 use crate::cli::{self, WaitFor};
 use crate::failure::{EXIT_FAILED, EXIT_UNREACHABLE, Failure, Result, is_unreachable};
 use crate::terminal;
@@ -25,7 +24,7 @@ const ROWS_MAX: usize = 10;
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
 pub(crate) async fn run(options: &cli::Status) -> Result {
-    let admin = admin(&options.remote)?;
+    let admin = admin(&options.remote.endpoint)?;
     if options.watch {
         return watch(options, &admin).await;
     }
@@ -40,9 +39,8 @@ pub(crate) async fn run(options: &cli::Status) -> Result {
 
 /// Checks `/readyz`, for health checks in containers that have no HTTP client.
 pub(crate) async fn ready(endpoint: &cli::Endpoint) -> Result {
-    let (url, options) = context::resolve(endpoint)?;
-    let admin = Admin::with_options(&url, &options)?;
-    match admin.request(Request::get("/readyz").body(EMPTY).expect("a valid path")).await {
+    let admin = admin(endpoint)?;
+    match admin.request(get_request("/readyz")).await {
         Ok(_) => Ok(terminal::print("ready")?),
         Err(Error::Refused { .. }) => {
             terminal::print(&format!("not ready; {}/readyz lists the failed checks", admin.url()))?;

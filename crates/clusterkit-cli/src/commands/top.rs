@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
-use axum::http::Request;
+use clusterkit_api::activity::{Activity, ActivitySecond};
 use clusterkit_api::cluster::{Event, Status};
 use clusterkit_client::{Admin, Error};
 use ratatui::Frame;
@@ -15,11 +15,10 @@ use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{EMPTY, context, events, status};
+use super::{admin, events, get_request, status, table};
 use crate::cli::Endpoint;
 use crate::failure::{Failure, Result};
 use crate::terminal;
-use clusterkit_api::activity::{Activity, ActivitySecond};
 
 /// Time between two updates.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,8 +37,7 @@ struct Snapshot {
 }
 
 pub(crate) async fn run(endpoint: &Endpoint) -> Result {
-    let (url, options) = context::resolve(endpoint)?;
-    show(Admin::with_options(&url, &options)?).await
+    show(admin(endpoint)?).await
 }
 
 /// Shows the dashboard until the user quits. If the node of `admin` fails, another node continues.
@@ -102,15 +100,11 @@ async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, mut snapsho
 }
 
 async fn fetch(admin: &Admin) -> Result<Snapshot, Error> {
-    let request = Request::get("/v1/activity?seconds=300").body(EMPTY).expect("a valid path");
-    let (status, activity, events) = tokio::join!(admin.status(), admin.json(request), admin.events());
+    let activity = admin.json(get_request("/v1/activity?seconds=300"));
+    let (status, activity, events) = tokio::join!(admin.status(), activity, admin.events());
     // Sidecars and embedded nodes have no route for their activity.
-    Ok(Snapshot {
-        status: status?,
-        activity: activity.unwrap_or_default(),
-        events: events?,
-        at: Instant::now(),
-    })
+    let activity = activity.unwrap_or_default();
+    Ok(Snapshot { status: status?, activity, events: events?, at: Instant::now() })
 }
 
 /// Draws the dashboard. `stale` is the age of the snapshot if the last update has failed.
@@ -178,7 +172,7 @@ fn node_table(status: &Status, activity: &Activity) -> Table<'static> {
             if node.is_controller { "controller".to_owned() } else { node.raft.clone() },
             node.leaders.to_string(),
             node.replicas.to_string(),
-            latest.map_or("-".to_owned(), |latest| (latest.reads + latest.writes).to_string()),
+            table::or_dash(latest.map(|latest| latest.reads + latest.writes)),
             milliseconds(latest.and_then(|latest| latest.write_p99_us)),
         ])
     });
@@ -188,7 +182,7 @@ fn node_table(status: &Status, activity: &Activity) -> Table<'static> {
 }
 
 fn milliseconds(micros: Option<u64>) -> String {
-    micros.map_or("-".to_owned(), |micros| format!("{:.1} ms", micros as f64 / 1_000.0))
+    table::or_dash(micros.map(|micros| format!("{:.1} ms", micros as f64 / 1_000.0)))
 }
 
 #[cfg(test)]

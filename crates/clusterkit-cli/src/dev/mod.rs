@@ -7,8 +7,6 @@ pub(crate) mod layout;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use axum::http::Request;
-use bytes::Bytes;
 use clusterkit_api::cluster::Topology;
 use clusterkit_client::{Admin, Error};
 use tokio::signal::unix::SignalKind;
@@ -17,6 +15,7 @@ use self::banner::{Banner, Formed, NextSteps};
 use self::child::ClusterOptions;
 use self::layout::{ANY_PORT, FIRST_PUBLIC, Home};
 use crate::cli::Dev;
+use crate::commands::get_request;
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, STARTS_MAX, count_alive, is_whole};
 use crate::terminal::{self, Signals, counted};
@@ -117,7 +116,7 @@ async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<Formed> {
         // The topology may be from an earlier run, so every node must also report that it is ready.
         let all_alive = answer.as_ref().is_ok_and(|topology| count_alive(topology) == urls.len());
         if joined.is_none() && all_alive && are_ready(&admins).await {
-            joined.get_or_insert_with(|| begun.elapsed());
+            joined = Some(begun.elapsed());
         }
         match (answer, joined) {
             (Ok(topology), Some(joined)) if is_whole(&topology) => {
@@ -132,8 +131,7 @@ async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<Formed> {
 /// Returns whether `/readyz` of every node reports ready.
 async fn are_ready(admins: &[Admin]) -> bool {
     for admin in admins {
-        let request = Request::get("/readyz").body(Bytes::new()).expect("a valid path");
-        if admin.request(request).await.is_err() {
+        if admin.request(get_request("/readyz")).await.is_err() {
             return false;
         }
     }

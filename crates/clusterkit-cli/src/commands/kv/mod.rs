@@ -16,7 +16,7 @@ use clusterkit_api::text::{Query, from_base64, key_path, text_or_base64, to_base
 use serde_json::{Value, json};
 
 use super::table::{self, or_dash, row};
-use super::{EMPTY, Target, argument_or_input, print, show};
+use super::{EMPTY, Target, argument_or_input, get_request, print, show};
 use crate::cli::{Freshness, KeyText, Kv, KvPut, KvRemote, Output, Sent, is_visible, value_name};
 use crate::config::Span;
 use crate::failure::{Failure, Result};
@@ -69,8 +69,7 @@ fn if_match(version: Option<u64>) -> Option<(HeaderName, String)> {
 async fn get(key: &KeyText, freshness: Freshness, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
     let path = Query::new().set("read", value_name(&freshness.read)).after(&key_path(key.as_bytes()));
-    let request = Request::get(target.path(&path)).body(EMPTY).expect("an escaped path is valid");
-    let response = target.admin.request(request).await?;
+    let response = target.admin.request(get_request(&target.path(&path))).await?;
     match to.remote.output() {
         Output::Json => terminal::print(&format!("{:#}", entry(key, response.headers(), response.body())))?,
         Output::Table => write_value(response.body())?,
