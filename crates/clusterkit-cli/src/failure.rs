@@ -1,7 +1,7 @@
 //! The errors of all commands. Each has an exit code and, except [`Failure::Negative`], a message of one line.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clusterkit::StartError;
@@ -198,6 +198,11 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Returns a function that converts an error of the attempt to `verb` a file, for `map_err`.
+    pub(crate) fn file(verb: &'static str, file: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self::File { verb, file: file.to_owned(), source }
+    }
+
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Config(_)
@@ -261,19 +266,18 @@ fn describe(error: &Error) -> String {
         Error::OutcomeUnknown { reasons } | Error::Unavailable { reasons } => reasons.iter().last(),
         _ => None,
     };
-    match attempt {
-        Some(FailedAttempt { node, cause: AttemptError::NotClusterKit, .. }) => format!(
+    let Some(FailedAttempt { node, cause, .. }) = attempt else { return error.to_string() };
+    let reason = reason(cause);
+    match cause {
+        AttemptError::NotClusterKit => format!(
             "the server at {node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
         ),
-        Some(FailedAttempt { node, cause, .. }) if reason(cause).contains("certificate") => format!(
-            "cannot verify {node}: {}; pass the certificate of `clusterkit ca show` with --ca, and use a name or address that the node advertises",
-            reason(cause)
+        _ if reason.contains("certificate") => format!(
+            "cannot verify {node}: {reason}; pass the certificate of `clusterkit ca show` with --ca, and use a name or address that the node advertises"
         ),
-        Some(FailedAttempt { node, cause, .. }) => format!(
-            "cannot reach {node}: {}; check that a node is running there, or set --url or CK_URL to another node",
-            reason(cause)
+        _ => format!(
+            "cannot reach {node}: {reason}; check that a node is running there, or set --url or CK_URL to another node"
         ),
-        None => error.to_string(),
     }
 }
 

@@ -134,9 +134,9 @@ impl Endpoint {
 }
 
 impl Context {
-    /// Replaces the credentials by those that are given.
+    /// Replaces the CA and the token, if new ones are given.
     fn with(self, ca: Option<&Path>, token: Option<String>) -> Result<Self> {
-        let read = |file: &Path| fs::read_to_string(file).map_err(|source| failed("read", file, source));
+        let read = |file: &Path| fs::read_to_string(file).map_err(Failure::file("read", file));
         Ok(Self { url: self.url, ca: ca.map(read).transpose()?.or(self.ca), token: token.or(self.token) })
     }
 
@@ -154,13 +154,13 @@ impl Context {
 impl Contexts {
     fn load() -> Result<Self> {
         let Some(file) = file() else { return Ok(Self::default()) };
-        match fs::read_to_string(&file) {
+        let contexts = match fs::read_to_string(&file) {
             // The whole error would quote a line, which may have a token.
-            Ok(text) => toml::from_str(&text)
-                .map_err(|error| failed("read", &file, io::Error::other(error.message()))),
+            Ok(text) => toml::from_str(&text).map_err(|error| io::Error::other(error.message())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(failed("read", &file, error)),
-        }
+            Err(error) => Err(error),
+        };
+        contexts.map_err(Failure::file("read", &file))
     }
 
     fn save(&self) -> Result {
@@ -174,7 +174,7 @@ impl Contexts {
             temporary.as_file().sync_all()?;
             temporary.persist(&file).map(drop).map_err(io::Error::from)
         };
-        write().map_err(|source| failed("write", &file, source))
+        write().map_err(Failure::file("write", &file))
     }
 
     fn find(&self, name: &str) -> Result<&Context> {
@@ -185,8 +185,4 @@ impl Contexts {
 fn file() -> Option<PathBuf> {
     let variable = |name| env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
     Some(variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?.join(FILE))
-}
-
-fn failed(verb: &'static str, file: &Path, source: io::Error) -> Failure {
-    Failure::File { verb, file: file.to_owned(), source }
 }

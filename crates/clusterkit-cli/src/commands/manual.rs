@@ -20,6 +20,6 @@ pub(crate) fn completions(shell: Shell) -> Result {
 
 pub(crate) fn man_pages(dir: &Path) -> Result {
     let written = fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
-    written.map_err(|source| Failure::File { verb: "write", file: dir.to_owned(), source })?;
+    written.map_err(Failure::file("write", dir))?;
     Ok(terminal::print(&format!("the man pages are in {}", dir.display()))?)
 }

@@ -97,7 +97,7 @@ pub(super) struct LineReader {
 impl LineReader {
     /// Opens `file`, or standard input if it is `-`. Also returns its size in bytes, if it is a regular file.
     pub(super) async fn open(file: &Path, what: &'static str) -> Result<(Self, Option<u64>)> {
-        let wrong = |source| Failure::File { verb: "read", file: file.to_owned(), source };
+        let wrong = Failure::file("read", file);
         let opened = if file == Path::new("-") {
             io::stdin().as_fd().try_clone_to_owned().map(|input| File::from_std(input.into()))
         } else {
@@ -142,40 +142,26 @@ impl LineReader {
             return Err(failure);
         }
         let (mut lines, mut bytes) = (Vec::new(), 0);
-        while lines.len() < lines_max && (lines.is_empty() || bytes < BATCH_BYTES_MAX) {
-            let text = match self.next().await {
-                Ok(text) if text.is_empty() => break,
-                Ok(text) => text,
-                Err(failure) => {
-                    self.failure = Some(failure);
+        let reading = async {
+            while lines.len() < lines_max && (lines.is_empty() || bytes < BATCH_BYTES_MAX) {
+                let (mut text, mut input) = (Vec::new(), (&mut self.input).take(LINE_BYTES_MAX));
+                if input.read_until(b'\n', &mut text).await.map_err(unreadable)? == 0 {
                     break;
                 }
-            };
-            let (line, behind) = (self.line + 1, self.offset + text.len() as u64);
-            if !text.trim_ascii().is_empty() {
-                let parsed = serde_json::from_slice(&text).map_err(InvalidLine::from);
-                match parsed.and_then(|parsed| check(&parsed).map(|()| parsed)) {
-                    Ok(parsed) => lines.push(parsed),
-                    Err(source) => {
-                        self.failure = Some(Failure::ImportLine { line, behind, what: self.what, source });
-                        break;
-                    }
+                let (line, behind) = (self.line + 1, self.offset + text.len() as u64);
+                if !text.trim_ascii().is_empty() {
+                    let invalid = |source| Failure::ImportLine { line, behind, what: self.what, source };
+                    let parsed = serde_json::from_slice(&text).map_err(InvalidLine::from).map_err(invalid)?;
+                    check(&parsed).map_err(invalid)?;
+                    lines.push(parsed);
                 }
+                (self.line, self.offset) = (line, behind);
+                bytes += text.len();
             }
-            (self.line, self.offset) = (line, behind);
-            bytes += text.len();
-        }
-        match self.failure.take_if(|_| lines.is_empty()) {
-            Some(failure) => Err(failure),
-            None => Ok(lines),
-        }
-    }
-
-    async fn next(&mut self) -> Result<Vec<u8>> {
-        let mut text = Vec::new();
-        let mut input = (&mut self.input).take(LINE_BYTES_MAX);
-        input.read_until(b'\n', &mut text).await.map_err(unreadable)?;
-        Ok(text)
+            Ok(())
+        };
+        self.failure = reading.await.err();
+        self.failure.take_if(|_| lines.is_empty()).map_or(Ok(lines), Err)
     }
 }
 

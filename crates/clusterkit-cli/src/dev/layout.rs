@@ -29,10 +29,10 @@ impl Home {
     pub(crate) fn open(kept: Option<&Path>) -> Result<Self> {
         if let Some(path) = kept {
             let made = fs::create_dir_all(path).and_then(|()| path.canonicalize());
-            return Ok(Self { path: made.map_err(|source| unusable(path, source))?, temporary: None });
+            return Ok(Self { path: made.map_err(Failure::file("use", path))?, temporary: None });
         }
         let dir = tempfile::Builder::new().prefix("clusterkit-dev-").tempdir();
-        let dir = dir.map_err(|source| unusable(&std::env::temp_dir(), source))?;
+        let dir = dir.map_err(Failure::file("use", &std::env::temp_dir()))?;
         Ok(Self { path: dir.path().to_owned(), temporary: Some(dir) })
     }
 
@@ -42,7 +42,7 @@ impl Home {
     pub(crate) fn node_count(&self, wanted: Option<u32>) -> Result<u32> {
         let path = || self.path.clone();
         let entries = fs::read_dir(&self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let entries = entries.map_err(|source| unusable(&self.path, source))?;
+        let entries = entries.map_err(Failure::file("use", &self.path))?;
         let names: Vec<_> = entries.iter().map(fs::DirEntry::file_name).collect();
         let is_node = |number: &u32| names.iter().any(|name| name.to_str() == Some(&node_id(*number)));
         let present = (1..=NODES_MAX).rev().find(is_node).unwrap_or(0);
@@ -55,10 +55,6 @@ impl Home {
             (present, _) => Ok(present),
         }
     }
-}
-
-fn unusable(path: &Path, source: io::Error) -> Failure {
-    Failure::File { verb: "use", file: path.to_owned(), source }
 }
 
 fn node_id(number: u32) -> String {

@@ -37,10 +37,10 @@ pub(super) struct PartialFile {
 }
 
 impl PartialFile {
-    /// Starts a new export. With `goes_on`, continues an interrupted export instead, if there is one.
-    pub(super) fn open(file: &Path, subject: Subject, goes_on: bool) -> Result<Self> {
+    /// Starts a new export. With `resume`, continues an interrupted export instead, if there is one.
+    pub(super) fn open(file: &Path, subject: Subject, resume: bool) -> Result<Self> {
         let path = beside(file, ".part");
-        let wrong = |source| Failure::File { verb: "write", file: path.clone(), source };
+        let wrong = Failure::file("write", &path);
         // The file is truncated below, after the last valid byte.
         let opened = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let mut part = opened.map_err(wrong)?;
@@ -48,7 +48,7 @@ impl PartialFile {
             TryLockError::Error(source) => wrong(source),
             TryLockError::WouldBlock => Failure::ExportInProgress { file: file.to_owned() },
         })?;
-        let left = if goes_on { left(file)? } else { None };
+        let left = if resume { read_state(file)? } else { None };
         if left.as_ref().is_some_and(|left| left.subject != subject) {
             return Err(Failure::OtherExport { file: file.to_owned() });
         }
@@ -56,7 +56,7 @@ impl PartialFile {
         let end = part.metadata().map_err(wrong)?.len();
         let state = left.filter(|left| left.bytes <= end);
         if state.is_none() {
-            forget(file).map_err(wrong)?;
+            remove_state(file).map_err(wrong)?;
         }
         let state = state.unwrap_or(ExportState { subject, ..ExportState::default() });
         part.set_len(state.bytes).map_err(wrong)?;
@@ -75,15 +75,15 @@ impl PartialFile {
         self.state.bytes += lines.len() as u64;
         self.state.cursor = Some(cursor.to_owned());
         let state = beside(&self.file, ".part.state");
-        note(&state, &self.state).map_err(|source| Failure::File { verb: "write", file: state, source })
+        write_state(&state, &self.state).map_err(Failure::file("write", &state))
     }
 
     /// Appends the last lines, and renames the file to its final name.
     pub(super) fn finish(&mut self, lines: &[u8]) -> Result {
         self.write(lines)?;
         let named = self.part.sync_all().and_then(|()| fs::rename(beside(&self.file, ".part"), &self.file));
-        let named = named.and_then(|()| forget(&self.file));
-        named.map_err(|source| Failure::File { verb: "write", file: self.file.clone(), source })
+        let named = named.and_then(|()| remove_state(&self.file));
+        named.map_err(Failure::file("write", &self.file))
     }
 
     fn write(&mut self, lines: &[u8]) -> Result {
@@ -99,15 +99,16 @@ fn beside(file: &Path, end: impl AsRef<OsStr>) -> PathBuf {
 }
 
 /// Replaces the state file atomically.
-fn note(file: &Path, state: &ExportState) -> io::Result<()> {
+fn write_state(file: &Path, state: &ExportState) -> io::Result<()> {
     let next = beside(file, ".next");
     fs::write(&next, serde_json::to_vec(state)?)?;
     fs::rename(next, file)
 }
 
-fn left(file: &Path) -> Result<Option<ExportState>> {
+/// Returns the state that an interrupted export to `file` has left, if there is one.
+fn read_state(file: &Path) -> Result<Option<ExportState>> {
     let state = beside(file, ".part.state");
-    let wrong = |source| Failure::File { verb: "read", file: state.clone(), source };
+    let wrong = Failure::file("read", &state);
     match fs::read(&state) {
         Ok(text) => Ok(Some(serde_json::from_slice(&text).map_err(|error| wrong(error.into()))?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -115,7 +116,7 @@ fn left(file: &Path) -> Result<Option<ExportState>> {
     }
 }
 
-fn forget(file: &Path) -> io::Result<()> {
+fn remove_state(file: &Path) -> io::Result<()> {
     match fs::remove_file(beside(file, ".part.state")) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -154,7 +155,7 @@ mod tests {
     fn an_export_continues_after_the_last_valid_byte() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("all");
-        let open = |prefix: &str, goes_on| PartialFile::open(&file, subject(prefix), goes_on);
+        let open = |prefix: &str, resume| PartialFile::open(&file, subject(prefix), resume);
         let mut partial = open("u", true).expect("without an interrupted export, a new one starts");
         assert_eq!(partial.cursor(), None);
         partial.add(b"a\n", "1").expect("written");
@@ -172,12 +173,12 @@ mod tests {
     fn an_export_starts_again_without_resume_or_after_lost_lines() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("all");
-        for (goes_on, end) in [(false, 2), (true, 1)] {
+        for (resume, end) in [(false, 2), (true, 1)] {
             let mut partial = PartialFile::open(&file, subject(""), false).expect("opened");
             partial.add(b"a\n", "1").expect("written");
             partial.part.set_len(end).expect("cut");
             drop(partial);
-            let partial = PartialFile::open(&file, subject(""), goes_on).expect("opened");
+            let partial = PartialFile::open(&file, subject(""), resume).expect("opened");
             assert_eq!((partial.cursor(), partial.part.metadata().expect("asked").len()), (None, 0));
             assert_eq!(names(dir.path()), ["all.part"], "the state of the lost lines is deleted");
         }
