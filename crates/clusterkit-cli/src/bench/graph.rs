@@ -1,7 +1,6 @@
 //! The benchmark of graphs: creates, reads and traverses nodes and edges.
 
 use std::fmt::Display;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +9,7 @@ use clap::ValueEnum;
 use clusterkit_client::{ElementId, Error, Graph, GraphOperation, Properties, PropertyValue};
 use serde_json::json;
 
-use super::keys::mixed;
+use super::keys::{mixed, run_id};
 use super::load;
 use super::pace::Bounds;
 use super::report::Report;
@@ -18,7 +17,6 @@ use super::{NAMESPACE, WARM_UP, cluster, finish};
 use crate::cli::{BenchGraph, value_name};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::unless_interrupted;
-use crate::terminal::Meter;
 
 /// Depth of traversals, in edges.
 const DEPTH: u32 = 2;
@@ -35,18 +33,22 @@ enum Op {
 
 /// Runs the benchmark, and prints the results.
 pub(super) async fn measure(options: &BenchGraph) -> Result {
-    let (fleet, client) = unless_interrupted(cluster(&options.target)).await?;
+    let (fleet, client) = unless_interrupted(cluster(&options.target, None)).await?;
     let graph = client.graph().namespace(NAMESPACE).map_err(Failure::Load)?;
     let load = Arc::new(Load::new(options, graph));
     finish(parts(options, &load), options.format, fleet.is_none().then_some(load.remove())).await
 }
 
 async fn parts(options: &BenchGraph, load: &Arc<Load>) -> Result<Vec<Report>> {
-    let (mut meter, mut reports) = (Meter::default(), Vec::new());
-    let (clients, time) = (options.target.clients, Duration::from_secs(options.seconds));
-    load.run(Op::CreateNode, clients, WARM_UP, &mut meter).await;
+    let run = async |op: Op, time| {
+        let request = move |load: Arc<Load>, _| async move { Some(load.request(op).await) };
+        let bounds = Bounds::time(time, None);
+        load::run(load, options.target.clients, bounds, &[&value_name(&op)], |_| 0, request).await
+    };
+    run(Op::CreateNode, WARM_UP).await;
+    let mut reports = Vec::new();
     for op in [Op::CreateNode, Op::CreateEdge, Op::ReadNode, Op::Walk] {
-        reports.extend(load.run(op, clients, time, &mut meter).await);
+        reports.extend(run(op, Duration::from_secs(options.seconds)).await);
     }
     Ok(reports)
 }
@@ -65,10 +67,8 @@ struct Load {
 
 impl Load {
     fn new(options: &BenchGraph, graph: Graph) -> Self {
-        // Each `RandomState` has new random keys, which is sufficient for a unique name.
-        let run = RandomState::new().hash_one(options.batch);
         let (groups, edges, turn) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        Self { graph, run, batch: options.batch.into(), groups, edges, turn }
+        Self { graph, run: run_id(), batch: options.batch.into(), groups, edges, turn }
     }
 
     fn id(&self, group: u64, place: impl Display) -> ElementId {
@@ -80,11 +80,6 @@ impl Load {
     fn any(&self) -> (u64, u64) {
         let number = mixed(self.turn.fetch_add(1, Ordering::Relaxed));
         (number / self.batch % self.groups.load(Ordering::Relaxed).max(1), number % self.batch)
-    }
-
-    async fn run(self: &Arc<Self>, op: Op, clients: u32, time: Duration, meter: &mut Meter) -> Vec<Report> {
-        let request = move |load: Arc<Self>, _| async move { Some(load.request(op).await) };
-        load::run(self, clients, Bounds::time(time, None), meter, &[&value_name(&op)], |_| 0, request).await
     }
 
     /// Sends a request, and returns the number of nodes or edges that it created or found.

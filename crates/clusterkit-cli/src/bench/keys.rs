@@ -38,9 +38,8 @@ impl Keys {
         let value_bytes = options.value_bytes as usize;
         let words = (0..(POOL_BYTES + value_bytes).div_ceil(8) as u64).map(mixed);
         let pool = words.flat_map(u64::to_le_bytes).collect();
-        // Each `RandomState` has new random keys, which is sufficient for a unique name.
-        let run = RandomState::new().hash_one(options.batch);
-        Self { run, groups: keys.div_ceil(options.batch), batch: options.batch, value_bytes, pool }
+        let groups = keys.div_ceil(options.batch);
+        Self { run: run_id(), groups, batch: options.batch, value_bytes, pool }
     }
 
     /// Returns the prefix of all keys of this run. No other keys have it.
@@ -84,6 +83,12 @@ impl Keys {
         let at = (mixed(number) % POOL_BYTES as u64) as usize;
         self.pool.slice(at..at + self.value_bytes)
     }
+}
+
+/// Returns a random number that keeps the data of this run separate from that of other runs.
+pub(super) fn run_id() -> u64 {
+    // Each `RandomState` has new random keys, which is sufficient for a unique name.
+    RandomState::new().hash_one(())
 }
 
 /// Returns a pseudo-random number for `number`: the output function of SplitMix64 (Steele, Lea and Flood,

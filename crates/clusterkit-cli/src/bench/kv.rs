@@ -11,7 +11,7 @@ use super::keys::{Keys, mixed};
 use super::load;
 use super::pace::Bounds;
 use super::report::Report;
-use super::{NAMESPACE, WARM_UP, cluster, cluster_with, finish};
+use super::{NAMESPACE, WARM_UP, cluster, finish};
 use crate::cli::{AckMode, BenchKv, ReadMode, TlsMode};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::unless_interrupted;
@@ -38,27 +38,23 @@ pub(super) async fn measure(options: &BenchKv) -> Result {
     if let Some(mode @ (TlsMode::On | TlsMode::Both)) = options.tls {
         return finish(Box::pin(with_tls(options, mode)), options.format, None::<Ready<Result>>).await;
     }
-    let (fleet, client) = unless_interrupted(cluster(&options.target)).await?;
+    let (fleet, client) = unless_interrupted(cluster(&options.target, None)).await?;
     let load = load(options, &client)?;
     let remove = unless_interrupted(remove(&load));
-    let finish = finish(
-        async { parts(options, [&load]).await.map(|[reports]| reports) },
-        options.format,
-        fleet.is_none().then_some(remove),
-    );
-    Box::pin(finish).await
+    let reports = async { parts(options, [&load]).await.map(|[reports]| reports) };
+    Box::pin(finish(reports, options.format, fleet.is_none().then_some(remove))).await
 }
 
 /// Measures a cluster with TLS and tokens. To compare it with a plain one, the two take turns, so that a change in the
 /// speed of the machine affects both.
 async fn with_tls(options: &BenchKv, mode: TlsMode) -> Result<Vec<Report>> {
     let founding = JoinToken::founding().map_err(Failure::Founding)?;
-    let (_secure_nodes, client) = cluster_with(&options.target, Some(founding)).await?;
+    let (_secure_nodes, client) = cluster(&options.target, Some(founding)).await?;
     let secure = load(options, &client)?;
     if mode == TlsMode::On {
         return parts(options, [&secure]).await.map(|[reports]| reports);
     }
-    let (_plain_nodes, client) = cluster(&options.target).await?;
+    let (_plain_nodes, client) = cluster(&options.target, None).await?;
     let plain = load(options, &client)?;
     let [without, mut with] = parts(options, [&plain, &secure]).await?;
     for (report, plain) in with.iter_mut().zip(&without) {
@@ -109,11 +105,10 @@ async fn parts<const N: usize>(options: &BenchKv, loads: [&Arc<Load>; N]) -> Res
         };
         let warm_up = Bounds::time(WARM_UP, options.rate);
         for load in loads {
-            load::run(load, clients, warm_up, &mut meter, &KINDS, kind, request).await;
+            load::run(load, clients, warm_up, &KINDS, kind, request).await;
         }
         for turn in 0..N * turns as usize {
-            let reports =
-                load::run(loads[turn % N], clients, measured, &mut meter, &KINDS, kind, request).await;
+            let reports = load::run(loads[turn % N], clients, measured, &KINDS, kind, request).await;
             let measured =
                 sums[turn % N].iter_mut().zip(&reports).filter(|(_, report)| !report.latencies.is_empty());
             measured.for_each(|(sum, report)| sum.add(report));

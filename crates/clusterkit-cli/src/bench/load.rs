@@ -17,13 +17,12 @@ const SHOW_EVERY: Duration = Duration::from_millis(250);
 /// Lets all clients send requests within `bounds`. Returns the results of each kind of request.
 ///
 /// `kind` returns the index in `kinds` of the request with a number, and `request` sends it with the state `load` that all
-/// clients share. The result has the number of its keys, jobs or graph elements; 0 if something was missing. It is `None` if
+/// clients share. `request` returns the number of keys, jobs or graph elements; 0 if something was missing, and `None` if
 /// no work is left.
 pub(super) async fn run<L, F>(
     load: &Arc<L>,
     clients: u32,
     bounds: Bounds,
-    meter: &mut Meter,
     kinds: &[&str],
     kind: impl Fn(u64) -> usize + Clone + Send + 'static,
     request: impl Fn(Arc<L>, u64) -> F + Clone + Send + 'static,
@@ -55,7 +54,7 @@ where
             }
         });
     }
-    let mut tick = tokio::time::interval(SHOW_EVERY);
+    let (mut meter, mut tick) = (Meter::default(), tokio::time::interval(SHOW_EVERY));
     loop {
         tokio::select! {
             ended = running.join_next() => if ended.is_none() { break },

@@ -61,12 +61,9 @@ async fn finish(
 }
 
 /// Returns a client for the measured cluster. Starts a temporary cluster first if `nodes` is set.
-async fn cluster(target: &BenchTarget) -> Result<(Option<LocalCluster>, Client)> {
-    cluster_with(target, None).await
-}
-
+///
 /// With a founding token, the temporary cluster uses TLS on all connections, and authorizes every request.
-async fn cluster_with(
+async fn cluster(
     target: &BenchTarget,
     founding: Option<JoinToken>,
 ) -> Result<(Option<LocalCluster>, Client)> {
@@ -74,12 +71,8 @@ async fn cluster_with(
         Some(count) => {
             let mut meter = Meter::default();
             meter.show("starting the cluster");
-            let options = ClusterOptions {
-                count,
-                partitions: target.partitions,
-                founding,
-                ..ClusterOptions::default()
-            };
+            let partitions = target.partitions;
+            let options = ClusterOptions { count, partitions, founding, ..ClusterOptions::default() };
             let fleet = LocalCluster::start(&options).await?;
             let (seeds, credentials) = fleet.client_settings().await?;
             (Some(fleet), seeds, credentials)

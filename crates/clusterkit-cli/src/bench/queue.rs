@@ -1,6 +1,5 @@
 //! The benchmark of queues: enqueues, leases and acknowledges jobs.
 
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,7 +9,7 @@ use clap::ValueEnum;
 use clusterkit_api::queue::limits::JOBS_MAX;
 use clusterkit_client::{Client, Error, Job, LeaseOptions, Queue};
 
-use super::keys::mixed;
+use super::keys::{mixed, run_id};
 use super::load;
 use super::pace::Bounds;
 use super::report::{Jobs, Report};
@@ -19,7 +18,6 @@ use crate::cli::{BenchQueue, value_name};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, unless_interrupted};
 use crate::lock::lock;
-use crate::terminal::Meter;
 
 /// Duration of leases: longer than the benchmark.
 const VISIBILITY: Duration = Duration::from_hours(1);
@@ -37,7 +35,7 @@ enum Op {
 
 /// Runs the benchmark, and prints the results.
 pub(super) async fn measure(options: &BenchQueue) -> Result {
-    let (fleet, client) = unless_interrupted(cluster(&options.target)).await?;
+    let (fleet, client) = unless_interrupted(cluster(&options.target, None)).await?;
     let queues = queues(&client, options.queues).map_err(Failure::Load)?;
     let remove = async {
         for queue in &queues {
@@ -50,16 +48,17 @@ pub(super) async fn measure(options: &BenchQueue) -> Result {
 
 /// Returns queues with new random names.
 fn queues(client: &Client, count: u32) -> Result<Vec<Queue>, Error> {
-    // Each `RandomState` has new random keys, which is sufficient for a unique name.
-    let run = RandomState::new().hash_one(count);
+    let run = run_id();
     (0..count).map(|number| client.queue(&format!("{run:016x}.{number}"))?.namespace(NAMESPACE)).collect()
 }
 
 async fn parts(options: &BenchQueue, fleet: Option<&LocalCluster>, queues: &[Queue]) -> Result<Vec<Report>> {
-    let (mut meter, mut reports) = (Meter::default(), Vec::new());
-    let mut measure = async |load: &Arc<Load>, op: Op, time: Duration| {
+    let (clients, mut reports) = (options.target.clients, Vec::new());
+    let measure = async |load: &Arc<Load>, op: Op, time: Duration| {
+        let request = move |load: Arc<Load>, _| async move { load.request(op).await };
         let cpu_before = fleet.and_then(LocalCluster::cpu_time);
-        let mut reports = load.run(op, options.target.clients, time, &mut meter).await;
+        let mut reports =
+            load::run(load, clients, Bounds::time(time, None), &[&value_name(&op)], |_| 0, request).await;
         let cpu_after = fleet.and_then(LocalCluster::cpu_time);
         let cpu = cpu_after.zip(cpu_before).map(|(after, before)| after - before);
         let jobs = Jobs { batch: load.batch, cpu, memory: fleet.and_then(LocalCluster::memory) };
@@ -84,6 +83,7 @@ async fn parts(options: &BenchQueue, fleet: Option<&LocalCluster>, queues: &[Que
 }
 
 /// The state that all clients share.
+#[derive(Default)]
 struct Load {
     queues: Vec<Queue>,
     batch: u32,
@@ -98,22 +98,10 @@ struct Load {
 impl Load {
     fn new(options: &BenchQueue, queues: &[Queue], batch: u32) -> Self {
         // The payload is a JSON string of random letters, so that it does not compress better than real data.
-        let digits =
+        let letters =
             (0..options.payload_bytes - 2).map(|place| char::from(b'a' + (mixed(place.into()) % 26) as u8));
-        let payload = format!("\"{}\"", digits.collect::<String>()).into();
-        Self {
-            queues: queues.to_vec(),
-            batch,
-            payload,
-            turn: AtomicUsize::new(0),
-            left: AtomicU64::new(u64::MAX),
-            held: Mutex::default(),
-        }
-    }
-
-    async fn run(self: &Arc<Self>, op: Op, clients: u32, time: Duration, meter: &mut Meter) -> Vec<Report> {
-        let request = move |load: Arc<Self>, _| async move { load.request(op).await };
-        load::run(self, clients, Bounds::time(time, None), meter, &[&value_name(&op)], |_| 0, request).await
+        let payload = format!("\"{}\"", letters.collect::<String>()).into();
+        Self { queues: queues.to_vec(), batch, payload, left: AtomicU64::new(u64::MAX), ..Self::default() }
     }
 
     /// Sends a request, and returns its number of jobs. Returns `None` if no work is left.
