@@ -1,6 +1,7 @@
 //! A cluster of child processes for demos and benchmarks. Its nodes can be killed, frozen, disconnected and
 //! restarted.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use crate::commands::status::has_controller;
 use crate::dev::child::{ClusterOptions, NodeProcess};
 use crate::dev::layout::{ANY_PORT, Home, NodePlan, plan};
 use crate::failure::{EXIT_FAILED, Failure, Result};
-use crate::faults::{self, Cut};
+use crate::faults;
 
 /// Maximum number of attempts to start a cluster, if other processes take its ports.
 pub(crate) const STARTS_MAX: u32 = 3;
@@ -44,7 +45,8 @@ pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>)
 pub(crate) struct LocalCluster {
     pub(crate) plans: Vec<NodePlan>,
     options: ClusterOptions,
-    nodes: Vec<Option<NodeProcess>>,
+    /// The running nodes, by their index in `plans`.
+    nodes: BTreeMap<usize, NodeProcess>,
     /// The public URLs of all nodes, which change when nodes are added.
     pub(crate) urls: watch::Sender<Vec<String>>,
     // Must be the last field: the directory is deleted after all processes have ended.
@@ -52,8 +54,8 @@ pub(crate) struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Starts a cluster, and waits until all replicas are in sync. [`cut_off`](Self::cut_off) works only if `options`
-    /// allow faults.
+    /// Starts a cluster, and waits until all replicas are in sync. [`send_faults`](Self::send_faults) works only if
+    /// `options` allow faults.
     pub(crate) async fn start(options: &ClusterOptions) -> Result<Self> {
         let mut starts = 1;
         loop {
@@ -70,7 +72,7 @@ impl LocalCluster {
         let plans = plan(&home.path, options.count, first)?;
         options.seeds = plans.iter().map(|plan| plan.node_addr.clone()).collect();
         let urls = watch::Sender::new(plans.iter().map(NodePlan::url).collect());
-        let mut cluster = Self { nodes: plans.iter().map(|_| None).collect(), plans, options, urls, home };
+        let mut cluster = Self { nodes: BTreeMap::new(), plans, options, urls, home };
         for index in 0..cluster.plans.len() {
             cluster.begin(index)?;
         }
@@ -79,23 +81,21 @@ impl LocalCluster {
 
     /// Waits until the process of a node ends by itself. Never returns if no node is running.
     pub(crate) async fn next_end(&mut self) -> (NodeProcess, io::Result<ExitStatus>) {
-        let running =
-            self.nodes.iter_mut().enumerate().filter_map(|(index, node)| Some((index, node.as_mut()?)));
-        let ends: Vec<_> =
-            running.map(|(index, node)| Box::pin(async move { (index, node.child.wait().await) })).collect();
-        if ends.is_empty() {
+        if self.nodes.is_empty() {
             return std::future::pending().await;
         }
+        let ends =
+            self.nodes.iter_mut().map(|(index, node)| Box::pin(async { (*index, node.child.wait().await) }));
         let (index, status) = select_all(ends).await.0;
-        (self.nodes[index].take().expect("the node was running"), status)
+        (self.nodes.remove(&index).expect("the node was running"), status)
     }
 
     /// Stops all nodes in order.
     pub(crate) async fn stop_all(&mut self) {
-        for node in self.nodes.iter_mut().flatten() {
+        for node in self.nodes.values_mut() {
             node.input = None;
         }
-        while !self.running().is_empty() {
+        while !self.nodes.is_empty() {
             drop(self.next_end().await);
         }
     }
@@ -111,7 +111,7 @@ impl LocalCluster {
     /// Starts a node, for the first time or again.
     pub(crate) fn begin(&mut self, index: usize) -> Result {
         let started = NodeProcess::start(&self.plans[index], &self.options);
-        self.nodes[index] = Some(started.map_err(Failure::Spawn)?);
+        self.nodes.insert(index, started.map_err(Failure::Spawn)?);
         Ok(())
     }
 
@@ -120,7 +120,6 @@ impl LocalCluster {
         let index = self.plans.len();
         let number = u32::try_from(index).unwrap_or(u32::MAX) + 1;
         self.plans.extend(plan(&self.home.path, number, ANY_PORT)?.pop());
-        self.nodes.push(None);
         self.begin(index)?;
         self.urls.send_replace(self.urls());
         Ok(index)
@@ -129,7 +128,7 @@ impl LocalCluster {
     /// Kills the process of a node with SIGKILL.
     pub(crate) async fn kill(&mut self, index: usize) -> Result {
         self.signal(index, Signal::KILL)?;
-        if let Some(mut running) = self.nodes[index].take() {
+        if let Some(mut running) = self.nodes.remove(&index) {
             running.child.wait().await.map_err(Failure::Runtime)?;
         }
         Ok(())
@@ -138,7 +137,7 @@ impl LocalCluster {
     /// Stops a node with SIGTERM, as a supervisor does.
     pub(crate) async fn stop(&mut self, index: usize) -> Result {
         self.signal(index, Signal::TERM)?;
-        let Some(mut running) = self.nodes[index].take() else { return Ok(()) };
+        let Some(mut running) = self.nodes.remove(&index) else { return Ok(()) };
         match tokio::time::timeout(STOP_TIMEOUT, running.child.wait()).await {
             Ok(ended) => drop(ended.map_err(Failure::Runtime)?),
             Err(_) => running.child.kill().await.map_err(Failure::Runtime)?,
@@ -146,22 +145,12 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Disconnects a node from all other nodes. Clients can still reach the node.
-    pub(crate) async fn cut_off(&mut self, victim: usize, cut: Cut) -> Result {
-        self.send_faults(|node, other| cut.between(victim, node, other)).await
-    }
-
-    /// Removes all network faults.
-    pub(crate) async fn heal(&mut self) -> Result {
-        self.send_faults(|_, _| LinkFaults::default()).await
-    }
-
-    /// Sends each node the faults of its links to the other nodes.
+    /// Sends each node the faults of its links to the other nodes. Clients can still reach all nodes.
     pub(crate) async fn send_faults(&mut self, between: impl Fn(usize, usize) -> LinkFaults) -> Result {
-        for (node, process) in self.nodes.iter_mut().enumerate() {
+        for (&node, process) in &mut self.nodes {
             let others = self.plans.iter().enumerate().filter(|(other, _)| *other != node);
             let links = others.map(|(other, plan)| (plan.node_addr.clone(), between(node, other))).collect();
-            if let Some(input) = process.as_mut().and_then(|process| process.input.as_mut()) {
+            if let Some(input) = &mut process.input {
                 match input.write_all(faults::line(&links).as_bytes()).await {
                     // The process has just ended.
                     Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
@@ -174,7 +163,7 @@ impl LocalCluster {
 
     /// Sends a signal to the process of a node.
     pub(crate) fn signal(&self, index: usize, signal: Signal) -> Result {
-        let pid = self.nodes[index].as_ref().and_then(|process| process.child.id());
+        let pid = self.nodes.get(&index).and_then(|process| process.child.id());
         let pid = pid.and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
         let Some(pid) = pid else { return Ok(()) };
         kill_process(pid, signal).map_err(|error| Failure::Runtime(error.into()))
@@ -182,7 +171,7 @@ impl LocalCluster {
 
     /// Waits until the process of a node has ended by itself.
     pub(crate) async fn ended(&mut self, index: usize) -> Result {
-        if let Some(mut running) = self.nodes[index].take() {
+        if let Some(mut running) = self.nodes.remove(&index) {
             let ended = tokio::time::timeout(PATIENCE, running.child.wait()).await;
             ended.map_err(|_| waited("a node to end"))?.map_err(Failure::Runtime)?;
         }
@@ -201,13 +190,13 @@ impl LocalCluster {
 
     /// Returns the total CPU time of all nodes so far, or `None` if the system does not provide it.
     pub(crate) fn cpu_time(&self) -> Option<Duration> {
-        self.nodes.iter().flatten().map(|process| process.child.id().and_then(cpu_time)).sum()
+        self.nodes.values().map(|process| process.child.id().and_then(cpu_time)).sum()
     }
 
     /// Returns the memory of the node that uses the most, in bytes, or `None` if the system does not provide
     /// it.
     pub(crate) fn memory(&self) -> Option<u64> {
-        self.nodes.iter().flatten().map(|process| process.child.id().and_then(memory)).max().flatten()
+        self.nodes.values().map(|process| process.child.id().and_then(memory)).max().flatten()
     }
 
     /// Returns the public URLs of all nodes.
@@ -215,14 +204,15 @@ impl LocalCluster {
         self.plans.iter().map(NodePlan::url).collect()
     }
 
-    /// Returns the process id of each node; none for nodes that aren't running.
-    pub(crate) fn pids(&self) -> impl Iterator<Item = Option<u32>> {
-        self.nodes.iter().map(|node| node.as_ref()?.child.id())
+    /// Returns all nodes with their process ids; none for nodes that aren't running.
+    pub(crate) fn pids(&self) -> Vec<(&NodePlan, Option<u32>)> {
+        let pid = |index| self.nodes.get(&index)?.child.id();
+        self.plans.iter().enumerate().map(|(index, plan)| (plan, pid(index))).collect()
     }
 
     /// Returns the indexes of the running nodes.
     pub(crate) fn running(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|index| self.nodes[*index].is_some()).collect()
+        self.nodes.keys().copied().collect()
     }
 
     /// Returns the topology, as seen by the first node that responds.
@@ -233,12 +223,12 @@ impl LocalCluster {
     /// Returns the status as seen by a node with a controller, or else by any node that responds.
     pub(crate) async fn status(&self) -> Result<Status> {
         let statuses =
-            join_all(self.running().into_iter().map(async |index| self.admin(index)?.status().await)).await;
+            join_all(self.nodes.keys().map(async |index| self.admin(*index)?.status().await)).await;
         let best = statuses.into_iter().flatten().min_by_key(|status| !has_controller(status));
         best.ok_or(Failure::NoNodeResponds)
     }
 
-    /// Returns the administration through a node.
+    /// Returns a client for the admin API of a node.
     pub(crate) fn admin(&self, index: usize) -> Result<Admin, Error> {
         Admin::with_options(&self.plans[index].public_addr, &self.options.credentials())
     }
@@ -296,7 +286,7 @@ impl LocalCluster {
 
     /// Waits until every partition has a leader, and as many in-sync replicas as the running nodes allow.
     pub(crate) async fn until_whole(&mut self) -> Result {
-        let alive = self.running().len();
+        let alive = self.nodes.len();
         self.until("every partition to have all its replicas", move |topology| {
             let copies = alive.min(topology.replication_factor.unwrap_or(1) as usize);
             count_alive(topology) >= alive

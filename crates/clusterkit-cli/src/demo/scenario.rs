@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use clusterkit::net::LinkFaults;
 use clusterkit_api::cluster::Partition;
 use clusterkit_client::Client;
 use rustix::process::Signal;
@@ -139,7 +140,7 @@ pub(super) async fn run(
         }
         Scenario::KillAll => {
             fleet.kill_all().await?;
-            for index in 0..fleet.urls().len() {
+            for index in 0..fleet.plans.len() {
                 fleet.begin(index)?;
             }
             sleep(after).await;
@@ -155,9 +156,10 @@ pub(super) async fn run(
             drain(fleet, leader.unwrap_or_default()).await?;
         }
         Scenario::Partition | Scenario::PartitionController => {
-            fleet.cut_off(victim, CUTS[(trial as usize - 1) % CUTS.len()]).await?;
+            let cut = CUTS[(trial as usize - 1) % CUTS.len()];
+            fleet.send_faults(|node, other| cut.between(victim, node, other)).await?;
             sleep(CUT_OFF).await;
-            fleet.heal().await?;
+            fleet.send_faults(|_, _| LinkFaults::default()).await?;
             sleep(after).await;
         }
         Scenario::Replace => {

@@ -1,6 +1,5 @@
 //! The message of a test cluster after its start: addresses, and commands to try.
 
-use std::fmt;
 use std::time::Duration;
 
 use clusterkit_api::cluster::Topology;
@@ -17,81 +16,61 @@ pub(super) struct Formed {
     pub(super) led: Duration,
 }
 
-/// The message about a cluster that has formed.
-pub(super) struct Banner<'a> {
-    pub(super) home: &'a Home,
-    /// The nodes with their process ids.
-    pub(super) nodes: Vec<(&'a NodePlan, Option<u32>)>,
-    pub(super) formed: &'a Formed,
-}
+/// A node with its process id, if it is running.
+type NodeWithPid<'a> = (&'a NodePlan, Option<u32>);
 
-impl fmt::Display for Banner<'_> {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some((first, _)) = self.nodes.first() else { return Ok(()) };
-        let (url, authority) = (first.url(), &first.public_addr);
-        let fate =
-            if self.home.temporary.is_some() { "removed at exit; keep it with --data DIR" } else { "kept" };
-        let nodes = counted(self.nodes.len(), "node");
-        let Formed { topology, joined, led: led_after } = self.formed;
-        let led = counted(topology.partitions.len(), "partition");
-        writeln!(out, " ✓ {:<22}{}", format!("{nodes} joined"), seconds(*joined))?;
-        writeln!(out, " ✓ {:<22}{}   ({})", format!("{led} led"), seconds(*led_after), self.shares())?;
-        writeln!(out)?;
-        writeln!(out, "   Admin     {url}/ui")?;
-        writeln!(out, "   HTTP      {url}    curl '{url}/v1/route?key=hello'")?;
-        writeln!(out, "   gRPC      {authority}           (same port)")?;
-        writeln!(out, "   SQS       {url}/sqs")?;
-        writeln!(out, "   Metrics   {url}/metrics")?;
-        writeln!(out, "   Data      {}  ({fate})", self.home.path.display())?;
-        writeln!(out)?;
-        for (node, pid) in &self.nodes {
-            let pid = pid.map(|pid| pid.to_string()).unwrap_or_default();
-            let (id, url, node_addr) = (&node.id, node.url(), &node.node_addr);
-            writeln!(out, "   {id:<9} {url:<24}  nodes at {node_addr:<16}  pid {pid}")?;
-        }
-        Ok(())
+/// Returns the message about a cluster that has formed. `nodes` must not be empty.
+pub(super) fn addresses(home: &Home, nodes: &[NodeWithPid<'_>], formed: &Formed) -> String {
+    let (first, _) = nodes[0];
+    let (url, authority, data) = (first.url(), &first.public_addr, home.path.display());
+    let fate = if home.temporary.is_some() { "removed at exit; keep it with --data DIR" } else { "kept" };
+    let joined = format!("{} joined", counted(nodes.len(), "node"));
+    let led = format!("{} led", counted(formed.topology.partitions.len(), "partition"));
+    let mut text = format!(" ✓ {joined:<22}{}\n", seconds(formed.joined));
+    text += &format!(" ✓ {led:<22}{}   ({})\n\n", seconds(formed.led), shares(nodes, &formed.topology));
+    text += &format!("   Admin     {url}/ui\n");
+    text += &format!("   HTTP      {url}    curl '{url}/v1/route?key=hello'\n");
+    text += &format!("   gRPC      {authority}           (same port)\n");
+    text += &format!("   SQS       {url}/sqs\n");
+    text += &format!("   Metrics   {url}/metrics\n");
+    text += &format!("   Data      {data}  ({fate})\n\n");
+    for (node, pid) in nodes {
+        let pid = pid.map(|pid| pid.to_string()).unwrap_or_default();
+        let (id, url, node_addr) = (&node.id, node.url(), &node.node_addr);
+        text += &format!("   {id:<9} {url:<24}  nodes at {node_addr:<16}  pid {pid}\n");
     }
+    text
 }
 
-/// Commands to try with these nodes and their process ids.
-pub(super) struct NextSteps<'a>(pub(super) Vec<(&'a NodePlan, Option<u32>)>);
-
-impl fmt::Display for NextSteps<'_> {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(url) = self.0.first().map(|(first, _)| first.url()) else { return Ok(()) };
-        writeln!(out, "\n Next, in another terminal:")?;
-        if url != URL_DEFAULT {
-            writeln!(out, "   export CK_URL={url}")?;
-        }
-        if let Some((last, _)) = self.0.last() {
-            // The key is read through another node, to show that every node serves all keys.
-            writeln!(out, "   curl -X PUT -d hello {url}/v1/kv/greeting")?;
-            writeln!(out, "   curl {}/v1/kv/greeting", last.url())?;
-        }
-        writeln!(out, "   clusterkit status")?;
-        writeln!(out, "   clusterkit top")?;
-        writeln!(out, "   clusterkit events --follow")?;
-        writeln!(out, "   curl '{url}/v1/route?key=hello'")?;
-        if let [_, .., (last, Some(pid))] = self.0.as_slice() {
-            let id = &last.id;
-            writeln!(out, "   kill -9 {pid}    ({id}: simulates a crash; then run clusterkit status)")?;
-        }
-        writeln!(out, "\n Ctrl-C stops {}.", if self.0.len() == 1 { "the node" } else { "all nodes" })
+/// Returns commands to try with the nodes. `nodes` must not be empty.
+pub(super) fn next_steps(nodes: &[NodeWithPid<'_>]) -> String {
+    let (url, last_url) = (nodes[0].0.url(), nodes[nodes.len() - 1].0.url());
+    let mut text = "\n Next, in another terminal:\n".to_owned();
+    if url != URL_DEFAULT {
+        text += &format!("   export CK_URL={url}\n");
     }
+    // The key is read through another node, to show that every node serves all keys.
+    text += &format!("   curl -X PUT -d hello {url}/v1/kv/greeting\n");
+    text += &format!("   curl {last_url}/v1/kv/greeting\n");
+    text += "   clusterkit status\n";
+    text += "   clusterkit top\n";
+    text += "   clusterkit events --follow\n";
+    text += &format!("   curl '{url}/v1/route?key=hello'\n");
+    if let [_, .., (NodePlan { id, .. }, Some(pid))] = nodes {
+        text += &format!("   kill -9 {pid}    ({id}: simulates a crash; then run clusterkit status)\n");
+    }
+    text + &format!("\n Ctrl-C stops {}.\n", if nodes.len() == 1 { "the node" } else { "all nodes" })
 }
 
-impl Banner<'_> {
-    /// Describes how many partitions each node leads, and how many replicas a partition has.
-    fn shares(&self) -> String {
-        let topology = &self.formed.topology;
-        let copies = counted(topology.replication_factor.unwrap_or_default() as usize, "replica");
-        let mut led: Vec<_> = self.nodes.iter().map(|(node, _)| count_led(topology, &node.id)).collect();
-        led.sort_unstable();
-        match led.as_slice() {
-            [fewest, .., most] if fewest == most => format!("{fewest} each, {copies}"),
-            [fewest, .., most] => format!("{fewest}-{most} each, {copies}"),
-            _ => copies,
-        }
+/// Describes how many partitions each node leads, and how many replicas a partition has.
+fn shares(nodes: &[NodeWithPid<'_>], topology: &Topology) -> String {
+    let copies = counted(topology.replication_factor.unwrap_or_default() as usize, "replica");
+    let mut led: Vec<_> = nodes.iter().map(|(node, _)| count_led(topology, &node.id)).collect();
+    led.sort_unstable();
+    match led.as_slice() {
+        [fewest, .., most] if fewest == most => format!("{fewest} each, {copies}"),
+        [fewest, .., most] => format!("{fewest}-{most} each, {copies}"),
+        _ => copies,
     }
 }
 
@@ -125,8 +104,7 @@ mod tests {
         let topology = Topology { partitions, replication_factor: Some(3), ..Topology::default() };
         let (joined, led) = (Duration::from_millis(640), Duration::from_millis(90));
         let nodes: Vec<_> = nodes.iter().map(|node| (node, Some(42))).collect();
-        let next_steps = NextSteps(nodes.clone());
-        format!("{}{next_steps}", Banner { home: &home, nodes, formed: &Formed { topology, joined, led } })
+        addresses(&home, &nodes, &Formed { topology, joined, led }) + &next_steps(&nodes)
     }
 
     #[test]

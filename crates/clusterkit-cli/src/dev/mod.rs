@@ -11,7 +11,7 @@ use clusterkit_api::cluster::Topology;
 use clusterkit_client::{Admin, Error};
 use tokio::signal::unix::SignalKind;
 
-use self::banner::{Banner, Formed, NextSteps};
+use self::banner::Formed;
 use self::child::ClusterOptions;
 use self::layout::{ANY_PORT, FIRST_PUBLIC, Home};
 use crate::cli::Dev;
@@ -38,7 +38,7 @@ pub(crate) async fn run(options: &Dev) -> Result {
     let count = Home::open(data)?.node_count(options.nodes)?;
     let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
     let Some(cluster) = start(data, FIRST_PUBLIC, &options, &mut signals).await? else { return Ok(()) };
-    terminal::print(&NextSteps(cluster.plans.iter().zip(cluster.pids()).collect()).to_string())?;
+    terminal::print(&banner::next_steps(&cluster.pids()))?;
     supervise(cluster, &mut signals).await
 }
 
@@ -68,8 +68,7 @@ pub(crate) async fn start(
             _ = signals.next() => Ok(None),
         };
         if let Ok(Some(formed)) = &formed {
-            let nodes = cluster.plans.iter().zip(cluster.pids()).collect();
-            terminal::print(&Banner { home: &cluster.home, nodes, formed }.to_string())?;
+            terminal::print(&banner::addresses(&cluster.home, &cluster.pids(), formed))?;
             return Ok(Some(cluster));
         }
         // After this, no process writes to the directories.
