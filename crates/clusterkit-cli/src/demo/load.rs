@@ -27,6 +27,7 @@ const NAMES_MAX: u32 = 100_000;
 pub(super) struct Load {
     pub(super) ledger: Arc<Mutex<Ledger>>,
     pub(super) tasks: TaskTracker,
+    /// Once this is cancelled, no further requests are sent.
     pub(super) stop: CancellationToken,
 }
 
@@ -70,14 +71,9 @@ impl Load {
         load
     }
 
-    /// Sends no further requests.
-    pub(super) fn pause(&self) {
-        self.stop.cancel();
-    }
-
     /// Stops the load, waits for open requests, and returns the ledger.
     pub(super) async fn stop(self) -> Ledger {
-        self.pause();
+        self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
         std::mem::take(&mut *lock(&self.ledger))

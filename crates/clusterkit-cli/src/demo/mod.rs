@@ -96,5 +96,5 @@ async fn trial(options: &cli::Demo, scenario: Scenario, nodes: u32, number: u32)
         Service::Graph => graph::check(&ledger, &client).await?,
         Service::Queue => workers.check(&ledger).await,
     };
-    Ok(Trial::new(service, verdict, ledger, &fault))
+    Ok(Trial { service, verdict, waits: ledger.waits(fault.partitions, fault.at), errors: ledger.errors })
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::ledger::{Ledger, Verdict};
-use super::scenario::{Fault, Scenario};
+use super::ledger::Verdict;
+use super::scenario::Scenario;
 use crate::cli::{Service, value_name};
 use crate::failure::{Failure, Result};
 
@@ -17,18 +17,14 @@ const KINDS_MAX: usize = 20;
 /// The results of one trial, or of several.
 #[derive(Debug)]
 pub(super) struct Trial {
-    service: Service,
-    verdict: Verdict,
-    waits: Vec<Duration>,
-    errors: BTreeMap<String, u64>,
+    pub(super) service: Service,
+    pub(super) verdict: Verdict,
+    /// The longest wait for a write after the fault, for each affected partition.
+    pub(super) waits: Vec<Duration>,
+    pub(super) errors: BTreeMap<String, u64>,
 }
 
 impl Trial {
-    pub(super) fn new(service: Service, verdict: Verdict, ledger: Ledger, fault: &Fault) -> Self {
-        let waits = ledger.waits(fault.partitions.iter().copied(), fault.at);
-        Self { service, verdict, waits, errors: ledger.errors }
-    }
-
     /// Adds the results of another trial.
     pub(super) fn with(mut self, other: Self) -> Self {
         self.verdict.add(other.verdict);
@@ -54,14 +50,13 @@ impl Trial {
 
 impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Verdict { acked, lost, duplicated, unknown, .. } = self.verdict;
+        let Verdict { acked, lost, duplicated, unknown, redelivered, edges_out, edges_in, .. } = self.verdict;
         let (errors, longest) = (self.error_count(), self.wait_ms(100));
         write!(
             f,
             "{acked} acknowledged, {lost} lost, {duplicated} duplicated, {unknown} unknown, {errors} errors; \
              longest wait {longest} ms"
         )?;
-        let Verdict { redelivered, edges_out, edges_in, .. } = self.verdict;
         match self.service {
             Service::Kv => {}
             Service::Graph => write!(f, "; {edges_out} outgoing and {edges_in} incoming edges")?,
@@ -93,10 +88,9 @@ impl Report {
             return Err(Failure::WritesLost);
         }
         if self.scenario.is_planned() && self.total.error_count() > 0 {
-            Err(Failure::ErrorsSeen)
-        } else {
-            Ok(())
+            return Err(Failure::ErrorsSeen);
         }
+        Ok(())
     }
 
     pub(super) fn json(&self) -> String {

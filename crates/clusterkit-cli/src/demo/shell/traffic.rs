@@ -48,7 +48,7 @@ impl Traffic {
     /// Begins a round, and waits for the open requests of the previous round. If this future is dropped, the results of
     /// that round are lost.
     pub(super) async fn next_round(&mut self) -> Result {
-        let previous = self.running.take().inspect(|(_, load)| load.pause());
+        let previous = self.running.take().inspect(|(_, load)| load.stop.cancel());
         if self.rate > 0 && self.finished.len() < ROUNDS_MAX {
             self.round_count += 1;
             let kv =
@@ -102,6 +102,6 @@ impl Traffic {
 
 impl Drop for Traffic {
     fn drop(&mut self) {
-        self.running.iter().for_each(|(_, load)| load.pause());
+        self.running.iter().for_each(|(_, load)| load.stop.cancel());
     }
 }
