@@ -13,8 +13,8 @@ use super::http::collect;
 use super::reply::{AttemptOutcome, classify};
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
-use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, EVENT_BYTES_MAX, STREAM_OPEN_TIMEOUT, STREAM_SILENCE_MAX};
-use crate::plan::share;
+use crate::limits::{EVENT_BYTES_MAX, STREAM_OPEN_TIMEOUT, STREAM_SILENCE_MAX};
+use crate::plan::backoff;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -65,7 +65,7 @@ impl Shared {
     ) -> Result<(EventStream, StreamEvent), Error> {
         let until = Instant::now() + deadline;
         let mut reasons = FailedAttempts::new(new_request_id());
-        let mut backoff = BACKOFF_FIRST;
+        let mut waits = 0;
         loop {
             let addr = self.nodes.any(&self.cache.addrs());
             let request = Request::post(path).header(ACCEPT, "text/event-stream");
@@ -82,12 +82,12 @@ impl Shared {
                     reasons.push(&addr, AttemptError::TimedOut);
                 }
             }
-            let pause = share(backoff, random());
+            let pause = backoff(waits, random());
             if Instant::now() + pause >= until {
                 return Err(Error::Unavailable { reasons: Box::new(reasons) });
             }
             sleep(pause).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            waits += 1;
         }
     }
 

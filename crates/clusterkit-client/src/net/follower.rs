@@ -17,10 +17,10 @@ use super::reply::problem;
 use super::{lock, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
 use crate::limits::{
-    BACKOFF_FIRST, BACKOFF_MAX, CLUSTER_SWITCH_DELAY, REFRESH_GRACE, REFRESH_WAIT, TOPOLOGY_GRACE,
-    TOPOLOGY_INTERVAL_MIN, TOPOLOGY_TIMEOUT, TOPOLOGY_WAIT,
+    CLUSTER_SWITCH_DELAY, REFRESH_GRACE, REFRESH_WAIT, TOPOLOGY_GRACE, TOPOLOGY_INTERVAL_MIN,
+    TOPOLOGY_TIMEOUT, TOPOLOGY_WAIT,
 };
-use crate::plan::{InvalidTopology, Routes, share};
+use crate::plan::{InvalidTopology, Routes, backoff, share};
 
 pub(super) struct Follower {
     cache: Arc<Cache>,
@@ -130,9 +130,11 @@ impl Follower {
 
     /// Returns the delay before the next request. It grows with each failure, and has random jitter.
     fn pause(&self) -> Duration {
-        let backoff = BACKOFF_FIRST.saturating_mul(1 << self.failures.min(16)).min(BACKOFF_MAX);
-        let bound = if self.failures == 0 { TOPOLOGY_INTERVAL_MIN } else { backoff };
-        TOPOLOGY_INTERVAL_MIN + share(bound, random())
+        let jitter = match self.failures {
+            0 => share(TOPOLOGY_INTERVAL_MIN, random()),
+            failures => backoff(failures, random()),
+        };
+        TOPOLOGY_INTERVAL_MIN + jitter
     }
 
     /// Requests the topology from `addr`. Returns true if it is newer. With `wait`, the node holds the
@@ -182,21 +184,19 @@ impl Follower {
     }
 
     fn adopt(&self, body: &Bytes) -> Result<bool, PollError> {
-        match Routes::read(body) {
-            Ok(routes) => {
-                if routes.is_foreign_to(&self.cache.routes()) {
-                    let mut foreign = lock(&self.foreign);
-                    let since = foreign.as_ref().map_or_else(Instant::now, |(since, _)| *since);
-                    *foreign = Some((since, routes));
-                    return Err(PollError::Foreign("the node belongs to another cluster".into()));
-                }
-                lock(&self.foreign).take();
-                let is_newer = self.cache.adopt(routes);
-                self.nodes.keep(&self.cache.addrs());
-                Ok(is_newer)
-            }
-            Err(InvalidTopology::NotFormed) => Err(PollError::Failed(AttemptError::NotFormed)),
-            Err(error) => Err(PollError::Foreign(error.into())),
+        let routes = Routes::read(body).map_err(|error| match error {
+            InvalidTopology::NotFormed => PollError::Failed(AttemptError::NotFormed),
+            error => PollError::Foreign(error.into()),
+        })?;
+        if routes.is_foreign_to(&self.cache.routes()) {
+            let mut foreign = lock(&self.foreign);
+            let since = foreign.as_ref().map_or_else(Instant::now, |(since, _)| *since);
+            *foreign = Some((since, routes));
+            return Err(PollError::Foreign("the node belongs to another cluster".into()));
         }
+        lock(&self.foreign).take();
+        let is_newer = self.cache.adopt(routes);
+        self.nodes.keep(&self.cache.addrs());
+        Ok(is_newer)
     }
 }

@@ -11,6 +11,6 @@ mod sessions;
 pub(crate) use breaker::CircuitBreaker;
 pub(crate) use budget::RetryBudget;
 pub(crate) use choice::{Candidates, Choice, choose};
-pub(crate) use retry_policy::{AttemptResult, NextStep, RetryPolicy, share};
+pub(crate) use retry_policy::{AttemptResult, NextStep, RetryPolicy, backoff, share};
 pub(crate) use routes::{InvalidTopology, Routes};
 pub(crate) use sessions::{Claim, SessionId, SessionNumbers, SessionRequest, parse_session, request_text};

@@ -110,12 +110,15 @@ impl RetryPolicy {
         NextStep::Later(asked + self.backoff(random))
     }
 
-    /// Full jitter: a random delay up to a maximum that doubles with each retry.
     fn backoff(&mut self, random: u64) -> Duration {
-        let bound = BACKOFF_FIRST.saturating_mul(1 << self.waits.min(16)).min(BACKOFF_MAX);
         self.waits += 1;
-        share(bound, random)
+        backoff(self.waits - 1, random)
     }
+}
+
+/// Full jitter: returns a random delay up to a maximum that doubles with each of the earlier `waits`.
+pub(crate) fn backoff(waits: u32, random: u64) -> Duration {
+    share(BACKOFF_FIRST.saturating_mul(1 << waits.min(16)).min(BACKOFF_MAX), random)
 }
 
 /// Returns a random part of `bound`, from 0 to `bound`. `random` is a random number, uniform over all values.
