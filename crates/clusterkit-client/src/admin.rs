@@ -9,8 +9,8 @@ use clusterkit_api::cluster::{
     Partitions, Remove, ReplicationFactor, Route, Status, StopCheck, Topology,
 };
 use clusterkit_api::text::{Query, escaped};
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
-use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT};
+use hyper::{Method, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -26,12 +26,11 @@ const NODE_HEADER: &str = "ck-topology";
 /// Status and administration of the cluster, through one node. Returned by [`Client::admin`](crate::Client::admin).
 ///
 /// To ask a certain node, or one whose cluster hasn't formed yet, create it with [`new`](Self::new). Each request is
-/// sent once, to this node, and has 10 s.
+/// sent once, to this node, and has a timeout of 10 s.
 ///
 /// Every call can fail with [`Error::Unavailable`] if the node doesn't respond, and with [`Error::Denied`] and
-/// [`Error::Protocol`]. Changes
-/// can also fail with [`Error::OutcomeUnknown`]. [`Error::may_have_taken_effect`] tells whether a failed change may have
-/// taken effect, also after [`Error::Refused`].
+/// [`Error::Protocol`]. Changes can also fail with [`Error::OutcomeUnknown`]. [`Error::may_have_taken_effect`] tells whether
+/// a failed change may have taken effect, also after [`Error::Refused`].
 #[derive(Debug, Clone)]
 pub struct Admin {
     pub(crate) http: Http,
@@ -39,7 +38,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Returns the administration through the node at `url`, such as `http://10.0.0.1:8080`. The scheme is optional.
+    /// Returns an admin client for the node at `url`, such as `http://10.0.0.1:8080`. The scheme is optional.
     /// Doesn't connect yet.
     ///
     /// # Errors
@@ -61,7 +60,7 @@ impl Admin {
         Ok(Self { http: Http::new(&[url.to_owned()], options, ADMIN_CONNECT_TIMEOUT)?, addr })
     }
 
-    /// Returns the administration through another node of the same cluster, with the same credentials. `addr` is its public
+    /// Returns an admin client for another node of the same cluster, with the same credentials. `addr` is its public
     /// address, as `host:port`.
     #[must_use]
     pub fn at(&self, addr: &str) -> Self {
@@ -374,10 +373,10 @@ fn node_path(node: &str, rest: &str) -> String {
 /// Adds the headers that every request has. Returns the request with its id.
 fn numbered(mut request: Request<Bytes>) -> (Request<Bytes>, String) {
     let id = new_request_id();
-    let headers: &mut HeaderMap = request.headers_mut();
+    let headers = request.headers_mut();
     headers.insert(USER_AGENT, HeaderValue::from_static(PRODUCT));
     let value = HeaderValue::from_str(&id).expect("hexadecimal digits are a valid header");
-    headers.insert(HeaderName::from_static("x-request-id"), value);
+    headers.insert("x-request-id", value);
     (request, id)
 }
 

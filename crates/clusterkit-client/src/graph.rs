@@ -104,6 +104,6 @@ impl Graph {
     }
 
     fn call(&self, method: Method, path: &str, kind: CallKind, target: Target) -> Call {
-        self.scope.call(method, path, &self.scope.query(), kind, target)
+        self.scope.call(method, self.scope.query().after(path), kind, target)
     }
 }

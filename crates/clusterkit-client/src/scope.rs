@@ -36,15 +36,9 @@ impl Scope {
         Query::new().option("ns", self.namespace.as_deref())
     }
 
-    pub(crate) fn call(
-        &self,
-        method: Method,
-        path: &str,
-        query: &Query,
-        kind: CallKind,
-        target: Target,
-    ) -> Call {
-        Call::new(method, query.after(path), kind, target, self.deadline)
+    /// Returns a call with the deadline of this scope. `path` must include the [`query`](Self::query).
+    pub(crate) fn call(&self, method: Method, path: String, kind: CallKind, target: Target) -> Call {
+        Call::new(method, path, kind, target, self.deadline)
     }
 
     pub(crate) async fn run(&self, call: &Call) -> Result<Reply, Error> {

@@ -111,7 +111,7 @@ impl Kv {
         };
         let operations = parts.iter().map(|part| KvOperation::new(KvOperationKind::Get, &part.key)).collect();
         let kind = CallKind::Read(Read::Linearizable);
-        let call = self.scope.call(Method::POST, BATCH, &self.scope.query(), kind, target);
+        let call = self.scope.call(Method::POST, self.scope.query().after(BATCH), kind, target);
         let mut entries = match self.batch(call, operations, |result| found_entry(result.entry?)).await {
             Ok(entries) => entries,
             Err(error) => return vec![Err(error); parts.len()],
@@ -134,7 +134,8 @@ impl Kv {
         }
         let put = |part: &Part| KvOperation::new(KvOperationKind::Put, &part.key).value(&part.value);
         let target = Target::key(&parts[0].key);
-        let call = self.scope.call(Method::POST, BATCH, &self.write_query(None), CallKind::Write, target);
+        let call =
+            self.scope.call(Method::POST, self.write_query(None).after(BATCH), CallKind::Write, target);
         let version = |result: KvResult| result.written.version.map(Version);
         let versions = self.batch(call, parts.iter().map(put).collect(), version).await;
         versions.unwrap_or_else(|error| vec![Err(error); parts.len()])

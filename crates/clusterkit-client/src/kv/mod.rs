@@ -151,7 +151,7 @@ impl Kv {
     fn read_call(&self, method: Method, key: &[u8], noun: &str) -> Result<Call, Error> {
         let path = key_path(checked_key(key)?) + noun;
         let kind = CallKind::Read(self.read.clone());
-        Ok(self.scope.call(method, &path, &self.scope.query(), kind, Target::key(key)))
+        Ok(self.scope.call(method, self.scope.query().after(&path), kind, Target::key(key)))
     }
 
     /// Executes a write and returns one field of its result.

@@ -41,14 +41,9 @@ pub struct Scan {
     prefix: Bytes,
     limit: usize,
     with_values: bool,
-    next: Next,
-}
-
-#[derive(Debug)]
-enum Next {
-    Cursor(String),
-    End,
-    Start,
+    /// The start of the next page. None before the first page and after the last one.
+    cursor: Option<String>,
+    is_done: bool,
 }
 
 impl Scan {
@@ -73,20 +68,19 @@ impl Scan {
     ///
     /// See [`Kv`]. After an error, call `next_page` again to continue at the same position.
     pub async fn next_page(&mut self) -> Result<Option<Vec<ScanEntry>>, Error> {
-        let cursor = match &self.next {
-            Next::Cursor(cursor) => Some(cursor.as_str()),
-            Next::End => return Ok(None),
-            Next::Start => None,
-        };
+        if self.is_done {
+            return Ok(None);
+        }
         let query = self.kv.scope.query().bytes("prefix", &self.prefix).set("limit", self.limit);
-        let query = query.option("cursor", cursor).flag("values", self.with_values);
+        let query = query.option("cursor", self.cursor.as_ref()).flag("values", self.with_values);
         let kind = CallKind::Read(self.kv.read.clone());
-        let call = self.kv.scope.call(Method::GET, "/v1/kv", &query, kind, Target::Any);
+        let call = self.kv.scope.call(Method::GET, query.after("/v1/kv"), kind, Target::Any);
         let reply = self.kv.scope.run(&call).await?.done()?;
         let page: KvPage = reply.json()?;
         let entries = page.items.into_iter().map(|item| scan_entry(item).ok_or_else(|| reply.malformed()));
         let entries = entries.collect::<Result<_, _>>()?;
-        self.next = page.next_cursor.map_or(Next::End, Next::Cursor);
+        self.cursor = page.next_cursor;
+        self.is_done = self.cursor.is_none();
         Ok(Some(entries))
     }
 }
@@ -99,7 +93,8 @@ impl Kv {
     /// [`Error::TooLarge`] if the prefix is longer than the maximum length of a key.
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Result<Scan, Error> {
         let prefix = checked_prefix(prefix.as_ref())?;
-        Ok(Scan { kv: self.clone(), prefix, limit: PAGE_ENTRIES_MAX, with_values: true, next: Next::Start })
+        let limit = PAGE_ENTRIES_MAX;
+        Ok(Scan { kv: self.clone(), prefix, limit, with_values: true, cursor: None, is_done: false })
     }
 
     /// Deletes all keys that begin with `prefix`, and returns their number. An empty prefix selects all keys
@@ -114,7 +109,7 @@ impl Kv {
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         let prefix = checked_prefix(prefix.as_ref())?;
         let query = self.write_query(None).bytes("prefix", &prefix).flag("all", prefix.is_empty());
-        let call = self.scope.call(Method::DELETE, "/v1/kv", &query, CallKind::Sweep, Target::Any);
+        let call = self.scope.call(Method::DELETE, query.after("/v1/kv"), CallKind::Sweep, Target::Any);
         Ok(self.scope.run(&call).await?.done()?.json::<KvDeleted>()?.deleted)
     }
 }

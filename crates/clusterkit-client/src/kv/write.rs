@@ -257,7 +257,7 @@ impl Kv {
 
     fn write_call(&self, method: Method, key: &[u8], verb: &str, query: &Query) -> Result<Call, Error> {
         let path = key_path(checked_key(key)?) + verb;
-        Ok(self.scope.call(method, &path, query, CallKind::Write, Target::key(key)))
+        Ok(self.scope.call(method, query.after(&path), CallKind::Write, Target::key(key)))
     }
 }
 
@@ -273,9 +273,8 @@ impl PutCondition {
 }
 
 pub(super) fn checked_value(value: Bytes) -> Result<Bytes, Error> {
-    if value.len() <= VALUE_BYTES_MAX {
-        Ok(value)
-    } else {
-        Err(Error::too_large("a value has at most 4 MiB; split the value across several keys"))
+    if value.len() > VALUE_BYTES_MAX {
+        return Err(Error::too_large("a value has at most 4 MiB; split the value across several keys"));
     }
+    Ok(value)
 }

@@ -238,7 +238,7 @@ impl Queue {
     }
 
     fn call(&self, method: Method, path: &str, kind: CallKind) -> Call {
-        self.scope.call(method, path, &self.scope.query(), kind, Target::key(self.name.as_bytes()))
+        self.scope.call(method, self.scope.query().after(path), kind, Target::key(self.name.as_bytes()))
     }
 
     async fn post<T: DeserializeOwned>(

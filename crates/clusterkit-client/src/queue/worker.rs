@@ -209,8 +209,7 @@ impl RunningJob {
 
 /// Shortens the text of an error to the length that a queue stores.
 fn bounded(reason: &str) -> &str {
-    let end = (0..=reason.len().min(REASON_BYTES_MAX)).rev().find(|end| reason.is_char_boundary(*end));
-    &reason[..end.unwrap_or_default()]
+    &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]
 }
 
 #[cfg(test)]
