@@ -33,9 +33,8 @@ pub(crate) async fn role(Sent { command, to }: Sent<cli::Role, Remote>) -> Resul
             show(&to, Method::GET, "/v1/roles", EMPTY, text).await
         }
         cli::Role::Set { name, allow } => {
-            let permissions =
-                RolePermissions { permissions: allow.iter().map(ToString::to_string).collect() };
-            change(&to, ("role", &name), Method::PUT, body(&permissions), "set").await
+            let permissions = allow.iter().map(ToString::to_string).collect();
+            change(&to, ("role", &name), Method::PUT, body(&RolePermissions { permissions }), "set").await
         }
         cli::Role::Delete { name } => change(&to, ("role", &name), Method::DELETE, EMPTY, "deleted").await,
     }
@@ -96,15 +95,14 @@ async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
     let created = admin.create_token(&request).await?;
     if let Some(key) = created.access_key.as_ref().filter(|_| options.aws) {
         let variables = format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
-        return print(to.output(), &created, |_| variables.clone());
+        return print(to.output(), &created, |_| variables);
     }
     if kind == TokenKind::User {
         return print(to.output(), &created, |created| created.token.clone());
     }
     let command = join_command(&created.token, &admin.topology().await?);
-    print(to.output(), &json!({ "token": created.token, "info": created.info, "command": command }), |_| {
-        command.clone()
-    })
+    let response = json!({ "token": created.token, "info": created.info, "command": command });
+    print(to.output(), &response, |_| command)
 }
 
 /// Returns the shell command that starts a further node, with the same ports as an existing one.

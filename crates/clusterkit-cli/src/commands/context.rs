@@ -6,9 +6,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clusterkit::security::JoinToken;
+use clusterkit_api::text::from_base64;
 use clusterkit_client::{Admin, Options};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -110,7 +109,7 @@ pub(crate) fn replace_ca(endpoint: &Endpoint, certificate: &str) -> Result<Optio
 /// Returns true if a certificate has the name that clusters give their CAs.
 fn is_cluster_ca(pem: &str) -> bool {
     let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
-    STANDARD.decode(base64).is_ok_and(|der| String::from_utf8_lossy(&der).contains("ClusterKit CA "))
+    from_base64(&base64).is_some_and(|der| String::from_utf8_lossy(&der).contains("ClusterKit CA "))
 }
 
 impl Endpoint {

@@ -253,7 +253,7 @@ pub(crate) async fn create_sample(admin: Admin) -> Result {
     create_all(&Target { admin, ns: None }, lines.collect()).await.map(drop)
 }
 
-/// Creates nodes, and then edges. Returns how many of them are new.
+/// Creates nodes, and then edges. Returns the number of new elements.
 async fn create_all(target: &Target, lines: Vec<Line>) -> Result<usize> {
     let (nodes, edges): (Vec<_>, Vec<_>) =
         lines.into_iter().partition(|line| matches!(line, Line::Node { .. }));

@@ -60,7 +60,7 @@ async fn stop_check(admin: &Admin, node: &str, patience: Duration) -> Result<Sto
     }
 }
 
-/// Prints the result of a change: what is true of the node `now`, or was true `before` if nothing has changed.
+/// Prints the name of the node, followed by `now` if the request has changed something, and by `before` otherwise.
 pub(super) fn print_change(output: Output, node: &str, changed: &Changed, now: &str, before: &str) -> Result {
     print(output, changed, |changed| format!("{node} {}", if changed.changed { now } else { before }))
 }

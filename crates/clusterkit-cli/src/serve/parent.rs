@@ -26,26 +26,23 @@ impl Parent {
         Self { is_there: pipe, faults: (pipe && faults).then(FaultSwitch::default) }
     }
 
-    /// Starts to read standard input. Cancels `gone` when standard input ends.
-    pub(super) fn listen(&self, gone: CancellationToken) -> io::Result<()> {
+    /// Starts to read faults from standard input. The returned token is cancelled when the parent has closed the pipe. A
+    /// read error counts as the end, too.
+    pub(super) fn listen(&self) -> io::Result<CancellationToken> {
+        let gone = CancellationToken::new();
         if self.is_there {
-            let faults = self.faults.clone();
+            let (switch, gone) = (self.faults.clone(), gone.clone());
             thread::Builder::new().name("parent-pipe".to_owned()).spawn(move || {
-                read_commands(io::stdin().lock(), faults.as_ref());
+                let mut line = Vec::new();
+                while let Ok(1..) = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
+                    if let (Some(switch), Some(links)) = (&switch, faults::read(&line)) {
+                        switch.set(links);
+                    }
+                    line.clear();
+                }
                 gone.cancel();
             })?;
         }
-        Ok(())
-    }
-}
-
-/// Reads faults until the parent has closed the pipe. A read error counts as the end, too.
-fn read_commands(mut input: impl BufRead, switch: Option<&FaultSwitch>) {
-    let mut line = Vec::new();
-    while matches!(input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line), Ok(count) if count > 0) {
-        if let (Some(switch), Some(links)) = (switch, faults::read(&line)) {
-            switch.set(links);
-        }
-        line.clear();
+        Ok(gone)
     }
 }

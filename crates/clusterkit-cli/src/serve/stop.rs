@@ -18,8 +18,7 @@ pub(super) struct StopRequests {
 impl StopRequests {
     /// Starts to listen for signals, and for the end of the parent process if there is one.
     pub(super) fn listen(parent: &Parent) -> io::Result<Self> {
-        let parent_gone = CancellationToken::new();
-        parent.listen(parent_gone.clone())?;
+        let parent_gone = parent.listen()?;
         let signals = Signals::listen([SignalKind::terminate(), SignalKind::interrupt()])?;
         Ok(Self { signals, parent_gone })
     }

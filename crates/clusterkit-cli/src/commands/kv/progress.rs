@@ -21,7 +21,7 @@ pub(super) enum Steps {
     Partitions,
 }
 
-/// The work of a transfer, and the part that earlier runs have done.
+/// The total work of a transfer, and the part that is done, including that of earlier runs.
 #[derive(Debug)]
 pub(super) struct Plan {
     /// Past participle that describes the transfer, as in `exported`.
