@@ -2,7 +2,6 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use clusterkit_api::OperationError;
 use clusterkit_api::kv::json::{KvEntry, KvFound};
 use clusterkit_api::text::{bytes_of, from_base64};
 use clusterkit_api::time::parse_rfc3339;
@@ -68,12 +67,6 @@ pub(crate) struct ProblemBody {
     pub(crate) leader: Option<String>,
     /// The epoch of that leader.
     pub(crate) epoch: Option<u64>,
-}
-
-impl From<OperationError> for ProblemBody {
-    fn from(error: OperationError) -> Self {
-        Self { code: error.code, detail: error.detail, ..Self::default() }
-    }
 }
 
 #[cfg(test)]

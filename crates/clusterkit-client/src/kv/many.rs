@@ -12,7 +12,7 @@ use super::write::checked_value;
 use super::{Entry, Kv, Version, checked_key};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_OPS_MAX, BATCH_REQUESTS_MAX};
-use crate::net::{Call, CallKind, Target, problem_of, refusal};
+use crate::net::{Call, CallKind, Target, operation_problem, refusal};
 use crate::options::Read;
 use crate::wire::found_entry;
 
@@ -216,7 +216,7 @@ fn finished<T>(done: Result<T, JoinError>) -> T {
 
 /// Converts the error of one operation of a batch.
 fn refused(error: OperationError, request_id: &str) -> Error {
-    let problem = problem_of(error.into(), request_id);
+    let problem = operation_problem(error, request_id);
     if !PASSING.contains(&problem.code()) {
         return refusal(StatusCode::CONFLICT, problem, None, false);
     }

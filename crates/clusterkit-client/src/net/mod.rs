@@ -35,7 +35,7 @@ use session_pool::SessionPool;
 pub(crate) use call::{Call, CallKind, Target};
 pub use event_stream::{EventStream, StreamEvent};
 pub(crate) use http::{Http, authority, collect};
-pub(crate) use reply::{Reply, problem, problem_of, refusal};
+pub(crate) use reply::{Reply, operation_problem, problem, refusal};
 pub(crate) use running_call::PRODUCT;
 
 /// The state that all clones of a client share. The follower's task has its own references to its parts, and

@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use clusterkit_api::OperationError;
 use hyper::header::{ETAG, RETRY_AFTER};
 use hyper::{HeaderMap, Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -113,7 +114,12 @@ pub(crate) fn problem(response: &Response<Bytes>, request_id: &str) -> Box<Probl
     problem_of(body, request_id)
 }
 
-pub(crate) fn problem_of(mut body: ProblemBody, request_id: &str) -> Box<Problem> {
+/// Returns the description of a failed operation of a batch.
+pub(crate) fn operation_problem(error: OperationError, request_id: &str) -> Box<Problem> {
+    problem_of(ProblemBody { code: error.code, detail: error.detail, ..ProblemBody::default() }, request_id)
+}
+
+fn problem_of(mut body: ProblemBody, request_id: &str) -> Box<Problem> {
     if body.code.is_empty() {
         UNKNOWN.clone_into(&mut body.code);
     }

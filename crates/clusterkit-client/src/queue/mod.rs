@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use crate::client::Client;
 use crate::error::{Error, ProtocolFault};
 use crate::limits::QUEUE_WAIT;
-use crate::net::{Call, CallKind, Target, problem_of, refusal};
+use crate::net::{Call, CallKind, Target, operation_problem, refusal};
 use crate::options::Read;
 use crate::scope::Scope;
 
@@ -161,7 +161,7 @@ impl Queue {
             return Err(Error::protocol(ProtocolFault::ResultCount, &reply.request_id));
         }
         let refused = |error: OperationError| {
-            Err(refusal(StatusCode::CONFLICT, problem_of(error.into(), &reply.request_id), None, false))
+            Err(refusal(StatusCode::CONFLICT, operation_problem(error, &reply.request_id), None, false))
         };
         Ok(results.into_iter().map(|settled| settled.error.map_or(Ok(()), refused)).collect())
     }
