@@ -118,7 +118,9 @@ async fn pop(Pop { queue, wait }: Pop, call: Call<'_>) -> Result<Option<(JobHand
         let leased = lease(call, &queue, request, until).await?.into_iter().next();
         let Some((handle, job)) = leased else { return Ok(None) };
         let held = HeldJob { job: handle, lease: job.lease };
-        let acked = call.server.queue.settle(&[held], &SettleAction::Ack, 0, call.options).await.pop();
+        // The job can be in a lane that another node leads.
+        let options = RequestOptions { forward: true, ..call.options.clone() };
+        let acked = call.server.queue.settle(&[held], &SettleAction::Ack, 0, &options).await.pop();
         if acked.transpose()? == Some(SettleOutcome::Done) {
             return Ok(Some((handle, job)));
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use clusterkit_api::queue::limits::LANES_MAX;
 use clusterkit_api::queue::{
     JobCounts, QueueAction, QueueAttributes, QueueCommand, QueueName, QueueQuery, QueueQueryResult,
     QueueRefusal, QueueResponse, QueueSetting, QueueSettings, QueueStatus,
@@ -79,7 +80,7 @@ impl QueueStore {
         options: &RequestOptions,
     ) -> Result<()> {
         let count = self.data.partition_count().ok_or(QueryError::NoPartition)?;
-        if !(1..=count).contains(&lanes) {
+        if !(1..=count.min(LANES_MAX)).contains(&lanes) {
             return Err(QueueRefusal::LanesInvalid.into());
         }
         let settings = match self.status_in(queue, 0, &for_reads(options)).await {
