@@ -128,7 +128,9 @@ impl LineReader {
             self.input.consume(count);
             self.offset += count as u64;
         }
-        if is_at_line { Ok(()) } else { Err(Failure::ImportOffset { offset }) }
+        // The last line needs no line break.
+        let is_valid = is_at_line || self.input.fill_buf().await.map_err(unreadable)?.is_empty();
+        if is_valid { Ok(()) } else { Err(Failure::ImportOffset { offset }) }
     }
 
     /// Returns the next lines, at most `lines_max`. They are empty at the end of the input. A batch ends before a line
@@ -254,6 +256,11 @@ mod tests {
         assert_eq!(input.offset, 5);
         let failure = batch(&mut input, 9).await.expect_err("the error is returned by the next call");
         assert!(matches!(failure, Failure::ImportLine { line: 4, behind: 13, .. }), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn a_last_line_without_a_line_break_can_be_skipped() {
+        reader("1\nno line").skip(9).await.expect("the end of the input");
     }
 
     #[tokio::test]
