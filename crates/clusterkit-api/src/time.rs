@@ -24,13 +24,14 @@ pub fn parse_rfc3339(text: &str) -> Option<LogTime> {
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let digits = text.find(|character: char| !character.is_ascii_digit())?;
     let count: u64 = text[..digits].parse().ok()?;
-    match &text[digits..] {
-        "ms" => Some(Duration::from_millis(count)),
-        "s" => Some(Duration::from_secs(count)),
-        "m" => Some(Duration::from_secs(count.checked_mul(60)?)),
-        "h" => Some(Duration::from_secs(count.checked_mul(3_600)?)),
-        _ => None,
-    }
+    let unit_ms = match &text[digits..] {
+        "ms" => 1,
+        "s" => 1_000,
+        "m" => 60_000,
+        "h" => 3_600_000,
+        _ => return None,
+    };
+    count.checked_mul(unit_ms).map(Duration::from_millis)
 }
 
 /// Formats a duration in whole seconds, or else in milliseconds, rounded up so that nothing expires early.

@@ -8,6 +8,9 @@ pub use clusterkit_api::queue::limits::QUEUE_BYTES_MAX;
 
 /// Default maximum duration of a call, including all retries.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
+
+/// Longer deadlines are cut to this one, a year, so that adding them to the current time can't overflow.
+pub(crate) const DEADLINE_MAX: Duration = Duration::from_hours(365 * 24);
 /// Maximum duration of one call of [`Queue::ready`](crate::Queue::ready).
 pub const QUEUE_WAIT: Duration = Duration::from_secs(20);
 /// Default maximum number of concurrent requests to one node. Further requests wait, at most until their

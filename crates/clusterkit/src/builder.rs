@@ -43,6 +43,8 @@ pub const REQUEST_MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 pub const REQUEST_MEMORY_BYTES_MIN: usize = 192 << 20;
 /// Default time that a node searches for its cluster before [`Builder::start`] fails.
 pub const JOIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
+/// Longer join timeouts are cut to this one, so that adding them to the current time can't overflow.
+const JOIN_TIMEOUT_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// Configures and starts a node. The node id and the public address are required; everything else has a
 /// default.
@@ -347,9 +349,9 @@ impl Builder {
     }
 
     /// Sets how long the node searches for its cluster before [`start`](Self::start) fails with the response
-    /// of each seed. Default: two minutes.
+    /// of each seed. Default: two minutes; at most a year.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.join_timeout = timeout;
+        self.settings.join_timeout = timeout.min(JOIN_TIMEOUT_MAX);
         self
     }
 

@@ -160,6 +160,7 @@ mod tests {
         check("1 s", None);
         check("1d", None);
         check("99999999999999999999s", None);
+        check("18446744073709551615s", None);
         check("18446744073709551615h", None);
     }
 

@@ -1,9 +1,11 @@
 //! Work queues, through commands, plain HTTP, gRPC and the worker of the Rust client.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use clusterkit_api::queue::limits::JOB_BYTES_MAX;
 use clusterkit_client::{Client, Error, Job, LeaseOptions, NewJob, Options, WorkerOptions};
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1;
@@ -12,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tonic::Code;
 
-use crate::harness::{DEADLINE, NodePlan, clusterkit, eventually, plans};
+use crate::harness::{DEADLINE, NodePlan, clusterkit, eventually, finish, plans};
 use crate::http::{Reply, ask, serves, single};
 
 const JSON: &str = "content-type: application/json";
@@ -485,4 +487,31 @@ async fn queues_can_be_used_over_grpc() {
     call!(delete, QueueRequest { queue: queue() }).expect("there");
     let gone = call!(stats, StatsRequest { queue: queue() }).expect_err("it is gone");
     assert_eq!(gone.code(), Code::NotFound);
+}
+
+#[test]
+fn a_job_that_is_too_large_is_not_cut_at_a_line_break() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let enqueue = |end: &str| {
+        let input = home.path().join("input");
+        fs::write(&input, "x".repeat(JOB_BYTES_MAX) + end).expect("written");
+        let mut command = clusterkit(&["queue", "enqueue", "a", "--url", &plan.http]);
+        command.stdin(File::open(input).expect("opened"));
+        finish(command)
+    };
+    enqueue("\nmore").assert_refused(1, "too large");
+    assert_eq!(enqueue("\n").code, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_longest_deadline_does_not_overflow() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let client = Client::connect([plan.http], Options::default().deadline(Duration::MAX)).await;
+    let client = client.expect("a cluster");
+    let queue = client.queue("a").expect("a name");
+    queue.enqueue("job").await.expect("enqueued");
+    assert!(queue.ready(Duration::MAX).await.expect("a response"));
+    client.kv().watch("a").await.expect("a watch");
 }

@@ -8,7 +8,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::limits::{ATTEMPT_TIMEOUT, SLOW_AFTER};
+use crate::limits::{ATTEMPT_TIMEOUT, DEADLINE_MAX, SLOW_AFTER};
 use crate::options::Read;
 
 /// A request, independent of the node that it is sent to.
@@ -67,7 +67,7 @@ impl Call {
         deadline: Duration,
     ) -> Self {
         let (body, headers, wait) = (Bytes::new(), Vec::new(), Duration::ZERO);
-        Self { method, path, body, headers, kind, target, deadline, wait }
+        Self { method, path, body, headers, kind, target, deadline: deadline.min(DEADLINE_MAX), wait }
     }
 
     /// Sets the body to the JSON of `value`.

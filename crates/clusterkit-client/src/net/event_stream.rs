@@ -13,7 +13,7 @@ use super::http::collect;
 use super::reply::{AttemptOutcome, classify};
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
-use crate::limits::{EVENT_BYTES_MAX, STREAM_OPEN_TIMEOUT, STREAM_SILENCE_MAX};
+use crate::limits::{DEADLINE_MAX, EVENT_BYTES_MAX, STREAM_OPEN_TIMEOUT, STREAM_SILENCE_MAX};
 use crate::plan::backoff;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -63,7 +63,7 @@ impl Shared {
         body: Bytes,
         deadline: Duration,
     ) -> Result<(EventStream, StreamEvent), Error> {
-        let until = Instant::now() + deadline;
+        let until = Instant::now() + deadline.min(DEADLINE_MAX);
         let mut reasons = FailedAttempts::new(new_request_id());
         let mut waits = 0;
         loop {

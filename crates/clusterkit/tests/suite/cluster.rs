@@ -652,6 +652,11 @@ async fn unreachable_seeds_are_listed_in_the_error() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_longest_join_timeout_does_not_overflow() {
+    Cluster::start(1).await.builder(2).join_timeout(Duration::MAX).start().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_broken_disk_stops_only_its_node() {
     let cluster = Cluster::start(3).await;
     cluster.until(1, "healthy", healthy).await;

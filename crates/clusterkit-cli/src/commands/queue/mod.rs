@@ -160,8 +160,8 @@ async fn move_queue(queue: &QueueName, node: &str, to: &KvRemote) -> Result {
 
 async fn enqueue(options: Enqueue, to: &KvRemote) -> Result {
     let is_input = options.payload.is_none();
-    let mut payload = argument_or_input(options.payload, JOB_BYTES_MAX)?;
     // `echo` adds a line break, which is not part of the payload.
+    let mut payload = argument_or_input(options.payload, JOB_BYTES_MAX + 1)?;
     payload.pop_if(|last| is_input && *last == b'\n');
     let job = QueueNewJob {
         payload: None,
