@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 
@@ -13,6 +13,7 @@ use super::{
     StateView, WriteError, check_changes, check_entries, check_offset,
 };
 use crate::limits::STATE_SCRUB_UNITS_MAX;
+use crate::locks::{lock, read_lock, write_lock};
 
 /// State that is lost with the process, for caches and tests. See the [module](super) for the guarantees.
 ///
@@ -46,29 +47,16 @@ impl MemoryStore {
     }
 
     fn read<T>(&self, replica: ReplicaKey, step: impl FnOnce(&Replica) -> T) -> Option<T> {
-        self.inner.read().get(&replica).map(step)
-    }
-}
-
-impl Inner {
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<ReplicaKey, Replica>> {
-        self.replicas.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.inner.replicas).get(&replica).map(step)
     }
 
-    fn next_generation(&self) -> u64 {
-        self.generation_next.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<ReplicaKey, Replica>> {
-        self.replicas.write().unwrap_or_else(PoisonError::into_inner)
+    fn new_replica(&self) -> Replica {
+        let generation = self.inner.generation_next.fetch_add(1, Ordering::Relaxed);
+        Replica { generation, digest: Digest::default(), entries: Arc::default() }
     }
 }
 
 impl Replica {
-    fn new(generation: u64) -> Self {
-        Replica { generation, digest: Digest::default(), entries: Arc::default() }
-    }
-
     fn apply(&mut self, changes: &[Change], offset: u64) {
         changes.iter().map(Change::parts).for_each(|(key, value)| self.change(key, value));
         self.digest.applied_offset = offset;
@@ -127,10 +115,10 @@ impl StateStore for MemoryStore {
 
     fn apply(&self, replica: ReplicaKey, changes: &[Change], offset: u64) -> Result<(), WriteError> {
         check_changes(changes)?;
-        let mut replicas = self.inner.write();
+        let mut replicas = write_lock(&self.inner.replicas);
         let applied = replicas.get(&replica).map(|held| held.digest.applied_offset);
         check_offset(applied, offset)?;
-        let held = replicas.entry(replica).or_insert_with(|| Replica::new(self.inner.next_generation()));
+        let held = replicas.entry(replica).or_insert_with(|| self.new_replica());
         held.apply(changes, offset);
         Ok(())
     }
@@ -169,8 +157,8 @@ impl StateStore for MemoryStore {
     }
 
     fn replicas(&self) -> Result<Replicas, StateError> {
-        let offsets =
-            self.inner.read().iter().map(|(replica, held)| (*replica, held.digest.applied_offset)).collect();
+        let replicas = read_lock(&self.inner.replicas);
+        let offsets = replicas.iter().map(|(replica, held)| (*replica, held.digest.applied_offset)).collect();
         Ok(Replicas { offsets, damages: Vec::new() })
     }
 
@@ -192,12 +180,12 @@ impl StateStore for MemoryStore {
     fn install(&self, replica: ReplicaKey) -> Result<Box<dyn Install>, WriteError> {
         let inner = Arc::clone(&self.inner);
         let replaced = self.read(replica, |held| held.generation);
-        let pushed = Replica::new(inner.next_generation());
+        let pushed = self.new_replica();
         Ok(Box::new(MemoryInstall { inner, replica, replaced, pushed }))
     }
 
     fn drop_replica(&self, replica: ReplicaKey) -> Result<(), StateError> {
-        self.inner.write().remove(&replica);
+        write_lock(&self.inner.replicas).remove(&replica);
         Ok(())
     }
 
@@ -218,7 +206,7 @@ impl StateStore for MemoryStore {
     }
 
     fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
-        let mut replicas = self.inner.write();
+        let mut replicas = write_lock(&self.inner.replicas);
         if let Some(replica) = damage.replica
             && replicas.get(&replica).is_some_and(|held| !held.is_intact())
         {
@@ -233,12 +221,12 @@ impl StateStore for MemoryStore {
 
     /// Always checks whole replicas, even if they have more than `units_max` entries.
     fn scrub(&self, units_max: usize) -> Result<ScrubResult, StateError> {
-        let mut last = self.inner.scrub.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.inner.scrub);
         let units_max = units_max.clamp(1, STATE_SCRUB_UNITS_MAX) as u64;
         let mut scrubbed = ScrubResult::default();
         while scrubbed.entries < units_max {
             let start = last.map_or(Bound::Unbounded, Bound::Excluded);
-            let replicas = self.inner.read();
+            let replicas = read_lock(&self.inner.replicas);
             let next = replicas.range((start, Bound::Unbounded)).next();
             let next = next.map(|(key, held)| (*key, held.clone()));
             drop(replicas);
@@ -293,7 +281,7 @@ impl Install for MemoryInstall {
         if pushed.digest != expected {
             return Err(WriteError::Different { pushed: pushed.digest.entries, expected: expected.entries });
         }
-        let mut replicas = self.inner.write();
+        let mut replicas = write_lock(&self.inner.replicas);
         match replicas.get(&self.replica) {
             old if old.map(|old| old.generation) != self.replaced => return Err(WriteError::Replaced),
             Some(Replica { digest: old, .. }) if old.applied_offset > expected.applied_offset => {

@@ -12,12 +12,13 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering as Memory};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
 use super::cache::ReadCache;
 use super::space::cost_bytes;
+use crate::locks::{read_lock, write_lock};
 use crate::state_store::{
     Change, Order, PrepareChanges, Query, RangeResult, ReplicaKey, StateError, StateView, WriteError,
     check_offset,
@@ -78,7 +79,7 @@ pub(super) struct ReplicaBuffer {
 /// Changed entries of a replica.
 #[derive(Debug, Default)]
 pub(super) struct ChangeTable {
-    changes: RwLock<Changes>,
+    pub(super) changes: RwLock<Changes>,
     /// Number of views that may need earlier versions of the entries.
     view_count: AtomicUsize,
     /// Number of times that a range came across a deleted entry.
@@ -177,11 +178,11 @@ impl WriteBuffer {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, ReplicaBuffers> {
-        self.replicas.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.replicas)
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, ReplicaBuffers> {
-        self.replicas.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.replicas)
     }
 
     /// Returns the memory that the changes take, in bytes.
@@ -197,7 +198,7 @@ impl WriteBuffer {
         offset: u64,
     ) -> Result<(), WriteError> {
         // Stable while the lock is held: a view increments the count while it reads the applied offset.
-        let mut table = buffer.latest.write();
+        let mut table = write_lock(&buffer.latest.changes);
         check_offset(table.applied, offset)?;
         let is_viewed = buffer.latest.view_count.load(Memory::Acquire) > 0;
         let before = table.bytes;
@@ -215,7 +216,7 @@ impl WriteBuffer {
         self.change_count.fetch_add(1, Memory::Relaxed);
         let flushed = replicas.iter_mut().filter_map(|(replica, buffer)| {
             // The changes of an earlier flush that failed come first.
-            if buffer.flushing.is_none() && buffer.latest.read().is_changed {
+            if buffer.flushing.is_none() && read_lock(&buffer.latest.changes).is_changed {
                 let next = ChangeTable::new(buffer.applied());
                 buffer.flushing = Some(std::mem::replace(&mut buffer.latest, Arc::new(next)));
             }
@@ -230,7 +231,9 @@ impl WriteBuffer {
         for (replica, table) in written {
             let number = self.read().get(replica).map(|buffer| buffer.number);
             if let Some(number) = number {
-                table.read().latest().for_each(|(key, value)| self.cache.update(number, key, value));
+                read_lock(&table.changes)
+                    .latest()
+                    .for_each(|(key, value)| self.cache.update(number, key, value));
             }
         }
         let mut replicas = self.write();
@@ -238,14 +241,14 @@ impl WriteBuffer {
             if let Some(buffer) = replicas.get_mut(replica) {
                 buffer.flushing = None;
             }
-            self.bytes.fetch_sub(table.read().bytes, Memory::Relaxed);
+            self.bytes.fetch_sub(read_lock(&table.changes).bytes, Memory::Relaxed);
         }
     }
 
     /// Removes changes that can't be written from the limit of the buffer, because their replica is damaged. They
     /// stay readable until the replica is replaced or dropped.
     pub(super) fn keep_unwritten(&self, table: &ChangeTable) {
-        self.bytes.fetch_sub(std::mem::take(&mut table.write().bytes), Memory::Relaxed);
+        self.bytes.fetch_sub(std::mem::take(&mut write_lock(&table.changes).bytes), Memory::Relaxed);
     }
 
     /// Drops the changes of a replica that was replaced or dropped. No flush may be in progress.
@@ -253,7 +256,7 @@ impl WriteBuffer {
         self.change_count.fetch_add(1, Memory::Relaxed);
         let Some(buffer) = replicas.remove(&replica) else { return };
         for table in iter::once(buffer.latest).chain(buffer.flushing) {
-            self.bytes.fetch_sub(table.read().bytes, Memory::Relaxed);
+            self.bytes.fetch_sub(read_lock(&table.changes).bytes, Memory::Relaxed);
         }
     }
 }
@@ -265,7 +268,7 @@ impl ReplicaBuffer {
     }
 
     pub(super) fn applied(&self) -> Option<u64> {
-        self.latest.read().applied
+        read_lock(&self.latest.changes).applied
     }
 
     /// Returns true if ranges have skipped so many deleted entries that the buffer should be flushed.
@@ -280,7 +283,7 @@ impl ReplicaBuffer {
 
     /// Returns a view of the changes up to now, or `None` if the replica doesn't exist.
     pub(super) fn view(&self) -> Option<BufferView> {
-        let latest = self.latest.read();
+        let latest = read_lock(&self.latest.changes);
         let applied = latest.applied?;
         self.latest.view_count.fetch_add(1, Memory::AcqRel);
         Some(BufferView { latest: Arc::clone(&self.latest), flushing: self.flushing.clone(), applied })
@@ -292,16 +295,8 @@ impl ChangeTable {
         Self { changes: RwLock::new(Changes { applied, ..Changes::default() }), ..Self::default() }
     }
 
-    pub(super) fn read(&self) -> RwLockReadGuard<'_, Changes> {
-        self.changes.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Changes> {
-        self.changes.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn get(&self, key: &[u8], offset: u64) -> Option<Option<Bytes>> {
-        self.read().entries.get(key)?.at(offset).cloned()
+        read_lock(&self.changes).entries.get(key)?.at(offset).cloned()
     }
 
     /// Returns the changes in a range, in its order, with the values that they had at an offset. Copies them in
@@ -316,7 +311,7 @@ impl ChangeTable {
                 return None;
             }
             let bounds = (start.as_ref().map(Bytes::as_ref), end.as_ref().map(Bytes::as_ref));
-            let chunk = self.read().chunk(bounds, order, offset);
+            let chunk = read_lock(&self.changes).chunk(bounds, order, offset);
             is_complete = chunk.len() < CHUNK_ENTRIES;
             if let Some((last, _)) = chunk.last() {
                 let bound = match order {

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use ::redb::CompactionError;
 
+use super::Inner;
 use super::file::StateFile;
-use super::{Inner, lock};
 use crate::limits::{STATE_COMPACT_BYTES_MAX, STATE_COMPACT_ROOM_BYTES, STATE_COMPACT_SLACK_MIN};
+use crate::locks::lock;
 use crate::state_store::StateError;
 
 /// Maximum time that a compaction waits until existing snapshots of its file are dropped. New snapshots wait

@@ -17,9 +17,9 @@ use super::buffer::{ChangeTable, Entry, Moment, ReplicaBuffer, ReplicaBuffers, W
 use super::cache::ReadCache;
 use super::compact::{ReclaimableSpace, SnapshotGate};
 use super::error::EngineError;
-use super::lock;
 use super::pages::{Backend, Pages};
 use super::record::{Generation, Row, key_of, seal, unseal};
+use crate::locks::{lock, read_lock, write_lock};
 use crate::state_store::{
     Change, Damage, DamageKind, Digest, EntryCollector, Order, PrepareChanges, Query, ReplicaKey, Replicas,
     ScrubResult, StateError, StateView, WriteError,
@@ -234,7 +234,7 @@ impl StateFile {
         let mut rows = transaction.open_table(ROWS)?;
         let mut entries = transaction.open_table(ENTRIES)?;
         for (replica, table) in tables {
-            let changes = table.read();
+            let changes = read_lock(&table.changes);
             let Some(applied) = changes.applied else { continue };
             let row = row_of(&rows, *replica)?;
             let generation = row.map_or_else(|| self.next_generation(), |row| row.generation);
@@ -542,8 +542,7 @@ impl StateFile {
 
     fn run<T>(&self, step: impl FnOnce(&Database) -> Result<T, EngineError>) -> Result<T, StateError> {
         run_engine(&self.pages, || {
-            let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
-            step(database.as_ref().expect("the database exists until the file is dropped"))
+            step(read_lock(&self.database).as_ref().expect("the database exists until the file is dropped"))
         })
     }
 
@@ -554,7 +553,7 @@ impl StateFile {
     ) -> Result<T, StateError> {
         let _writing = lock(&self.writing);
         run_engine(&self.pages, || {
-            let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
+            let mut database = write_lock(&self.database);
             self.changed.store(true, Ordering::Release);
             step(database.as_mut().expect("the database exists until the file is dropped"))
         })

@@ -31,7 +31,7 @@ mod view;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 
@@ -51,6 +51,7 @@ use crate::limits::{
     STATE_CACHE_BYTES_DEFAULT, STATE_FILE_CACHE_BYTES_MIN, STATE_FILES_DEFAULT, STATE_FILES_MAX,
     STATE_HEADROOM_BYTES_DEFAULT, STATE_RECLAIM_ENTRIES_MAX, STATE_SCRUB_UNITS_MAX,
 };
+use crate::locks::{lock, read_lock};
 
 /// A state store in one directory, based on redb. See the [module](super) for the guarantees.
 ///
@@ -337,7 +338,7 @@ fn reclaim_file(file: &StateFile, left: &mut usize, reclaimed: &mut ReclaimResul
 
 impl Inner {
     fn file_of(&self, replica: ReplicaKey) -> Arc<StateFile> {
-        current(self.slot_of(replica))
+        Arc::clone(&read_lock(self.slot_of(replica)))
     }
 
     fn slot_of(&self, replica: ReplicaKey) -> &RwLock<Arc<StateFile>> {
@@ -345,7 +346,7 @@ impl Inner {
     }
 
     fn files(&self) -> impl Iterator<Item = Arc<StateFile>> {
-        self.files.iter().map(current)
+        self.files.iter().map(|slot| Arc::clone(&read_lock(slot)))
     }
 
     /// Converts an error that affects only one file into its damage. Returns other errors unchanged.
@@ -502,12 +503,4 @@ fn open_pages(
 
 fn path_of(dir: &Path, file: u16) -> PathBuf {
     dir.join(format!("{file:03}.{EXTENSION}"))
-}
-
-fn current(file: &RwLock<Arc<StateFile>>) -> Arc<StateFile> {
-    Arc::clone(&file.read().unwrap_or_else(PoisonError::into_inner))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -48,12 +48,13 @@ use std::io;
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
+use super::Health;
 use super::header::{self, HEADERS_BYTES, Header};
-use super::{Health, lock};
 use crate::disk::{Disk, DiskError, DiskFile, OpenMode, Operation};
 use crate::limits::PAGE_BYTES;
+use crate::locks::{lock, read_lock, write_lock};
 use crate::state_store::{Damage, DamageKind, OpenError, StateError};
 
 const GROUP_PAGES: u64 = 512;
@@ -190,22 +191,22 @@ impl Pages {
 
     /// Returns the number of the last sync.
     pub(super) fn synced(&self) -> u32 {
-        self.read_state().synced
+        read_lock(&self.state).synced
     }
 
     #[cfg(test)]
     pub(super) fn is_written(&self, page: u64) -> bool {
-        self.read_state().entry(page) != Entry::default()
+        read_lock(&self.state).entry(page) != Entry::default()
     }
 
     pub(super) fn page_count(&self) -> u64 {
-        self.read_state().entries.len() as u64
+        read_lock(&self.state).entries.len() as u64
     }
 
     /// Returns the size of all pages that were ever written, in bytes, including free pages. This is about
     /// the space that the file takes on disk.
     pub(super) fn written_bytes(&self) -> u64 {
-        self.read_state().written_count * PAGE_BYTES as u64
+        read_lock(&self.state).written_count * PAGE_BYTES as u64
     }
 
     /// While the returned guard exists, each sync makes pages durable before it writes the header slot that
@@ -270,7 +271,7 @@ impl Pages {
             let synced = self.synced();
             synced == 0 || header::is_intact(&*self.file, self.identity, synced)?
         } else {
-            let state = self.read_state();
+            let state = read_lock(&self.state);
             if !state.is_verified(page) {
                 return Ok(PageCheck::Unverified);
             }
@@ -279,14 +280,6 @@ impl Pages {
             filled == PAGE_BYTES && state.matches(self.identity, page, &contents)
         };
         Ok(if is_intact { PageCheck::Intact } else { PageCheck::Damaged })
-    }
-
-    fn read_state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write_state(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn begin_writing(&self) -> io::Result<MutexGuard<'_, ()>> {
@@ -301,7 +294,7 @@ impl Pages {
 
     fn fill(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.check_usable()?;
-        let state = self.read_state();
+        let state = read_lock(&self.state);
         if offset + out.len() as u64 > state.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -336,7 +329,7 @@ impl Pages {
 
     fn put(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let _writing = self.begin_writing()?;
-        let mut state = self.write_state();
+        let mut state = write_lock(&self.state);
         for piece in pieces(offset, bytes.len()) {
             let bytes = &bytes[piece.at..piece.at + piece.bytes];
             if piece.page == 0 {
@@ -376,7 +369,7 @@ impl Pages {
     /// Changes the length. A file that shrinks is truncated only after the shorter length is durable.
     fn resize(&self, length: u64) -> io::Result<()> {
         let _writing = self.begin_writing()?;
-        let mut state = self.write_state();
+        let mut state = write_lock(&self.state);
         let physical_length = physical_end(length);
         if physical_length > state.physical_length {
             self.file.set_length(physical_length).map_err(|error| self.poison(error))?;
@@ -389,7 +382,7 @@ impl Pages {
     fn sync(&self) -> io::Result<()> {
         let _writing = self.begin_writing()?;
         let (synced, length) = self.sync_all().map_err(|error| self.poison(error))?;
-        let mut state = self.write_state();
+        let mut state = write_lock(&self.state);
         state.synced = synced;
         if physical_end(length) < state.physical_length && length == state.length {
             self.file.set_length(physical_end(length)).map_err(|error| self.poison(error))?;
@@ -400,7 +393,7 @@ impl Pages {
 
     /// Writes checksums and header, and syncs the file. Reads continue meanwhile.
     fn sync_all(&self) -> Result<(u32, u64), DiskError> {
-        let (header, blocks) = self.write_state().begin_sync();
+        let (header, blocks) = write_lock(&self.state).begin_sync();
         let synced = header.synced;
         if synced == u32::MAX {
             return Err(DiskError::new(Operation::Sync, &self.path, io::ErrorKind::QuotaExceeded.into()));
@@ -605,7 +598,7 @@ pub(super) struct Backend(pub(super) Arc<Pages>);
 
 impl ::redb::StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.read_state().length)
+        Ok(read_lock(&self.0.state).length)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {

@@ -6,13 +6,14 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::file::StateFile;
 use super::manifest::Manifest;
 use super::pages::{Identity, Pages};
-use super::{Inner, Options, RedbStore, lock, manifest_of, path_of};
+use super::{Inner, Options, RedbStore, manifest_of, path_of};
 use crate::disk::{Disk, DiskError};
+use crate::locks::{lock, write_lock};
 use crate::state_store::{Damage, OpenError, StateError};
 
 impl RedbStore {
@@ -56,8 +57,7 @@ impl Inner {
         let file = self.recreate(Identity { store: manifest.store, file: number })?;
         manifest.synced[usize::from(number)] = file.pages.synced();
         self.write_manifest(&manifest)?;
-        let mut slot = self.files[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner);
-        *slot = Arc::new(file);
+        *write_lock(&self.files[usize::from(number)]) = Arc::new(file);
         Ok(())
     }
 
