@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{
     Change, Damage, DamageKind, Digest, DiskUse, EntryCollector, Install, Order, PrepareChanges, Query,
     RangeResult, ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore,
-    StateView, WriteError, check_changes, check_entries, check_offset,
+    StateView, WriteError, check_changes, check_entries, check_not_outdated, check_offset,
 };
 use crate::limits::STATE_SCRUB_UNITS_MAX;
 use crate::locks::{lock, read_lock, write_lock};
@@ -80,7 +80,7 @@ impl Replica {
 
     fn read_range(&self, query: &Query<'_>) -> RangeResult {
         if query.is_empty() {
-            return RangeResult { entries: Vec::new(), is_complete: true };
+            return RangeResult::empty();
         }
         let range = self.entries.range::<[u8], _>((query.start, query.end));
         match query.order {
@@ -98,14 +98,13 @@ impl Replica {
 }
 
 fn read_range<'a>(range: impl Iterator<Item = (&'a Bytes, &'a Bytes)>, query: &Query<'_>) -> RangeResult {
-    let mut collector = EntryCollector::new(query.entries_max, query.bytes_max);
+    let mut collector = EntryCollector::new(query);
     for (key, value) in range {
-        if !collector.has_room(key, value) {
-            return RangeResult { entries: collector.entries, is_complete: false };
+        if !collector.push(key.clone(), value.clone()) {
+            break;
         }
-        collector.push(key.clone(), value.clone());
     }
-    RangeResult { entries: collector.entries, is_complete: true }
+    collector.found
 }
 
 impl StateStore for MemoryStore {
@@ -144,8 +143,7 @@ impl StateStore for MemoryStore {
     }
 
     fn range(&self, replica: ReplicaKey, query: &Query<'_>) -> Result<RangeResult, StateError> {
-        let nothing = || RangeResult { entries: Vec::new(), is_complete: true };
-        Ok(self.read(replica, |held| held.read_range(query)).unwrap_or_else(nothing))
+        Ok(self.read(replica, |held| held.read_range(query)).unwrap_or_else(RangeResult::empty))
     }
 
     fn applied_offset(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
@@ -282,16 +280,12 @@ impl Install for MemoryInstall {
             return Err(WriteError::Different { pushed: pushed.digest.entries, expected: expected.entries });
         }
         let mut replicas = write_lock(&self.inner.replicas);
-        match replicas.get(&self.replica) {
-            old if old.map(|old| old.generation) != self.replaced => return Err(WriteError::Replaced),
-            Some(Replica { digest: old, .. }) if old.applied_offset > expected.applied_offset => {
-                return Err(WriteError::Outdated {
-                    offset: expected.applied_offset,
-                    applied: old.applied_offset,
-                });
-            }
-            _ => replicas.insert(self.replica, pushed),
-        };
+        let old = replicas.get(&self.replica);
+        if old.map(|old| old.generation) != self.replaced {
+            return Err(WriteError::Replaced);
+        }
+        check_not_outdated(old.map(|old| old.digest.applied_offset), expected.applied_offset)?;
+        replicas.insert(self.replica, pushed);
         Ok(())
     }
 }

@@ -319,6 +319,13 @@ pub struct RangeResult {
     pub is_complete: bool,
 }
 
+impl RangeResult {
+    /// Returns the complete result of a range without entries.
+    fn empty() -> Self {
+        RangeResult { entries: Vec::new(), is_complete: true }
+    }
+}
+
 /// Replicas of a store with their offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replicas {
@@ -376,38 +383,30 @@ pub struct ScrubResult {
 /// Collects the entries of one read up to its limits.
 #[derive(Debug)]
 struct EntryCollector {
-    entries: Vec<(Bytes, Bytes)>,
+    found: RangeResult,
     entries_max: usize,
     bytes_left: usize,
 }
 
 impl EntryCollector {
-    fn new(entries_max: usize, bytes_max: usize) -> Self {
-        let entries_max = entries_max.min(STATE_ENTRIES_MAX);
-        EntryCollector { entries: Vec::new(), entries_max, bytes_left: bytes_max.min(STATE_BATCH_BYTES_MAX) }
-    }
-
-    /// Returns true if an entry of this size still fits.
-    fn has_room(&self, key: &[u8], value: &[u8]) -> bool {
-        let fits = key.len() + value.len() <= self.bytes_left || self.entries.is_empty();
-        self.entries.len() < self.entries_max && fits
-    }
-
-    fn push(&mut self, key: Bytes, value: Bytes) {
-        self.bytes_left = self.bytes_left.saturating_sub(key.len() + value.len());
-        self.entries.push((key, value));
-    }
-
-    /// Returns the collected entries, or the error together with the last key that was read before it.
-    fn found(
-        self,
-        is_complete: Result<bool, StateError>,
-    ) -> Result<RangeResult, (StateError, Option<Bytes>)> {
-        let Self { entries, .. } = self;
-        match is_complete {
-            Ok(is_complete) => Ok(RangeResult { entries, is_complete }),
-            Err(error) => Err((error, entries.into_iter().next_back().map(|(key, _)| key))),
+    fn new(query: &Query<'_>) -> Self {
+        EntryCollector {
+            found: RangeResult::empty(),
+            entries_max: query.entries_max.min(STATE_ENTRIES_MAX),
+            bytes_left: query.bytes_max.min(STATE_BATCH_BYTES_MAX),
         }
+    }
+
+    /// Adds an entry if it fits. Otherwise marks the result as incomplete, and returns false.
+    fn push(&mut self, key: Bytes, value: Bytes) -> bool {
+        let (count, bytes) = (self.found.entries.len(), key.len() + value.len());
+        if count >= self.entries_max || (bytes > self.bytes_left && count > 0) {
+            self.found.is_complete = false;
+            return false;
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.found.entries.push((key, value));
+        true
     }
 }
 
@@ -441,4 +440,12 @@ fn check_offset(applied: Option<u64>, offset: u64) -> Result<(), WriteError> {
 
 fn check_entries(entries: &[(Bytes, Bytes)]) -> Result<usize, WriteError> {
     check_sizes(entries.iter().map(|(key, value)| (key.len(), value.len())))
+}
+
+/// Checks that an installation that ends at `offset` doesn't set a replica back, if the replica exists.
+fn check_not_outdated(applied: Option<u64>, offset: u64) -> Result<(), WriteError> {
+    match applied {
+        Some(applied) if applied > offset => Err(WriteError::Outdated { offset, applied }),
+        _ => Ok(()),
+    }
 }

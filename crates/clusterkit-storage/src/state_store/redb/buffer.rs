@@ -227,7 +227,7 @@ impl WriteBuffer {
 
     /// Removes changes that the database has now.
     pub(super) fn end_flush(&self, written: &[(ReplicaKey, Arc<ChangeTable>)]) {
-        // The buffer still has these changes, so nobody sees the cache meanwhile.
+        // The buffer still has these changes, so no read reaches their cached values meanwhile.
         for (replica, table) in written {
             let number = self.read().get(replica).map(|buffer| buffer.number);
             if let Some(number) = number {
@@ -377,8 +377,8 @@ impl Changes {
 impl Versions {
     /// Returns the value at an offset, or `None` if the entry changed only later.
     fn at(&self, offset: u64) -> Option<&Option<Bytes>> {
-        let versions = iter::once(&self.latest).chain(self.earlier.iter().rev());
-        versions.filter(|version| version.offset <= offset).map(|version| &version.value).next()
+        let mut versions = iter::once(&self.latest).chain(self.earlier.iter().rev());
+        versions.find(|version| version.offset <= offset).map(|version| &version.value)
     }
 }
 

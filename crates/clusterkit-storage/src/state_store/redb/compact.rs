@@ -32,9 +32,8 @@ impl Inner {
     pub(super) fn compact(&self, is_disk_short: bool) -> Result<bool, StateError> {
         self.health.check()?;
         let _manifest = lock(&self.manifest);
-        let free_bytes = self.disk.free_bytes(&self.dir).map_err(|error| self.fail(error))?;
         // A compaction writes all applied changes, like a checkpoint.
-        if free_bytes < self.waiting_bytes().saturating_add(STATE_COMPACT_ROOM_BYTES) {
+        if self.free_bytes()? < self.waiting_bytes().saturating_add(STATE_COMPACT_ROOM_BYTES) {
             return Ok(false);
         }
         let mut worthwhile: Vec<_> =
@@ -105,9 +104,9 @@ impl ReclaimableSpace {
     }
 
     fn reset(&self) {
-        [&self.bytes, &self.least, &self.lasting]
-            .into_iter()
-            .for_each(|slack| slack.store(0, Ordering::Relaxed));
+        for slack in [&self.bytes, &self.least, &self.lasting] {
+            slack.store(0, Ordering::Relaxed);
+        }
         self.is_known.store(true, Ordering::Relaxed);
     }
 

@@ -21,8 +21,8 @@ use super::pages::{Backend, Pages};
 use super::record::{Generation, Row, key_of, seal, unseal};
 use crate::locks::{lock, read_lock, write_lock};
 use crate::state_store::{
-    Change, Damage, DamageKind, Digest, EntryCollector, Order, PrepareChanges, Query, ReplicaKey, Replicas,
-    ScrubResult, StateError, StateView, WriteError,
+    Change, Damage, DamageKind, Digest, EntryCollector, Order, Query, ReplicaKey, Replicas, ScrubResult,
+    StateError, WriteError, check_not_outdated,
 };
 
 type RawBytes = &'static [u8];
@@ -59,7 +59,8 @@ pub(super) struct StateFile {
     /// Generations of installations that are still in progress.
     installing: Mutex<BTreeSet<Generation>>,
     changed: AtomicBool,
-    durable: Mutex<Replicas>,
+    /// Offsets that the last checkpoint made durable.
+    pub(super) durable: Mutex<Replicas>,
 }
 
 /// Position of the scrub in the entries.
@@ -134,17 +135,7 @@ impl StateFile {
         Ok(())
     }
 
-    /// Applies the changes that `prepare` computes from what is in memory of a replica, if the buffer has room.
-    pub(super) fn apply_in_memory(
-        &self,
-        replica: ReplicaKey,
-        prepare: &mut PrepareChanges<'_>,
-    ) -> Result<(), WriteError> {
-        let is_possible = self.pages.check().is_ok() && !self.is_buffer_full();
-        if is_possible { self.buffer.apply_in_memory(replica, prepare) } else { Ok(()) }
-    }
-
-    fn is_buffer_full(&self) -> bool {
+    pub(super) fn is_buffer_full(&self) -> bool {
         self.buffer.bytes() > self.buffer_bytes_max
     }
 
@@ -170,11 +161,9 @@ impl StateFile {
         drop(buffers);
         // Locked before the row is read, so that the replica isn't replaced in between.
         let mut buffers = self.buffer.write();
-        let row = self.read(|view| view.row(replica)).map_err(|error| with_location(error, replica, None))?;
-        if row.is_some() || is_new_allowed {
-            buffers
-                .entry(replica)
-                .or_insert_with(|| self.new_buffer(row.map(|row| row.digest.applied_offset)));
+        let applied = self.stored_digest(replica)?.map(|digest| digest.applied_offset);
+        if applied.is_some() || is_new_allowed {
+            buffers.entry(replica).or_insert_with(|| self.new_buffer(applied));
         }
         Ok(RwLockWriteGuard::downgrade(buffers))
     }
@@ -281,19 +270,17 @@ impl StateFile {
         Ok(value)
     }
 
-    /// Calls `read` with what is in memory of a replica, if that is possible without waiting.
-    pub(super) fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView)) {
-        if self.pages.check().is_ok() {
-            self.buffer.read_in_memory(replica, read);
-        }
-    }
-
     pub(super) fn applied(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
         Ok(self.buffers(replica)?.get(&replica).and_then(ReplicaBuffer::applied))
     }
 
     pub(super) fn digest(&self, replica: ReplicaKey) -> Result<Option<Digest>, StateError> {
         self.flush()?;
+        self.stored_digest(replica)
+    }
+
+    /// Returns the digest in the row of a replica, which lacks the changes in the buffer.
+    fn stored_digest(&self, replica: ReplicaKey) -> Result<Option<Digest>, StateError> {
         let row = self.read(|view| view.row(replica)).map_err(|error| with_location(error, replica, None))?;
         Ok(row.map(|row| row.digest))
     }
@@ -319,15 +306,6 @@ impl StateFile {
             Ok((view, row))
         });
         found.map_err(|error| with_location(error, replica, None))
-    }
-
-    /// Runs a read in an existing view of this file.
-    pub(super) fn read_view<T>(
-        &self,
-        view: &View,
-        step: impl FnOnce(&View) -> Result<T, EngineError>,
-    ) -> Result<T, StateError> {
-        self.run(|_| step(view))
     }
 
     /// Creates a generation that is not visible to readers. Also returns the generation that it may replace.
@@ -379,9 +357,7 @@ impl StateFile {
         let mut buffers = self.buffer.write();
         let applied = buffers.get(&replica).and_then(ReplicaBuffer::applied);
         let offset = row.digest.applied_offset;
-        if let Some(applied) = applied.filter(|applied| *applied > offset) {
-            return Err(WriteError::Outdated { offset, applied });
-        }
+        check_not_outdated(applied, offset)?;
         let finished = self.write_locked(&writing, |transaction| {
             let mut rows = transaction.open_table(ROWS)?;
             let old = row_of(&rows, replica)?;
@@ -389,9 +365,8 @@ impl StateFile {
             if is_created_after_flush || old.map(|old| old.generation) != replaced {
                 return Ok(Err(WriteError::Replaced));
             }
-            let applied = old.map(|old| old.digest.applied_offset);
-            if let Some(applied) = applied.filter(|applied| *applied > offset) {
-                return Ok(Err(WriteError::Outdated { offset, applied }));
+            if let Err(outdated) = check_not_outdated(old.map(|old| old.digest.applied_offset), offset) {
+                return Ok(Err(outdated));
             }
             let mut garbage = transaction.open_table(GARBAGE)?;
             garbage.remove(row.generation.0)?;
@@ -481,11 +456,6 @@ impl StateFile {
         Ok(true)
     }
 
-    /// Returns the offsets that the last checkpoint made durable.
-    pub(super) fn durable(&self) -> Replicas {
-        lock(&self.durable).clone()
-    }
-
     /// Checks entries replica by replica, starting at the cursor.
     pub(super) fn scan(&self, cursor: &mut ScanCursor, entries_max: u64) -> Result<ScrubResult, StateError> {
         let mut scanned = self.read(|view| view.scan(cursor, entries_max))?;
@@ -540,7 +510,11 @@ impl StateFile {
         self.run(|database| step(&View::begin(database)?))
     }
 
-    fn run<T>(&self, step: impl FnOnce(&Database) -> Result<T, EngineError>) -> Result<T, StateError> {
+    /// Runs a step in the database, or in an existing view of it.
+    pub(super) fn run<T>(
+        &self,
+        step: impl FnOnce(&Database) -> Result<T, EngineError>,
+    ) -> Result<T, StateError> {
         run_engine(&self.pages, || {
             step(read_lock(&self.database).as_ref().expect("the database exists until the file is dropped"))
         })
@@ -752,7 +726,7 @@ impl View {
     }
 
     /// Reads entries, with the changes on top of them, up to the end of the query's range or the limits of
-    /// `collector`. Returns true if the end of the range was reached.
+    /// `collector`.
     pub(super) fn read_range(
         &self,
         replica: ReplicaKey,
@@ -760,19 +734,18 @@ impl View {
         changes: impl Iterator<Item = Result<Entry, EngineError>>,
         query: &Query<'_>,
         collector: &mut EntryCollector,
-    ) -> Result<bool, EngineError> {
+    ) -> Result<(), EngineError> {
         let stored = match generation {
             Some(generation) if !query.is_empty() => Some(self.stored(replica, generation, query)?),
             _ => None,
         };
         for entry in overlay(changes, stored.into_iter().flatten(), query.order) {
             let (key, Some(value)) = entry? else { continue };
-            if !collector.has_room(&key, &value) {
-                return Ok(false);
+            if !collector.push(key, value) {
+                break;
             }
-            collector.push(key, value);
         }
-        Ok(true)
+        Ok(())
     }
 
     fn stored(
@@ -784,17 +757,15 @@ impl View {
         let (start, end) = full_bounds(generation, query);
         let mut range = self.table(ENTRIES)?.range::<&[u8]>((as_slices(&start), as_slices(&end)))?;
         let order = query.order;
-        let mut next = move || match order {
+        let ordered = iter::from_fn(move || match order {
             Order::Ascending => range.next(),
             Order::Descending => range.next_back(),
-        };
-        Ok(iter::from_fn(move || {
-            let entry = next()?.map_err(EngineError::from).and_then(|(full_key, record)| {
-                let key = key_of(full_key.value());
-                let value = unseal(replica, key, record.value())?;
-                Ok((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))))
-            });
-            Some(entry)
+        });
+        Ok(ordered.map(move |entry| {
+            let (full_key, record) = entry?;
+            let key = key_of(full_key.value());
+            let value = unseal(replica, key, record.value())?;
+            Ok((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))))
         }))
     }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::pages::Identity;
-use crate::disk::{DiskError, DiskFile};
+use crate::disk::{DiskError, DiskFile, parent};
 use crate::limits::PAGE_BYTES;
 use crate::state_store::{Damage, DamageKind, OpenError};
 
@@ -43,16 +43,13 @@ impl Header {
         bytes[CHECKSUM_AT..FIXED_BYTES].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
+}
 
-    fn decode(bytes: &[u8]) -> Self {
-        let mut first_page = Box::new([0; PAGE_BYTES]);
-        first_page.copy_from_slice(&bytes[PAGE_BYTES..]);
-        Header {
-            synced: u32::from_le_bytes(array(&bytes[24..28])),
-            length: u64::from_le_bytes(array(&bytes[30..38])),
-            first_page,
-        }
-    }
+/// A slot whose checksum matches.
+struct Slot {
+    version: u16,
+    identity: Identity,
+    header: Header,
 }
 
 /// Returns the position of the slot for a sync. The previous sync uses the other slot.
@@ -64,42 +61,40 @@ pub(super) fn slot_offset(synced: u32) -> u64 {
 /// matches.
 pub(super) fn read_newest(file: &dyn DiskFile, path: &Path, identity: Identity) -> Result<Header, OpenError> {
     let slots = [read_slot(file, 0)?, read_slot(file, 1)?];
-    let newest = slots.into_iter().flatten().max_by_key(|bytes| Header::decode(bytes).synced);
-    let Some(bytes) = newest else {
-        return Err(Damage::in_file(DamageKind::Header, path).into());
-    };
-    let version = u16::from_le_bytes(array(&bytes[4..6]));
-    if version != VERSION {
-        return Err(OpenError::Unsupported { path: path.to_path_buf(), version });
+    let damaged = || Damage::in_file(DamageKind::Header, path);
+    let slot = slots.into_iter().flatten().max_by_key(|slot| slot.header.synced).ok_or_else(damaged)?;
+    if slot.version != VERSION {
+        return Err(OpenError::Unsupported { path: path.to_path_buf(), version: slot.version });
     }
-    let found = identity_of(&bytes);
-    if found == identity {
-        Ok(Header::decode(&bytes))
-    } else if found.store == identity.store {
-        Err(Damage::in_file(DamageKind::Header, path).into())
-    } else {
-        Err(OpenError::Foreign { dir: crate::disk::parent(path).to_path_buf(), found: found.store })
+    if slot.identity.store != identity.store {
+        return Err(OpenError::Foreign { dir: parent(path).to_path_buf(), found: slot.identity.store });
     }
+    if slot.identity == identity { Ok(slot.header) } else { Err(damaged().into()) }
 }
 
 /// Returns true if the disk has a valid slot for this sync.
 pub(super) fn is_intact(file: &dyn DiskFile, identity: Identity, synced: u32) -> Result<bool, DiskError> {
-    let found = read_slot(file, synced)?;
-    Ok(found.is_some_and(|bytes| identity_of(&bytes) == identity && Header::decode(&bytes).synced == synced))
+    Ok(read_slot(file, synced)?.is_some_and(|slot| slot.identity == identity && slot.header.synced == synced))
 }
 
-fn read_slot(file: &dyn DiskFile, synced: u32) -> Result<Option<Vec<u8>>, DiskError> {
+fn read_slot(file: &dyn DiskFile, synced: u32) -> Result<Option<Slot>, DiskError> {
     let mut bytes = vec![0; SLOT_BYTES];
     let filled = file.read_at(slot_offset(synced), &mut bytes)?;
     let is_intact = filled == SLOT_BYTES
         && bytes[..4] == MAGIC
         && u32::from_le_bytes(array(&bytes[CHECKSUM_AT..FIXED_BYTES])) == checksum(&bytes);
-    Ok(is_intact.then_some(bytes))
-}
-
-fn identity_of(bytes: &[u8]) -> Identity {
-    let file = u16::from_le_bytes(array(&bytes[6..8]));
-    Identity { store: u128::from_le_bytes(array(&bytes[8..24])), file }
+    Ok(is_intact.then(|| Slot {
+        version: u16::from_le_bytes(array(&bytes[4..6])),
+        identity: Identity {
+            file: u16::from_le_bytes(array(&bytes[6..8])),
+            store: u128::from_le_bytes(array(&bytes[8..24])),
+        },
+        header: Header {
+            synced: u32::from_le_bytes(array(&bytes[24..28])),
+            length: u64::from_le_bytes(array(&bytes[30..38])),
+            first_page: Box::new(array(&bytes[PAGE_BYTES..])),
+        },
+    }))
 }
 
 fn checksum(bytes: &[u8]) -> u32 {

@@ -205,10 +205,12 @@ impl StateStore for RedbStore {
         replica: ReplicaKey,
         prepare: &mut PrepareChanges<'_>,
     ) -> Result<(), WriteError> {
-        let file = self.inner.slot_of(replica).try_read().map(|file| Arc::clone(&file));
-        let Some(file) = file.ok().filter(|_| self.inner.has_room_for_any_write()) else { return Ok(()) };
+        let file = self.inner.try_file_of(replica).filter(|_| self.inner.has_room_for_any_write());
+        let Some(file) = file.filter(|file| file.pages.check().is_ok() && !file.is_buffer_full()) else {
+            return Ok(());
+        };
         let mut admitted = None;
-        file.apply_in_memory(replica, &mut |state| {
+        file.buffer.apply_in_memory(replica, &mut |state| {
             let (changes, offset) = prepare(state)?;
             let checked = check_changes(&changes);
             let admission = checked.map(|bytes| self.inner.unwritten.admit(cost_bytes(changes.len(), bytes)));
@@ -222,10 +224,7 @@ impl StateStore for RedbStore {
     }
 
     fn range(&self, replica: ReplicaKey, query: &Query<'_>) -> Result<RangeResult, StateError> {
-        match self.view(replica)? {
-            Some(view) => view.range(query),
-            None => Ok(RangeResult { entries: Vec::new(), is_complete: true }),
-        }
+        self.view(replica)?.map_or_else(|| Ok(RangeResult::empty()), |view| view.range(query))
     }
 
     fn applied_offset(&self, replica: ReplicaKey) -> Result<Option<u64>, StateError> {
@@ -253,10 +252,8 @@ impl StateStore for RedbStore {
     }
 
     fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView)) {
-        // Locked only while the file is replaced.
-        let file = self.inner.slot_of(replica).try_read().map(|file| Arc::clone(&file));
-        if let Ok(file) = file {
-            file.read_in_memory(replica, read);
+        if let Some(file) = self.inner.try_file_of(replica).filter(|file| file.pages.check().is_ok()) {
+            file.buffer.read_in_memory(replica, read);
         }
     }
 
@@ -341,6 +338,11 @@ impl Inner {
         Arc::clone(&read_lock(self.slot_of(replica)))
     }
 
+    /// Returns the file of a replica without waiting, or `None` while the file is being replaced.
+    fn try_file_of(&self, replica: ReplicaKey) -> Option<Arc<StateFile>> {
+        self.slot_of(replica).try_read().ok().map(|file| Arc::clone(&file))
+    }
+
     fn slot_of(&self, replica: ReplicaKey) -> &RwLock<Arc<StateFile>> {
         &self.files[(replica.0 % self.files.len() as u64) as usize]
     }
@@ -377,7 +379,7 @@ impl Inner {
                 Ok(is_synced) => {
                     is_changed |= is_synced;
                     manifest.synced[number] = file.pages.synced();
-                    durable.append(file.durable());
+                    durable.append(lock(&file.durable).clone());
                 }
                 Err(error) => durable.damages.push(self.damage_of(&file, error)?),
             }

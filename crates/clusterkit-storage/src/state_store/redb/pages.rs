@@ -175,10 +175,9 @@ impl Pages {
         health: Arc<Health>,
         state: State,
     ) -> Self {
-        let path = path.to_path_buf();
         Pages {
             file,
-            path,
+            path: path.to_path_buf(),
             identity,
             health,
             fault: Mutex::new(None),
@@ -218,15 +217,11 @@ impl Pages {
 
     /// Fails if the file is out of service or the whole store is poisoned.
     pub(super) fn check(&self) -> Result<(), StateError> {
-        match self.take_fault() {
-            Some(error) => Err(error),
-            None if self.health.is_poisoned() => Err(StateError::Poisoned),
-            None => Ok(()),
-        }
+        self.take_fault().map_or_else(|| self.health.check(), Err)
     }
 
     /// Returns the reason why the file is out of service, if it is.
-    pub(super) fn take_fault(&self) -> Option<StateError> {
+    fn take_fault(&self) -> Option<StateError> {
         match &mut *lock(&self.fault) {
             None => None,
             Some(Fault::Damaged(damage)) => Some(damage.clone().into()),
@@ -251,9 +246,7 @@ impl Pages {
 
     /// Returns true if redb found inconsistent pages.
     pub(super) fn is_inconsistent(&self) -> bool {
-        let is_structure =
-            |fault: &Fault| matches!(fault, Fault::Damaged(damage) if damage.kind == DamageKind::Structure);
-        lock(&self.fault).as_ref().is_some_and(is_structure)
+        matches!(*lock(&self.fault), Some(Fault::Damaged(Damage { kind: DamageKind::Structure, .. })))
     }
 
     /// Takes the file out of service because of damage, unless it already is.
@@ -436,7 +429,6 @@ impl State {
             changed: BTreeSet::new(),
         };
         state.set_length(header.length);
-        state.changed.clear();
         state
     }
 

@@ -70,8 +70,7 @@ impl Inner {
     /// Admits a write if there is room for it, after an early checkpoint if necessary.
     pub(super) fn admit(&self, cost_bytes: u64) -> Result<Admitted<'_>, WriteError> {
         self.health.check()?;
-        let free_bytes = self.disk.free_bytes(&self.dir).map_err(|error| self.fail(error))?;
-        if self.is_ample(free_bytes, cost_bytes) {
+        if self.is_ample(self.free_bytes()?, cost_bytes) {
             return Ok(self.unwritten.admit(cost_bytes));
         }
         let (mut free_bytes, mut needed_bytes) = self.room_for(cost_bytes)?;
@@ -113,16 +112,19 @@ impl Inner {
     fn room_for(&self, cost_bytes: u64) -> Result<(u64, u64), StateError> {
         let needed_bytes =
             self.headroom_bytes.saturating_add(self.waiting_bytes()).saturating_add(cost_bytes);
-        let free_bytes = self.disk.free_bytes(&self.dir).map_err(|error| self.fail(error))?;
-        Ok((free_bytes, needed_bytes))
+        Ok((self.free_bytes()?, needed_bytes))
+    }
+
+    /// Returns the free disk space, in bytes. If it can't be measured, the store stops.
+    pub(super) fn free_bytes(&self) -> Result<u64, StateError> {
+        self.disk.free_bytes(&self.dir).map_err(|error| self.fail(error))
     }
 
     /// Returns the maximum number of bytes that wait for the next checkpoint. At most a quarter of each cache
     /// holds changed pages; redb has already written the rest.
     pub(super) fn waiting_bytes(&self) -> u64 {
         let cached = (self.file_cache_bytes / 4 * self.files.len()) as u64;
-        self.unwritten
-            .bytes()
-            .min(cached + self.files().map(|file| flush_cost_bytes(file.buffer.bytes())).sum::<u64>())
+        let unwritten = self.unwritten.bytes();
+        unwritten.min(cached + self.files().map(|file| flush_cost_bytes(file.buffer.bytes())).sum::<u64>())
     }
 }

@@ -68,15 +68,18 @@ impl StateView for ReplicaView {
         }
         let Some(generation) = self.generation else { return Ok(None) };
         self.file.read_through(self.replica, self.moment, key, || {
-            self.file.read_view(&self.stored, |view| view.get(self.replica, generation, key))
+            self.file.run(|_| self.stored.get(self.replica, generation, key))
         })
     }
 
     fn range(&self, query: &Query<'_>) -> Result<RangeResult, StateError> {
-        let mut collector = EntryCollector::new(query.entries_max, query.bytes_max);
-        let found = self.file.read_view(&self.stored, |view| {
-            view.read_range(self.replica, self.generation, self.changes.range(query), query, &mut collector)
+        let mut collector = EntryCollector::new(query);
+        let read = self.file.run(|_| {
+            let changes = self.changes.range(query);
+            self.stored.read_range(self.replica, self.generation, changes, query, &mut collector)
         });
-        collector.found(found).map_err(|(error, last)| with_location(error, self.replica, last.as_deref()))
+        let last = collector.found.entries.last().map(|(key, _)| &key[..]);
+        read.map_err(|error| with_location(error, self.replica, last))?;
+        Ok(collector.found)
     }
 }
