@@ -68,12 +68,9 @@ impl SharedLog {
     /// sparsest segment.
     fn compact_cursor(&mut self) -> Option<Cursor> {
         let held = self.cursor.filter(|cursor| self.index.live_bytes(cursor.segment) > 0);
-        let cursor = held.or_else(|| {
-            let segment = self.sparsest()?;
-            Some(Cursor { segment, stream: StreamId(0), offset: 0 })
-        });
-        self.cursor = cursor;
-        cursor
+        self.cursor =
+            held.or_else(|| Some(Cursor { segment: self.sparsest()?, stream: StreamId(0), offset: 0 }));
+        self.cursor
     }
 
     fn sparsest(&self) -> Option<SegmentId> {

@@ -28,33 +28,33 @@ pub(super) const NUMBER_AT: usize = 24;
 const CHECKED_FROM: usize = 4;
 const DISTANCE_MAX: u64 = u32::MAX as u64;
 
-/// Type of an entry.
+/// Type of an entry. The numbers are stored in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EntryKind {
     /// Appends the payload as the record at this offset, which was the stream's end.
-    Append,
+    Append = 1,
     /// Creates an empty stream that starts at this offset.
-    Create,
+    Create = 2,
     /// Frees the segment whose id is in the offset field.
-    Free,
+    Free = 3,
     /// Records that the stream lost data. The offset field has the bits of [`StreamLoss`](super::stream::StreamLoss).
-    Lose,
+    Lose = 4,
     /// Moves the record at this offset: the payload repeats it, and this entry replaces the older one.
-    Move,
+    Move = 5,
     /// Sets the stream's note to the payload.
-    Note,
+    Note = 6,
     /// Releases the records below this offset.
-    Release,
+    Release = 7,
     /// Removes the stream.
-    Remove,
+    Remove = 8,
     /// Removes all records of the stream and continues it at this offset.
-    Reset,
+    Reset = 9,
     /// Ends a segment. The offset field has the id of the next segment.
-    Seal,
+    Seal = 10,
     /// Starts a segment. The payload has the state of all streams and segments at that time.
-    Table,
+    Table = 11,
     /// Truncates the stream to this end offset.
-    Truncate,
+    Truncate = 12,
 }
 
 impl EntryKind {
@@ -78,13 +78,8 @@ impl EntryKind {
         !matches!(self, EntryKind::Free | EntryKind::Seal | EntryKind::Table)
     }
 
-    fn code(self) -> u8 {
-        let position = EntryKind::ALL.iter().position(|kind| *kind == self).expect("all kinds are listed");
-        1 + position as u8
-    }
-
     fn from_code(code: u8) -> Option<EntryKind> {
-        EntryKind::ALL.get(usize::from(code).checked_sub(1)?).copied()
+        EntryKind::ALL.into_iter().find(|kind| *kind as u8 == code)
     }
 }
 
@@ -137,28 +132,19 @@ impl EntryHeader {
         let mut fields = bytes.get(..HEADER_BYTES)?;
         let checked = &fields[CHECKED_FROM..];
         let checksum = fields.get_u32_le();
-        let payload_checksum = fields.get_u32_le();
-        let length = fields.get_u32_le();
-        let kind = EntryKind::from_code(fields.get_u8())?;
-        fields.advance(3);
-        let mark_distance = fields.get_u32_le();
-        let previous_distance = fields.get_u32_le();
-        let number = fields.get_u64_le();
-        let stream = StreamId(fields.get_u64_le());
-        let offset = fields.get_u64_le();
-        let plausible = length as usize <= RECORD_BYTES_MAX && number > 0;
-        let whole = plausible && checksum == checksum_of(key, checked);
+        // The fields are read in the order in which they are written here.
         let header = EntryHeader {
-            kind,
-            number,
-            stream,
-            offset,
-            length,
-            payload_checksum,
-            mark_distance,
-            previous_distance,
+            payload_checksum: fields.get_u32_le(),
+            length: fields.get_u32_le(),
+            kind: EntryKind::from_code(fields.get_u32_le().to_le_bytes()[0])?,
+            mark_distance: fields.get_u32_le(),
+            previous_distance: fields.get_u32_le(),
+            number: fields.get_u64_le(),
+            stream: StreamId(fields.get_u64_le()),
+            offset: fields.get_u64_le(),
         };
-        whole.then_some(header)
+        let plausible = header.length as usize <= RECORD_BYTES_MAX && header.number > 0;
+        (plausible && checksum == checksum_of(key, checked)).then_some(header)
     }
 
     pub(super) fn encode(&self, key: ChecksumKey, buffer: &mut Vec<u8>) {
@@ -166,7 +152,7 @@ impl EntryHeader {
         buffer.put_u32_le(0);
         buffer.put_u32_le(self.payload_checksum);
         buffer.put_u32_le(self.length);
-        buffer.put_slice(&[self.kind.code(), 0, 0, 0]);
+        buffer.put_slice(&[self.kind as u8, 0, 0, 0]);
         buffer.put_u32_le(self.mark_distance);
         buffer.put_u32_le(self.previous_distance);
         buffer.put_u64_le(self.number);

@@ -127,10 +127,9 @@ impl Index {
 
     /// Applies everything from the row of a broken stream except its range.
     pub(super) fn adopt_note(&mut self, row: &Row) {
-        let bytes = row.note.as_ref().map_or(0, Bytes::len);
         let stream = self.streams.get_mut(&row.stream).expect("the stream was created before");
         self.table_bytes -= stream.note.as_ref().map_or(0, Bytes::len);
-        self.table_bytes += bytes;
+        self.table_bytes += row.note.as_ref().map_or(0, Bytes::len);
         stream.note.clone_from(&row.note);
         stream.last = row.last;
         stream.note_lost = row.loss.note;
@@ -286,14 +285,7 @@ impl Row {
         if length > bytes.len() || start > end {
             return None;
         }
-        let note = bytes.split_to(length);
-        Some(Row {
-            stream,
-            start,
-            end,
-            last,
-            note: (flags & NOTE != 0).then_some(note),
-            loss: StreamLoss::from_bits(u64::from(flags)),
-        })
+        let note = Some(bytes.split_to(length)).filter(|_| flags & NOTE != 0);
+        Some(Row { stream, start, end, last, note, loss: StreamLoss::from_bits(u64::from(flags)) })
     }
 }

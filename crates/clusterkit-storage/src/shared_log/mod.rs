@@ -209,12 +209,8 @@ impl SharedLog {
         if start != end {
             return Err(ChangeError::NotAtEnd { stream, start, end });
         }
-        if let Some(large) = payloads.iter().find(|payload| payload.len() > RECORD_BYTES_MAX) {
-            return Err(ChangeError::TooLarge {
-                what: "record",
-                bytes: large.len(),
-                bytes_max: RECORD_BYTES_MAX,
-            });
+        if let Some(bytes) = payloads.iter().map(Bytes::len).find(|bytes| *bytes > RECORD_BYTES_MAX) {
+            return Err(ChangeError::TooLarge { what: "record", bytes, bytes_max: RECORD_BYTES_MAX });
         }
         let segments_max = SHARED_SEGMENTS_MAX - SHARED_SEGMENTS_RESERVED;
         self.make_room(payloads.iter().map(Bytes::len), segments_max, SHARED_SEGMENTS_SPARE)?;

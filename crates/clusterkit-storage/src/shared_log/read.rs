@@ -120,7 +120,8 @@ impl SharedLog {
         let mut runs: Vec<Run> = Vec::new();
         let mut left = bytes_max;
         for offset in range.clone() {
-            let location = self.location(stream, offset);
+            let location = self.index.stream(stream).and_then(|stream| stream.location(offset));
+            let location = location.expect("the range was checked before");
             if location.bytes() > left && offset > range.start {
                 break;
             }
@@ -135,11 +136,6 @@ impl SharedLog {
         }
         runs.iter_mut().for_each(|run| run.staged = self.staged_bytes(run));
         PendingRead { stream, runs }
-    }
-
-    fn location(&self, stream: StreamId, offset: u64) -> EntryLocation {
-        let location = self.index.stream(stream).and_then(|stream| stream.location(offset));
-        location.expect("the range was checked before")
     }
 
     fn run_of(&self, offset: u64, location: EntryLocation) -> Run {

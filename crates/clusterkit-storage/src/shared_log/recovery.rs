@@ -110,6 +110,23 @@ impl Files {
         let unfinished = unfinished.chain([temporary_path(&dir.join(FORMAT_NAME))]).collect();
         Ok(Files { segments: names.iter().filter_map(|name| id_in_name(name)).collect(), unfinished })
     }
+
+    /// Removes all files except the segments in `held`, durably: a new file may use the same id. Returns the
+    /// number of removed files.
+    fn remove_except(&self, dir: &SegmentDir, held: &BTreeSet<SegmentId>) -> Result<usize, DiskError> {
+        let stale = self.segments.difference(held).map(|id| dir.path(*id));
+        let mut count = 0;
+        for path in stale.chain(self.unfinished.clone()) {
+            if dir.disk.exists(&path)? {
+                dir.disk.remove(&path)?;
+                count += 1;
+            }
+        }
+        if count > 0 {
+            dir.disk.sync_dir(&dir.root)?;
+        }
+        Ok(count)
+    }
 }
 
 /// Contents of the file `format`: version (2 bytes), 1 if the log was created completely (1), salt (8).
@@ -149,8 +166,7 @@ impl Format {
 fn create(dir: SegmentDir, segment_bytes: u64, files: &Files) -> Result<(SharedLog, Recovery), OpenError> {
     let salt = dir.salt;
     Format { created: false, salt }.write(&dir)?;
-    let stale: Vec<PathBuf> = files.segments.iter().map(|id| dir.path(*id)).collect();
-    let leftover_count = remove(&dir, stale.into_iter().chain(files.unfinished.clone()))?;
+    let leftover_count = files.remove_except(&dir, &BTreeSet::new())?;
     let mark: Arc<dyn DiskFile> = Arc::from(dir.disk.open(&dir.root.join(MARK_NAME), OpenMode::Create)?);
     let active = dir.prepare(SegmentId(1), segment_bytes)?;
     let mut log = empty_log(dir, segment_bytes, mark, active);
@@ -310,8 +326,7 @@ impl FoundLog {
         let (sealed, prepared) = (self.sealed(&active), self.prepared()?);
         let held = sealed.keys().copied().chain([active.id]).chain(prepared.iter().map(|segment| segment.id));
         let held: BTreeSet<SegmentId> = held.collect();
-        let stale = files.segments.iter().filter(|id| !held.contains(id)).map(|id| dir.path(*id));
-        let leftover_count = remove(&dir, stale.chain(files.unfinished.clone()))?;
+        let leftover_count = files.remove_except(&dir, &held)?;
         let torn = self.cut(&active)?;
         self.rewrite_unsynced()?;
 
@@ -417,39 +432,19 @@ fn empty_log(dir: SegmentDir, segment_bytes: u64, mark: Arc<dyn DiskFile>, activ
 
 fn write_back(file: &dyn DiskFile, start: u64, end: u64) -> Result<(), DiskError> {
     let mut buffer = vec![0; end.saturating_sub(start).min(READ_BYTES_MAX as u64) as usize];
-    let mut at = start;
-    while at < end {
+    for at in (start..end).step_by(READ_BYTES_MAX) {
         let count = (end - at).min(buffer.len() as u64) as usize;
         let filled = file.read_at(at, &mut buffer[..count])?;
         file.write_at(at, &buffer[..filled])?;
-        at += count as u64;
     }
     file.sync_data()
 }
 
 fn damage(dir: &SegmentDir, sources: &[Source], replay: &Replay) -> Option<LogDamage> {
-    let place = |(at, position): &(usize, u64)| DamagedPlace {
-        segment: dir.path(sources[*at].id),
-        position: *position,
-    };
+    let place = |&(at, position): &(usize, u64)| DamagedPlace { segment: dir.path(sources[at].id), position };
     let places: Vec<DamagedPlace> = replay.holes.iter().map(place).collect();
     let damaged = replay.index.streams().filter(|(_, stream)| stream.is_damaged());
     let streams: Vec<StreamId> = damaged.map(|(id, _)| id).collect();
     let damage = LogDamage { places, streams };
     (damage != LogDamage::default()).then_some(damage)
-}
-
-/// Removes the files that exist, durably: a new file may use the same id.
-fn remove(dir: &SegmentDir, paths: impl IntoIterator<Item = PathBuf>) -> Result<usize, DiskError> {
-    let mut count = 0;
-    for path in paths {
-        if dir.disk.exists(&path)? {
-            dir.disk.remove(&path)?;
-            count += 1;
-        }
-    }
-    if count > 0 {
-        dir.disk.sync_dir(&dir.root)?;
-    }
-    Ok(count)
 }

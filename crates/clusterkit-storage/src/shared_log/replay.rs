@@ -46,15 +46,9 @@ impl Replay {
     pub(super) fn entry(&mut self, source: &Source, found: &FoundEntry) {
         let header = &found.header;
         self.mark = self.mark.max(header.mark());
-        self.remember_position(EntryPosition {
-            number: header.number,
-            at: found.at,
-            position: found.position,
-        });
+        self.remember_position(found);
         match header.kind {
-            EntryKind::Free => {
-                self.kept.retain(|id| u64::from(id.0) != header.offset);
-            }
+            EntryKind::Free => self.kept.retain(|id| u64::from(id.0) != header.offset),
             EntryKind::Seal => {}
             EntryKind::Table => self.table(source, found),
             _ => {
@@ -167,7 +161,8 @@ impl Replay {
         }
     }
 
-    fn remember_position(&mut self, here: EntryPosition) {
+    fn remember_position(&mut self, found: &FoundEntry) {
+        let here = EntryPosition { number: found.header.number, at: found.at, position: found.position };
         let near = |last: &EntryPosition| last.at == here.at && here.position - last.position < TRAIL_BYTES;
         if !self.trail.back().is_some_and(near) {
             self.trail.push_back(here);

@@ -105,12 +105,10 @@ pub(super) fn is_full(error: &DiskError) -> bool {
 
 /// Writes zeros from `start` to `end`.
 pub(super) fn write_zeros(file: &dyn DiskFile, start: u64, end: u64) -> Result<(), DiskError> {
-    let zeros = vec![0; (end.saturating_sub(start)).min(WRITE_BYTES_MAX as u64) as usize];
-    let mut at = start;
-    while at < end {
+    let zeros = vec![0; end.saturating_sub(start).min(WRITE_BYTES_MAX as u64) as usize];
+    for at in (start..end).step_by(WRITE_BYTES_MAX) {
         let count = (end - at).min(zeros.len() as u64);
         file.write_at(at, &zeros[..count as usize])?;
-        at += count;
     }
     Ok(())
 }

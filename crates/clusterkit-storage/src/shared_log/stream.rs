@@ -82,10 +82,6 @@ impl StreamLoss {
     pub(super) fn from_bits(bits: u64) -> Self {
         StreamLoss { broken: bits & 1 != 0, note: bits & 2 != 0, records: bits & 4 != 0 }
     }
-
-    pub(super) fn is_some(self) -> bool {
-        self != StreamLoss::default()
-    }
 }
 
 /// One stream.
@@ -114,7 +110,7 @@ impl Stream {
     }
 
     pub(super) fn is_damaged(&self) -> bool {
-        self.loss().is_some()
+        self.loss() != StreamLoss::default()
     }
 
     pub(super) fn loss(&self) -> StreamLoss {

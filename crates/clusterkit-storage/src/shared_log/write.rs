@@ -69,7 +69,7 @@ impl SharedLog {
     }
 
     /// Returns true if the active segment has room for another entry.
-    pub(super) fn has_room(&self, payload_bytes: usize) -> bool {
+    fn has_room(&self, payload_bytes: usize) -> bool {
         fits(self.position, payload_bytes, self.active.capacity)
     }
 
