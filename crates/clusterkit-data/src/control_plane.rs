@@ -6,19 +6,13 @@ use clusterkit_core::control::InSyncProposal;
 use clusterkit_core::replica::ControlPlaneRequest;
 
 use crate::limits::CONTROL_TIMEOUT;
+use crate::shared::within;
 
 /// Sends a request to the control plane, and waits until it is carried out or refused, or for
 /// [`CONTROL_TIMEOUT`]. The controller may hang, and may already have been replaced. Each request is a
 /// compare-and-set, so a late one does no harm.
 pub(crate) async fn send(clock: &dyn Clock, node: &ClusterKit, request: ControlPlaneRequest) {
-    with_timeout(clock, execute(node, request)).await;
-}
-
-async fn with_timeout(clock: &dyn Clock, future: impl Future<Output = ()>) {
-    tokio::select! {
-        () = future => {}
-        () = clock.sleep_until(clock.now() + CONTROL_TIMEOUT) => {}
-    }
+    within(clock, CONTROL_TIMEOUT, execute(node, request)).await;
 }
 
 async fn execute(node: &ClusterKit, request: ControlPlaneRequest) {
@@ -48,7 +42,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_unanswered_request_to_the_control_plane_times_out() {
         let clock = TokioClock::new(WallTime(0));
-        let made = with_timeout(&clock, std::future::pending());
+        let made = within(&clock, CONTROL_TIMEOUT, std::future::pending::<()>());
         tokio::time::timeout(2 * CONTROL_TIMEOUT, made).await.expect("the request times out");
     }
 }

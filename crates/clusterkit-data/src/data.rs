@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,8 +20,7 @@ use clusterkit_storage::limits::SEGMENT_BYTES_DEFAULT;
 use clusterkit_storage::worker::IoMode;
 use clusterkit_storage::{shared_log, state_store};
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -29,7 +28,7 @@ use tokio_util::task::TaskTracker;
 use crate::copies::RateLimiter;
 use crate::detour::Detours;
 use crate::direct::PublishedLeases;
-use crate::engine::Engine;
+use crate::engine::{Engine, Input};
 use crate::error::{QueryError, WriteError};
 use crate::events::EventHub;
 use crate::hooks::Hooks;
@@ -39,7 +38,6 @@ use crate::limits::{
 use crate::machine::StateMachine;
 use crate::messages::Messages;
 use crate::metrics::{self, Counters, LogSize};
-use crate::monitoring;
 use crate::offline::OfflineReader;
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::relay::{self, RemoteEvents};
@@ -49,7 +47,7 @@ use crate::shards::{self, Inbox, Shards};
 use crate::shared::{Shared, Storage};
 use crate::snapshots::Incoming;
 use crate::storage::{
-    self, NodeStorage, OpenError, StateOptions, StorageError, log_headroom, state_headroom,
+    self, NodeStorage, OpenError, StateOptions, StorageError, lock, log_headroom, state_headroom,
 };
 use crate::watch::{Watch, WatchPosition};
 
@@ -219,11 +217,10 @@ impl Data {
     #[must_use]
     pub fn new(options: Options, machine: impl StateMachine) -> Self {
         let (shards, inboxes) = Shards::new(options.shards);
-        let machine: Arc<dyn StateMachine> = Arc::new(machine);
         let shared = Arc::new(Shared {
             clock: options.clock.clone(),
             io: options.io.clone(),
-            machine,
+            machine: Arc::new(machine),
             storage: OnceLock::new(),
             shards,
             counters: Counters::default(),
@@ -286,7 +283,7 @@ impl Data {
         data_dir: &Path,
         earlier: &EarlierRun,
     ) -> Result<BTreeMap<PartitionId, ReplicaUid>, OpenError> {
-        let mut startup = self.startup.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut startup = lock(&self.startup);
         if self.shared.storage.get().is_some() {
             return Err(OpenError::OpenedBefore);
         }
@@ -346,8 +343,8 @@ impl Data {
     /// Runs the replicas from when `node` is a member of its cluster until it stops. Does nothing if the
     /// replicas are already running, or if the node's builder wasn't passed to [`attach`](Self::attach).
     pub fn run(&self, node: &ClusterKit) {
-        let mut startup = self.startup.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(storage) = self.shared.storage.get().and_then(Storage::handles) else { return };
+        let mut startup = lock(&self.startup);
+        let Some(storage) = self.shared.storage_handles() else { return };
         let Some((started_at, recovered)) = startup.recovered.take() else { return };
         let inboxes = std::mem::take(&mut startup.inboxes);
         let config = startup.options.replicas.clone();
@@ -493,7 +490,7 @@ impl Data {
     /// Returns the status of this node's replica of a partition. `None` if this node has no replica, or isn't
     /// running.
     pub async fn status(&self, partition: PartitionId) -> Option<ReplicaStatus> {
-        monitoring::replica_status(&self.shared, partition).await
+        self.shared.ask_engine(partition, |reply| Input::Status { partition, reply }).await?
     }
 
     /// Returns the partition of a key. `None` before the cluster has formed.
@@ -504,7 +501,7 @@ impl Data {
 
     /// Waits for a duration, measured by the clock of this node (see [`now`](Self::now)).
     pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
-        self.shared.clock.sleep_until(self.now() + time)
+        self.shared.sleep(time)
     }
 
     /// Returns the partitions that this node leads, as far as it knows. Empty before this node is a member of
@@ -513,7 +510,7 @@ impl Data {
     pub fn led_partitions(&self) -> BTreeSet<PartitionId> {
         let Some(node) = self.node() else { return BTreeSet::new() };
         let topology = node.topology();
-        let led = topology.partitions.iter().filter(|record| record.leader.as_ref() == Some(node.node_id()));
+        let led = topology.partitions.iter().filter(|record| record.is_led_by(node.node_id()));
         led.map(|record| record.id).collect()
     }
 
@@ -546,7 +543,7 @@ impl Data {
     /// Returns the size of this node's log. `None` while the storage isn't open.
     #[must_use]
     pub fn log_size(&self) -> Option<LogSize> {
-        self.shared.storage.get().and_then(Storage::handles).map(|queues| queues.log_metrics.size())
+        self.shared.storage_handles().map(|queues| queues.log_metrics.size())
     }
 
     /// Returns the node that the partitions belong to. `None` before [`run`](Self::run) is called.

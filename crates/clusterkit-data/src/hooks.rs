@@ -9,7 +9,7 @@ use clusterkit::hooks::{
     Activate, CatchUp, Context, HookError, HookResult, PartitionHandler, Prepare, Release, Seal,
 };
 use clusterkit_core::handoff::{Position, SealCause};
-use clusterkit_core::id::{Epoch, PartitionId};
+use clusterkit_core::id::PartitionId;
 use clusterkit_core::topology::Partition;
 use tokio::sync::oneshot;
 
@@ -42,9 +42,7 @@ async fn call_engine<T>(
         if !shared.is_running().await {
             return None;
         }
-        let (reply, response) = oneshot::channel();
-        shared.send_input(partition, input(reply)).await;
-        response.await.ok()
+        shared.ask_engine(partition, input).await
     };
     tokio::select! {
         response = call => response,
@@ -63,16 +61,13 @@ async fn watch(
     tokio::pin!(done);
     let mut copy = CopyProgress::default();
     loop {
-        let pause = shared.clock.sleep_until(shared.clock.now() + HOOK_PAUSE);
         tokio::select! {
             done = &mut done => return done,
             () = context.cancelled().cancelled() => return false,
-            () = pause => {}
+            () = shared.sleep(HOOK_PAUSE) => {}
         }
-        let copied = call_engine(shared, partition, context, |reply| Input::Copied { partition, reply })
-            .await
-            .flatten();
-        let Some(CatchUpProgress { key, streamed, applied }) = copied else { continue };
+        let copied = call_engine(shared, partition, context, |reply| Input::Copied { partition, reply });
+        let Some(CatchUpProgress { key, streamed, applied }) = copied.await.flatten() else { continue };
         let before = copy;
         copy = copy.after(shared.incoming.progress(key), streamed, applied);
         if copy != before {
@@ -120,9 +115,8 @@ impl PartitionHandler for Hooks {
         if stage.cause == SealCause::Stopping {
             let topology = stage.context.topology();
             let can_lead = |record: &Partition| {
-                let others =
-                    record.in_sync.iter().filter(|node| **node != me && !record.tainted.contains(*node));
-                others.into_iter().any(|node| topology.is_live(node))
+                let mut others = record.in_sync.iter().filter(|node| **node != me);
+                others.any(|node| !record.tainted.contains(node) && topology.is_live(node))
             };
             if !topology.partition(partition).is_some_and(can_lead) {
                 return Ok(());
@@ -130,16 +124,14 @@ impl PartitionHandler for Hooks {
         }
         let mut topology = node.watch();
         let passed_on = topology.wait_for(|topology| {
-            topology
-                .partition(partition)
-                .is_none_or(|record| record.epoch > epoch || record.leader.as_ref() != Some(&me))
+            topology.partition(partition).is_none_or(|record| record.epoch > epoch || !record.is_led_by(&me))
         });
         // Repeated, because the first request may arrive before the replica has adopted the topology in which
         // it leads.
         let resigning = async {
             loop {
                 shared.send_input(partition, Input::Resign { partition }).await;
-                shared.clock.sleep_until(shared.clock.now() + HOOK_PAUSE).await;
+                shared.sleep(HOOK_PAUSE).await;
             }
         };
         tokio::select! {
@@ -152,7 +144,7 @@ impl PartitionHandler for Hooks {
     }
 
     async fn activate(&self, stage: Activate) -> HookResult {
-        let (partition, epoch): (_, Epoch) = (stage.partition, stage.epoch);
+        let (partition, epoch) = (stage.partition, stage.epoch);
         let activate = |reply| Input::AwaitActive { partition, epoch, reply };
         match call_engine(&*self.shared()?, partition, &stage.context, activate).await {
             Some(true) => Ok(()),
@@ -177,13 +169,8 @@ impl PartitionHandler for Hooks {
     }
 
     async fn position(&self, partition: PartitionId) -> Option<Position> {
-        let shared = self.shared.upgrade()?;
-        if !*shared.running.borrow() {
-            return None;
-        }
-        let (reply, response) = oneshot::channel();
-        shared.send_input(partition, Input::Position { partition, reply }).await;
-        response.await.ok().flatten()
+        let shared = self.shared.upgrade().filter(|shared| *shared.running.borrow())?;
+        shared.ask_engine(partition, |reply| Input::Position { partition, reply }).await?
     }
 }
 

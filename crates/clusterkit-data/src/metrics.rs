@@ -8,7 +8,7 @@ use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::Topology;
 
 use crate::limits::INBOX_MAX;
-use crate::shared::{Shared, Storage};
+use crate::shared::Shared;
 use crate::storage::StorageHandles;
 
 /// Counters of a node's partitions.
@@ -114,8 +114,7 @@ pub(crate) fn collect(shared: &Shared) -> Vec<Metric> {
             value: MetricValue::Gauge(lagging_count(node.node_id(), &node.topology())),
         });
     }
-    let queues = shared.storage.get().and_then(Storage::handles);
-    metrics.extend(queues.iter().flat_map(storage_metrics));
+    metrics.extend(shared.storage_handles().iter().flat_map(storage_metrics));
     metrics
 }
 
@@ -162,15 +161,13 @@ fn storage_metrics(queues: &StorageHandles) -> [Metric; 6] {
 
 /// Returns the number of replicas that aren't in sync, in partitions that `me` leads.
 fn lagging_count(me: &NodeId, topology: &Topology) -> u64 {
-    let led = topology.partitions.iter().filter(|record| record.leader.as_ref() == Some(me));
+    let led = topology.partitions.iter().filter(|record| record.is_led_by(me));
     led.map(|record| record.replicas.len().saturating_sub(record.in_sync.len()) as u64).sum()
 }
 
 fn counters(label: &'static str, counts: &[(&'static str, &Counter)]) -> MetricValue {
-    MetricValue::Counters {
-        label,
-        rows: counts.iter().map(|(name, count)| ((*name).into(), count.get())).collect(),
-    }
+    let rows = counts.iter().map(|(name, count)| ((*name).into(), count.get())).collect();
+    MetricValue::Counters { label, rows }
 }
 
 impl Counters {

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clusterkit::ClusterKit;
 use clusterkit::messages::Lane;
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::replica::ReplicaStatus;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 
 use crate::data::Data;
 use crate::engine::Input;
-use crate::shared::Shared;
+use crate::shared::{Shared, within};
 use crate::wire::{self, Request, Response};
 
 /// Returns the report of a node's program for a request.
@@ -51,7 +51,7 @@ impl Data {
         partition: PartitionId,
         timeout: Duration,
     ) -> BTreeMap<NodeId, ReplicaOffsets> {
-        let Some(topology) = self.node().map(clusterkit::ClusterKit::topology) else {
+        let Some(topology) = self.node().map(ClusterKit::topology) else {
             return BTreeMap::new();
         };
         let replicas = topology.partition(partition).into_iter().flat_map(|record| &record.replicas);
@@ -73,7 +73,7 @@ impl Data {
     /// Passes `request` to the [reporter](Self::set_reporter) of each live node, and returns the reports, for example
     /// statistics for a dashboard. Leaves out nodes that have no reporter or don't respond within `timeout`.
     pub async fn reports(&self, request: Bytes, timeout: Duration) -> BTreeMap<NodeId, Bytes> {
-        let Some(topology) = self.node().map(clusterkit::ClusterKit::topology) else {
+        let Some(topology) = self.node().map(ClusterKit::topology) else {
             return BTreeMap::new();
         };
         let nodes = topology.nodes.keys().filter(|node| topology.is_live(node)).collect();
@@ -85,6 +85,7 @@ impl Data {
         reports.collect()
     }
 
+    /// Asks nodes concurrently, and returns the responses that arrive within `timeout`.
     async fn ask_all(
         &self,
         nodes: Vec<&NodeId>,
@@ -101,12 +102,9 @@ impl Data {
         request: MonitoringRequest,
         timeout: Duration,
     ) -> Option<(NodeId, MonitoringResponse)> {
-        let node = self.node()?;
+        let (shared, node) = (self.shared(), self.node()?);
         let response = if to == node.node_id() {
-            tokio::select! {
-                response = respond(self.shared(), request) => response,
-                () = self.sleep(timeout) => None,
-            }
+            within(&*shared.clock, timeout, respond(shared, request)).await?
         } else {
             let body = wire::encode(&Request::Monitoring(request));
             match wire::decode(&node.request(to, Lane::Data, body, timeout).await.ok()?)? {
@@ -122,20 +120,12 @@ impl Data {
 pub(crate) async fn respond(shared: &Shared, request: MonitoringRequest) -> Option<MonitoringResponse> {
     match request {
         MonitoringRequest::Offsets(partition) => {
-            let status = replica_status(shared, partition).await?;
-            Some(MonitoringResponse::Offsets(ReplicaOffsets {
-                durable: status.durable,
-                applied: status.applied,
-            }))
+            let status = shared.ask_engine(partition, |reply| Input::Status { partition, reply });
+            let ReplicaStatus { durable, applied, .. } = status.await??;
+            Some(MonitoringResponse::Offsets(ReplicaOffsets { durable, applied }))
         }
         MonitoringRequest::Report(request) => {
             shared.reporter.get().map(|report| MonitoringResponse::Report(report(&request)))
         }
     }
-}
-
-pub(crate) async fn replica_status(shared: &Shared, partition: PartitionId) -> Option<ReplicaStatus> {
-    let (reply, status) = oneshot::channel();
-    shared.send_input(partition, Input::Status { partition, reply }).await;
-    status.await.ok().flatten()
 }

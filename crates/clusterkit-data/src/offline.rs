@@ -78,7 +78,7 @@ impl OfflineReader {
         while self.node.protocol().last_known_topology().is_none() {
             tokio::select! {
                 ready = self.node.ready() => return ready.is_ok().then_some(self.recovered),
-                () = self.shared.clock.sleep_until(self.shared.clock.now() + CHECK_EVERY) => {}
+                () = self.shared.sleep(CHECK_EVERY) => {}
             }
         }
         if inbox.shard.index() == 0 {

@@ -53,7 +53,7 @@ struct Watched {
     number: u64,
 }
 
-/// Has a partition followed as long as this value exists.
+/// Keeps a partition followed until this guard is dropped.
 pub(crate) struct FollowGuard {
     shared: Arc<Shared>,
     partition: PartitionId,
@@ -140,7 +140,7 @@ pub(crate) async fn respond(
     let mut changes: Vec<_> = cursors.iter().map(|(partition, _)| shared.events.watch(*partition)).collect();
     let wait = Duration::from_millis(u64::from(wait_ms)).min(EVENTS_WAIT);
     let superseded = if wait.is_zero() { CancellationToken::new() } else { shared.relays.supersede(from) };
-    let time_is_up = shared.clock.sleep_until(shared.clock.now() + wait);
+    let time_is_up = shared.sleep(wait);
     let ended = async {
         tokio::select! {
             () = time_is_up => {}
@@ -211,7 +211,7 @@ pub(crate) fn sources(topology: &Topology, partition: PartitionId, me: &NodeId) 
 }
 
 fn has_events(record: &Partition, node: &NodeId) -> bool {
-    record.leader.as_ref() == Some(node) || record.is_electable(node)
+    record.is_led_by(node) || record.is_electable(node)
 }
 
 /// Requests events from a node. Returns `None` if the node doesn't respond.
@@ -237,17 +237,11 @@ pub(crate) async fn run(shared: Arc<Shared>, node: ClusterKit) {
     loop {
         watched.mark_unchanged();
         let retry_at = relay.send_requests(&topology);
-        let retry = async {
-            match retry_at {
-                Some(at) => shared.clock.sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
             Some(finished) = relay.in_flight.next() => relay.handle_response(finished),
             changed = topology.changed() => if changed.is_none() { return },
             changed = watched.changed() => if changed.is_err() { return },
-            () = retry => {}
+            () = shared.sleep_until(retry_at) => {}
             () = shared.stop.cancelled() => return,
         }
     }

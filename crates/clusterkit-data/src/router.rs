@@ -22,7 +22,7 @@ use crate::limits::{
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::session_pool::{AcquireResult, SessionPool};
-use crate::shared::Shared;
+use crate::shared::{Shared, within};
 use crate::wire::{self, Request, Response};
 
 /// Routes the requests of clients, and those that other nodes send through this node.
@@ -118,7 +118,9 @@ impl<'a> Router<'a> {
                 AcquireResult::Acquired(request) => return Ok(SessionGuard { pool, partition, request }),
                 AcquireResult::Exhausted => return Err(WriteError::Overloaded),
                 AcquireResult::OpenAnother if turn.is_none() => {
-                    turn = self.within(deadline.since(now), pool.turn(partition).lock_owned()).await;
+                    turn =
+                        within(&*self.shared.clock, deadline.since(now), pool.turn(partition).lock_owned())
+                            .await;
                     if turn.is_none() {
                         return Err(WriteError::Unavailable);
                     }
@@ -259,7 +261,7 @@ impl<'a> Router<'a> {
         }
         let received = tokio::select! {
             biased;
-            received = self.within(timeout, received) => received,
+            received = within(&*self.shared.clock, timeout, received) => received,
             // Another node leads by now. It may have received the record that was proposed here.
             () = self.until_outdated(partition) => None,
         };
@@ -441,7 +443,7 @@ impl Router<'_> {
         }
         let received = tokio::select! {
             biased;
-            received = self.within(timeout, received) => received,
+            received = within(&*self.shared.clock, timeout, received) => received,
             () = self.until_outdated(partition), if by_leader => return Attempt::Retry(QueryError::Unavailable),
         };
         match received {
@@ -570,7 +572,7 @@ impl Router<'_> {
             }
         }
         while !detours.is_silent(clock.now(), peer) {
-            clock.sleep_until(clock.now() + PROBE_EVERY).await;
+            self.shared.sleep(PROBE_EVERY).await;
             if detours.is_probe_due(clock.now(), peer) {
                 self.probe(node, peer, begun).await;
             }
@@ -582,14 +584,8 @@ impl Router<'_> {
         let mut outdated = self.shared.detours.watch_outdated();
         loop {
             let since = outdated.borrow_and_update().get(&partition).map(|newer| newer.known_since);
-            let expired = async {
-                match since {
-                    Some(since) => self.shared.clock.sleep_until(since + SILENCE_MAX).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
-                () = expired => return,
+                () = self.shared.sleep_until(since.map(|since| since + SILENCE_MAX)) => return,
                 // The sender lives as long as `Shared`.
                 _ = outdated.changed() => {}
             }
@@ -619,17 +615,11 @@ impl Router<'_> {
     async fn node(&self, deadline: Instant) -> Option<&ClusterKit> {
         if !*self.shared.running.borrow() {
             let timeout = deadline.since(self.shared.clock.now());
-            self.within(timeout, self.shared.is_running()).await.filter(|is_running| *is_running)?;
+            within(&*self.shared.clock, timeout, self.shared.is_running())
+                .await
+                .filter(|is_running| *is_running)?;
         }
         self.shared.node.get()
-    }
-
-    async fn within<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            done = future => Some(done),
-            () = self.shared.clock.sleep_until(self.shared.clock.now() + timeout) => None,
-        }
     }
 
     /// Waits until the partition's record differs from `seen`, for `pause` at most.
@@ -644,7 +634,7 @@ impl Router<'_> {
         let moved = topology
             .wait_for(|newer| newer.partition(seen.id).is_none_or(|record| record.version != seen.version));
         // In both cases the route is looked up again.
-        drop(self.within(timeout, moved).await);
+        drop(within(&*self.shared.clock, timeout, moved).await);
     }
 }
 

@@ -1,12 +1,14 @@
 //! State that is shared by the tasks of a node's partitions.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use clusterkit::ClusterKit;
-use clusterkit::net::Clock;
+use clusterkit::net::{BoxFuture, Clock};
 use clusterkit_core::id::PartitionId;
+use clusterkit_core::time::Instant;
 use clusterkit_storage::worker::IoMode;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -22,7 +24,7 @@ use crate::relay::RemoteEvents;
 use crate::session_pool::SessionPool;
 use crate::shards::Shards;
 use crate::snapshots::Incoming;
-use crate::storage::{Running, Snapshots, StorageError, StorageHandles};
+use crate::storage::{Running, StorageError, StorageHandles, lock};
 
 /// State that is shared by the engine, the request handlers and the hooks.
 pub(crate) struct Shared {
@@ -69,35 +71,50 @@ impl Storage {
         Self { running: Mutex::new(Some(running)), closed }
     }
 
-    /// Returns the handles of the storage. `None` once the storage is closed.
-    pub(crate) fn handles(&self) -> Option<StorageHandles> {
-        self.running().as_ref().map(|running| running.handles.clone())
-    }
-
     /// Closes the storage. Waits until its workers have ended and nothing in its directory is open any more.
     pub(crate) async fn end(&self, io: &IoMode) {
-        let running = self.running().take();
+        let running = lock(&self.running).take();
         // Dropping the workers waits for their threads.
         io.run(0, move || drop(running)).await;
         self.closed.cancelled().await;
     }
-
-    fn running(&self) -> MutexGuard<'_, Option<Running>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Shared {
-    /// Returns the access to snapshots in the storage. `None` before the storage is opened and once it is
-    /// closed.
-    pub(crate) fn snapshots(&self) -> Option<Snapshots> {
-        Some(self.storage.get()?.handles()?.snapshots)
+    /// Returns the handles of the storage. `None` before the storage is opened and once it is closed.
+    pub(crate) fn storage_handles(&self) -> Option<StorageHandles> {
+        lock(&self.storage.get()?.running).as_ref().map(|running| running.handles.clone())
     }
 
     /// Sends an input to the engine of a partition. The input is lost if the engine has ended.
     pub(crate) async fn send_input(&self, partition: PartitionId, input: Input) {
         // If the engine has ended, nothing needs the input any more.
         drop(self.shards.inputs(partition).send(input).await);
+    }
+
+    /// Sends an input with a reply channel to the engine of a partition, and waits for the reply. Returns `None` if
+    /// the engine has ended.
+    pub(crate) async fn ask_engine<T>(
+        &self,
+        partition: PartitionId,
+        input: impl FnOnce(oneshot::Sender<T>) -> Input,
+    ) -> Option<T> {
+        let (reply, response) = oneshot::channel();
+        self.send_input(partition, input(reply)).await;
+        response.await.ok()
+    }
+
+    /// Waits for a duration that begins with this call.
+    pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        self.clock.sleep_until(self.clock.now() + time)
+    }
+
+    /// Waits until a deadline, or forever if there is none.
+    pub(crate) async fn sleep_until(&self, deadline: Option<Instant>) {
+        match deadline {
+            Some(deadline) => self.clock.sleep_until(deadline).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Waits until the engine runs. Returns false if the node stops before that.
@@ -117,5 +134,14 @@ impl Shared {
             tracing::error!(target: "clusterkit::data", %error, "the disk failed; this node is stopping");
         }
         self.stop.cancel();
+    }
+}
+
+/// Returns the output of `future`, or `None` if it isn't ready within `timeout`.
+pub(crate) async fn within<F: Future>(clock: &dyn Clock, timeout: Duration, future: F) -> Option<F::Output> {
+    tokio::select! {
+        biased;
+        done = future => Some(done),
+        () = clock.sleep_until(clock.now() + timeout) => None,
     }
 }

@@ -11,7 +11,6 @@ use clusterkit_core::id::NodeId;
 use clusterkit_core::replica::{ReplicaKey, SnapshotHeader};
 use clusterkit_core::time::Instant;
 use clusterkit_storage::state_store::Digest;
-use tokio::sync::oneshot;
 
 use crate::copies::SnapshotProgress;
 use crate::engine::Input;
@@ -41,14 +40,14 @@ async fn try_send(
     key: ReplicaKey,
     to: &NodeId,
 ) -> Result<u64, BoxError> {
-    let snapshots = shared.snapshots().ok_or("the storage is not open")?;
+    let snapshots = shared.storage_handles().ok_or("the storage is not open")?.snapshots;
     let tail = snapshots.keep_tail(key);
     let opened = shared.io.run(0, move || snapshots.open_snapshot(key)).await?;
     let (end, mut reader) = opened.ok_or("the replica has no state")?;
     let digest = reader.digest();
-    let (reply, header) = oneshot::channel();
-    shared.send_input(key.partition, Input::SnapshotHeader { key, to: to.clone(), end, tail, reply }).await;
-    let header = header.await.ok().flatten().ok_or("the follower no longer needs the snapshot")?;
+    let input = |reply| Input::SnapshotHeader { key, to: to.clone(), end, tail, reply };
+    let header = shared.ask_engine(key.partition, input).await;
+    let header = header.flatten().ok_or("the follower no longer needs the snapshot")?;
     let transfer = shared.incoming.transfer_next();
     call(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
     for number in 0.. {
@@ -168,7 +167,7 @@ impl Incoming {
                 return false;
             }
         }
-        let Some(snapshots) = shared.snapshots() else { return false };
+        let Some(snapshots) = shared.storage_handles().map(|storage| storage.snapshots) else { return false };
         let opened = shared.io.run(0, move || snapshots.begin_install(key)).await;
         let Ok(receiver) = opened else { return false };
         let receiving = Receiving {
@@ -243,12 +242,11 @@ impl Incoming {
         if !receiver.ready(digest) {
             return false;
         }
-        let (reply, installs) = oneshot::channel();
         let end = header.end;
-        shared.send_input(key.partition, Input::SnapshotReceived { header, reply }).await;
+        let installs = shared.ask_engine(key.partition, |reply| Input::SnapshotReceived { header, reply });
         let installs = installs.await.unwrap_or(false);
-        if let Some(snapshots) = shared.snapshots().filter(|_| !installs) {
-            snapshots.discard(key, end);
+        if !installs && let Some(storage) = shared.storage_handles() {
+            storage.snapshots.discard(key, end);
         }
         installs
     }

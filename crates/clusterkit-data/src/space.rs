@@ -87,7 +87,7 @@ impl DiskSpaces {
         entry: &Operation,
         machine: &dyn StateMachine,
     ) -> Vec<NodeId> {
-        let Some(record) = record.filter(|record| record.leader.as_ref() == Some(&self.me)) else {
+        let Some(record) = record.filter(|record| record.is_led_by(&self.me)) else {
             return Vec::new();
         };
         if self.own.level == SpaceLevel::Exhausted {

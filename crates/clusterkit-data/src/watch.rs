@@ -220,7 +220,7 @@ impl Watch {
         let is_alone = relay::sources(&node.topology(), self.partition, node.node_id()).is_empty();
         if !is_forgotten && !is_alone {
             // Another node may have the events, but it doesn't answer or is behind.
-            self.shared.clock.sleep_until(self.shared.clock.now() + EVENTS_RETRY).await;
+            self.shared.sleep(EVENTS_RETRY).await;
             return None;
         }
         self.report_lost(applied)
