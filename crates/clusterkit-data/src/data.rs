@@ -452,8 +452,7 @@ impl Data {
         partition: PartitionId,
         options: &WriteOptions,
     ) -> Result<SessionId, WriteError> {
-        let options = WriteOptions { request: None, ..options.clone() };
-        let written = self.route_write(partition, Operation::OpenSession, &options).await?;
+        let written = self.route_write(partition, Operation::OpenSession, options).await?;
         Ok(SessionId { epoch: written.epoch, offset: written.offset })
     }
 

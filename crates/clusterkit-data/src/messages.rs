@@ -7,12 +7,10 @@ use clusterkit::BoxError;
 use clusterkit::messages::{Message, MessageHandler};
 
 use crate::engine::Input;
-use crate::monitoring;
-use crate::notice;
-use crate::relay;
 use crate::router::Router;
 use crate::shared::Shared;
 use crate::wire::{self, Request, Response};
+use crate::{monitoring, notice, relay};
 
 /// Handler of notices and requests from other nodes.
 #[derive(Clone)]
@@ -30,21 +28,14 @@ impl MessageHandler for Messages {
     async fn handle_request(&self, request: Message) -> Result<Bytes, BoxError> {
         let shared = self.shared.upgrade().ok_or("the partitions of this node have stopped")?;
         let Message { from, body, .. } = request;
+        let router = Router::for_other_node(&shared);
         let response = match wire::decode(&body) {
             None => Response::Refused,
             Some(Request::Write { partition, entry, ack, deadline_ms, detour }) => {
-                let router = Router::for_other_node(&shared);
-                Response::Write(match detour {
-                    false => router.write_local(partition, entry, ack, deadline_ms).await,
-                    true => router.relay_write(partition, entry, ack, deadline_ms).await,
-                })
+                Response::Write(router.write_for_node(partition, entry, ack, deadline_ms, detour).await)
             }
             Some(Request::Query { partition, query, read, deadline_ms, detour }) => {
-                let router = Router::for_other_node(&shared);
-                Response::Query(match detour {
-                    false => router.query_local(partition, query, read, deadline_ms).await,
-                    true => router.relay_query(partition, query, read, deadline_ms).await,
-                })
+                Response::Query(router.query_for_node(partition, query, read, deadline_ms, detour).await)
             }
             Some(Request::Events { cursors, wait_ms }) => {
                 Response::Events(relay::respond(&shared, from, cursors, wait_ms).await)

@@ -47,6 +47,16 @@ enum Attempt<T, E> {
     Retry(E),
 }
 
+impl<T, E> Attempt<T, E> {
+    /// Returns the result for a caller that makes no further attempt.
+    fn into_result(self) -> Result<T, E> {
+        match self {
+            Self::Done(result) => result,
+            Self::Retry(reason) => Err(reason),
+        }
+    }
+}
+
 impl<'a> Router<'a> {
     pub(crate) fn new(shared: &'a Arc<Shared>) -> Self {
         Self { shared, makes_detours: true }
@@ -91,8 +101,7 @@ impl<'a> Router<'a> {
         for _ in 0..SESSION_ATTEMPTS_MAX {
             let guard = self.acquire_session(partition, options, deadline).await?;
             let entry = Operation::Write { request: Some(guard.request), payload: payload.clone() };
-            let options = WriteOptions { request: Some(guard.request), ..options.clone() };
-            match self.route_write(partition, entry, &options, deadline).await {
+            match self.route_write(partition, entry, options, deadline).await {
                 // The session was idle for too long, or was removed to make room. No attempt of the write
                 // took effect.
                 Err(WriteError::SessionExpired | WriteError::SessionTooOld) => guard.end(),
@@ -126,7 +135,7 @@ impl<'a> Router<'a> {
                     }
                 }
                 AcquireResult::OpenAnother => {
-                    let options = WriteOptions { ack: Ack::InSync, request: None, ..options.clone() };
+                    let options = WriteOptions { ack: Ack::InSync, ..options.clone() };
                     let opened =
                         self.route_write(partition, Operation::OpenSession, &options, deadline).await;
                     let WriteResponse { epoch, offset, .. } = opened.map_err(|error| match error {
@@ -171,9 +180,8 @@ impl<'a> Router<'a> {
                 // `NotLeader` would tell the client that nothing was written.
                 _ if !options.forward && last_error == WriteError::OutcomeUnknown => return Err(last_error),
                 _ if !options.forward => {
-                    let other = record.leader.clone().filter(|leader| leader != node.node_id());
-                    let (leader, epoch) = (other, record.epoch);
-                    return Err(WriteError::NotLeader { leader, epoch });
+                    let leader = record.leader.clone().filter(|leader| leader != node.node_id());
+                    return Err(WriteError::NotLeader { leader, epoch: record.epoch });
                 }
                 Some(hop) => self.forward_write(node, &hop, partition, &entry, options.ack, timeout).await,
                 None => Attempt::Retry(WriteError::Unavailable),
@@ -216,31 +224,22 @@ impl<'a> Router<'a> {
         }
     }
 
-    /// Writes for another node that can't reach the leader.
-    pub(crate) async fn relay_write(
+    /// Writes for another node, if this node leads the partition. Forwards the write only if it is a detour: then
+    /// the other node can't reach the leader.
+    pub(crate) async fn write_for_node(
         &self,
         partition: PartitionId,
         entry: Operation,
         ack: Ack,
         deadline_ms: u32,
+        is_detour: bool,
     ) -> Result<WriteResponse, WriteError> {
+        if !is_detour {
+            return self.write_once(partition, entry, ack, duration(deadline_ms)).await.into_result();
+        }
         let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(WriteError::Overloaded) };
         let deadline = self.shared.clock.now() + duration(deadline_ms);
         self.route_write(partition, entry, &WriteOptions { ack, ..WriteOptions::default() }, deadline).await
-    }
-
-    /// Writes for another node if this node leads the partition. Never forwards the write.
-    pub(crate) async fn write_local(
-        &self,
-        partition: PartitionId,
-        entry: Operation,
-        ack: Ack,
-        deadline_ms: u32,
-    ) -> Result<WriteResponse, WriteError> {
-        match self.write_once(partition, entry, ack, duration(deadline_ms)).await {
-            Attempt::Done(result) => result,
-            Attempt::Retry(reason) => Err(reason),
-        }
     }
 
     async fn write_once(
@@ -329,8 +328,8 @@ impl Router<'_> {
                 return Err(QueryError::NoPartition);
             }
             // The replicas of the previous run answer: see `offline`.
-            let timeout = millis(options.deadline);
-            let result = self.query_local(partition, query.clone(), ReadConsistency::Any, timeout).await;
+            let timeout = duration(millis(options.deadline));
+            let result = self.query_once(partition, query.clone(), options.read, timeout).await.into_result();
             if result.is_ok() || self.is_offline() {
                 return result;
             }
@@ -371,8 +370,8 @@ impl Router<'_> {
                     self.query_once(partition, query.clone(), options.read, timeout).await
                 }
                 _ if !options.forward => {
-                    let (leader, epoch) = (target.filter(|_| !is_here), record.epoch);
-                    return Err(QueryError::NotLeader { leader, epoch });
+                    let leader = target.filter(|_| !is_here);
+                    return Err(QueryError::NotLeader { leader, epoch: record.epoch });
                 }
                 Some(hop) => self.forward_query(node, &hop, partition, &query, options.read, timeout).await,
                 None => Attempt::Retry(QueryError::Unavailable),
@@ -392,31 +391,21 @@ impl Router<'_> {
         }
     }
 
-    /// Queries for another node that can't reach the leader.
-    pub(crate) async fn relay_query(
+    /// Answers the query of another node from this node's replica. Forwards the query only if it is a detour.
+    pub(crate) async fn query_for_node(
         &self,
         partition: PartitionId,
         query: Bytes,
         read: ReadConsistency,
         deadline_ms: u32,
+        is_detour: bool,
     ) -> Result<QueryResponse, QueryError> {
+        if !is_detour {
+            return self.query_once(partition, query, read, duration(deadline_ms)).await.into_result();
+        }
         let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
         let deadline = self.shared.clock.now() + duration(deadline_ms);
         self.route_query(partition, query, &ReadOptions { read, ..ReadOptions::default() }, deadline).await
-    }
-
-    /// Answers the query of another node from this node's replica.
-    pub(crate) async fn query_local(
-        &self,
-        partition: PartitionId,
-        query: Bytes,
-        read: ReadConsistency,
-        deadline_ms: u32,
-    ) -> Result<QueryResponse, QueryError> {
-        match self.query_once(partition, query, read, duration(deadline_ms)).await {
-            Attempt::Done(result) => result,
-            Attempt::Retry(reason) => Err(reason),
-        }
     }
 
     async fn query_once(

@@ -73,8 +73,8 @@ impl SessionPool {
     /// Releases the sequence number of a write whose result is final.
     pub(crate) fn release(&self, partition: PartitionId, request: SessionRequest) {
         let mut partitions = self.partitions.lock(partition);
-        let sessions = partitions.get_mut(&partition).into_iter().flatten();
-        if let Some(session) = sessions.into_iter().find(|session| session.id == request.session) {
+        let mut sessions = partitions.get_mut(&partition).into_iter().flatten();
+        if let Some(session) = sessions.find(|session| session.id == request.session) {
             session.numbers.release(request.sequence);
         }
     }
