@@ -47,7 +47,7 @@ use crate::shards::{self, Inbox, Shards};
 use crate::shared::{Shared, Storage};
 use crate::snapshots::Incoming;
 use crate::storage::{
-    self, NodeStorage, OpenError, StateOptions, StorageError, lock, log_headroom, state_headroom,
+    self, NodeStorage, OpenError, Running, StateOptions, StorageError, lock, log_headroom, state_headroom,
 };
 use crate::watch::{Watch, WatchPosition};
 
@@ -306,7 +306,6 @@ impl Data {
         let options = storage::Options {
             identity,
             placed: earlier.replicas.clone(),
-            io: io.clone(),
             log,
             disk_reserve_bytes: *disk_reserve,
             state,
@@ -330,9 +329,8 @@ impl Data {
             let uids = &opened.unnamed;
             tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node");
         }
-        let emit = self.shared.shards.event_sink();
-        let running =
-            opened.storage.start(&self.shared.machine, sessions, emit).map_err(OpenError::Threads)?;
+        let workers = opened.storage.workers(&self.shared.machine, sessions, self.shared.shards.event_sink());
+        let running = Running::start(workers, io).map_err(OpenError::Threads)?;
         self.shared.storage.get_or_init(|| Storage::new(running));
         let damaged = opened.recovered.iter().filter(|(_, recovered)| recovered.is_damaged());
         let damaged = damaged.map(|(key, _)| (key.partition, key.uid)).collect();

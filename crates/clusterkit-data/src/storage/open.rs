@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clusterkit_core::id::{PartitionId, ReplicaUid};
-use clusterkit_core::replica::{LogTime, RecoveredReplica, ReplicaKey, SessionConfig};
+use clusterkit_core::replica::{RecoveredReplica, ReplicaKey, SessionConfig};
 use clusterkit_storage::checked::{ReadFileError, WriteFileError, read_checked, write_checked};
 use clusterkit_storage::disk::{Disk, DiskError, DiskLock, LockError};
 use clusterkit_storage::shared_log::{self, ChangeError, SharedLog, StreamId, StreamStatus};
 use clusterkit_storage::state_store::{
     self, Damage, MemoryStore, RedbStore, ReplicaKey as StateKey, StateError, StateStore,
 };
-use clusterkit_storage::worker::IoMode;
-use tokio_util::sync::CancellationToken;
+use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::codec::{Note, UnknownFormat, decode_record, unversioned, versioned};
@@ -22,8 +21,8 @@ use super::disk_space::DiskGauge;
 use super::limits::{RECOVERY_BYTES, SET_ASIDE_MAX, STATE_THREADS_MIN};
 use super::log_worker::stream_of;
 use super::rows::{Applied, RowError};
-use super::shared::{DirectoryGuard, Shared, state_of};
-use super::{EventSink, LogWorker, Maintenance, QueryWorker, Running, Snapshots, StateWorker};
+use super::shared::{Shared, state_of};
+use super::{EventSink, LogWorker, Maintenance, QueryWorker, Snapshots, StateWorker};
 use crate::machine::StateMachine;
 
 const LOCK_NAME: &str = "lock";
@@ -38,8 +37,6 @@ pub(crate) struct Options {
     pub(crate) identity: u128,
     /// Replicas that the node may have data of, according to the node's own notes.
     pub(crate) placed: BTreeMap<PartitionId, ReplicaUid>,
-    /// Whether the workers run in threads or in tasks.
-    pub(crate) io: IoMode,
     /// Options of the log.
     pub(crate) log: shared_log::Options,
     /// Free disk space below which commands that add data are refused, in bytes.
@@ -74,7 +71,6 @@ pub(crate) struct Opened {
 /// The log and the states, before their workers are started.
 #[derive(Debug)]
 pub(crate) struct NodeStorage {
-    io: IoMode,
     state_threads: usize,
     disk: DiskGauge,
     log: SharedLog,
@@ -89,19 +85,17 @@ pub(crate) struct NodeStorage {
 pub(crate) struct Workers {
     /// Changes the log.
     pub(crate) log: LogWorker,
-    /// Apply records. [`worker_of`](super::queue::worker_of) returns the worker of a replica.
+    /// Workers that apply records. [`worker_of`](super::queue::worker_of) returns the worker of a replica.
     pub(crate) states: Vec<StateWorker>,
     /// Applies records in the task of the caller.
     pub(crate) state_worker: Arc<StateWorker>,
-    /// Answer queries. Each worker handles any query.
+    /// Answers queries, in any thread.
     pub(crate) query_worker: Arc<QueryWorker>,
     /// Makes checkpoints, and finds and repairs damage.
     pub(crate) maintenance: Maintenance,
     /// Sends and receives snapshots.
     pub(crate) snapshots: Snapshots,
     pub(super) shared: Arc<Shared>,
-    /// Cancelled once nothing of the storage is open any more and the directory is unlocked.
-    pub(super) closed: CancellationToken,
 }
 
 /// The storage could not be opened.
@@ -190,7 +184,6 @@ impl NodeStorage {
             Identity { is_created: true, ..identity }.write(&**disk, dir)?;
         }
         let storage = Self {
-            io: options.io.clone(),
             state_threads: options.shard_count.max(STATE_THREADS_MIN),
             disk: DiskGauge::new(Arc::clone(disk), dir, options.disk_reserve_bytes),
             log,
@@ -212,11 +205,9 @@ impl NodeStorage {
         sessions: &SessionConfig,
         emit: EventSink,
     ) -> Workers {
-        let Self { state_threads, disk, log, store, notes, damaged, damages, lock, .. } = self;
+        let Self { state_threads, disk, log, store, notes, damaged, damages, lock } = self;
         let keys = notes.keys().copied().collect();
-        let closed = CancellationToken::new();
-        let guard = DirectoryGuard::new(lock, &closed);
-        let shared = Arc::new(Shared::new((store, guard), disk, emit, keys, damaged, damages));
+        let shared = Arc::new(Shared::new(store, lock, disk, emit, keys, damaged, damages));
         let state = || StateWorker::new(Arc::clone(&shared), Arc::clone(machine), sessions.clone());
         Workers {
             log: LogWorker::new(log, Arc::clone(&shared), notes),
@@ -226,23 +217,7 @@ impl NodeStorage {
             maintenance: Maintenance::new(Arc::clone(&shared)),
             snapshots: Snapshots::new(Arc::clone(&shared)),
             shared,
-            closed,
         }
-    }
-
-    /// Starts each worker in a thread, or in a task of the current runtime.
-    ///
-    /// # Errors
-    ///
-    /// The operating system can't start more threads. Nothing changed.
-    pub(crate) fn start(
-        self,
-        machine: &Arc<dyn StateMachine>,
-        sessions: &SessionConfig,
-        emit: EventSink,
-    ) -> std::io::Result<Running> {
-        let io = self.io.clone();
-        Running::start(self.workers(machine, sessions, emit), &io)
     }
 }
 
@@ -261,7 +236,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, 
 }
 
 /// Identity of the storage, and whether the storage was created completely.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Identity {
     id: u128,
     is_created: bool,
@@ -271,14 +246,11 @@ impl Identity {
     fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, OpenError> {
         let path = dir.join(IDENTITY_NAME);
         let Some(body) = read_checked(disk, &path).map_err(OpenError::Identity)? else { return Ok(None) };
-        match unversioned(&body) {
-            Ok((id, is_created)) => Ok(Some(Self { id, is_created })),
-            Err(UnknownFormat) => Err(OpenError::IdentityUnknown { path }),
-        }
+        unversioned(&body).map(Some).map_err(|UnknownFormat| OpenError::IdentityUnknown { path })
     }
 
     fn write(self, disk: &dyn Disk, dir: &Path) -> Result<Self, OpenError> {
-        let body = versioned(&(self.id, self.is_created));
+        let body = versioned(&self);
         write_checked(disk, &dir.join(IDENTITY_NAME), &body).map_err(OpenError::IdentityUnwritten)?;
         Ok(self)
     }
@@ -493,7 +465,6 @@ fn damaged(status: &StreamStatus, note: Note) -> RecoveredReplica {
         log_start: status.records.start,
         log_end: status.records.end,
         commit: note.commit,
-        time_last: LogTime(0),
         damaged: true,
         ..RecoveredReplica::default()
     }

@@ -37,22 +37,12 @@ pub(crate) struct Shared {
     pub(super) disk: Arc<DiskGauge>,
     table: Mutex<Table>,
     replicas: Striped<ReplicaTable>,
-    /// The last field, so that everything is closed before the directory is unlocked.
-    _guard: DirectoryGuard,
-}
-
-/// Keeps the directory locked while anything in it is open.
-#[derive(Debug)]
-pub(super) struct DirectoryGuard {
+    /// Cancelled once nothing of the storage is open any more and the directory is unlocked.
+    pub(super) closed: CancellationToken,
+    /// After the other fields, so that everything is closed before the directory is unlocked.
     _lock: DiskLock,
-    _closed: DropGuard,
-}
-
-impl DirectoryGuard {
-    /// Creates a value that cancels `closed` when it is dropped.
-    pub(super) fn new(lock: DiskLock, closed: &CancellationToken) -> Self {
-        Self { _lock: lock, _closed: closed.clone().drop_guard() }
-    }
+    /// Cancels `closed`. The last field, so that the directory is unlocked before.
+    _closed_guard: DropGuard,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +71,8 @@ pub(super) struct Loaded {
 
 impl Shared {
     pub(super) fn new(
-        (store, guard): (Arc<dyn StateStore>, DirectoryGuard),
+        store: Arc<dyn StateStore>,
+        lock: DiskLock,
         disk: DiskGauge,
         emit: EventSink,
         keys: BTreeSet<ReplicaKey>,
@@ -94,6 +85,7 @@ impl Shared {
         for key in damaged {
             replicas.lock(key.partition).damaged.insert(key);
         }
+        let closed = CancellationToken::new();
         Self {
             store,
             emit,
@@ -103,7 +95,9 @@ impl Shared {
             disk: Arc::new(disk),
             table: Mutex::new(table),
             replicas,
-            _guard: guard,
+            closed: closed.clone(),
+            _lock: lock,
+            _closed_guard: closed.drop_guard(),
         }
     }
 
@@ -244,15 +238,11 @@ impl Shared {
     /// Keeps a snapshot that was received completely. Returns false if there already is one with the same
     /// end, because that one may be about to be installed.
     pub(super) fn keep_received(&self, key: ReplicaKey, end: u64, received: Received) -> bool {
-        let surplus = match lock(&self.table).received.entry((key, end)) {
-            Entry::Occupied(_) => Some(received),
-            Entry::Vacant(slot) => {
-                slot.insert(received);
-                None
-            }
-        };
-        // Dropped after the table is unlocked, because dropping a snapshot calls the store.
-        surplus.is_none()
+        // A surplus snapshot is dropped after the table is unlocked, because dropping it calls the store.
+        let mut table = lock(&self.table);
+        let Entry::Vacant(slot) = table.received.entry((key, end)) else { return false };
+        slot.insert(received);
+        true
     }
 
     pub(super) fn take_received(&self, key: ReplicaKey, end: u64) -> Option<Received> {

@@ -64,9 +64,13 @@ struct TaskQueues {
 }
 
 impl Running {
-    pub(super) fn start(workers: Workers, io: &IoMode) -> io::Result<Self> {
-        let Workers { log, states, state_worker, query_worker, maintenance, snapshots, shared, closed } =
-            workers;
+    /// Starts each worker in a thread, or in a task of the current runtime.
+    ///
+    /// # Errors
+    ///
+    /// The operating system can't start more threads. Nothing changed.
+    pub(crate) fn start(workers: Workers, io: &IoMode) -> io::Result<Self> {
+        let Workers { log, states, state_worker, query_worker, maintenance, snapshots, shared } = workers;
         let handles = StorageHandles {
             log: Queue::new(LogInput::bytes),
             states: StateQueue(states.iter().map(|_| Queue::new(StateInput::bytes)).collect()),
@@ -84,7 +88,7 @@ impl Running {
         };
         let mut running = Self {
             handles: handles.clone(),
-            closed,
+            closed: shared.closed.clone(),
             tasks: tasks.clone(),
             workers: Vec::new(),
             background: Vec::new(),

@@ -22,7 +22,6 @@ use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::checked::{read_checked, write_checked};
 use clusterkit_storage::disk::Disk;
 use clusterkit_storage::state_store::{Digest, StateError};
-use clusterkit_storage::worker::IoMode;
 use clusterkit_storage::{shared_log, state_store};
 
 use super::limits::STATE_THREADS_MIN;
@@ -83,7 +82,6 @@ pub(super) fn options() -> Options {
         shard_count: 1,
         identity: 5,
         placed: BTreeMap::new(),
-        io: IoMode::Threads,
         log: shared_log::Options { segment_bytes: 16 << 10, ..shared_log::Options::new(3) },
         disk_reserve_bytes: 6 << 20,
         state: StateOptions::Disk(state_store::Options {

@@ -4,6 +4,7 @@ use std::sync::mpsc::{Receiver as Events, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use clusterkit_storage::worker::IoMode;
 use tokio::sync::watch;
 use tokio::time;
 
@@ -48,19 +49,15 @@ impl StateMachine for Slow {
 }
 
 fn start(disk: &SimDisk, machine: impl StateMachine) -> (Running, Events<StorageEvent>) {
-    start_in(disk, machine, IoMode::Threads)
+    start_in(disk, machine, &IoMode::Threads)
 }
 
-fn start_in(disk: &SimDisk, machine: impl StateMachine, io: IoMode) -> (Running, Events<StorageEvent>) {
+fn start_in(disk: &SimDisk, machine: impl StateMachine, io: &IoMode) -> (Running, Events<StorageEvent>) {
     let (sender, events) = sync_channel(1_000);
     let tell: EventSink = Arc::new(move |event| drop(sender.try_send(event)));
     let machine: Arc<dyn StateMachine> = Arc::new(machine);
-    let running = open_with(disk, &Options { io, ..options() })
-        .unwrap()
-        .storage
-        .start(&machine, &sessions(), tell)
-        .unwrap();
-    (running, events)
+    let workers = open(disk).unwrap().storage.workers(&machine, &sessions(), tell);
+    (Running::start(workers, io).unwrap(), events)
 }
 
 fn next(events: &Events<StorageEvent>) -> StorageEvent {
@@ -100,7 +97,7 @@ fn pushed_inputs_are_carried_out_and_survive_a_restart() {
 async fn tasks_wait_for_the_simulated_duration_of_a_sync() {
     let disk = SimDisk::new();
     let sync_time = watch::Sender::new(Duration::from_millis(30));
-    let (running, events) = start_in(&disk, Registers, IoMode::Tasks { sync_time: sync_time.subscribe() });
+    let (running, events) = start_in(&disk, Registers, &IoMode::Tasks { sync_time: sync_time.subscribe() });
     let closed = running.closed.clone();
     running.handles.log.push(change(1, LogChange::Create));
     time::sleep(Duration::from_millis(29)).await; // tidy: the clock is paused
@@ -114,7 +111,7 @@ async fn tasks_wait_for_the_simulated_duration_of_a_sync() {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_that_panics_stops_everything() {
-    let (running, events) = start_in(&SimDisk::new(), Panics, IoMode::tasks());
+    let (running, events) = start_in(&SimDisk::new(), Panics, &IoMode::tasks());
     running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, vec![record(1, 1, set("a=1"))])));
     time::sleep(Duration::from_millis(1)).await; // tidy: the clock is paused
     assert!(is_panic(&events.try_recv().unwrap()));
