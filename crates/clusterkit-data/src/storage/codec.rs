@@ -104,12 +104,9 @@ pub(crate) fn encode_outcome(outcome: &Result<Bytes, LimitExceeded>) -> Bytes {
 
 /// Decodes the result of a command that a session kept. The response is a slice of `bytes`.
 pub(crate) fn decode_outcome(mut bytes: Bytes) -> Result<Result<Bytes, LimitExceeded>, UnknownFormat> {
-    if bytes.is_empty() {
-        return Err(UnknownFormat);
-    }
-    match bytes.get_u8() {
-        OUTCOME_RESPONSE => Ok(Ok(bytes)),
-        OUTCOME_EXCESS => postcard::from_bytes(&bytes).map(Err).map_err(|_| UnknownFormat),
+    match bytes.try_get_u8() {
+        Ok(OUTCOME_RESPONSE) => Ok(Ok(bytes)),
+        Ok(OUTCOME_EXCESS) => postcard::from_bytes(&bytes).map(Err).map_err(|_| UnknownFormat),
         _ => Err(UnknownFormat),
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use clusterkit::BoxError;
 use clusterkit_core::replica::{FetchToken, LogChange, LogChangeId, Record, ReplicaKey};
 use clusterkit_storage::shared_log::{
     ChangeError, CompactError, FinishedUpkeep, LogError, PendingRead, PendingUpkeep, ReadError, SharedLog,
@@ -135,7 +136,7 @@ pub(crate) struct LogWorker {
     is_upkeep_deferred: bool,
     /// Number of records below a checkpoint that each replica keeps while there is room.
     pub(super) records_kept: u64,
-    /// What the last checkpoint kept.
+    /// Records that the last checkpoint kept.
     kept: RetainedRecords,
     tasks: Vec<BackgroundTask>,
 }
@@ -153,11 +154,11 @@ struct RetainedRecords {
 #[derive(Debug)]
 pub(super) enum ChangeFailure {
     /// The replica is damaged.
-    Damaged(Box<dyn std::error::Error + Send + Sync>),
+    Damaged(BoxError),
     /// The storage has failed.
     Failed(StorageError),
     /// Nothing changed. The same change succeeds once the disk or the log has room.
-    NoRoom(Box<dyn std::error::Error + Send + Sync>),
+    NoRoom(BoxError),
 }
 
 impl LogWorker {
@@ -273,13 +274,9 @@ impl LogWorker {
     /// Keeps an input that has to wait for the installation of a snapshot. Returns any other input.
     fn unless_installing(&mut self, input: LogInput) -> Option<LogInput> {
         let (LogInput::Change { key, .. } | LogInput::Fetch { key, .. }) = &input else { return Some(input) };
-        match self.installing.get_mut(key) {
-            Some(waiting) => {
-                waiting.push(input);
-                None
-            }
-            None => Some(input),
-        }
+        let Some(waiting) = self.installing.get_mut(key) else { return Some(input) };
+        waiting.push(input);
+        None
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
@@ -473,11 +470,8 @@ impl LogWorker {
         let room = if level == SpaceLevel::Ample { self.kept_segments() } else { KEPT_SEGMENTS_MIN };
         let left = (2 * room).saturating_sub(segments).min(room);
         let records = (self.records_kept * left as u64).div_ceil(room as u64);
-        let has_room = segments < TAILS_SEGMENTS_MAX;
-        RetainedRecords {
-            records,
-            tails: if has_room { self.shared.tails.starts() } else { BTreeMap::new() },
-        }
+        let tails = if segments < TAILS_SEGMENTS_MAX { self.shared.tails.starts() } else { BTreeMap::new() };
+        RetainedRecords { records, tails }
     }
 
     /// Returns the number of segments up to which the log keeps all records that it may: as many as the
@@ -495,11 +489,9 @@ impl LogWorker {
     fn release(&mut self, key: ReplicaKey, offset: u64) -> Result<(), ChangeFailure> {
         let tail = self.kept.tails.get(&key).copied().unwrap_or(offset);
         let below = offset.saturating_sub(self.kept.records).min(tail);
-        let Some(status) = self.log.stream(stream_of(key)).filter(|status| !status.damaged) else {
-            return Ok(());
-        };
+        let Some(records) = self.undamaged_records(key) else { return Ok(()) };
         // If the state is ahead of the log, an installation is not complete yet.
-        if below <= status.records.start || offset > status.records.end {
+        if below <= records.start || offset > records.end {
             return Ok(());
         }
         self.log.release(stream_of(key), below)?;
@@ -507,12 +499,15 @@ impl LogWorker {
         Ok(())
     }
 
+    /// Returns the offsets in the log of a replica, or `None` if the log is missing or damaged.
+    fn undamaged_records(&self, key: ReplicaKey) -> Option<Range<u64>> {
+        self.log.stream(stream_of(key)).filter(|status| !status.damaged).map(|status| status.records)
+    }
+
     fn note_commit(&mut self, key: ReplicaKey, commit: u64) -> Result<(), ChangeFailure> {
-        let Some(status) = self.log.stream(stream_of(key)).filter(|status| !status.damaged) else {
-            return Ok(());
-        };
+        let Some(records) = self.undamaged_records(key) else { return Ok(()) };
         let Some(note) = self.written.get(&key).copied() else { return Ok(()) };
-        let commit = commit.min(status.records.end);
+        let commit = commit.min(records.end);
         if commit <= note.commit {
             return Ok(());
         }
@@ -581,17 +576,14 @@ impl LogWorker {
 
     fn compact(&mut self) -> Result<(), StorageError> {
         match self.log.compact(COMPACT_BYTES) {
-            Ok(progress) if progress.lost_count > 0 => {
-                self.find_damaged();
-                Ok(())
-            }
-            Ok(_) => Ok(()),
-            Err(CompactError::Log(error)) => Err(log_failed(error)),
+            Ok(progress) if progress.lost_count > 0 => self.find_damaged(),
+            Ok(_) => {}
+            Err(CompactError::Log(error)) => return Err(log_failed(error)),
             Err(error) => {
                 warn!(error = &error as &dyn std::error::Error, "could not compact a segment of the log");
-                Ok(())
             }
         }
+        Ok(())
     }
 
     fn find_damaged(&self) {
@@ -609,18 +601,16 @@ impl ReadTask {
     /// records.
     pub(crate) fn run(self, shared: &Shared) {
         let Self { key, token, first, pending } = self;
-        let records =
-            pending.run().map_err(|error| Box::new(error) as Box<dyn std::error::Error + Send + Sync>);
-        let records = records.and_then(|records| {
-            let decoded = records.into_iter().map(|(_, bytes)| decode_record(bytes));
-            decoded.collect::<Result<Vec<_>, _>>().map_err(Into::into)
-        });
-        let records = records.unwrap_or_else(|error| {
+        let records = read_records(pending).unwrap_or_else(|error| {
             shared.damage(key, &*error);
             Vec::new()
         });
         shared.emit(StorageEvent::Fetched { key, token, first, records });
     }
+}
+
+fn read_records(pending: PendingRead) -> Result<Vec<Record>, BoxError> {
+    pending.run()?.into_iter().map(|(_, bytes)| Ok(decode_record(bytes)?)).collect()
 }
 
 impl From<ChangeError> for ChangeFailure {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clusterkit_core::replica::{
     Operation, Record, ReplicaKey, SessionConfig, SessionDecision, SessionRequest,
 };
-use clusterkit_storage::state_store::{self, Change, StateError};
+use clusterkit_storage::state_store::{Change, StateError, WriteError as StoreError};
 
 use super::codec::{UnknownFormat, decode_outcome, encode_outcome};
 use super::limits::{DIRECT_APPLY_BYTES_MAX, PART_BYTES, PART_CHANGES, SPACE_RETRY};
@@ -60,11 +60,14 @@ pub(crate) struct StateWorker {
 }
 
 /// Why a batch was not applied completely.
+#[derive(Debug, thiserror::Error)]
 enum ApplyFailure {
     /// The store or the state machine failed.
-    Apply(state_store::WriteError),
+    #[error(transparent)]
+    Apply(#[from] StoreError),
     /// A response that a session kept has an unknown format.
-    Row(UnknownFormat),
+    #[error(transparent)]
+    Row(#[from] UnknownFormat),
 }
 
 /// Records that are to be applied. They must be committed, and durable in the log.
@@ -100,13 +103,6 @@ impl Batch {
 struct Outcome {
     results: Vec<(u64, ApplyResult)>,
     events: Vec<(u64, Bytes)>,
-}
-
-impl Outcome {
-    fn append(&mut self, more: &mut Self) {
-        self.results.append(&mut more.results);
-        self.events.append(&mut more.events);
-    }
 }
 
 /// Records that are written to the state together. This may be a part of a batch: the results of records
@@ -166,32 +162,18 @@ impl StateWorker {
         }
         let next = batch.first + batch.outcome.results.len() as u64;
         let loaded = self.shared.load(key, &mut slot).filter(|loaded| loaded.applied.end == next)?;
-        match self.apply_records(loaded, &mut batch) {
-            Ok(()) => {
-                drop(slot);
-                self.shared.emit(batch.into_event());
-                None
-            }
-            Err(failure) => {
-                *slot = None;
-                drop(slot);
-                if matches!(failure, ApplyFailure::Apply(state_store::WriteError::Full { .. })) {
-                    return Some(batch);
-                }
-                self.handle_failure(key, failure);
-                None
-            }
+        let applied = self.apply_records(loaded, &mut batch);
+        if applied.is_err() {
+            *slot = None;
         }
-    }
-
-    fn handle_failure(&self, key: ReplicaKey, failure: ApplyFailure) {
-        match failure {
-            ApplyFailure::Apply(state_store::WriteError::State(error)) => {
-                self.shared.note_state_error(key, error);
-            }
-            ApplyFailure::Apply(error) => self.shared.damage(key, &error),
-            ApplyFailure::Row(error) => self.shared.damage(key, &error),
+        drop(slot);
+        match applied {
+            Ok(()) => self.shared.emit(batch.into_event()),
+            Err(ApplyFailure::Apply(StoreError::Full { .. })) => return Some(batch),
+            Err(ApplyFailure::Apply(StoreError::State(error))) => self.shared.note_state_error(key, error),
+            Err(error) => self.shared.damage(key, &error),
         }
+        None
     }
 
     /// Applies the records of the batch that are not in the state yet.
@@ -225,11 +207,10 @@ impl StateWorker {
         let decision = loaded.sessions.decide(&self.sessions, offset, record);
         let (SessionDecision::Apply, Operation::Write { request, payload }) = (&decision, &record.entry)
         else {
-            return result_of(decision).map_err(ApplyFailure::Row);
+            return Ok(result_of(decision)?);
         };
         let command = Command::new(key.partition, (record.epoch, offset), record.time, payload);
-        let response = self.machine.apply(&command, &mut part.transaction);
-        let response = response.map_err(|error| ApplyFailure::Apply(error.into()))?;
+        let response = self.machine.apply(&command, &mut part.transaction).map_err(StoreError::State)?;
         Ok(self.end_command(loaded, part, *request, response))
     }
 
@@ -260,9 +241,10 @@ impl StateWorker {
         part: Part<'_>,
         outcome: &mut Outcome,
     ) -> Result<(), ApplyFailure> {
-        let (changes, mut of_part) = part.finish(loaded);
-        self.shared.store.apply(state_of(key), &changes, loaded.applied.end).map_err(ApplyFailure::Apply)?;
-        outcome.append(&mut of_part);
+        let (changes, Outcome { results, events }) = part.finish(loaded);
+        self.shared.store.apply(state_of(key), &changes, loaded.applied.end)?;
+        outcome.results.extend(results);
+        outcome.events.extend(events);
         Ok(())
     }
 
