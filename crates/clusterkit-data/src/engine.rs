@@ -343,9 +343,7 @@ impl Engine {
                 self.shared.counters.applied.add(end - first);
                 self.replicas.handle_applied(now, wall_ms, key, end);
             }
-            StorageEvent::Damaged { key } => {
-                self.replicas.handle_damage(now, wall_ms, key);
-            }
+            StorageEvent::Damaged { key } => self.replicas.handle_damage(now, wall_ms, key),
             StorageEvent::Durable(changes) => {
                 for (key, op) in changes {
                     self.replicas.handle_durable(now, wall_ms, key, op);
@@ -548,24 +546,17 @@ impl Engine {
     fn finish_read(&mut self, read: ReadId, result: Result<QueryResult, QueryError>) {
         let (now, wall_ms) = self.time();
         let passed = result.as_ref().map_or(LogTime(0), |result| result.passed);
-        match self.replicas.finish_read(now, wall_ms, read, passed) {
-            ReadOutcome::Again | ReadOutcome::Gone => {}
-            ReadOutcome::Done(ReadMetadata { epoch, applied, by_lease }) => {
-                if let Some(pending) = self.reads.remove(&read) {
-                    self.count_read(pending.read, by_lease);
-                    // Commands were applied while the query waited for its turn. `seen` is the offset of the
-                    // state that was queried.
-                    let to_response = |QueryResult { response, applied: seen, time, .. }| QueryResponse {
-                        epoch,
-                        applied: applied.max(seen),
-                        time,
-                        response,
-                    };
-                    // The client may be gone.
-                    drop(pending.reply.send(result.map(to_response)));
-                }
-            }
-        }
+        let outcome = self.replicas.finish_read(now, wall_ms, read, passed);
+        let ReadOutcome::Done(ReadMetadata { epoch, applied, by_lease }) = outcome else { return };
+        let Some(pending) = self.reads.remove(&read) else { return };
+        self.count_read(pending.read, by_lease);
+        let response = result.map(|result| {
+            // Commands may have been applied while the query waited for its turn.
+            let applied = applied.max(result.applied);
+            QueryResponse { epoch, applied, time: result.time, response: result.response }
+        });
+        // The client may be gone.
+        drop(pending.reply.send(response));
     }
 
     fn count_read(&self, read: ReadConsistency, by_lease: bool) {

@@ -69,12 +69,8 @@ impl EventBuffer {
         let begin = self.events.partition_point(|(offset, _)| *offset < from);
         let events = self.events.iter().skip(begin).cloned().collect();
         let next = self.end.max(from);
-        PartitionEvents::Events {
-            first: from,
-            events,
-            next,
-            epochs: self.epochs.between(from, next).collect(),
-        }
+        let epochs = self.epochs.between(from, next).collect();
+        PartitionEvents::Events { first: from, events, next, epochs }
     }
 
     /// Compares the epoch of the last command before `from` in this log with the epoch that `from`
@@ -134,9 +130,8 @@ impl EventHub {
 
     /// Removes the events of a partition, because this node no longer has a replica of it.
     pub(crate) fn forget(&self, partition: PartitionId) {
-        if let Some(kept) =
-            self.partitions.lock(partition).get_mut(&partition).filter(|kept| kept.uid.is_some())
-        {
+        let mut partitions = self.partitions.lock(partition);
+        if let Some(kept) = partitions.get_mut(&partition).filter(|kept| kept.uid.is_some()) {
             *kept = EventBuffer { changed: kept.changed.clone(), ..EventBuffer::default() };
             kept.changed.send_replace(());
         }

@@ -197,7 +197,14 @@ impl<'a> View<'a> {
     ///
     /// Fails if the store can't read the state.
     pub fn range(&self, query: &Query<'_>) -> Result<RangeResult, StateError> {
-        let (start, end) = (prefixed_start(query.start), prefixed_end(query.end));
+        let start = match query.start {
+            Bound::Unbounded => Bound::Included(prefixed(&[])),
+            bound => bound.map(prefixed),
+        };
+        let end = match query.end {
+            Bound::Unbounded => Bound::Excluded(Bytes::from_static(&[USER_PREFIX + 1])),
+            bound => bound.map(prefixed),
+        };
         let inner = Query { start: as_slice(&start), end: as_slice(&end), ..query.clone() };
         let mut found = match self.source {
             Source::Nothing => RangeResult { entries: Vec::new(), is_complete: true },
@@ -358,9 +365,14 @@ impl<'a> Transaction<'a> {
     /// Merges the changes of this transaction into the entries of the store, for the key range that `found`
     /// covers.
     fn overlay(&self, query: &Query<'_>, found: &RangeResult) -> Vec<(Bytes, Bytes)> {
-        let (start, end) = covered(query, found);
+        // An incomplete result covers the range only up to its last key.
+        let mut covered = query.clone();
+        match (found.entries.last().filter(|_| !found.is_complete), query.order) {
+            (Some((last, _)), Order::Ascending) => covered.end = Bound::Included(last),
+            (Some((last, _)), Order::Descending) => covered.start = Bound::Included(last),
+            (None, _) => {}
+        }
         let mut entries: BTreeMap<Bytes, Bytes> = found.entries.iter().cloned().collect();
-        let covered = Query { start: as_slice(&start), end: as_slice(&end), ..Query::default() };
         // The ranges of a map panic if no key can lie between the bounds.
         if !covered.is_empty() {
             for (key, change) in self.changes.range::<[u8], _>((covered.start, covered.end)) {
@@ -401,35 +413,8 @@ impl<'a> Transaction<'a> {
     }
 }
 
-/// Returns the part of a query's key range that `found` covers: the whole range, or the range up to the last
-/// key.
-fn covered(query: &Query<'_>, found: &RangeResult) -> (Bound<Bytes>, Bound<Bytes>) {
-    let own = |bound: Bound<&[u8]>| bound.map(Bytes::copy_from_slice);
-    let (start, end) = (own(query.start), own(query.end));
-    let last = found.entries.last().map(|(key, _)| key.clone());
-    match (found.is_complete, last, query.order) {
-        (false, Some(last), Order::Ascending) => (start, Bound::Included(last)),
-        (false, Some(last), Order::Descending) => (Bound::Included(last), end),
-        _ => (start, end),
-    }
-}
-
 fn prefixed(key: &[u8]) -> Bytes {
     [&[USER_PREFIX], key].concat().into()
-}
-
-fn prefixed_start(bound: Bound<&[u8]>) -> Bound<Bytes> {
-    match bound {
-        Bound::Unbounded => Bound::Included(prefixed(&[])),
-        bound => bound.map(prefixed),
-    }
-}
-
-fn prefixed_end(bound: Bound<&[u8]>) -> Bound<Bytes> {
-    match bound {
-        Bound::Unbounded => Bound::Excluded(Bytes::from_static(&[USER_PREFIX + 1])),
-        bound => bound.map(prefixed),
-    }
 }
 
 fn as_slice(bound: &Bound<Bytes>) -> Bound<&[u8]> {
