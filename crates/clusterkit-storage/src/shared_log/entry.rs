@@ -136,7 +136,8 @@ impl EntryHeader {
         let header = EntryHeader {
             payload_checksum: fields.get_u32_le(),
             length: fields.get_u32_le(),
-            kind: EntryKind::from_code(fields.get_u32_le().to_le_bytes()[0])?,
+            // One byte, and three bytes of padding.
+            kind: EntryKind::from_code(fields.get_u32_le() as u8)?,
             mark_distance: fields.get_u32_le(),
             previous_distance: fields.get_u32_le(),
             number: fields.get_u64_le(),

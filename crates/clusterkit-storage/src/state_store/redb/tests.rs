@@ -156,9 +156,9 @@ fn a_read_reports_that_the_store_was_poisoned_meanwhile() {
     let store = open(&filled()).unwrap();
     let file = store.inner.file_of(ReplicaKey(1));
     let (view, row) = file.stored_view(ReplicaKey(1)).unwrap();
-    let stopped = file.read_view(&view, |view| {
+    let stopped = file.run(|_| {
         store.inner.health.poison();
-        let mut gathered = EntryCollector::new(usize::MAX, usize::MAX);
+        let mut gathered = EntryCollector::new(&Query::default());
         view.read_range(
             ReplicaKey(1),
             row.map(|row| row.generation),
