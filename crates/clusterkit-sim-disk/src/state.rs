@@ -100,7 +100,6 @@ impl State {
 
     pub(super) fn open(&mut self, path: &Path, mode: OpenMode) -> io::Result<InodeId> {
         match (self.names.get(path), mode) {
-            (Some(_), OpenMode::CreateNew) => Err(io::ErrorKind::AlreadyExists.into()),
             (Some(inode), _) => {
                 let inode = *inode;
                 self.observe(Operation::Open).map(|()| inode)
@@ -109,7 +108,7 @@ impl State {
                 self.observe(Operation::Open)?;
                 Err(io::ErrorKind::NotFound.into())
             }
-            (None, OpenMode::Create | OpenMode::CreateNew) => self.create(path),
+            (None, OpenMode::Create) => self.create(path),
         }
     }
 

@@ -15,7 +15,7 @@ fn path(name: &str) -> &Path {
 }
 
 fn create(disk: &SimDisk, name: &str, bytes: &[u8]) -> Box<dyn DiskFile> {
-    let file = disk.open(path(name), OpenMode::CreateNew).unwrap();
+    let file = disk.open(path(name), OpenMode::Create).unwrap();
     file.write_at(0, bytes).unwrap();
     file
 }

@@ -80,8 +80,6 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 pub enum OpenMode {
     /// Reads and writes. Creates the file if it is missing.
     Create,
-    /// Reads and writes. Creates the file, and fails if it exists.
-    CreateNew,
     /// Only reads. The file must exist.
     Read,
     /// Reads and writes. The file must exist.
@@ -92,7 +90,7 @@ impl OpenMode {
     /// Returns the operation that errors of opening a file in this mode name.
     pub fn operation(self) -> Operation {
         match self {
-            OpenMode::Create | OpenMode::CreateNew => Operation::Create,
+            OpenMode::Create => Operation::Create,
             OpenMode::Read | OpenMode::Write => Operation::Open,
         }
     }

@@ -131,13 +131,7 @@ fn failed<E: Into<io::Error>>(operation: Operation, path: &Path) -> impl FnOnce(
 
 fn options(mode: OpenMode) -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.read(true).mode(FILE_MODE);
-    match mode {
-        OpenMode::Create => options.write(true).create(true),
-        OpenMode::CreateNew => options.write(true).create_new(true),
-        OpenMode::Read => &mut options,
-        OpenMode::Write => options.write(true),
-    };
+    options.read(true).write(mode != OpenMode::Read).create(mode == OpenMode::Create).mode(FILE_MODE);
     options
 }
 

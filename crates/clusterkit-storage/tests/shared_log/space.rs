@@ -82,7 +82,7 @@ fn opening_removes_leftovers_but_no_unknown_files() {
     let expected = contents(&log);
     drop(log);
     for name in ["0000000099.new", "stranger"] {
-        disk.open(&Path::new(DIR).join(name), OpenMode::CreateNew).unwrap();
+        disk.open(&Path::new(DIR).join(name), OpenMode::Create).unwrap();
     }
     let (log, recovery) = open(&disk).unwrap();
     assert_eq!((recovery.leftover_count, segments(&disk)), (4, held));
