@@ -104,7 +104,9 @@ impl<'a> Router<'a> {
             match self.route_write(partition, entry, options, deadline).await {
                 // The session was idle for too long, or was removed to make room. No attempt of the write
                 // took effect.
-                Err(WriteError::SessionExpired | WriteError::SessionTooOld) => guard.end(),
+                Err(WriteError::SessionExpired | WriteError::SessionTooOld) => {
+                    self.shared.pool.ended(partition, guard.request.session)
+                }
                 result => return result,
             }
         }
@@ -643,13 +645,6 @@ struct SessionGuard<'a> {
     pool: &'a SessionPool,
     partition: PartitionId,
     request: SessionRequest,
-}
-
-impl SessionGuard<'_> {
-    /// Removes the session, because it has ended.
-    fn end(self) {
-        self.pool.ended(self.partition, self.request.session);
-    }
 }
 
 impl Drop for SessionGuard<'_> {

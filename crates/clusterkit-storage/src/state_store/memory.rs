@@ -21,12 +21,7 @@ use crate::locks::{lock, read_lock, write_lock};
 /// exists, the first write to the replica copies its map, but not the keys and values.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
-    inner: Arc<Inner>,
-}
-
-#[derive(Debug, Default)]
-struct Inner {
-    replicas: RwLock<BTreeMap<ReplicaKey, Replica>>,
+    replicas: Arc<RwLock<BTreeMap<ReplicaKey, Replica>>>,
     generation_next: AtomicU64,
     /// Last replica that the scrub has checked.
     scrub: Mutex<Option<ReplicaKey>>,
@@ -47,11 +42,11 @@ impl MemoryStore {
     }
 
     fn read<T>(&self, replica: ReplicaKey, step: impl FnOnce(&Replica) -> T) -> Option<T> {
-        read_lock(&self.inner.replicas).get(&replica).map(step)
+        read_lock(&self.replicas).get(&replica).map(step)
     }
 
     fn new_replica(&self) -> Replica {
-        let generation = self.inner.generation_next.fetch_add(1, Ordering::Relaxed);
+        let generation = self.generation_next.fetch_add(1, Ordering::Relaxed);
         Replica { generation, digest: Digest::default(), entries: Arc::default() }
     }
 }
@@ -114,7 +109,7 @@ impl StateStore for MemoryStore {
 
     fn apply(&self, replica: ReplicaKey, changes: &[Change], offset: u64) -> Result<(), WriteError> {
         check_changes(changes)?;
-        let mut replicas = write_lock(&self.inner.replicas);
+        let mut replicas = write_lock(&self.replicas);
         let applied = replicas.get(&replica).map(|held| held.digest.applied_offset);
         check_offset(applied, offset)?;
         let held = replicas.entry(replica).or_insert_with(|| self.new_replica());
@@ -127,7 +122,7 @@ impl StateStore for MemoryStore {
         replica: ReplicaKey,
         prepare: &mut PrepareChanges<'_>,
     ) -> Result<(), WriteError> {
-        let Ok(mut replicas) = self.inner.replicas.try_write() else { return Ok(()) };
+        let Ok(mut replicas) = self.replicas.try_write() else { return Ok(()) };
         // While a view shares the entries, a change would copy all of them.
         let held = replicas.get_mut(&replica).filter(|held| Arc::strong_count(&held.entries) == 1);
         let Some(held) = held else { return Ok(()) };
@@ -155,7 +150,7 @@ impl StateStore for MemoryStore {
     }
 
     fn replicas(&self) -> Result<Replicas, StateError> {
-        let replicas = read_lock(&self.inner.replicas);
+        let replicas = read_lock(&self.replicas);
         let offsets = replicas.iter().map(|(replica, held)| (*replica, held.digest.applied_offset)).collect();
         Ok(Replicas { offsets, damages: Vec::new() })
     }
@@ -165,7 +160,7 @@ impl StateStore for MemoryStore {
     }
 
     fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView)) {
-        let replicas = self.inner.replicas.try_read();
+        let replicas = self.replicas.try_read();
         if let Some(held) = replicas.ok().as_deref().and_then(|replicas| replicas.get(&replica)) {
             read(held);
         }
@@ -176,14 +171,14 @@ impl StateStore for MemoryStore {
     }
 
     fn install(&self, replica: ReplicaKey) -> Result<Box<dyn Install>, WriteError> {
-        let inner = Arc::clone(&self.inner);
+        let replicas = Arc::clone(&self.replicas);
         let replaced = self.read(replica, |held| held.generation);
         let pushed = self.new_replica();
-        Ok(Box::new(MemoryInstall { inner, replica, replaced, pushed }))
+        Ok(Box::new(MemoryInstall { replicas, replica, replaced, pushed }))
     }
 
     fn drop_replica(&self, replica: ReplicaKey) -> Result<(), StateError> {
-        write_lock(&self.inner.replicas).remove(&replica);
+        write_lock(&self.replicas).remove(&replica);
         Ok(())
     }
 
@@ -204,7 +199,7 @@ impl StateStore for MemoryStore {
     }
 
     fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
-        let mut replicas = write_lock(&self.inner.replicas);
+        let mut replicas = write_lock(&self.replicas);
         if let Some(replica) = damage.replica
             && replicas.get(&replica).is_some_and(|held| !held.is_intact())
         {
@@ -219,12 +214,12 @@ impl StateStore for MemoryStore {
 
     /// Always checks whole replicas, even if they have more than `units_max` entries.
     fn scrub(&self, units_max: usize) -> Result<ScrubResult, StateError> {
-        let mut last = lock(&self.inner.scrub);
+        let mut last = lock(&self.scrub);
         let units_max = units_max.clamp(1, STATE_SCRUB_UNITS_MAX) as u64;
         let mut scrubbed = ScrubResult::default();
         while scrubbed.entries < units_max {
             let start = last.map_or(Bound::Unbounded, Bound::Excluded);
-            let replicas = read_lock(&self.inner.replicas);
+            let replicas = read_lock(&self.replicas);
             let next = replicas.range((start, Bound::Unbounded)).next();
             let next = next.map(|(key, held)| (*key, held.clone()));
             drop(replicas);
@@ -259,7 +254,7 @@ impl StateView for Replica {
 
 #[derive(Debug)]
 struct MemoryInstall {
-    inner: Arc<Inner>,
+    replicas: Arc<RwLock<BTreeMap<ReplicaKey, Replica>>>,
     replica: ReplicaKey,
     /// `generation` of the replica that may be replaced, or `None` if there was no replica.
     replaced: Option<u64>,
@@ -279,7 +274,7 @@ impl Install for MemoryInstall {
         if pushed.digest != expected {
             return Err(WriteError::Different { pushed: pushed.digest.entries, expected: expected.entries });
         }
-        let mut replicas = write_lock(&self.inner.replicas);
+        let mut replicas = write_lock(&self.replicas);
         let old = replicas.get(&self.replica);
         if old.map(|old| old.generation) != self.replaced {
             return Err(WriteError::Replaced);
