@@ -301,7 +301,7 @@ mod tests {
         Request::SnapshotBegin { transfer, header, digest: Digest::empty(9) }
     }
 
-    /// If no other node sent a snapshot, the received data would stay for ever.
+    /// If no other node sent a snapshot, the received data would stay forever.
     #[tokio::test]
     async fn a_snapshot_that_receives_no_more_chunks_is_abandoned() {
         let options = Options::new("partitions").environment(Arc::new(SystemClock), Arc::new(SimDisk::new()));

@@ -7,7 +7,7 @@ use clusterkit_storage::state_store::{Query, RangeResult, StateError, StateView}
 
 use super::limits::{DIRECT_READ_BYTES_MAX, DIRECT_READS_MAX};
 
-/// View of what is in memory of a state. It fails for ranges, for large entries, and after a few reads.
+/// View of the part of a state that is in memory. It fails for ranges, for large entries, and after a few reads.
 #[derive(Debug)]
 pub(super) struct MemoryView<'a> {
     state: &'a dyn StateView,

@@ -59,10 +59,10 @@ struct ReplicaTable {
     slots: BTreeMap<ReplicaKey, Arc<Mutex<Slot>>>,
 }
 
-/// What was applied to a state. `None` before the state is first used.
+/// The loaded rows of a state. `None` before the state is first used.
 pub(super) type Slot = Option<Loaded>;
 
-/// What was applied to a state, according to its rows.
+/// Position and sessions of a state, according to its rows.
 #[derive(Debug)]
 pub(super) struct Loaded {
     pub(super) applied: Applied,
@@ -218,7 +218,7 @@ impl Shared {
         }
     }
 
-    /// Returns what was applied to a state whose slot is locked. If this can't be read, reports the damage
+    /// Returns the rows of a state whose slot is locked. If they can't be read, reports the damage
     /// and returns `None`.
     pub(super) fn load<'a>(&self, key: ReplicaKey, slot: &'a mut Slot) -> Option<&'a mut Loaded> {
         if slot.is_none() {

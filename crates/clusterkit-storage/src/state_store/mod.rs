@@ -83,10 +83,10 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// exist. Entries that are replaced or removed meanwhile take up space until the view is dropped.
     fn view(&self, replica: ReplicaKey) -> Result<Option<Box<dyn StateView>>, StateError>;
 
-    /// Calls `read` with a consistent view of what is in memory of a replica. Never waits for a disk or for other
-    /// long work, and doesn't call `read` if it would have to, or if the replica doesn't exist. The view fails with
-    /// [`StateError::NotInMemory`] for everything else. Writes to other replicas, too, may wait until `read` returns, so
-    /// it has to be short.
+    /// Calls `read` with a consistent view of the part of a replica that is in memory. Never waits for a disk or
+    /// for other long work, and doesn't call `read` if it would have to, or if the replica doesn't exist. The view
+    /// fails with [`StateError::NotInMemory`] for everything else. Writes to other replicas, too, may wait until
+    /// `read` returns, so it has to be short.
     fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView));
 
     /// Applies the changes that `prepare` returns, like [`apply`](Self::apply), if that takes no more than

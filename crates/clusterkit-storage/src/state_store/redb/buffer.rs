@@ -146,15 +146,15 @@ impl WriteBuffer {
         (self.change_count.load(Memory::Relaxed) == moment.change_count).then_some(guard)
     }
 
-    /// Calls `read` with what is in memory of a replica. Does nothing if a lock is held.
+    /// Calls `read` with the part of a replica that is in memory. Does nothing if a lock is held.
     pub(super) fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView)) {
         if let Some(buffer) = self.replicas.try_read().ok().as_deref().and_then(|all| all.get(&replica)) {
             self.with_memory(buffer, read);
         }
     }
 
-    /// Applies the changes that `prepare` computes from what is in memory of a replica. Does nothing if a lock is
-    /// held, or if the replica needs a flush.
+    /// Applies the changes that `prepare` computes from the part of a replica that is in memory. Does nothing if a
+    /// lock is held, or if the replica needs a flush.
     pub(super) fn apply_in_memory(
         &self,
         replica: ReplicaKey,
@@ -382,7 +382,7 @@ impl Versions {
     }
 }
 
-/// What is in memory of a replica.
+/// The part of a replica that is in memory.
 #[derive(Debug)]
 struct MemoryView<'a> {
     latest: &'a Changes,
