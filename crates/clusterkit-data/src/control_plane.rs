@@ -1,18 +1,17 @@
 //! Requests of the replicas to the control plane.
 
 use clusterkit::ClusterKit;
-use clusterkit::net::Clock;
 use clusterkit_core::control::InSyncProposal;
 use clusterkit_core::replica::ControlPlaneRequest;
 
 use crate::limits::CONTROL_TIMEOUT;
-use crate::shared::within;
+use crate::shared::Shared;
 
 /// Sends a request to the control plane, and waits until it is carried out or refused, or for
 /// [`CONTROL_TIMEOUT`]. The controller may hang, and may already have been replaced. Each request is a
 /// compare-and-set, so a late one does no harm.
-pub(crate) async fn send(clock: &dyn Clock, node: &ClusterKit, request: ControlPlaneRequest) {
-    within(clock, CONTROL_TIMEOUT, execute(node, request)).await;
+pub(crate) async fn send(shared: &Shared, node: &ClusterKit, request: ControlPlaneRequest) {
+    shared.within(CONTROL_TIMEOUT, execute(node, request)).await;
 }
 
 async fn execute(node: &ClusterKit, request: ControlPlaneRequest) {
@@ -35,14 +34,21 @@ async fn execute(node: &ClusterKit, request: ControlPlaneRequest) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use clusterkit::net::{TokioClock, WallTime};
+    use clusterkit_sim_disk::SimDisk;
 
     use super::*;
+    use crate::storage::tests::Registers;
+    use crate::{Data, Options};
 
     #[tokio::test(start_paused = true)]
     async fn an_unanswered_request_to_the_control_plane_times_out() {
-        let clock = TokioClock::new(WallTime(0));
-        let made = within(&clock, CONTROL_TIMEOUT, std::future::pending::<()>());
+        let clock = Arc::new(TokioClock::new(WallTime(0)));
+        let options = Options::new("partitions").environment(clock, Arc::new(SimDisk::new()));
+        let data = Data::new(options, Registers);
+        let made = data.shared().within(CONTROL_TIMEOUT, std::future::pending::<()>());
         tokio::time::timeout(2 * CONTROL_TIMEOUT, made).await.expect("the request times out");
     }
 }

@@ -761,7 +761,7 @@ impl Engine {
         }
         let (shared, node) = (self.shared.clone(), self.node.clone());
         self.shared.tracker.spawn(async move {
-            control_plane::send(&*shared.clock, &node, request).await;
+            control_plane::send(&shared, &node, request).await;
             shared.send_input(key.0, Input::ControlRequestEnded { key }).await;
         });
     }

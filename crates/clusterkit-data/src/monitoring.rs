@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::Data;
 use crate::engine::Input;
-use crate::shared::{Shared, within};
+use crate::shared::Shared;
 use crate::wire::{self, Request, Response};
 
 /// Returns the report of a node's program for a request.
@@ -104,7 +104,7 @@ impl Data {
     ) -> Option<(NodeId, MonitoringResponse)> {
         let (shared, node) = (self.shared(), self.node()?);
         let response = if to == node.node_id() {
-            within(&*shared.clock, timeout, respond(shared, request)).await?
+            shared.within(timeout, respond(shared, request)).await?
         } else {
             let body = wire::encode(&Request::Monitoring(request));
             match wire::decode(&node.request(to, Lane::Data, body, timeout).await.ok()?)? {

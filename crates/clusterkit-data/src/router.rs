@@ -22,7 +22,7 @@ use crate::limits::{
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::session_pool::{AcquireResult, SessionPool};
-use crate::shared::{Shared, within};
+use crate::shared::Shared;
 use crate::wire::{self, Request, Response};
 
 /// Routes the requests of clients, and those that other nodes send through this node.
@@ -105,7 +105,7 @@ impl<'a> Router<'a> {
                 // The session was idle for too long, or was removed to make room. No attempt of the write
                 // took effect.
                 Err(WriteError::SessionExpired | WriteError::SessionTooOld) => {
-                    self.shared.pool.ended(partition, guard.request.session)
+                    self.shared.pool.ended(partition, guard.request.session);
                 }
                 result => return result,
             }
@@ -129,9 +129,7 @@ impl<'a> Router<'a> {
                 AcquireResult::Acquired(request) => return Ok(SessionGuard { pool, partition, request }),
                 AcquireResult::Exhausted => return Err(WriteError::Overloaded),
                 AcquireResult::OpenAnother if turn.is_none() => {
-                    turn =
-                        within(&*self.shared.clock, deadline.since(now), pool.turn(partition).lock_owned())
-                            .await;
+                    turn = self.shared.within(deadline.since(now), pool.turn(partition).lock_owned()).await;
                     if turn.is_none() {
                         return Err(WriteError::Unavailable);
                     }
@@ -226,8 +224,8 @@ impl<'a> Router<'a> {
         }
     }
 
-    /// Writes for another node, if this node leads the partition. Forwards the write only if it is a detour: then
-    /// the other node can't reach the leader.
+    /// Writes for another node. A detour, whose sender can't reach the leader, is routed to the leader. Any other
+    /// write is never forwarded, and fails unless this node leads the partition.
     pub(crate) async fn write_for_node(
         &self,
         partition: PartitionId,
@@ -262,7 +260,7 @@ impl<'a> Router<'a> {
         }
         let received = tokio::select! {
             biased;
-            received = within(&*self.shared.clock, timeout, received) => received,
+            received = self.shared.within(timeout, received) => received,
             // Another node leads by now. It may have received the record that was proposed here.
             () = self.until_outdated(partition) => None,
         };
@@ -393,7 +391,8 @@ impl Router<'_> {
         }
     }
 
-    /// Answers the query of another node from this node's replica. Forwards the query only if it is a detour.
+    /// Queries for another node. A detour is routed to a node that can answer. Any other query is answered from
+    /// this node's replica.
     pub(crate) async fn query_for_node(
         &self,
         partition: PartitionId,
@@ -434,7 +433,7 @@ impl Router<'_> {
         }
         let received = tokio::select! {
             biased;
-            received = within(&*self.shared.clock, timeout, received) => received,
+            received = self.shared.within(timeout, received) => received,
             () = self.until_outdated(partition), if by_leader => return Attempt::Retry(QueryError::Unavailable),
         };
         match received {
@@ -606,9 +605,7 @@ impl Router<'_> {
     async fn node(&self, deadline: Instant) -> Option<&ClusterKit> {
         if !*self.shared.running.borrow() {
             let timeout = deadline.since(self.shared.clock.now());
-            within(&*self.shared.clock, timeout, self.shared.is_running())
-                .await
-                .filter(|is_running| *is_running)?;
+            self.shared.within(timeout, self.shared.is_running()).await.filter(|is_running| *is_running)?;
         }
         self.shared.node.get()
     }
@@ -625,7 +622,7 @@ impl Router<'_> {
         let moved = topology
             .wait_for(|newer| newer.partition(seen.id).is_none_or(|record| record.version != seen.version));
         // In both cases the route is looked up again.
-        drop(within(&*self.shared.clock, timeout, moved).await);
+        drop(self.shared.within(timeout, moved).await);
     }
 }
 

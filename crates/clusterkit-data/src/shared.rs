@@ -117,6 +117,15 @@ impl Shared {
         }
     }
 
+    /// Returns the output of `future`, or `None` if it isn't ready within `timeout`.
+    pub(crate) async fn within<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = future => Some(done),
+            () = self.sleep(timeout) => None,
+        }
+    }
+
     /// Waits until the engine runs. Returns false if the node stops before that.
     pub(crate) async fn is_running(&self) -> bool {
         let mut running = self.running.subscribe();
@@ -134,14 +143,5 @@ impl Shared {
             tracing::error!(target: "clusterkit::data", %error, "the disk failed; this node is stopping");
         }
         self.stop.cancel();
-    }
-}
-
-/// Returns the output of `future`, or `None` if it isn't ready within `timeout`.
-pub(crate) async fn within<F: Future>(clock: &dyn Clock, timeout: Duration, future: F) -> Option<F::Output> {
-    tokio::select! {
-        biased;
-        done = future => Some(done),
-        () = clock.sleep_until(clock.now() + timeout) => None,
     }
 }
