@@ -14,7 +14,6 @@ mod faults;
 #[cfg(any(test, fuzzing))]
 mod fuzz;
 mod local_cluster;
-mod lock;
 mod serve;
 mod terminal;
 

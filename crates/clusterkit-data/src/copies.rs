@@ -1,15 +1,13 @@
 //! Progress of the replicas that this node copies, and the rate at which it sends copies to others.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use clusterkit_core::id::NodeId;
 use clusterkit_core::replica::{LogChange, ReplicaKey};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
-
-use crate::storage::lock;
+use parking_lot::Mutex;
 
 /// Size of the log records that replicas have received since their progress was first asked for, in bytes.
 #[derive(Debug, Default)]
@@ -97,7 +95,7 @@ impl RateLimiter {
     /// Counts data that is sent now. Returns when the next data may be sent, by any sender.
     pub(crate) fn take(&self, now: Instant, bytes: usize) -> Instant {
         let micros = (bytes as u64).saturating_mul(1_000_000) / self.bytes_per_second;
-        let mut taken_until = lock(&self.taken_until);
+        let mut taken_until = self.taken_until.lock();
         *taken_until = (*taken_until).max(now) + Duration::from_micros(micros);
         *taken_until
     }

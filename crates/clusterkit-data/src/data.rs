@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use clusterkit_storage::worker::IoMode;
 use clusterkit_storage::{shared_log, state_store};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -47,7 +48,7 @@ use crate::shards::{self, Inbox, Shards};
 use crate::shared::{Shared, Storage};
 use crate::snapshots::Incoming;
 use crate::storage::{
-    self, NodeStorage, OpenError, Running, StateOptions, StorageError, lock, log_headroom, state_headroom,
+    self, NodeStorage, OpenError, Running, StateOptions, StorageError, log_headroom, state_headroom,
 };
 use crate::watch::{Watch, WatchPosition};
 
@@ -283,7 +284,7 @@ impl Data {
         data_dir: &Path,
         earlier: &EarlierRun,
     ) -> Result<BTreeMap<PartitionId, ReplicaUid>, OpenError> {
-        let mut startup = lock(&self.startup);
+        let mut startup = self.startup.lock();
         if self.shared.storage.get().is_some() {
             return Err(OpenError::OpenedBefore);
         }
@@ -341,7 +342,7 @@ impl Data {
     /// Runs the replicas from when `node` is a member of its cluster until it stops. Does nothing if the
     /// replicas are already running, or if the node's builder wasn't passed to [`attach`](Self::attach).
     pub fn run(&self, node: &ClusterKit) {
-        let mut startup = lock(&self.startup);
+        let mut startup = self.startup.lock();
         let Some(storage) = self.shared.storage_handles() else { return };
         let Some((started_at, recovered)) = startup.recovered.take() else { return };
         let inboxes = std::mem::take(&mut startup.inboxes);
@@ -484,8 +485,8 @@ impl Data {
         Watch::new(self.shared.clone(), partition, None)
     }
 
-    /// Returns the status of this node's replica of a partition. `None` if this node has no replica, or isn't
-    /// running.
+    /// Returns the status of this node's replica of a partition. `None` if this node has no replica, or has
+    /// stopped. Before the node runs, the call waits.
     pub async fn status(&self, partition: PartitionId) -> Option<ReplicaStatus> {
         self.shared.ask_engine(partition, |reply| Input::Status { partition, reply }).await?
     }

@@ -9,15 +9,14 @@
 //! It learns from them that its topology is outdated, and has another node route its requests.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use clusterkit_core::id::{Epoch, NodeId, PartitionId};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::limits::{PROBE_EVERY, SILENCE_MAX};
-use crate::storage::lock;
 
 /// State of the links to the other nodes, and the partitions whose records are outdated.
 #[derive(Debug, Default)]
@@ -66,27 +65,27 @@ impl Detours {
 
     /// Notes that `node` has not answered since `since`.
     pub(crate) fn note_silent(&self, since: Instant, node: &NodeId) {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         let silent_since = &mut links.entry(node.clone()).or_default().silent_since;
         *silent_since = Some(silent_since.map_or(since, |known| known.min(since)));
     }
 
     pub(crate) fn note_response(&self, node: &NodeId) {
-        if let Some(link) = lock(&self.links).get_mut(node) {
+        if let Some(link) = self.links.lock().get_mut(node) {
             link.silent_since = None;
         }
     }
 
     /// Returns true if `node` has been silent for so long that requests no longer wait for it.
     pub(crate) fn is_silent(&self, now: Instant, node: &NodeId) -> bool {
-        let since = lock(&self.links).get(node).and_then(|link| link.silent_since);
+        let since = self.links.lock().get(node).and_then(|link| link.silent_since);
         since.is_some_and(|since| since + SILENCE_MAX <= now)
     }
 
     /// Returns true if `node` is due to be probed. Only one of the requests that wait for the node gets
     /// `true`.
     pub(crate) fn is_probe_due(&self, now: Instant, node: &NodeId) -> bool {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         let probed_at = &mut links.entry(node.clone()).or_default().probed_at;
         let is_due = probed_at.is_none_or(|at| at + PROBE_EVERY <= now);
         if is_due {
@@ -107,7 +106,7 @@ impl Detours {
 
     /// Removes the nodes and the outdated partitions that a newer topology makes obsolete.
     pub(crate) fn note_adopted(&self, topology: &Topology) {
-        lock(&self.links).retain(|node, _| topology.nodes.contains_key(node));
+        self.links.lock().retain(|node, _| topology.nodes.contains_key(node));
         self.outdated.send_if_modified(|outdated| {
             let count = outdated.len();
             let is_missed = |partition: &PartitionId, newer: &mut NewerEpoch| {

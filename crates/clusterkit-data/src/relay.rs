@@ -6,8 +6,8 @@
 //! followed node fails, or the partition moves, the task continues at the next node from the last position.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clusterkit::messages::Lane;
@@ -19,6 +19,7 @@ use clusterkit_core::topology::{Partition, Topology};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +28,6 @@ use crate::limits::{
     EVENTS_CURSORS_MAX, EVENTS_REQUESTS_MAX, EVENTS_RESPONSE_BYTES, EVENTS_RETRY, EVENTS_TIMEOUT, EVENTS_WAIT,
 };
 use crate::shared::Shared;
-use crate::storage::lock;
 use crate::watch::WatchPosition;
 use crate::wire::{self, PartitionEvents, Request, Response};
 
@@ -115,7 +115,7 @@ impl RemoteEvents {
     /// Registers a new request for events of a node, and ends the node's previous request.
     fn supersede(&self, node: NodeId) -> CancellationToken {
         let token = CancellationToken::new();
-        let mut requests = lock(&self.requests);
+        let mut requests = self.requests.lock();
         if let Some(last) = requests.insert(node, token.clone()) {
             last.cancel();
         }

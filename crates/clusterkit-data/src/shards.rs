@@ -2,16 +2,17 @@
 //! many cores. The shards share the log, whose syncs serve all of them, and the connections to other nodes.
 
 use std::num::NonZero;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::available_parallelism;
 
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::replica::{Message, SHARDS_MAX, Shard};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use crate::engine::Input;
 use crate::limits::{INBOX_MAX, INPUT_MESSAGES_MAX};
-use crate::storage::{EventSink, Queue, StorageEvent, lock};
+use crate::storage::{EventSink, Queue, StorageEvent};
 
 /// Returns the default number of shards: one for every two cores. The other cores are for connections and storage.
 pub(crate) fn count_default() -> usize {
@@ -137,12 +138,12 @@ struct Stripe<T>(Mutex<T>);
 impl<T> Striped<T> {
     /// Locks the part that has the data of a partition.
     pub(crate) fn lock(&self, partition: PartitionId) -> MutexGuard<'_, T> {
-        lock(&self.0[partition.index() % SHARDS_MAX].0)
+        self.0[partition.index() % SHARDS_MAX].0.lock()
     }
 
     /// Locks all parts, one after the other.
     pub(crate) fn lock_each(&self) -> impl Iterator<Item = MutexGuard<'_, T>> {
-        self.0.iter().map(|stripe| lock(&stripe.0))
+        self.0.iter().map(|stripe| stripe.0.lock())
     }
 }
 

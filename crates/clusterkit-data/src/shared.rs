@@ -1,6 +1,6 @@
 //! State that is shared by the tasks of a node's partitions.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clusterkit::ClusterKit;
@@ -8,6 +8,7 @@ use clusterkit::net::{BoxFuture, Clock};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
 use clusterkit_storage::worker::IoMode;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -24,7 +25,7 @@ use crate::relay::RemoteEvents;
 use crate::session_pool::SessionPool;
 use crate::shards::Shards;
 use crate::snapshots::Incoming;
-use crate::storage::{Running, StorageError, StorageHandles, lock};
+use crate::storage::{Running, StorageError, StorageHandles};
 
 /// State that is shared by the engine, the request handlers and the hooks.
 pub(crate) struct Shared {
@@ -73,7 +74,7 @@ impl Storage {
 
     /// Closes the storage. Waits until its workers have ended and nothing in its directory is open any more.
     pub(crate) async fn end(&self, io: &IoMode) {
-        let running = lock(&self.running).take();
+        let running = self.running.lock().take();
         // Dropping the workers waits for their threads.
         io.run(0, move || drop(running)).await;
         self.closed.cancelled().await;
@@ -83,7 +84,7 @@ impl Storage {
 impl Shared {
     /// Returns the handles of the storage. `None` before the storage is opened and once it is closed.
     pub(crate) fn storage_handles(&self) -> Option<StorageHandles> {
-        lock(&self.storage.get()?.running).as_ref().map(|running| running.handles.clone())
+        self.storage.get()?.running.lock().as_ref().map(|running| running.handles.clone())
     }
 
     /// Sends an input to the engine of a partition. The input is lost if the engine has ended.

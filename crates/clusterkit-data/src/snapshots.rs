@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit::messages::Lane;
@@ -11,12 +11,13 @@ use clusterkit_core::id::NodeId;
 use clusterkit_core::replica::{ReplicaKey, SnapshotHeader};
 use clusterkit_core::time::Instant;
 use clusterkit_storage::state_store::Digest;
+use parking_lot::Mutex;
 
 use crate::copies::SnapshotProgress;
 use crate::engine::Input;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOTS_MAX};
 use crate::shared::Shared;
-use crate::storage::{Receiver, lock};
+use crate::storage::Receiver;
 use crate::wire::{self, Request, Response};
 
 /// Sends a snapshot of a replica to a follower. Returns the end of the snapshot if the follower accepted it.
@@ -104,14 +105,14 @@ struct Receiving {
 
 impl Incoming {
     fn transfer_next(&self) -> u64 {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.transfer_last += 1;
         state.transfer_last
     }
 
     /// Abandons all incoming snapshots, and refuses new ones.
     pub(crate) fn close(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_closed = true;
         let abandoned = std::mem::take(&mut state.receiving);
         drop(state);
@@ -123,7 +124,7 @@ impl Incoming {
     pub(crate) fn abandon_idle(&self, now: Instant) {
         let is_idle =
             |_: &ReplicaKey, receiving: &mut Receiving| now.since(receiving.received_at) >= SNAPSHOT_IDLE_MAX;
-        let idle: Vec<_> = lock(&self.state).receiving.extract_if(.., is_idle).collect();
+        let idle: Vec<_> = self.state.lock().receiving.extract_if(.., is_idle).collect();
         for (key, receiving) in idle {
             tracing::info!(target: "clusterkit::data", partition = %key.partition, from = %receiving.from, "abandoned an incoming snapshot that received no more data");
         }
@@ -131,7 +132,7 @@ impl Incoming {
 
     /// Returns the progress of the snapshot that is being received for a replica, if there is one.
     pub(crate) fn progress(&self, key: ReplicaKey) -> Option<SnapshotProgress> {
-        lock(&self.state).receiving.get(&key).map(|receiving| receiving.progress)
+        self.state.lock().receiving.get(&key).map(|receiving| receiving.progress)
     }
 
     /// Handles a request of a snapshot transfer. Returns false if the snapshot or its chunk is refused.
@@ -158,7 +159,7 @@ impl Incoming {
         let key = ReplicaKey { partition: header.partition, uid: header.uid };
         let now = shared.clock.now();
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             let replaced = state.receiving.remove(&key);
             let is_full = state.receiving.len() >= SNAPSHOTS_MAX;
             drop(state);
@@ -180,7 +181,7 @@ impl Incoming {
             progress: SnapshotProgress { entries_total: digest.entries, ..SnapshotProgress::default() },
             received_at: now,
         };
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_open = !state.is_closed;
         // A snapshot that isn't kept is dropped after the lock is released.
         let surplus = if is_open { state.receiving.insert(key, receiving) } else { Some(receiving) };
@@ -200,7 +201,7 @@ impl Incoming {
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         let count = entries.len() as u64;
         let stored = shared.io.run(0, move || receiver.push(&entries).map(|()| receiver)).await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Ok(receiver) = stored else {
             // Another transfer may have replaced this one in the meantime.
             if state.receiving.get(&key).is_some_and(|receiving| receiving.is(transfer)) {
@@ -224,7 +225,7 @@ impl Incoming {
         transfer: (&NodeId, u64),
         number: u64,
     ) -> Option<(ReplicaKey, Receiver)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (key, receiving) = state.receiving.iter_mut().find(|(_, receiving)| receiving.is(transfer))?;
         if receiving.number_next != number {
             return None;
@@ -235,7 +236,7 @@ impl Incoming {
     }
 
     async fn end(&self, shared: &Arc<Shared>, transfer: (&NodeId, u64)) -> bool {
-        let ended = lock(&self.state).receiving.extract_if(.., |_, receiving| receiving.is(transfer)).next();
+        let ended = self.state.lock().receiving.extract_if(.., |_, receiving| receiving.is(transfer)).next();
         let Some((key, Receiving { header, digest, receiver: Some(receiver), .. })) = ended else {
             return false;
         };
@@ -318,9 +319,9 @@ mod tests {
         );
         let now = shared.clock.now();
         incoming.abandon_idle(now);
-        assert_eq!(lock(&incoming.state).receiving.len(), SNAPSHOTS_MAX);
+        assert_eq!(incoming.state.lock().receiving.len(), SNAPSHOTS_MAX);
         incoming.abandon_idle(now + SNAPSHOT_IDLE_MAX);
-        assert!(lock(&incoming.state).receiving.is_empty());
+        assert!(incoming.state.lock().receiving.is_empty());
         assert!(!incoming.handle(shared, from, Request::SnapshotEnd { transfer: 0 }).await);
     }
 }

@@ -7,7 +7,6 @@ mod code;
 mod compat;
 mod graph;
 mod kv;
-mod lock;
 pub mod logging;
 mod monitoring;
 mod page;

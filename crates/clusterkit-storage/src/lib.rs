@@ -14,7 +14,6 @@
 pub mod checked;
 pub mod disk;
 pub mod limits;
-mod locks;
 pub mod shared_log;
 pub mod state_store;
 pub mod worker;

@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::id::TopologyVersion;
 use clusterkit_core::topology::{Topology, TopologyEvent};
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
 use crate::net::{Clock, WallTime};
@@ -115,19 +116,19 @@ impl EventLog {
 
     /// Starts recording and publishing events.
     pub(crate) fn open(&self) {
-        self.history().open = true;
+        self.history.lock().open = true;
     }
 
     /// Stops recording events and ends all subscriptions.
     pub(crate) fn close(&self) {
-        let mut history = self.history();
+        let mut history = self.history.lock();
         history.open = false;
         history.sender = None;
     }
 
     /// Records the events that happened between two topology versions.
     pub(crate) fn record(&self, older: &Topology, newer: &Topology) {
-        let mut history = self.history();
+        let mut history = self.history.lock();
         if !history.open || older.version == newer.version {
             return;
         }
@@ -149,7 +150,7 @@ impl EventLog {
 
     /// Subscribes to new events. With `last`, the subscription begins with the recorded events after `last`.
     pub(crate) fn subscribe(&self, last: Option<EventId>) -> Events {
-        let history = self.history();
+        let history = self.history.lock();
         let missed = |event: &&ClusterEvent| last.is_some_and(|last| event.id > last);
         let backlog = history.kept.iter().filter(missed).cloned().collect();
         let closed = || broadcast::channel(1).1;
@@ -159,12 +160,8 @@ impl EventLog {
 
     /// Returns the newest `count` events, oldest first.
     pub(crate) fn recent(&self, count: usize) -> Vec<ClusterEvent> {
-        let history = self.history();
+        let history = self.history.lock();
         history.kept.iter().skip(history.kept.len().saturating_sub(count)).cloned().collect()
-    }
-
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,9 +8,10 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Shortest time between two warnings that a client has used up its share of one resource.
@@ -99,17 +100,13 @@ impl FairShares {
     /// Returns how much all clients hold.
     #[must_use]
     pub fn used(&self) -> usize {
-        self.usage().total
+        self.usage.lock().total
     }
 
     /// Returns how often a client was refused.
     #[must_use]
     pub fn refused_count(&self) -> u64 {
-        self.usage().refused_count
-    }
-
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usage.lock().refused_count
     }
 }
 
@@ -120,7 +117,7 @@ impl Share {
 
     /// Adds `amount`. Returns false, and adds nothing, if the client has reached its limit and `is_forced` is false.
     pub(crate) fn grow(&mut self, amount: usize, is_forced: bool) -> bool {
-        let (FairShares { name, capacity, .. }, mut usage) = (&*self.shares, self.shares.usage());
+        let (FairShares { name, capacity, .. }, mut usage) = (&*self.shares, self.shares.usage.lock());
         let own = usage.clients.get(&self.client).copied().unwrap_or_default() + amount;
         if !is_forced && own > capacity.saturating_sub(usage.total + amount) {
             usage.refused_count += 1;
@@ -144,7 +141,7 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        let mut usage = self.shares.usage();
+        let mut usage = self.shares.usage.lock();
         usage.total -= self.amount;
         if let Some(own) = usage.clients.get_mut(&self.client) {
             *own -= self.amount;
@@ -172,7 +169,7 @@ mod tests {
             ([32, 16, 8], 56, 3)
         );
         drop(held);
-        assert!(shares.used() == 0 && shares.usage().clients.is_empty());
+        assert!(shares.used() == 0 && shares.usage.lock().clients.is_empty());
     }
 
     #[test]

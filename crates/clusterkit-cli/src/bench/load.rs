@@ -1,14 +1,14 @@
 //! Sends the requests of a benchmark, and measures them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clusterkit_client::Error;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::pace::{Bounds, Pace, ScheduledRequest};
 use super::report::Report;
-use crate::lock::lock;
 use crate::terminal::Meter;
 
 /// Interval between two updates of the progress.
@@ -42,7 +42,7 @@ where
         running.spawn(async move {
             while let Some(ScheduledRequest { number, due, is_missed }) = pace.next(Instant::now()) {
                 if is_missed {
-                    lock(&reports)[kind(number)].note_missed(due.elapsed());
+                    reports.lock()[kind(number)].note_missed(due.elapsed());
                     continue;
                 }
                 // Sleep only if necessary: even a sleep until a past time lasts until the next tick of the timer.
@@ -50,7 +50,7 @@ where
                     tokio::time::sleep_until(due.into()).await;
                 }
                 let Some(result) = request(Arc::clone(&load), number).await else { return };
-                lock(&reports)[kind(number)].note(due.elapsed(), result);
+                reports.lock()[kind(number)].note(due.elapsed(), result);
             }
         });
     }
@@ -60,12 +60,12 @@ where
             ended = running.join_next() => if ended.is_none() { break },
             _ = tick.tick() => {
                 let percent = pace.progress(Instant::now()) * 100.0;
-                let counts: Vec<_> = lock(&reports).iter().map(|report| format!("{} {}s", report.keys, report.op)).collect();
+                let counts: Vec<_> = reports.lock().iter().map(|report| format!("{} {}s", report.keys, report.op)).collect();
                 meter.show(&format!("{percent:3.0} %  {}", counts.join(", ")));
             }
         }
     }
-    let (mut reports, duration) = (std::mem::take(&mut *lock(&reports)), begun.elapsed());
+    let (mut reports, duration) = (std::mem::take(&mut *reports.lock()), begun.elapsed());
     reports.iter_mut().for_each(|report| report.duration = duration);
     reports
 }

@@ -1,13 +1,14 @@
 //! The benchmark of queues: enqueues, leases and acknowledges jobs.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use clusterkit_api::queue::limits::JOBS_MAX;
 use clusterkit_client::{Client, Error, Job, LeaseOptions, Queue};
+use parking_lot::Mutex;
 
 use super::keys::{mixed, run_id};
 use super::load;
@@ -17,7 +18,6 @@ use super::{NAMESPACE, WARM_UP, cluster, finish};
 use crate::cli::{BenchQueue, value_name};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, unless_interrupted};
-use crate::lock::lock;
 
 /// Duration of leases: longer than the benchmark.
 const VISIBILITY: Duration = Duration::from_hours(1);
@@ -124,7 +124,7 @@ impl Load {
             }
             Op::Lease => self.lease().await,
             Op::Ack => {
-                let (at, jobs) = lock(&self.held).pop()?;
+                let (at, jobs) = self.held.lock().pop()?;
                 if let [job] = jobs.as_slice() {
                     return Some(self.queues[at].ack(job).await.map(|()| 1));
                 }
@@ -142,7 +142,7 @@ impl Load {
                 Ok(jobs) if jobs.is_empty() => {}
                 Ok(jobs) => {
                     let count = jobs.len() as u32;
-                    lock(&self.held).push((at, jobs));
+                    self.held.lock().push((at, jobs));
                     return Some(Ok(count));
                 }
                 Err(error) => return Some(Err(error)),

@@ -1,17 +1,17 @@
 //! Clients that enqueue jobs at a fixed rate, workers that process them, and a check of every job.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use clusterkit_client::{Client, Error, Job, JobHandle, LeaseOptions, NewJob, Queue};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::ledger::{Ledger, Verdict};
 use super::load::{Load, names};
 use crate::failure::{Failure, Result};
-use crate::lock::lock;
 
 /// Number of workers per queue.
 const WORKERS: usize = 2;
@@ -85,7 +85,7 @@ impl Workers {
         drop(tokio::time::timeout(DONE_TIMEOUT, until_empty(&self.queues)).await);
         self.stop.cancel();
         while self.tasks.join_next().await.is_some() {}
-        let (seen, mut verdict) = (lock(&self.seen), Verdict::default());
+        let (seen, mut verdict) = (self.seen.lock(), Verdict::default());
         for ((_, number), outcome) in &ledger.writes {
             if verdict.count(*outcome) {
                 let is_done = |seen: &Seen| seen.done.is_some() || seen.is_maybe_done;
@@ -130,7 +130,7 @@ async fn work(queue: Queue, seen: Arc<Mutex<BTreeMap<u32, Seen>>>, stop: Cancell
         let number = |job: &Job| std::str::from_utf8(&job.payload).ok().and_then(|text| text.parse().ok());
         let jobs: Vec<(u32, Job)> = jobs.into_iter().filter_map(|job| Some((number(&job)?, job))).collect();
         for (number, job) in &jobs {
-            let mut seen = lock(&seen);
+            let mut seen = seen.lock();
             let seen = seen.entry(*number).or_default();
             seen.leases.insert(job.lease, job.leased_until);
             seen.ids.insert(job.id);
@@ -139,7 +139,7 @@ async fn work(queue: Queue, seen: Arc<Mutex<BTreeMap<u32, Seen>>>, stop: Cancell
             jobs.into_iter().filter(|(number, job)| job.tries > 1 || number % DEADLY != 0).collect();
         let acked = queue.ack_many(done.iter().map(|(_, job)| job)).await;
         for ((number, job), end) in done.iter().zip(acked) {
-            let mut seen = lock(&seen);
+            let mut seen = seen.lock();
             let seen = seen.entry(*number).or_default();
             match end {
                 Ok(()) => seen.done = Some(job.lease),

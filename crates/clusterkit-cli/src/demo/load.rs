@@ -1,17 +1,17 @@
 //! Clients that send requests at a fixed rate, and record the results.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clusterkit_client::{Client, Error, Kv};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::ledger::{Ack, Ledger, Outcome};
-use crate::lock::lock;
 
 /// The partition that gets all load in scenarios with a hot partition.
 pub(super) const HOT: u32 = 0;
@@ -55,7 +55,7 @@ impl Load {
                     let sent = request(name.clone(), number);
                     tasks.spawn(async move {
                         let result = sent.await;
-                        let mut ledger = lock(&ledger);
+                        let mut ledger = ledger.lock();
                         match &result {
                             Ok(()) => ledger.acks.push(Ack { partition, due, at: Instant::now() }),
                             Err(error) => *ledger.errors.entry(error.to_string()).or_default() += 1,
@@ -76,7 +76,7 @@ impl Load {
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
-        std::mem::take(&mut *lock(&self.ledger))
+        std::mem::take(&mut *self.ledger.lock())
     }
 }
 

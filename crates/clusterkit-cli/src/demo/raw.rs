@@ -3,13 +3,14 @@
 //! use the ClusterKit client.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::Request;
 use bytes::Bytes;
 use clusterkit_api::text::key_path;
 use clusterkit_client::{Admin, Client, Error};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -17,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 use super::ledger::{Ack, Ledger, Outcome};
 use super::load::{Load, names};
 use crate::failure::reason;
-use crate::lock::lock;
 
 /// Number of clients.
 const CLIENTS: u32 = 16;
@@ -134,7 +134,7 @@ impl RawClient {
             true => Ok(()),
             false => Err("a read did not return the previous write".to_owned()),
         });
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         // After an error, the client cannot know whether the write was applied.
         let outcome = if put.is_ok() { Outcome::Acked } else { Outcome::Unknown };
         ledger.writes.insert((tag, number), outcome);

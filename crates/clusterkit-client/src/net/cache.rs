@@ -1,12 +1,12 @@
 //! The topology that the client uses to route requests, and newer leaders that responses have named.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clusterkit_core::id::PartitionId;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::lock;
 use crate::limits::LEARNED_MAX;
 use crate::plan::{Candidates, Routes};
 
@@ -46,7 +46,7 @@ impl Cache {
             let is_ahead = |partition: &PartitionId, learned: &mut LeaderHint| {
                 routes.route(*partition).is_some_and(|route| route.epoch < learned.epoch)
             };
-            lock(&self.learned).retain(is_ahead);
+            self.learned.lock().retain(is_ahead);
         }
         is_newer
     }
@@ -66,7 +66,7 @@ impl Cache {
     /// Remembers the leader of a partition, unless the topology or an earlier response is at least as new.
     pub(super) fn learn(&self, partition: PartitionId, epoch: u64, leader: &str) {
         let is_newer = self.routes().route(partition).is_some_and(|route| route.epoch < epoch);
-        let mut learned = lock(&self.learned);
+        let mut learned = self.learned.lock();
         let is_newest = learned.get(&partition).is_none_or(|known| known.epoch < epoch);
         let has_room = learned.len() < LEARNED_MAX || learned.contains_key(&partition);
         if is_newer && is_newest && has_room {
@@ -76,13 +76,13 @@ impl Cache {
 
     /// Returns the address of the leader of `partition`. None if it is unknown.
     pub(crate) fn leader(&self, partition: PartitionId) -> Option<String> {
-        let learned = lock(&self.learned).get(&partition).map(|learned| learned.leader.clone());
+        let learned = self.learned.lock().get(&partition).map(|learned| learned.leader.clone());
         learned.or_else(|| self.routes().leader(partition).map(ToOwned::to_owned))
     }
 
     /// Returns the latest known epoch of `partition`.
     pub(super) fn epoch(&self, partition: PartitionId) -> Option<u64> {
-        let learned = lock(&self.learned).get(&partition).map(|learned| learned.epoch);
+        let learned = self.learned.lock().get(&partition).map(|learned| learned.epoch);
         learned.max(self.routes().route(partition).map(|route| route.epoch))
     }
 

@@ -1,6 +1,6 @@
 //! The background task that follows the topology.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,13 +8,14 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hyper::header::IF_NONE_MATCH;
 use hyper::{Request, StatusCode};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cache::Cache;
 use super::http::Http;
 use super::nodes::Nodes;
 use super::reply::problem;
-use super::{lock, new_request_id, random};
+use super::{new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
 use crate::limits::{
     CLUSTER_SWITCH_DELAY, REFRESH_GRACE, REFRESH_WAIT, TOPOLOGY_GRACE, TOPOLOGY_INTERVAL_MIN,
@@ -151,7 +152,7 @@ impl Follower {
         let response = self.http.send(addr, request, patience).await.map_err(PollError::Failed)?;
         match response.status() {
             StatusCode::NOT_MODIFIED => {
-                lock(&self.foreign).take();
+                self.foreign.lock().take();
                 Ok(false)
             }
             StatusCode::OK => self.adopt(response.body()),
@@ -168,7 +169,7 @@ impl Follower {
     /// Switches to another cluster that responds at the known addresses, if no node of this cluster has
     /// responded for a while.
     async fn switch_cluster(&self) {
-        if lock(&self.foreign).as_ref().is_none_or(|(since, _)| since.elapsed() < CLUSTER_SWITCH_DELAY) {
+        if self.foreign.lock().as_ref().is_none_or(|(since, _)| since.elapsed() < CLUSTER_SWITCH_DELAY) {
             return;
         }
         for addr in self.cache.addrs() {
@@ -176,7 +177,7 @@ impl Follower {
                 return;
             }
         }
-        let foreign = lock(&self.foreign).take();
+        let foreign = self.foreign.lock().take();
         if let Some((_, routes)) = foreign {
             self.cache.adopt(routes);
             self.nodes.keep(&self.cache.addrs());
@@ -189,12 +190,12 @@ impl Follower {
             error => PollError::Foreign(error.into()),
         })?;
         if routes.is_foreign_to(&self.cache.routes()) {
-            let mut foreign = lock(&self.foreign);
+            let mut foreign = self.foreign.lock();
             let since = foreign.as_ref().map_or_else(Instant::now, |(since, _)| *since);
             *foreign = Some((since, routes));
             return Err(PollError::Foreign("the node belongs to another cluster".into()));
         }
-        lock(&self.foreign).take();
+        self.foreign.lock().take();
         let is_newer = self.cache.adopt(routes);
         self.nodes.keep(&self.cache.addrs());
         Ok(is_newer)

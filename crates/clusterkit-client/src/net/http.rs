@@ -1,8 +1,8 @@
 //! HTTP requests over pooled connections.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,12 +14,12 @@ use hyper::{Request, Response, Uri};
 use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector};
 use hyper_util::client::legacy::{Client, ResponseFuture, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::timeout;
 
-use super::lock;
 use crate::error::{AttemptError, Error};
 use crate::limits::{IDLE_TIMEOUT, RESPONSE_BYTES_MAX};
 use crate::options::Options;
@@ -70,7 +70,7 @@ impl Http {
             value.map_err(|_| Error::invalid("the token has invalid characters; copy it again"))?;
         value.set_sensitive(true);
         self.is_confidential.store(true, Ordering::Relaxed);
-        *lock(&self.authorization) = Some(value);
+        *self.authorization.lock() = Some(value);
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl Http {
             );
             return Err(AttemptError::Unreachable(Arc::new(refusal)));
         }
-        head.headers.extend(lock(&self.authorization).clone().map(|value| (AUTHORIZATION, value)));
+        head.headers.extend(self.authorization.lock().clone().map(|value| (AUTHORIZATION, value)));
         let request = Request::from_parts(head, Full::new(body));
         let response = self.start(request).await.map_err(|error| match error.is_connect() {
             true => AttemptError::Unreachable(Arc::new(error)),

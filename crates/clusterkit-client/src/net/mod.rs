@@ -14,9 +14,10 @@ mod session_pool;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::id::PartitionId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -95,7 +96,7 @@ impl Shared {
 
     /// Returns the state for the cluster of the current topology.
     fn cluster_state(&self) -> MutexGuard<'_, ClusterState> {
-        let mut state = lock(&self.cluster_state);
+        let mut state = self.cluster_state.lock();
         let routes = self.cache.routes();
         if state.cluster != routes.cluster {
             *state = ClusterState { cluster: routes.cluster.clone(), ..ClusterState::default() };
@@ -113,11 +114,6 @@ fn random() -> u64 {
 /// Returns a new id for a request.
 pub(crate) fn new_request_id() -> String {
     format!("{:016x}", random())
-}
-
-/// Locks a mutex, even if a thread has panicked while it held the lock.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for Shared {

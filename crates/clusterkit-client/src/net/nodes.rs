@@ -1,12 +1,13 @@
 //! The state of each address: the number of concurrent requests, and the circuit breaker.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::{lock, random};
+use super::random;
 use crate::plan::CircuitBreaker;
 
 #[derive(Debug)]
@@ -36,7 +37,7 @@ impl Nodes {
     /// Returns true if the circuit breaker allows requests to `addr`.
     pub(super) fn admits(&self, addr: &str) -> bool {
         let now = self.started.elapsed();
-        lock(&self.nodes).get(addr).is_none_or(|node| node.breaker.admits(now))
+        self.nodes.lock().get(addr).is_none_or(|node| node.breaker.admits(now))
     }
 
     /// Returns a random address whose circuit breaker allows requests, or any address if none does.
@@ -63,11 +64,11 @@ impl Nodes {
     /// Removes the state of addresses that aren't in `addrs`, unless they have requests in progress.
     pub(super) fn keep(&self, addrs: &[String]) {
         let is_busy = |node: &Node| node.permits.available_permits() < self.requests_max;
-        lock(&self.nodes).retain(|addr, node| addrs.contains(addr) || is_busy(node));
+        self.nodes.lock().retain(|addr, node| addrs.contains(addr) || is_busy(node));
     }
 
     fn with<T>(&self, addr: &str, act: impl FnOnce(&mut Node) -> T) -> T {
-        let mut nodes = lock(&self.nodes);
+        let mut nodes = self.nodes.lock();
         let node = nodes.entry(addr.to_owned()).or_insert_with(|| Node {
             permits: Arc::new(Semaphore::new(self.requests_max)),
             breaker: CircuitBreaker::new(),

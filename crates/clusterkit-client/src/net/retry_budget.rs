@@ -1,11 +1,9 @@
 //! Delays retries while the retry budget is empty.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use super::lock;
 use crate::plan::RetryBudget;
 
 /// The retry budget that all calls of a client share.
@@ -23,14 +21,14 @@ impl SharedRetryBudget {
 
     /// Adds the share of a new call to the budget.
     pub(super) fn earn(&self) {
-        lock(&self.budget).earn();
+        self.budget.lock().earn();
     }
 
     /// Takes a retry from the budget. Waits while the budget is empty, until enough time has passed or a
     /// successful call returns its retries.
     pub(super) async fn take(&self) {
         loop {
-            let taken = lock(&self.budget).take(self.started.elapsed());
+            let taken = self.budget.lock().take(self.started.elapsed());
             let Err(missing) = taken else { return };
             // In both cases, check the budget again.
             drop(timeout(missing, self.given_back.notified()).await);
@@ -39,7 +37,7 @@ impl SharedRetryBudget {
 
     /// Returns the retries of a successful call to the budget.
     pub(super) fn give_back(&self, retries: u32) {
-        lock(&self.budget).give_back(retries);
+        self.budget.lock().give_back(retries);
         (0..retries).for_each(|_| self.given_back.notify_one());
     }
 }

@@ -1,10 +1,10 @@
 //! Assigns request numbers to the writes of one partition.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::lock;
 use crate::error::Error;
 use crate::plan::{Claim, SessionId, SessionNumbers, SessionRequest};
 
@@ -32,7 +32,7 @@ impl SessionPool {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
-            let claim = lock(&self.sessions).claim();
+            let claim = self.sessions.lock().claim();
             match claim {
                 Claim::Open => {
                     let mut opening = SessionOpening { pool: self, opened: None };
@@ -48,13 +48,13 @@ impl SessionPool {
 impl RequestNumber {
     /// Removes the session, because the partition has reported that it expired.
     pub(super) fn end_session(&self) {
-        lock(&self.pool.sessions).end(self.request.session);
+        self.pool.sessions.lock().end(self.request.session);
     }
 }
 
 impl Drop for RequestNumber {
     fn drop(&mut self) {
-        lock(&self.pool.sessions).release(self.request);
+        self.pool.sessions.lock().release(self.request);
         self.pool.changed.notify_waiters();
     }
 }
@@ -68,7 +68,7 @@ struct SessionOpening<'a> {
 
 impl Drop for SessionOpening<'_> {
     fn drop(&mut self) {
-        lock(&self.pool.sessions).opened(self.opened);
+        self.pool.sessions.lock().opened(self.opened);
         self.pool.changed.notify_waiters();
     }
 }

@@ -6,15 +6,15 @@
 //! control plane, can still be written.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use clusterkit_storage::disk::{Disk, DiskError, OpenMode};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::limits::SPARE_BYTES;
-use super::shared::lock;
 
 const SPARE_NAME: &str = "spare";
 /// Size of the chunks in which the spare file is written, in bytes.
@@ -121,7 +121,7 @@ impl DiskGauge {
         if free_bytes < SPARE_BYTES {
             self.remove_spare();
         }
-        let mut space = lock(&self.space);
+        let mut space = self.space.lock();
         let is_stalled = self.stalled.load(Ordering::Acquire) > 0;
         let level = if is_stalled { SpaceLevel::Exhausted } else { space.level_of(free_bytes) };
         let before = std::mem::replace(&mut space.level, level);
@@ -133,7 +133,7 @@ impl DiskGauge {
     }
 
     fn remove_spare(&self) {
-        let mut has_spare = lock(&self.has_spare);
+        let mut has_spare = self.has_spare.lock();
         if *has_spare {
             *has_spare = false;
             // If the removal fails, the disk is as full as before.
@@ -147,7 +147,7 @@ impl DiskGauge {
 
     /// Creates the spare file, if it is missing and the disk has room.
     pub(super) fn keep_spare(&self) {
-        let mut has_spare = lock(&self.has_spare);
+        let mut has_spare = self.has_spare.lock();
         if !*has_spare && self.space().level < SpaceLevel::Low {
             // The file doesn't have to survive a crash. If it can't be written now, a later call tries again.
             *has_spare = self.write_spare().is_ok();
@@ -170,7 +170,7 @@ impl DiskGauge {
     }
 
     pub(crate) fn space(&self) -> DiskSpace {
-        *lock(&self.space)
+        *self.space.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use clusterkit_storage::state_store::{Damage, StateError};
 
 use super::disk_space::{SpaceLevel, state_headroom};
 use super::limits::{COMPACT_FILES, RECLAIM_ENTRIES, SCRUB_PAUSE_STEPS, SCRUB_UNITS};
-use super::shared::{Shared, lock};
+use super::shared::Shared;
 use super::snapshot::Installation;
 use super::{LogInput, StorageError};
 
@@ -99,7 +99,7 @@ impl Maintenance {
             && let Some(key) = self.shared.key_of(state)
         {
             let slot = self.shared.slot(key);
-            let mut slot = lock(&slot);
+            let mut slot = slot.lock();
             *slot = None;
             ignore_damage(self.shared.store.drop_replica(state))?;
         }

@@ -84,7 +84,6 @@ pub use self::open::OpenError;
 pub(crate) use self::open::{NodeStorage, Options, StateOptions, set_aside};
 pub(crate) use self::query_worker::{QueryResult, QueryWorker, QueuedQuery};
 pub(crate) use self::queue::{Queue, StateQueue};
-pub(crate) use self::shared::lock;
 pub(crate) use self::snapshot::{Receiver, Snapshots};
 pub(crate) use self::state_worker::{Batch, StateInput, StateWorker};
 pub(crate) use self::tails::KeptTail;

@@ -5,11 +5,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use clusterkit_core::replica::{LogTime, ReadId, ReplicaKey};
 use clusterkit_storage::state_store::StateView;
+use parking_lot::Mutex;
 
 use super::StorageEvent;
 use super::memory_view::MemoryView;
 use super::rows::{RowError, read_time};
-use super::shared::{Shared, lock, state_of};
+use super::shared::{Shared, state_of};
 use crate::error::QueryError;
 use crate::machine::{QueryRequest, StateMachine, View};
 
@@ -95,7 +96,7 @@ impl QueryWorker {
         // While a state in memory has a view, the next command would have to copy all keys. So no commands
         // are applied to it meanwhile.
         let slot = (!self.shared.store.is_durable()).then(|| self.shared.slot(key));
-        let _commands_wait = slot.as_deref().map(lock);
+        let _commands_wait = slot.as_deref().map(Mutex::lock);
         let result = self.shared.store.view(state_of(key)).map_err(RowError::from);
         result.and_then(|state| self.run(key, state.as_deref(), query, time)).map_err(|error| {
             self.shared.note_row_error(key, error);

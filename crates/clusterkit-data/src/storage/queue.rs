@@ -2,16 +2,16 @@
 //! no new requests while the queue is large.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::replica::ReplicaKey;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time;
 
 use super::StateInput;
 use super::limits::{STEP_BYTES_MAX, STEP_INPUTS_MAX};
-use super::shared::lock;
 
 /// Inputs in order, with their total size in bytes.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl<T> Queue<T> {
         if inputs.len() == 0 {
             return;
         }
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if !waiting.is_closed {
             inputs.for_each(|input| waiting.push((self.bytes_of)(&input), input));
         }
@@ -65,7 +65,7 @@ impl<T> Queue<T> {
     /// Adds an input like [`push`](Self::push). Returns the input if the queue is closed, or already has
     /// `count_max` inputs.
     pub(super) fn try_push(&self, input: T, count_max: usize) -> Result<(), T> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.is_closed || waiting.inputs.len() >= count_max {
             return Err(input);
         }
@@ -78,7 +78,7 @@ impl<T> Queue<T> {
     /// Returns the size of the waiting inputs, in bytes. From [`QUEUED_BYTES_MAX`](super::QUEUED_BYTES_MAX)
     /// on, no new requests may be accepted.
     pub(crate) fn bytes(&self) -> usize {
-        lock(&self.waiting).bytes
+        self.waiting.lock().bytes
     }
 
     /// Takes the inputs of one step. Waits for the first input until the timeout, and then returns no inputs.
@@ -101,7 +101,7 @@ impl<T> Queue<T> {
             self.ready().await;
             let is_closed = self.is_closed();
             if let Some(input) = self.take(1).pop() {
-                if !lock(&self.waiting).inputs.is_empty() {
+                if !self.waiting.lock().inputs.is_empty() {
                     // Wakes the next worker.
                     self.notify.notify_one();
                 }
@@ -119,7 +119,7 @@ impl<T> Queue<T> {
             // Created before the check, so that no later notification is missed.
             let notified = self.notify.notified();
             let is_ready = |waiting: &Waiting<T>| waiting.is_closed || !waiting.inputs.is_empty();
-            if is_ready(&lock(&self.waiting)) {
+            if is_ready(&self.waiting.lock()) {
                 return;
             }
             notified.await;
@@ -128,7 +128,7 @@ impl<T> Queue<T> {
 
     /// Takes the next inputs without waiting: up to this number and [`STEP_BYTES_MAX`], but at least one.
     pub(crate) fn take(&self, count_max: usize) -> Vec<T> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let (mut taken, mut bytes_taken) = (Vec::new(), 0);
         while taken.len() < count_max
             && let Some((bytes, input)) = waiting
@@ -143,12 +143,12 @@ impl<T> Queue<T> {
     }
 
     fn is_closed(&self) -> bool {
-        lock(&self.waiting).is_closed
+        self.waiting.lock().is_closed
     }
 
     /// Closes the queue. Waiting inputs can still be taken.
     pub(super) fn close(&self) {
-        lock(&self.waiting).is_closed = true;
+        self.waiting.lock().is_closed = true;
         self.notify.notify_waiters();
     }
 }

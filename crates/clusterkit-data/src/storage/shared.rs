@@ -2,13 +2,14 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clusterkit_core::id::ReplicaUid;
 use clusterkit_core::replica::{ReplicaKey, Sessions};
 use clusterkit_storage::disk::DiskLock;
 use clusterkit_storage::state_store::{Damage, ReplicaKey as StateKey, StateError, StateStore};
+use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::error;
 
@@ -132,12 +133,12 @@ impl Shared {
 
     /// Adds a new replica.
     pub(super) fn insert(&self, key: ReplicaKey) {
-        lock(&self.table).keys.insert(key.uid, key);
+        self.table.lock().keys.insert(key.uid, key);
     }
 
     /// Removes a replica.
     pub(super) fn forget(&self, key: ReplicaKey) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.keys.remove(&key.uid);
         let mut replicas = self.replicas.lock(key.partition);
         replicas.damaged.remove(&key);
@@ -149,7 +150,7 @@ impl Shared {
     }
 
     pub(super) fn key_of(&self, state: StateKey) -> Option<ReplicaKey> {
-        lock(&self.table).keys.get(&ReplicaUid(state.0)).copied()
+        self.table.lock().keys.get(&ReplicaUid(state.0)).copied()
     }
 
     /// Returns the slot of a replica. It must be locked to change the replica's state.
@@ -173,7 +174,7 @@ impl Shared {
     /// Handles damage that the state store has found. Marks all replicas as damaged that its repair removes, or
     /// that can no longer be read.
     pub(super) fn note_damage(&self, damage: Damage) {
-        let keys: Vec<ReplicaKey> = lock(&self.table).keys.values().copied().collect();
+        let keys: Vec<ReplicaKey> = self.table.lock().keys.values().copied().collect();
         for key in keys {
             let is_affected = self.store.is_affected(state_of(key), &damage);
             if is_affected || matches!(self.store.applied_offset(state_of(key)), Err(StateError::Damaged(_)))
@@ -181,7 +182,7 @@ impl Shared {
                 self.damage(key, &damage);
             }
         }
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.damages.len() < DAMAGES_MAX && !table.damages.contains(&damage) {
             table.damages.push(damage);
         }
@@ -189,7 +190,7 @@ impl Shared {
 
     /// Returns the damages that have to be repaired.
     pub(super) fn take_damages(&self) -> Vec<Damage> {
-        std::mem::take(&mut lock(&self.table).damages)
+        std::mem::take(&mut self.table.lock().damages)
     }
 
     /// Handles an error of the state store in a call for one replica. Marks only this replica as damaged if
@@ -239,21 +240,15 @@ impl Shared {
     /// end, because that one may be about to be installed.
     pub(super) fn keep_received(&self, key: ReplicaKey, end: u64, received: Received) -> bool {
         // A surplus snapshot is dropped after the table is unlocked, because dropping it calls the store.
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let Entry::Vacant(slot) = table.received.entry((key, end)) else { return false };
         slot.insert(received);
         true
     }
 
     pub(super) fn take_received(&self, key: ReplicaKey, end: u64) -> Option<Received> {
-        lock(&self.table).received.remove(&(key, end))
+        self.table.lock().received.remove(&(key, end))
     }
-}
-
-/// Locks a mutex, also after a holder has panicked. If that was a thread of the storage, the storage has already
-/// stopped.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the state store's id of a replica.

@@ -7,7 +7,7 @@ use clusterkit_core::replica::{LogChangeId, ReplicaKey};
 use clusterkit_storage::state_store::{Digest, Install, Replicas, Snapshot, StateError, WriteError};
 
 use super::log_worker::{ChangeFailure, damaged};
-use super::shared::{Shared, lock, state_of};
+use super::shared::{Shared, state_of};
 use super::tails::KeptTail;
 
 /// Opens snapshots to be sent, and receives snapshots. All calls block.
@@ -154,7 +154,7 @@ impl Installation {
     pub(super) fn run(self, shared: &Shared) -> Installed {
         let Self { key, op, received } = self;
         let slot = shared.slot(key);
-        let mut slot = lock(&slot);
+        let mut slot = slot.lock();
         if shared.is_damaged(key) {
             return Installed { key, op, outcome: Err(damaged(InstallFailed)) };
         }

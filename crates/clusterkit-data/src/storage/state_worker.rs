@@ -15,7 +15,7 @@ use super::codec::{UnknownFormat, decode_outcome, encode_outcome};
 use super::limits::{DIRECT_APPLY_BYTES_MAX, PART_BYTES, PART_CHANGES, SPACE_RETRY};
 use super::memory_view::MemoryView;
 use super::rows::{Applied, session_changes};
-use super::shared::{Loaded, Shared, lock, state_of};
+use super::shared::{Loaded, Shared, state_of};
 use super::{ApplyResult, StorageError, StorageEvent};
 use crate::error::WriteError;
 use crate::machine::{LogEntry as Command, StateMachine, Transaction, View};
@@ -156,7 +156,7 @@ impl StateWorker {
     fn apply(&self, mut batch: Batch) -> Option<Batch> {
         let key = batch.key;
         let slot = self.shared.slot(key);
-        let mut slot = lock(&slot);
+        let mut slot = slot.lock();
         if self.shared.has_failed() || self.shared.is_damaged(key) {
             return None;
         }
@@ -253,7 +253,7 @@ impl StateWorker {
             return;
         }
         let slot = self.shared.slot(key);
-        let mut slot = lock(&slot);
+        let mut slot = slot.lock();
         *slot = None;
         self.shared.forget(key);
         match self.shared.store.drop_replica(state_of(key)) {
@@ -288,7 +288,7 @@ impl StateWorker {
     fn try_records(&self, batch: &Batch) -> Option<Outcome> {
         let key = batch.key;
         let slot = self.shared.slot(key);
-        let mut slot = slot.try_lock().ok()?;
+        let mut slot = slot.try_lock()?;
         if self.shared.has_failed() || self.shared.is_damaged(key) {
             return None;
         }

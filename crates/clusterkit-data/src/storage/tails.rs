@@ -2,11 +2,10 @@
 //! partition would need the next snapshot as soon as it has installed one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clusterkit_core::replica::ReplicaKey;
-
-use super::shared::lock;
+use parking_lot::Mutex;
 
 /// The log tails that are kept, even if a checkpoint covers them.
 #[derive(Debug, Default)]
@@ -30,7 +29,7 @@ pub(crate) struct KeptTail {
 impl Tails {
     /// Keeps all records that the log of a replica has now.
     pub(crate) fn keep(self: &Arc<Self>, key: ReplicaKey) -> KeptTail {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         table.number_last += 1;
         let id = (key, table.number_last);
         table.starts.insert(id, 0);
@@ -40,7 +39,7 @@ impl Tails {
     /// Returns the offset from which on each log is kept.
     pub(crate) fn starts(&self) -> BTreeMap<ReplicaKey, u64> {
         let mut starts = BTreeMap::new();
-        for ((key, _), start) in &lock(&self.0).starts {
+        for ((key, _), start) in &self.0.lock().starts {
             let first = starts.entry(*key).or_insert(*start);
             *first = (*start).min(*first);
         }
@@ -51,12 +50,12 @@ impl Tails {
 impl KeptTail {
     /// Releases the records below `start`.
     pub(crate) fn begin_at(&self, start: u64) {
-        lock(&self.tails.0).starts.insert(self.id, start);
+        self.tails.0.lock().starts.insert(self.id, start);
     }
 }
 
 impl Drop for KeptTail {
     fn drop(&mut self) {
-        lock(&self.tails.0).starts.remove(&self.id);
+        self.tails.0.lock().starts.remove(&self.id);
     }
 }

@@ -1,15 +1,15 @@
 //! Counts and durations of the requests of clients: totals for Prometheus, and the last minutes for dashboards.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit::http::Code;
 use clusterkit::metrics::{DurationHistogram, Metric, MetricValue};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::code;
-use crate::lock::lock;
 
 /// Number of past seconds whose requests a node remembers.
 pub(super) const SECONDS_KEPT: u64 = 300;
@@ -94,7 +94,7 @@ impl Default for CallMetrics {
 impl CallMetrics {
     /// Counts a request that ended at `now`, in seconds since 1970.
     pub(crate) fn record(&self, now: u64, call: FinishedCall) {
-        let measured = &mut *lock(&self.0);
+        let measured = &mut *self.0.lock();
         *measured.by_operation.entry(call.operation).or_default() += 1;
         if let Some(error) = call.error {
             *measured.by_error.entry(error.name()).or_default() += 1;
@@ -123,14 +123,14 @@ impl CallMetrics {
     pub(super) fn seconds_before(&self, now: u64, count: u64) -> Vec<Second> {
         let first = now.saturating_sub(count.min(SECONDS_KEPT));
         let mut seconds: Vec<_> = (first..now).map(|_| Second::default()).collect();
-        for (at, second) in lock(&self.0).seconds.iter().filter(|(at, _)| (first..now).contains(at)) {
+        for (at, second) in self.0.lock().seconds.iter().filter(|(at, _)| (first..now).contains(at)) {
             seconds[(at - first) as usize].add(second);
         }
         seconds
     }
 
     pub(crate) fn metrics(&self) -> Vec<Metric> {
-        let measured = lock(&self.0);
+        let measured = self.0.lock();
         let counters = |label, counts: &BTreeMap<&'static str, u64>| MetricValue::Counters {
             label,
             rows: counts.iter().map(|(value, count)| ((*value).into(), *count)).collect(),
@@ -218,7 +218,7 @@ mod tests {
     fn old_seconds_are_forgotten() {
         let calls = CallMetrics::default();
         (0..1_000).for_each(|now| calls.record(now, call("kv.get", 1, None)));
-        assert_eq!(lock(&calls.0).seconds.len() as u64, SECONDS_KEPT + 1);
+        assert_eq!(calls.0.lock().seconds.len() as u64, SECONDS_KEPT + 1);
         let reads = calls.seconds_before(999, u64::MAX).iter().map(|second| second.reads).sum::<u64>();
         assert_eq!(reads, SECONDS_KEPT);
     }

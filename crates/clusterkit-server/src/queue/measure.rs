@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clusterkit::PartitionId;
 use clusterkit::metrics::{Metric, MetricValue};
@@ -15,10 +15,10 @@ use clusterkit_api::queue::{QueueName, QueueStatus};
 use clusterkit_data::{Data, LogTime};
 use clusterkit_services::RequestOptions;
 use clusterkit_services::queue::QueueStore;
+use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::limits::{MEASURE_INTERVAL, MEASURED_QUEUES_MAX};
-use crate::lock::lock;
 
 /// The counts of queues as last read, and counts since the node started.
 #[derive(Debug, Clone, Default)]
@@ -47,7 +47,7 @@ fn by_wall(status: QueueStatus) -> QueueStatus {
 impl QueueMeasures {
     /// Counts a request that exceeded the rate limit of a queue.
     pub(super) fn note_rejected(&self, namespace: &Namespace, queue: &QueueName) {
-        let mut found = lock(&self.0);
+        let mut found = self.0.lock();
         let label = label(namespace.as_str(), queue);
         if found.rejected.len() < MEASURED_QUEUES_MAX || found.rejected.contains_key(&label) {
             *found.rejected.entry(label).or_default() += 1;
@@ -62,17 +62,17 @@ impl QueueMeasures {
         loop {
             rounds.tick().await;
             let led = data.led_partitions();
-            lock(&self.0).partitions.retain(|partition, _| led.contains(partition));
+            self.0.lock().partitions.retain(|partition, _| led.contains(partition));
             for partition in led {
                 let applied = data.applied_offset(partition).unwrap_or_default();
-                if lock(&self.0).partitions.get(&partition).is_some_and(|known| known.0 == applied) {
+                if self.0.lock().partitions.get(&partition).is_some_and(|known| known.0 == applied) {
                     continue;
                 }
                 if let Ok(queues) = store.everything(partition, &options).await {
                     let queues = queues.into_iter().take(MEASURED_QUEUES_MAX);
                     let queues =
                         queues.map(|(namespace, name, status)| (label(&namespace, &name), by_wall(status)));
-                    lock(&self.0).partitions.insert(partition, (applied, queues.collect()));
+                    self.0.lock().partitions.insert(partition, (applied, queues.collect()));
                 }
             }
         }
@@ -80,7 +80,7 @@ impl QueueMeasures {
 
     /// Returns the metrics.
     pub(crate) fn measures(&self) -> Vec<Metric> {
-        let found = lock(&self.0);
+        let found = self.0.lock();
         // This node may lead several lanes of a queue.
         let mut queues: BTreeMap<&String, QueueStatus> = BTreeMap::new();
         for (name, status) in

@@ -3,18 +3,18 @@
 //! Thousands of clients may wait for the same queue. When a job becomes ready, only a few of them at a time look for it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use clusterkit_api::Namespace;
 use clusterkit_api::queue::{QueueName, QueueRefusal};
 use clusterkit_services::queue::ReadyWatch;
 use clusterkit_services::{RequestOptions, ServiceError};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::limits::{LEASE_PERMITS_MAX, WATCH_TIMEOUT};
 use crate::code;
-use crate::lock::lock;
 use crate::service::{Call, CallError, Result, Server};
 
 /// Permit to look for a job and lease it.
@@ -26,7 +26,7 @@ pub(crate) struct LeasePermits(Mutex<HashMap<(Namespace, QueueName), Weak<Semaph
 
 impl LeasePermits {
     fn of(&self, namespace: &Namespace, queue: &QueueName) -> Arc<Semaphore> {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         let name = (namespace.clone(), queue.clone());
         if let Some(permits) = known.get(&name).and_then(Weak::upgrade) {
             return permits;
@@ -113,6 +113,6 @@ mod tests {
         assert!(of("b").try_acquire_owned().is_ok());
         drop((held, first));
         drop(of("c"));
-        assert_eq!(permits.0.lock().expect("nobody panicked").len(), 1, "unused permits are dropped");
+        assert_eq!(permits.0.lock().len(), 1, "unused permits are dropped");
     }
 }

@@ -1,17 +1,17 @@
 //! Limits that keep one client from slowing down the others.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit::http::ClientId;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::{CallError, Result};
 use crate::code;
-use crate::lock::lock;
 
 /// Maximum total size of the large reads of one client that run at the same time, in bytes. Forwarded requests of other
 /// clients wait behind this much data. A read that is larger runs alone.
@@ -75,7 +75,7 @@ impl ReadTurns {
     }
 
     fn queue(&self, client: ClientId) -> Arc<Semaphore> {
-        let mut clients = lock(&self.clients);
+        let mut clients = self.clients.lock();
         clients.get(&client).and_then(Weak::upgrade).unwrap_or_else(|| {
             if clients.len() == clients.capacity() {
                 clients.retain(|_, queue| queue.strong_count() > 0);
@@ -100,7 +100,7 @@ struct Window {
 impl SessionOpenings {
     /// Counts a new session. Fails if the client has opened too many.
     pub(crate) fn count(&self, client: ClientId, partition: PartitionId) -> Result<()> {
-        let mut window = lock(&self.0);
+        let mut window = self.0.lock();
         if window.start.is_none_or(|start| start.elapsed() >= SESSION_WINDOW) {
             *window = Window { start: Some(Instant::now()), counts: HashMap::new() };
         }

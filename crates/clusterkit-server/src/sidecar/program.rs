@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,12 +15,11 @@ use clusterkit::{BoxError, PartitionId};
 use clusterkit_wire::grpc::cluster::v1::call::{Cancel, Hook, Kind};
 use clusterkit_wire::grpc::cluster::v1::call_reply::Result as Outcome;
 use clusterkit_wire::grpc::cluster::v1::{Call, CallReply, HookStage};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-
-use crate::lock::lock;
 
 /// Maximum size of a request or its reply, in bytes: what fits into the bulk lane.
 pub(super) const BODY_BYTES_MAX: usize = 63 << 20;
@@ -80,12 +79,12 @@ impl Program {
     /// Returns the calls for the program; none if a program has attached before.
     pub(super) fn attach(&self) -> Option<mpsc::Receiver<Call>> {
         self.attached.cancel();
-        lock(&self.stream).take()
+        self.stream.lock().take()
     }
 
     /// Handles a reply of the program. Replies to unknown calls are ignored.
     pub(super) fn handle_reply(&self, CallReply { id, result }: CallReply) {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         match result.unwrap_or_else(|| Outcome::Refused("the reply has no result".to_owned())) {
             Outcome::ProgressBytes(bytes) => {
                 if let Some(context) = open.get(&id).and_then(|call| call.context.as_ref()) {
@@ -114,7 +113,7 @@ impl Program {
 
     async fn hook(&self, hook: Hook, context: Context) -> HookResult {
         let permits = {
-            let mut permits = lock(&self.hook_permits);
+            let mut permits = self.hook_permits.lock();
             permits.entry(PartitionId(hook.partition)).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
         };
         let begun = self.begin(Kind::Hook(hook), permits, Some(context.clone()));
@@ -145,7 +144,7 @@ impl Program {
         let permit = permits.acquire_owned().await?;
         let slot = self.calls.reserve().await.map_err(|_| "the program has ended")?;
         let (id, (reply, replied)) = (self.call_count.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        lock(&self.open).insert(id, OpenCall { reply, context, _permit: permit });
+        self.open.lock().insert(id, OpenCall { reply, context, _permit: permit });
         slot.send(Call { id, kind: Some(kind) });
         Ok((id, replied))
     }

@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 use clusterkit_core::hash::KeyHash;
 use clusterkit_core::replica::SessionRequest;
+use parking_lot::RwLock;
 
 use super::limits::{LANES_KNOWN_MAX, REQUEST_KEY};
 use crate::request::grouped;
@@ -30,7 +30,7 @@ pub(super) struct Lanes {
 impl Lanes {
     /// Returns the number of lanes of a queue. A result above 1 is certain; 1 may be outdated.
     pub(super) fn of(&self, namespace: &Namespace, queue: &QueueName) -> u32 {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         if known.is_empty() {
             return 1;
         }
@@ -41,7 +41,7 @@ impl Lanes {
         if lanes == 1 || self.of(namespace, queue) == lanes {
             return;
         }
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         if known.len() >= LANES_KNOWN_MAX {
             known.clear();
         }

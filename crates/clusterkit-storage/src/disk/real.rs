@@ -6,11 +6,11 @@ use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use super::{Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation, parent};
-use crate::locks::lock;
 
 /// Free space from which a recent measurement is good enough, in bytes. Measuring takes longer than a small write.
 const AMPLE_BYTES: u64 = 4 << 30;
@@ -79,7 +79,7 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self, dir: &Path) -> Result<u64, DiskError> {
         // Not locked during the measurement, so that a slow file system doesn't make other threads wait.
-        if let Some(last) = lock(&self.measured).get(dir)
+        if let Some(last) = self.measured.lock().get(dir)
             && last.free_bytes >= AMPLE_BYTES
             && last.measured_at.elapsed() < MEASUREMENT_AGE_MAX
         {
@@ -87,7 +87,8 @@ impl Disk for RealDisk {
         }
         let stats = rustix::fs::statvfs(dir).map_err(failed(Operation::FreeBytes, dir))?;
         let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
-        lock(&self.measured)
+        self.measured
+            .lock()
             .insert(dir.to_path_buf(), Measurement { measured_at: Instant::now(), free_bytes });
         Ok(free_bytes)
     }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 
 use super::{
     Change, Damage, DamageKind, Digest, DiskUse, EntryCollector, Install, Order, PrepareChanges, Query,
@@ -13,7 +14,6 @@ use super::{
     StateView, WriteError, check_changes, check_entries, check_not_outdated, check_offset,
 };
 use crate::limits::STATE_SCRUB_UNITS_MAX;
-use crate::locks::{lock, read_lock, write_lock};
 
 /// State that is lost with the process, for caches and tests. See the [module](super) for the guarantees.
 ///
@@ -42,7 +42,7 @@ impl MemoryStore {
     }
 
     fn read<T>(&self, replica: ReplicaKey, step: impl FnOnce(&Replica) -> T) -> Option<T> {
-        read_lock(&self.replicas).get(&replica).map(step)
+        self.replicas.read().get(&replica).map(step)
     }
 
     fn new_replica(&self) -> Replica {
@@ -109,7 +109,7 @@ impl StateStore for MemoryStore {
 
     fn apply(&self, replica: ReplicaKey, changes: &[Change], offset: u64) -> Result<(), WriteError> {
         check_changes(changes)?;
-        let mut replicas = write_lock(&self.replicas);
+        let mut replicas = self.replicas.write();
         let applied = replicas.get(&replica).map(|held| held.digest.applied_offset);
         check_offset(applied, offset)?;
         let held = replicas.entry(replica).or_insert_with(|| self.new_replica());
@@ -122,7 +122,7 @@ impl StateStore for MemoryStore {
         replica: ReplicaKey,
         prepare: &mut PrepareChanges<'_>,
     ) -> Result<(), WriteError> {
-        let Ok(mut replicas) = self.replicas.try_write() else { return Ok(()) };
+        let Some(mut replicas) = self.replicas.try_write() else { return Ok(()) };
         // While a view shares the entries, a change would copy all of them.
         let held = replicas.get_mut(&replica).filter(|held| Arc::strong_count(&held.entries) == 1);
         let Some(held) = held else { return Ok(()) };
@@ -150,7 +150,7 @@ impl StateStore for MemoryStore {
     }
 
     fn replicas(&self) -> Result<Replicas, StateError> {
-        let replicas = read_lock(&self.replicas);
+        let replicas = self.replicas.read();
         let offsets = replicas.iter().map(|(replica, held)| (*replica, held.digest.applied_offset)).collect();
         Ok(Replicas { offsets, damages: Vec::new() })
     }
@@ -161,7 +161,7 @@ impl StateStore for MemoryStore {
 
     fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView)) {
         let replicas = self.replicas.try_read();
-        if let Some(held) = replicas.ok().as_deref().and_then(|replicas| replicas.get(&replica)) {
+        if let Some(held) = replicas.as_deref().and_then(|replicas| replicas.get(&replica)) {
             read(held);
         }
     }
@@ -178,7 +178,7 @@ impl StateStore for MemoryStore {
     }
 
     fn drop_replica(&self, replica: ReplicaKey) -> Result<(), StateError> {
-        write_lock(&self.replicas).remove(&replica);
+        self.replicas.write().remove(&replica);
         Ok(())
     }
 
@@ -199,7 +199,7 @@ impl StateStore for MemoryStore {
     }
 
     fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
-        let mut replicas = write_lock(&self.replicas);
+        let mut replicas = self.replicas.write();
         if let Some(replica) = damage.replica
             && replicas.get(&replica).is_some_and(|held| !held.is_intact())
         {
@@ -214,12 +214,12 @@ impl StateStore for MemoryStore {
 
     /// Always checks whole replicas, even if they have more than `units_max` entries.
     fn scrub(&self, units_max: usize) -> Result<ScrubResult, StateError> {
-        let mut last = lock(&self.scrub);
+        let mut last = self.scrub.lock();
         let units_max = units_max.clamp(1, STATE_SCRUB_UNITS_MAX) as u64;
         let mut scrubbed = ScrubResult::default();
         while scrubbed.entries < units_max {
             let start = last.map_or(Bound::Unbounded, Bound::Excluded);
-            let replicas = read_lock(&self.replicas);
+            let replicas = self.replicas.read();
             let next = replicas.range((start, Bound::Unbounded)).next();
             let next = next.map(|(key, held)| (*key, held.clone()));
             drop(replicas);
@@ -274,7 +274,7 @@ impl Install for MemoryInstall {
         if pushed.digest != expected {
             return Err(WriteError::Different { pushed: pushed.digest.entries, expected: expected.entries });
         }
-        let mut replicas = write_lock(&self.replicas);
+        let mut replicas = self.replicas.write();
         let old = replicas.get(&self.replica);
         if old.map(|old| old.generation) != self.replaced {
             return Err(WriteError::Replaced);

@@ -1,10 +1,11 @@
 //! gRPC channels to the public ports of other nodes, for programs that embed a node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::Topology;
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
 use super::limits::{CHANNEL_CONNECT_TIMEOUT, CHANNEL_KEEP_ALIVE, CHANNEL_KEEP_ALIVE_TIMEOUT};
@@ -48,7 +49,7 @@ impl Channels {
     ) -> Result<Channel, ChannelError> {
         let unknown = || ChannelError::UnknownNode { node: node.clone() };
         let addr = &topology.node(node).ok_or_else(unknown)?.public_addr;
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if let Some((_, channel)) = known.get(node).filter(|(of, _)| of == addr) {
             return Ok(channel.clone());
         }

@@ -1,11 +1,12 @@
 //! Arguments of hooks.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::handoff::{ActivateCause, Progress, SealCause};
 use clusterkit_core::id::{Epoch, PartitionId, PartitionVersion, ReplicaUid};
 use clusterkit_core::topology::{Node, Topology};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::ClusterKit;
@@ -61,7 +62,7 @@ impl Context {
     /// Reports the progress of a copy, for status and metrics. For `catch_up`, this also extends the
     /// deadline. Cheap to call often: only the latest value is used, once per heartbeat.
     pub fn progress(&self, bytes: u64, bytes_total: Option<u64>) {
-        let mut latest = self.latest_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest_progress.lock();
         *latest = Some(Progress { bytes, bytes_total });
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::uri::Scheme;
@@ -13,6 +13,7 @@ use clusterkit_core::topology::Topology;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::connector::Connector;
@@ -162,7 +163,7 @@ impl HttpClient {
     /// Returns the semaphore that limits requests to `node`. When a node is added, semaphores of nodes that
     /// have left the topology are removed.
     fn permits(&self, node: &NodeId) -> Arc<Semaphore> {
-        let mut all = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.permits.lock();
         if let Some(permits) = all.get(node) {
             return permits.clone();
         }

@@ -1,12 +1,13 @@
 //! Counts the memory of requests and responses against the node's budget.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
 use hyper::body::Body as _;
+use parking_lot::Mutex;
 
 use super::limits::REQUEST_BASE_BYTES;
 use super::{ClientId, FairShares, Problem, Share, code};
@@ -26,7 +27,7 @@ struct State {
 impl RequestMemory {
     /// Says whether the request changes nothing, so that its response may be dropped. Default: true for `GET`.
     pub fn set_read_only(&self, is_read_only: bool) {
-        self.state().is_read_only = is_read_only;
+        self.0.lock().is_read_only = is_read_only;
     }
 
     /// Counts a response whose size the port can't see, such as a gRPC message.
@@ -36,7 +37,7 @@ impl RequestMemory {
     /// The client has used up its share. Drop the response, and return the error. Never fails unless the request is
     /// [read-only](Self::set_read_only): the response of a change is always sent.
     pub fn add_response(&self, bytes: usize) -> Result<(), Problem> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let is_forced = !state.is_read_only;
         // Small responses are part of the base.
         if bytes <= REQUEST_BASE_BYTES / 2 || state.share.grow(bytes, is_forced) {
@@ -52,17 +53,13 @@ impl RequestMemory {
     ///
     /// The client has used up its share. Return the error instead of reading.
     pub fn reserve(&self, bytes: usize) -> Result<Share, Problem> {
-        self.state().share.take_another(bytes).ok_or_else(overloaded)
+        self.0.lock().share.take_another(bytes).ok_or_else(overloaded)
     }
 
     fn add_request(&self, bytes: usize) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.is_refused = state.is_refused || !state.share.grow(bytes, false);
         !state.is_refused
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -92,7 +89,7 @@ pub(super) fn begin(
 /// Counts the response, and keeps the memory of the request until [`serve`](super::serve()) has sent it.
 pub(super) fn end(memory: RequestMemory, mut response: Response) -> Result<Response, Problem> {
     // The handler has seen a broken body, and has done nothing.
-    if memory.state().is_refused {
+    if memory.0.lock().is_refused {
         return Err(overloaded());
     }
     memory.add_response(response.body().size_hint().exact().unwrap_or_default() as usize)?;

@@ -13,10 +13,11 @@
 //! longer accepts that the replica has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::id::{Epoch, NodeId, PartitionId, ReplicaUid};
 use clusterkit_core::topology::{Partition, Topology};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -94,7 +95,7 @@ impl Replicas {
     pub(crate) fn begin_copy(&self, node: &NodeId, copy: CopyId) -> bool {
         let topology = self.current();
         let Some(record) = topology.partition(self.partition) else { return false };
-        let mut copies = self.copies();
+        let mut copies = self.copies.lock();
         copies.retain(|node, copy| copy.id.counts(record, node));
         if !copy.counts(record, node) {
             return false;
@@ -111,7 +112,7 @@ impl Replicas {
     pub(crate) fn end_copy(&self, node: &NodeId, copy: CopyId) -> bool {
         let topology = self.current();
         let Some(record) = topology.partition(self.partition) else { return false };
-        let mut copies = self.copies();
+        let mut copies = self.copies.lock();
         let known = copies.get_mut(node).filter(|known| known.id == copy && copy.counts(record, node));
         let Some(known) = known.filter(|known| known.state != CopyState::Incomplete) else { return false };
         known.state = CopyState::Complete;
@@ -129,7 +130,7 @@ impl Replicas {
             |node: &NodeId| Some(node) != record.leader.as_ref() && !write.accepted.contains(node);
         let mut missing: BTreeSet<_> =
             record.in_sync.iter().filter(|node| lacks_write(node)).cloned().collect();
-        for (node, copy) in self.copies().iter_mut() {
+        for (node, copy) in self.copies.lock().iter_mut() {
             let is_copied = write.begun < copy.begun;
             let is_other = !copy.id.counts(record, node) || record.in_sync.contains(node);
             if is_other || is_copied || !lacks_write(node) {
@@ -147,10 +148,5 @@ impl Replicas {
 
     fn current(&self) -> Arc<Topology> {
         Arc::clone(&self.topology.borrow())
-    }
-
-    fn copies(&self) -> MutexGuard<'_, BTreeMap<NodeId, Copy>> {
-        // No method panics in the middle of a change.
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,11 +1,12 @@
 //! Decides whether this node may write a partition, and tracks the writes in progress.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::id::{Epoch, PartitionId, PartitionVersion};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::LeaseLost;
@@ -84,14 +85,14 @@ impl Gate {
 
     /// Returns the epoch in which this node leads the partition, also during a handoff.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
-        let state = self.state();
+        let state = self.state.lock();
         (!state.is_closed()).then_some(state.epoch_led)
     }
 
     /// Starts the leadership of this node. Leases of earlier epochs end, if they had not ended before. Their
     /// permits may still be outstanding, but can no longer be confirmed.
     pub(crate) fn open(&self, epoch: Epoch, version: PartitionVersion) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (led, seen) = (state.epoch_led, state.epoch_seen);
         assert!(epoch > led && epoch >= seen, "{}: led at epoch {epoch} after epoch {seen}", self.partition);
         self.set_version(&mut state, version);
@@ -105,7 +106,7 @@ impl Gate {
     /// Adopts a changed record with the same leader: new permits carry `version`. Does nothing
     /// if the gate is closed. Returns true if the epoch had been given up and becomes valid again.
     pub(crate) fn adopt(&self, version: PartitionVersion) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.is_closed() {
             return false;
         }
@@ -119,7 +120,7 @@ impl Gate {
     /// it. So no permit of that epoch is issued or confirmed until a newer record is adopted: by then the
     /// request has either succeeded or can no longer succeed.
     pub(crate) fn give_up(&self, epoch: Epoch, version: PartitionVersion) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.given_up = state.given_up.max(Some((epoch, version)));
         drop(state);
         self.ended.notify_waiters();
@@ -133,7 +134,7 @@ impl Gate {
     /// Begins a handoff: no new permits are issued, but outstanding ones can still be confirmed. Returns
     /// false and changes nothing unless the gate is open at `epoch`.
     pub(crate) fn suspend(&self, epoch: Epoch) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_open = state.refusal.is_none() && state.epoch_led == epoch;
         if is_open {
             state.refusal = Some(LeaseLost::HandingOver);
@@ -144,7 +145,7 @@ impl Gate {
     /// Cancels a handoff: the leases of `epoch` are valid as before. Returns false and changes nothing unless
     /// a handoff at `epoch` is in progress.
     pub(crate) fn reopen(&self, epoch: Epoch) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_draining = state.refusal == Some(LeaseLost::HandingOver) && state.epoch_led == epoch;
         if is_draining {
             state.refusal = None;
@@ -156,7 +157,7 @@ impl Gate {
     /// longer be confirmed. If the gate is already closed, only the reason changes.
     pub(crate) fn close(&self, why: LeaseLost) {
         assert!(why != LeaseLost::HandingOver, "{}: a handoff suspends, it does not close", self.partition);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let LeaseLost::Superseded { epoch } = why {
             let led = state.epoch_led;
             assert!(epoch > led, "{}: epoch {epoch} ended epoch {led}", self.partition);
@@ -184,7 +185,7 @@ impl Gate {
         loop {
             // Created before the check, so that a change after the check is not missed.
             let change = self.permits_changed.notified();
-            if is_settled(&self.state()) {
+            if is_settled(&self.state.lock()) {
                 return;
             }
             change.await;
@@ -194,15 +195,9 @@ impl Gate {
     /// Returns the number of outstanding permits and the time when the oldest was issued, or `None` if there
     /// are no outstanding permits.
     pub(crate) fn outstanding(&self) -> Option<(usize, Instant)> {
-        let state = self.state();
+        let state = self.state.lock();
         let oldest = state.out.first_key_value()?;
         Some((state.out.len(), oldest.1.since))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // The state is consistent even if the lock is poisoned: the only panics under the lock are assertions
-        // before any change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -215,7 +210,7 @@ impl Gate {
     /// Returns the epoch in which writes may begin.
     pub(super) fn lead(&self) -> Result<Epoch, LeaseLost> {
         self.support.check(self.support.now())?;
-        let state = self.state();
+        let state = self.state.lock();
         match state.check_begin(state.epoch_led) {
             Ok(()) => Ok(state.epoch_led),
             Err(LeaseLost::HandingOver) => Err(LeaseLost::HandingOver),
@@ -226,20 +221,20 @@ impl Gate {
     /// Checks whether a write may begin in `epoch` at the time `now`.
     pub(super) fn check_begin(&self, epoch: Epoch, now: Instant) -> Result<(), LeaseLost> {
         self.support.check(now)?;
-        self.state().check_begin(epoch)
+        self.state.lock().check_begin(epoch)
     }
 
     /// Checks whether a write that was begun in `epoch` may be acknowledged.
     pub(super) fn check_end(&self, epoch: Epoch) -> Result<(), LeaseLost> {
         self.support.check(self.support.now())?;
-        self.state().check_end(epoch)
+        self.state.lock().check_end(epoch)
     }
 
     /// Issues a permit. Returns its serial number, and the version of the partition's record.
     pub(super) fn issue(&self, epoch: Epoch) -> Result<(u64, PartitionVersion), LeaseLost> {
         let now = self.support.now();
         self.support.check(now)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.check_begin(epoch)?;
         let serial = state.issued_count;
         let out = OutstandingPermit { version: state.version, since: now };
@@ -250,7 +245,7 @@ impl Gate {
 
     /// Removes a dropped permit.
     pub(super) fn settle(&self, serial: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.version_oldest();
         state.out.remove(&serial);
         let after = state.version_oldest();

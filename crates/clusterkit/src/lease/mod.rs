@@ -19,11 +19,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::id::{Epoch, PartitionId, PartitionVersion};
 use clusterkit_core::topology::Topology;
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 pub(crate) use self::copies::CopyId;
@@ -266,14 +267,14 @@ impl Leases {
 
     /// Returns the gate of `partition`, and creates it if it does not exist.
     pub(crate) fn gate(&self, partition: PartitionId) -> Arc<Gate> {
-        let mut gates = self.gates.write().unwrap_or_else(PoisonError::into_inner);
+        let mut gates = self.gates.write();
         let new = || Arc::new(Gate::new(partition, Arc::clone(&self.support), self.topology.clone()));
         Arc::clone(gates.entry(partition).or_insert_with(new))
     }
 
     /// Returns the current lease of `partition`.
     pub(crate) fn lead(&self, partition: PartitionId) -> Result<Lease, LeaseLost> {
-        let gates = self.gates.read().unwrap_or_else(PoisonError::into_inner);
+        let gates = self.gates.read();
         let gate = gates.get(&partition).ok_or(LeaseLost::NotLeader)?;
         Ok(Lease { epoch: gate.lead()?, gate: Arc::clone(gate) })
     }
@@ -281,7 +282,7 @@ impl Leases {
     /// Returns the number of partitions that can be written on this node now.
     #[cfg(feature = "http")]
     pub(crate) fn open_count(&self) -> usize {
-        let gates = self.gates.read().unwrap_or_else(PoisonError::into_inner);
+        let gates = self.gates.read();
         gates.values().filter(|gate| gate.lead().is_ok()).count()
     }
 }

@@ -1,11 +1,12 @@
 //! Progress of the copies that a node receives.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit_core::id::PartitionId;
 use clusterkit_wire::grpc::migration::v1::{CheckMigrationStatusResponse, MigrationState};
+use parking_lot::Mutex;
 
 use super::fence::Fence;
 
@@ -14,14 +15,10 @@ use super::fence::Fence;
 pub(super) struct CopyProgress(Mutex<BTreeMap<PartitionId, CheckMigrationStatusResponse>>);
 
 impl CopyProgress {
-    fn partitions(&self) -> MutexGuard<'_, BTreeMap<PartitionId, CheckMigrationStatusResponse>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn status(&self, partition: PartitionId) -> CheckMigrationStatusResponse {
         let state = MigrationState::None.into();
         let none = || CheckMigrationStatusResponse { state, ..CheckMigrationStatusResponse::default() };
-        self.partitions().get(&partition).cloned().unwrap_or_else(none)
+        self.0.lock().get(&partition).cloned().unwrap_or_else(none)
     }
 }
 
@@ -55,7 +52,7 @@ impl IncomingCopy {
     }
 
     fn note(&self) {
-        self.journal.partitions().insert(self.partition, self.progress.clone());
+        self.journal.0.lock().insert(self.partition, self.progress.clone());
     }
 }
 

@@ -54,10 +54,11 @@ mod store;
 mod verifier;
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use clusterkit_core::time::Instant;
 use clusterkit_wire::grpc::migration::v1::migration_service_server::MigrationServiceServer;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::service::Routes;
 

@@ -1,6 +1,6 @@
 //! Reads the entries of a partition and sends them to another node.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit_wire::grpc::migration::{checksum, v1};
@@ -91,7 +91,7 @@ impl Source {
         let shared = self.node.shared();
         let (now, keys, bytes) = (shared.now(), entries.len(), entries.iter().map(Entry::bytes).sum());
         let Inner { rate, free_at, .. } = &*self.migration;
-        let turn = rate.book(&mut free_at.lock().unwrap_or_else(PoisonError::into_inner), now, keys, bytes);
+        let turn = rate.book(&mut free_at.lock(), now, keys, bytes);
         tokio::select! {
             () = shared.settings.clock.sleep_until(turn) => Ok(entries),
             () = shared.stop.cancelled() => Err(refusal::stopping()),

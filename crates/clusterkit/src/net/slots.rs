@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -62,7 +63,7 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
         own_max: usize,
         is_idle: impl Fn() -> bool + Send + 'static,
     ) -> Option<Slot<K>> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let is_at_own_limit = table.clients.get(&client).is_some_and(|own| own.len() >= own_max);
         if is_at_own_limit || table.total >= self.total_max {
             self.shed.fetch_add(1, Ordering::Relaxed);
@@ -95,11 +96,7 @@ impl<K: Ord> ConnectionSlots<K> {
     /// Returns the number of slots in use.
     #[cfg(test)]
     pub(crate) fn total(&self) -> usize {
-        self.table().total
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table<K>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().total
     }
 }
 
@@ -131,7 +128,7 @@ impl<K: Ord> Table<K> {
 
 impl<K: Ord> Drop for Slot<K> {
     fn drop(&mut self) {
-        self.slots.table().remove(&self.client, self.number);
+        self.slots.table.lock().remove(&self.client, self.number);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Life cycle of a node: start, membership and end.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clusterkit_core::forming::{Candidate, Greeting};
@@ -10,6 +10,7 @@ use clusterkit_core::limits::VOTERS_MAX;
 use clusterkit_core::topology::Topology;
 use clusterkit_wire::hello;
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -2,11 +2,12 @@
 //! kept until the control plane has acted on them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::handoff::ReportKind;
 use clusterkit_core::id::{Epoch, NodeId, PartitionId, ReplicaUid};
 use clusterkit_core::topology::{HealthReason, Topology};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 /// Facts and warnings reported by the program on one node.
@@ -37,7 +38,7 @@ impl ReplicaReports {
 
     /// Reports that the data of a replica is damaged.
     pub(crate) fn report_damaged(&self, partition: PartitionId, uid: ReplicaUid) {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         if self.is_placed(&self.topology.borrow(), partition, uid) {
             pending.damaged.insert(partition, uid);
             self.changed.notify_one();
@@ -46,7 +47,7 @@ impl ReplicaReports {
 
     /// Reports that this node leads a partition but can't make progress.
     pub(crate) fn report_stalled(&self, partition: PartitionId, epoch: Epoch) {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         if self.leads(&self.topology.borrow(), partition, epoch) {
             pending.stalled.insert(partition, epoch);
             self.changed.notify_one();
@@ -55,29 +56,29 @@ impl ReplicaReports {
 
     /// Replaces the program's health warnings.
     pub(crate) fn set_health_warnings(&self, warnings: Vec<HealthReason>) {
-        self.pending().warnings = warnings;
+        self.pending.lock().warnings = warnings;
     }
 
     pub(crate) fn health_warnings(&self) -> Vec<HealthReason> {
-        self.pending().warnings.clone()
+        self.pending.lock().warnings.clone()
     }
 
     /// Withdraws the report that a partition makes no progress.
     pub(crate) fn withdraw_stalled(&self, partition: PartitionId) {
-        self.pending().stalled.remove(&partition);
+        self.pending.lock().stalled.remove(&partition);
     }
 
     /// Removes facts that the newest topology no longer waits for. Uses the newest topology instead of the
     /// one that the agent has adopted, because a fact may be about the newer one.
     pub(super) fn retain(&self) {
-        let mut pending = self.pending();
+        let mut pending = self.pending.lock();
         let topology = self.topology.borrow();
         pending.damaged.retain(|partition, uid| self.is_placed(&topology, *partition, *uid));
         pending.stalled.retain(|partition, epoch| self.leads(&topology, *partition, *epoch));
     }
 
     pub(super) fn facts(&self) -> Vec<(PartitionId, ReportKind)> {
-        let PendingReports { damaged, stalled, .. } = &*self.pending();
+        let PendingReports { damaged, stalled, .. } = &*self.pending.lock();
         let damaged = damaged.iter().map(|(&partition, &uid)| (partition, ReportKind::Damaged { uid }));
         let stalled = stalled.iter().map(|(&partition, &epoch)| (partition, ReportKind::Stalled { epoch }));
         stalled.chain(damaged).collect()
@@ -86,10 +87,6 @@ impl ReplicaReports {
     /// Waits until a fact is reported.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
-    }
-
-    fn pending(&self) -> MutexGuard<'_, PendingReports> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_placed(&self, topology: &Topology, partition: PartitionId, uid: ReplicaUid) -> bool {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{MembershipStage, Node, Topology};
 use clusterkit_wire::hello::{Identity, TrafficClass};
 use futures_util::FutureExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -188,11 +189,11 @@ pub(crate) struct Counters {
 
 impl Counters {
     pub(crate) fn overran(&self, stage: handoff::Stage) {
-        *self.overruns.lock().unwrap_or_else(PoisonError::into_inner).entry(stage).or_default() += 1;
+        *self.overruns.lock().entry(stage).or_default() += 1;
     }
 
     pub(crate) fn forwarded_to(&self, node: &NodeId) {
-        *self.forwarded.lock().unwrap_or_else(PoisonError::into_inner).entry(node.clone()).or_default() += 1;
+        *self.forwarded.lock().entry(node.clone()).or_default() += 1;
     }
 }
 
@@ -426,7 +427,7 @@ impl Shared {
     }
 
     pub(crate) fn contacts(&self) -> MutexGuard<'_, Contacts> {
-        self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contacts.lock()
     }
 
     /// Returns true if this node is in contact with a controller that a majority backs.

@@ -3,7 +3,7 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::handoff::{
@@ -11,6 +11,7 @@ use clusterkit_core::handoff::{
 };
 use clusterkit_core::id::{Epoch, PartitionId, PartitionVersion};
 use clusterkit_core::topology::{Node, Partition, Topology};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -129,7 +130,7 @@ impl StageRunner {
     fn collect_progress(&mut self) {
         let now = self.shared.now();
         for (token, call) in &self.calls {
-            let latest = call.latest_progress.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let latest = call.latest_progress.lock().take();
             if let Some(progress) = latest {
                 self.stages.handle_progress(now, *token, progress);
                 self.summary.take();

@@ -1,11 +1,12 @@
 //! The TLS settings of a node, which change while it runs, and the handshakes that use them.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
 use clusterkit_core::access::Authority;
+use parking_lot::Mutex;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
@@ -122,7 +123,7 @@ impl Tls {
         let paths = pairs.flat_map(|files| [&files.certificate, &files.key]);
         let paths = paths.chain(node_files.iter().map(|(_, authorities)| authorities));
         let contents = paths.map(|path| read(path)).collect::<Result<Vec<_>>>()?;
-        if contents == self.current().files {
+        if contents == self.current.lock().files {
             return Ok(false);
         }
         if let Some((files, authorities)) = node_files {
@@ -135,7 +136,7 @@ impl Tls {
         if let Some(files) = public_files {
             self.use_for_public(read_credentials(files)?)?;
         }
-        self.current().files = contents;
+        self.current.lock().files = contents;
         Ok(true)
     }
 
@@ -182,7 +183,7 @@ impl Tls {
         let start =
             tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
         if start.client_hello().server_name() != Some(NODE_SERVER_NAME) {
-            let config = self.current().public.clone().ok_or_else(no_certificate)?;
+            let config = self.current.lock().public.clone().ok_or_else(no_certificate)?;
             return Ok((start.into_stream(config).await?, None));
         }
         let config = self.node_config()?;
@@ -219,7 +220,7 @@ impl Tls {
         if self.options.public_files.is_none() {
             self.use_for_public(credentials)?;
         }
-        let mut current = self.current();
+        let mut current = self.current.lock();
         let distrusted = match current.node.take() {
             Some(old) if old.roots.iter().all(|root| roots.contains(root)) => old.distrusted.clone(),
             old => {
@@ -237,7 +238,7 @@ impl Tls {
         let server = server.with_safe_default_protocol_versions()?.with_no_client_auth();
         let mut server = server.with_single_cert(chain, key)?;
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        self.current().public = Some(Arc::new(server));
+        self.current.lock().public = Some(Arc::new(server));
         Ok(())
     }
 
@@ -257,11 +258,7 @@ impl Tls {
     }
 
     fn node_config(&self) -> io::Result<Arc<NodeConfig>> {
-        self.current().node.clone().ok_or_else(no_certificate)
-    }
-
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().node.clone().ok_or_else(no_certificate)
     }
 }
 

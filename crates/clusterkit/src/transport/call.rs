@@ -1,14 +1,15 @@
 //! A call on its way to a link, and the calls that wait for responses.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use clusterkit_core::id::NodeId;
 use clusterkit_wire::frame::{CallId, kind as frame_kind};
 use clusterkit_wire::hello::TrafficClass;
 use clusterkit_wire::limits::FRAME_HEADER_BYTES;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{CallError, CallResult, NotSent, Target};
@@ -94,21 +95,17 @@ pub(super) struct PendingCalls {
 }
 
 impl PendingCalls {
-    fn calls(&self) -> MutexGuard<'_, BTreeMap<CallId, (ResponseSender, OwnedSemaphorePermit)>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn insert(&self, id: CallId, answer: ResponseSender, in_flight: OwnedSemaphorePermit) {
-        self.calls().insert(id, (answer, in_flight));
+        self.calls.lock().insert(id, (answer, in_flight));
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.calls().is_empty()
+        self.calls.lock().is_empty()
     }
 
     /// Passes the response to the waiting call, if there is one with this id.
     pub(super) fn resolve(&self, id: CallId, result: CallResult) {
-        let waiting = self.calls().remove(&id);
+        let waiting = self.calls.lock().remove(&id);
         if let Some((answer, _)) = waiting {
             // Fails if the caller no longer waits.
             let _ = answer.send(result);
@@ -117,7 +114,7 @@ impl PendingCalls {
 
     /// Drops all calls. Their callers get [`CallError::Lost`].
     pub(super) fn lose_all(&self) {
-        let lost = std::mem::take(&mut *self.calls());
+        let lost = std::mem::take(&mut *self.calls.lock());
         drop(lost);
     }
 }

@@ -1,9 +1,10 @@
 //! Counts open connections.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use clusterkit_core::id::StoreId;
+use parking_lot::Mutex;
 
 /// Number of open connections, by the store that opened them.
 ///
@@ -20,23 +21,19 @@ pub(super) struct CountedConnection {
 impl ConnectionCounts {
     /// Counts a new connection.
     pub(super) fn begin(self: &Arc<Self>, store: StoreId) -> CountedConnection {
-        *self.counts().entry(store).or_default() += 1;
+        *self.0.lock().entry(store).or_default() += 1;
         CountedConnection { counts: Arc::clone(self), store }
     }
 
     /// Returns true if this store has an open connection.
     pub(super) fn contains(&self, store: StoreId) -> bool {
-        self.counts().contains_key(&store)
-    }
-
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<StoreId, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().contains_key(&store)
     }
 }
 
 impl Drop for CountedConnection {
     fn drop(&mut self) {
-        let mut counts = self.counts.counts();
+        let mut counts = self.counts.0.lock();
         match counts.get_mut(&self.store) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(counts.remove(&self.store)),

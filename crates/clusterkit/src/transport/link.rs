@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::id::Epoch;
 use clusterkit_wire::frame::{CallId, Frame, MessageType, kind};
 use clusterkit_wire::hello::{Identity, Refusal, TrafficClass};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -33,7 +34,7 @@ pub(super) struct Links {
 impl Links {
     /// Returns the link to `addr`, and creates it if it does not exist.
     pub(super) fn open(shared: &Arc<Shared>, addr: &str, class: TrafficClass) -> Result<LinkHandle, NotSent> {
-        let mut table = shared.links.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = shared.links.table.lock();
         if let Some(link) = table.get(addr).and_then(|links| links[class.index()].as_ref()) {
             if !link.calls.is_closed() {
                 return Ok(link.clone());
@@ -48,13 +49,13 @@ impl Links {
 
     #[cfg(test)]
     pub(super) fn addrs_count(&self) -> usize {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.table.lock().len()
     }
 
     /// Called when the node at `addr` has connected to this node. Links that pause after a failed attempt
     /// connect again immediately.
     pub(super) fn note_heard(&self, addr: &str) {
-        let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.table.lock();
         for link in table.get(addr).into_iter().flatten().flatten() {
             link.heard.notify_one();
         }
@@ -62,7 +63,7 @@ impl Links {
 
     /// Removes the link to `addr` if it has ended. A new link in its place remains.
     fn forget_ended(&self, addr: &str, class: TrafficClass) {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.lock();
         let Some(links) = table.get_mut(addr) else { return };
         links[class.index()].take_if(|link| link.calls.is_closed());
         if links.iter().all(Option::is_none) {

@@ -11,14 +11,14 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::iter;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering as Memory};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::cache::ReadCache;
 use super::space::cost_bytes;
-use crate::locks::{read_lock, write_lock};
 use crate::state_store::{
     Change, Order, PrepareChanges, Query, RangeResult, ReplicaKey, StateError, StateView, WriteError,
     check_offset,
@@ -142,13 +142,13 @@ impl WriteBuffer {
     /// Returns a guard if no change of the database has begun since a moment. None begins while the guard exists.
     fn unchanged_since(&self, moment: Moment) -> Option<RwLockReadGuard<'_, ReplicaBuffers>> {
         // A replica is replaced or dropped under this lock, which takes a transaction.
-        let guard = self.replicas.try_read().ok()?;
+        let guard = self.replicas.try_read()?;
         (self.change_count.load(Memory::Relaxed) == moment.change_count).then_some(guard)
     }
 
     /// Calls `read` with the part of a replica that is in memory. Does nothing if a lock is held.
     pub(super) fn read_in_memory(&self, replica: ReplicaKey, read: &mut dyn FnMut(&dyn StateView)) {
-        if let Some(buffer) = self.replicas.try_read().ok().as_deref().and_then(|all| all.get(&replica)) {
+        if let Some(buffer) = self.replicas.try_read().as_deref().and_then(|all| all.get(&replica)) {
             self.with_memory(buffer, read);
         }
     }
@@ -160,7 +160,7 @@ impl WriteBuffer {
         replica: ReplicaKey,
         prepare: &mut PrepareChanges<'_>,
     ) -> Result<(), WriteError> {
-        let Ok(replicas) = self.replicas.try_read() else { return Ok(()) };
+        let Some(replicas) = self.replicas.try_read() else { return Ok(()) };
         let Some(buffer) = replicas.get(&replica).filter(|buffer| !buffer.slows_ranges()) else {
             return Ok(());
         };
@@ -171,18 +171,21 @@ impl WriteBuffer {
     }
 
     fn with_memory<T>(&self, buffer: &ReplicaBuffer, read: impl FnOnce(&dyn StateView) -> T) -> Option<T> {
-        let latest = buffer.latest.changes.try_read().ok()?;
-        let flushing = buffer.flushing.as_ref().map(|table| table.changes.try_read()).transpose().ok()?;
+        let latest = buffer.latest.changes.try_read()?;
+        let flushing = match &buffer.flushing {
+            Some(table) => Some(table.changes.try_read()?),
+            None => None,
+        };
         let (flushing, cache, buffer) = (flushing.as_deref(), &self.cache, buffer.number);
         Some(read(&MemoryView { latest: &latest, flushing, cache, buffer, applied: latest.applied? }))
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, ReplicaBuffers> {
-        read_lock(&self.replicas)
+        self.replicas.read()
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, ReplicaBuffers> {
-        write_lock(&self.replicas)
+        self.replicas.write()
     }
 
     /// Returns the memory that the changes take, in bytes.
@@ -198,7 +201,7 @@ impl WriteBuffer {
         offset: u64,
     ) -> Result<(), WriteError> {
         // Stable while the lock is held: a view increments the count while it reads the applied offset.
-        let mut table = write_lock(&buffer.latest.changes);
+        let mut table = buffer.latest.changes.write();
         check_offset(table.applied, offset)?;
         let is_viewed = buffer.latest.view_count.load(Memory::Acquire) > 0;
         let before = table.bytes;
@@ -216,7 +219,7 @@ impl WriteBuffer {
         self.change_count.fetch_add(1, Memory::Relaxed);
         let flushed = replicas.iter_mut().filter_map(|(replica, buffer)| {
             // The changes of an earlier flush that failed come first.
-            if buffer.flushing.is_none() && read_lock(&buffer.latest.changes).is_changed {
+            if buffer.flushing.is_none() && buffer.latest.changes.read().is_changed {
                 let next = ChangeTable::new(buffer.applied());
                 buffer.flushing = Some(std::mem::replace(&mut buffer.latest, Arc::new(next)));
             }
@@ -231,9 +234,7 @@ impl WriteBuffer {
         for (replica, table) in written {
             let number = self.read().get(replica).map(|buffer| buffer.number);
             if let Some(number) = number {
-                read_lock(&table.changes)
-                    .latest()
-                    .for_each(|(key, value)| self.cache.update(number, key, value));
+                table.changes.read().latest().for_each(|(key, value)| self.cache.update(number, key, value));
             }
         }
         let mut replicas = self.write();
@@ -241,14 +242,14 @@ impl WriteBuffer {
             if let Some(buffer) = replicas.get_mut(replica) {
                 buffer.flushing = None;
             }
-            self.bytes.fetch_sub(read_lock(&table.changes).bytes, Memory::Relaxed);
+            self.bytes.fetch_sub(table.changes.read().bytes, Memory::Relaxed);
         }
     }
 
     /// Removes changes that can't be written from the limit of the buffer, because their replica is damaged. They
     /// stay readable until the replica is replaced or dropped.
     pub(super) fn keep_unwritten(&self, table: &ChangeTable) {
-        self.bytes.fetch_sub(std::mem::take(&mut write_lock(&table.changes).bytes), Memory::Relaxed);
+        self.bytes.fetch_sub(std::mem::take(&mut table.changes.write().bytes), Memory::Relaxed);
     }
 
     /// Drops the changes of a replica that was replaced or dropped. No flush may be in progress.
@@ -256,7 +257,7 @@ impl WriteBuffer {
         self.change_count.fetch_add(1, Memory::Relaxed);
         let Some(buffer) = replicas.remove(&replica) else { return };
         for table in iter::once(buffer.latest).chain(buffer.flushing) {
-            self.bytes.fetch_sub(read_lock(&table.changes).bytes, Memory::Relaxed);
+            self.bytes.fetch_sub(table.changes.read().bytes, Memory::Relaxed);
         }
     }
 }
@@ -268,7 +269,7 @@ impl ReplicaBuffer {
     }
 
     pub(super) fn applied(&self) -> Option<u64> {
-        read_lock(&self.latest.changes).applied
+        self.latest.changes.read().applied
     }
 
     /// Returns true if ranges have skipped so many deleted entries that the buffer should be flushed.
@@ -283,7 +284,7 @@ impl ReplicaBuffer {
 
     /// Returns a view of the changes up to now, or `None` if the replica doesn't exist.
     pub(super) fn view(&self) -> Option<BufferView> {
-        let latest = read_lock(&self.latest.changes);
+        let latest = self.latest.changes.read();
         let applied = latest.applied?;
         self.latest.view_count.fetch_add(1, Memory::AcqRel);
         Some(BufferView { latest: Arc::clone(&self.latest), flushing: self.flushing.clone(), applied })
@@ -296,7 +297,7 @@ impl ChangeTable {
     }
 
     fn get(&self, key: &[u8], offset: u64) -> Option<Option<Bytes>> {
-        read_lock(&self.changes).entries.get(key)?.at(offset).cloned()
+        self.changes.read().entries.get(key)?.at(offset).cloned()
     }
 
     /// Returns the changes in a range, in its order, with the values that they had at an offset. Copies them in
@@ -311,7 +312,7 @@ impl ChangeTable {
                 return None;
             }
             let bounds = (start.as_ref().map(Bytes::as_ref), end.as_ref().map(Bytes::as_ref));
-            let chunk = read_lock(&self.changes).chunk(bounds, order, offset);
+            let chunk = self.changes.read().chunk(bounds, order, offset);
             is_complete = chunk.len() < CHUNK_ENTRIES;
             if let Some((last, _)) = chunk.last() {
                 let bound = match order {

@@ -6,16 +6,16 @@
 //! at a time, and only if much space has stayed free for a while.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use ::redb::CompactionError;
+use parking_lot::{Condvar, Mutex};
 
 use super::Inner;
 use super::file::StateFile;
 use crate::limits::{STATE_COMPACT_BYTES_MAX, STATE_COMPACT_ROOM_BYTES, STATE_COMPACT_SLACK_MIN};
-use crate::locks::lock;
 use crate::state_store::StateError;
 
 /// Maximum time that a compaction waits until existing snapshots of its file are dropped. New snapshots wait
@@ -31,7 +31,7 @@ impl Inner {
     /// same time.
     pub(super) fn compact(&self, is_disk_short: bool) -> Result<bool, StateError> {
         self.health.check()?;
-        let _manifest = lock(&self.manifest);
+        let _manifest = self.manifest.lock();
         // A compaction writes all applied changes, like a checkpoint.
         if self.free_bytes()? < self.waiting_bytes().saturating_add(STATE_COMPACT_ROOM_BYTES) {
             return Ok(false);
@@ -146,17 +146,17 @@ struct Closed<'a>(&'a SnapshotGate);
 impl SnapshotGate {
     /// Returns a pass for a snapshot. Waits while the file is being compacted.
     pub(super) fn enter(self: &Arc<Self>) -> SnapshotPass {
-        let state = self.changed.wait_while(lock(&self.state), |state| state.is_closed);
-        state.unwrap_or_else(PoisonError::into_inner).views += 1;
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, |state| state.is_closed);
+        state.views += 1;
         SnapshotPass(Arc::clone(self))
     }
 
     fn close(&self, timeout: Duration) -> Option<Closed<'_>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_closed = true;
         let closed = Closed(self);
-        let waited = self.changed.wait_timeout_while(state, timeout, |state| state.views > 0);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.changed.wait_while_for(&mut state, |state| state.views > 0, timeout);
         let is_free = state.views == 0;
         drop(state);
         is_free.then_some(closed)
@@ -165,14 +165,14 @@ impl SnapshotGate {
 
 impl Drop for SnapshotPass {
     fn drop(&mut self) {
-        lock(&self.0.state).views -= 1;
+        self.0.state.lock().views -= 1;
         self.0.changed.notify_all();
     }
 }
 
 impl Drop for Closed<'_> {
     fn drop(&mut self) {
-        lock(&self.0.state).is_closed = false;
+        self.0.state.lock().is_closed = false;
         self.0.changed.notify_all();
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::{iter, mem};
 
 use ::redb::{
@@ -12,6 +12,7 @@ use ::redb::{
     WriteTransaction,
 };
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::buffer::{ChangeTable, Entry, Moment, ReplicaBuffer, ReplicaBuffers, WriteBuffer, overlay};
 use super::cache::ReadCache;
@@ -19,7 +20,6 @@ use super::compact::{ReclaimableSpace, SnapshotGate};
 use super::error::EngineError;
 use super::pages::{Backend, Pages};
 use super::record::{Generation, Row, key_of, seal, unseal};
-use crate::locks::{lock, read_lock, write_lock};
 use crate::state_store::{
     Change, Damage, DamageKind, Digest, EntryCollector, Order, Query, ReplicaKey, Replicas, ScrubResult,
     StateError, WriteError, check_not_outdated,
@@ -101,7 +101,7 @@ impl StateFile {
         match created.and_then(|()| file.run(recover)) {
             Ok((next, durable)) => {
                 *file.generation_next.get_mut() = next;
-                *lock(&file.durable) = durable;
+                *file.durable.lock() = durable;
                 Ok(file)
             }
             Err(error) => {
@@ -125,7 +125,7 @@ impl StateFile {
         if slows_ranges {
             self.flush()?;
         } else if self.is_buffer_full() {
-            let writing = lock(&self.writing);
+            let writing = self.writing.lock();
             // Another thread may have written the buffer meanwhile.
             if self.is_buffer_full() {
                 // The next checkpoint reports damage of replicas.
@@ -176,7 +176,7 @@ impl StateFile {
     /// Writes all changes in the buffer to the database. Returns the damage of replicas whose changes can't be
     /// written.
     pub(super) fn flush(&self) -> Result<Vec<Damage>, StateError> {
-        self.flush_locked(&lock(&self.writing))
+        self.flush_locked(&self.writing.lock())
     }
 
     fn flush_locked(&self, writing: &MutexGuard<'_, ()>) -> Result<Vec<Damage>, StateError> {
@@ -223,7 +223,7 @@ impl StateFile {
         let mut rows = transaction.open_table(ROWS)?;
         let mut entries = transaction.open_table(ENTRIES)?;
         for (replica, table) in tables {
-            let changes = read_lock(&table.changes);
+            let changes = table.changes.read();
             let Some(applied) = changes.applied else { continue };
             let row = row_of(&rows, *replica)?;
             let generation = row.map_or_else(|| self.next_generation(), |row| row.generation);
@@ -315,7 +315,7 @@ impl StateFile {
     ) -> Result<(Generation, Option<Generation>), StateError> {
         self.flush()?;
         let generation = self.next_generation();
-        lock(&self.installing).insert(generation);
+        self.installing.lock().insert(generation);
         let begun = self.write(|transaction| {
             let old = row_of(&transaction.open_table(ROWS)?, replica)?;
             transaction.open_table(GARBAGE)?.insert(generation.0, ())?;
@@ -351,7 +351,7 @@ impl StateFile {
         replaced: Option<Generation>,
         row: Row,
     ) -> Result<(), WriteError> {
-        let writing = lock(&self.writing);
+        let writing = self.writing.lock();
         self.flush_locked(&writing)?;
         // Changes that are applied after the flush wait.
         let mut buffers = self.buffer.write();
@@ -383,11 +383,11 @@ impl StateFile {
 
     /// Marks an installation as ended, whether it succeeded or not.
     pub(super) fn end_install(&self, generation: Generation) {
-        lock(&self.installing).remove(&generation);
+        self.installing.lock().remove(&generation);
     }
 
     pub(super) fn drop_replica(&self, replica: ReplicaKey) -> Result<(), StateError> {
-        let writing = lock(&self.writing);
+        let writing = self.writing.lock();
         let mut buffers = self.buffer.write();
         self.write_locked(&writing, |transaction| {
             let mut rows = transaction.open_table(ROWS)?;
@@ -418,7 +418,7 @@ impl StateFile {
         self.read(|view| {
             for entry in view.table(GARBAGE)?.iter()? {
                 let generation = Generation(entry?.0.value());
-                if !lock(&self.installing).contains(&generation) {
+                if !self.installing.lock().contains(&generation) {
                     return Ok(Some(generation));
                 }
             }
@@ -429,7 +429,7 @@ impl StateFile {
     /// Makes all changes durable. Returns false if there were none.
     pub(super) fn checkpoint(&self) -> Result<bool, StateError> {
         self.slack.note_checkpoint();
-        let writing = lock(&self.writing);
+        let writing = self.writing.lock();
         let damages = self.flush_locked(&writing)?;
         if !self.changed.load(Ordering::Acquire) && damages.is_empty() {
             self.pages.check()?;
@@ -452,7 +452,7 @@ impl StateFile {
         let mut durable = self.with_path(durable?);
         durable.damages.extend(damages);
         durable.damages.dedup();
-        *lock(&self.durable) = durable;
+        *self.durable.lock() = durable;
         Ok(true)
     }
 
@@ -476,7 +476,7 @@ impl StateFile {
 
     /// Leaks the redb database, so that it writes nothing more.
     fn abandon(&mut self) {
-        mem::forget(self.database.get_mut().unwrap_or_else(PoisonError::into_inner).take());
+        mem::forget(self.database.get_mut().take());
     }
 
     fn next_generation(&self) -> Generation {
@@ -488,7 +488,7 @@ impl StateFile {
         &self,
         step: impl FnOnce(&WriteTransaction) -> Result<T, EngineError>,
     ) -> Result<T, StateError> {
-        self.write_locked(&lock(&self.writing), step)
+        self.write_locked(&self.writing.lock(), step)
     }
 
     fn write_locked<T>(
@@ -516,7 +516,7 @@ impl StateFile {
         step: impl FnOnce(&Database) -> Result<T, EngineError>,
     ) -> Result<T, StateError> {
         run_engine(&self.pages, || {
-            step(read_lock(&self.database).as_ref().expect("the database exists until the file is dropped"))
+            step(self.database.read().as_ref().expect("the database exists until the file is dropped"))
         })
     }
 
@@ -525,9 +525,9 @@ impl StateFile {
         &self,
         step: impl FnOnce(&mut Database) -> Result<T, EngineError>,
     ) -> Result<T, StateError> {
-        let _writing = lock(&self.writing);
+        let _writing = self.writing.lock();
         run_engine(&self.pages, || {
-            let mut database = write_lock(&self.database);
+            let mut database = self.database.write();
             self.changed.store(true, Ordering::Release);
             step(database.as_mut().expect("the database exists until the file is dropped"))
         })
@@ -543,7 +543,7 @@ impl Drop for StateFile {
         if self.pages.is_inconsistent() {
             self.abandon();
         }
-        let database = self.database.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let database = self.database.get_mut().take();
         // There is no caller left to report an error to. The next opening reports the state of the file.
         catch_unwind(AssertUnwindSafe(|| drop(database))).unwrap_or_default();
     }

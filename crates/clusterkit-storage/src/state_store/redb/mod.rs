@@ -30,10 +30,11 @@ mod tests;
 mod view;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 
 use self::file::{ScanCursor, StateFile};
 use self::install::FileInstall;
@@ -51,7 +52,6 @@ use crate::limits::{
     STATE_CACHE_BYTES_DEFAULT, STATE_FILE_CACHE_BYTES_MIN, STATE_FILES_DEFAULT, STATE_FILES_MAX,
     STATE_HEADROOM_BYTES_DEFAULT, STATE_RECLAIM_ENTRIES_MAX, STATE_SCRUB_UNITS_MAX,
 };
-use crate::locks::{lock, read_lock};
 
 /// A state store in one directory, based on redb. See the [module](super) for the guarantees.
 ///
@@ -308,7 +308,7 @@ impl StateStore for RedbStore {
 
     fn scrub(&self, units_max: usize) -> Result<ScrubResult, StateError> {
         self.inner.health.check()?;
-        let mut cursor = lock(&self.inner.scrub);
+        let mut cursor = self.inner.scrub.lock();
         let mut left = units_max.clamp(1, STATE_SCRUB_UNITS_MAX) as u64;
         let mut scrubbed = ScrubResult::default();
         while left > 0 {
@@ -335,12 +335,12 @@ fn reclaim_file(file: &StateFile, left: &mut usize, reclaimed: &mut ReclaimResul
 
 impl Inner {
     fn file_of(&self, replica: ReplicaKey) -> Arc<StateFile> {
-        Arc::clone(&read_lock(self.slot_of(replica)))
+        Arc::clone(&self.slot_of(replica).read())
     }
 
     /// Returns the file of a replica without waiting, or `None` while the file is being replaced.
     fn try_file_of(&self, replica: ReplicaKey) -> Option<Arc<StateFile>> {
-        self.slot_of(replica).try_read().ok().map(|file| Arc::clone(&file))
+        self.slot_of(replica).try_read().map(|file| Arc::clone(&file))
     }
 
     fn slot_of(&self, replica: ReplicaKey) -> &RwLock<Arc<StateFile>> {
@@ -348,7 +348,7 @@ impl Inner {
     }
 
     fn files(&self) -> impl Iterator<Item = Arc<StateFile>> {
-        self.files.iter().map(|slot| Arc::clone(&read_lock(slot)))
+        self.files.iter().map(|slot| Arc::clone(&slot.read()))
     }
 
     /// Converts an error that affects only one file into its damage. Returns other errors unchanged.
@@ -370,7 +370,7 @@ impl Inner {
     /// other. For a damaged file, it keeps the number of the last successful sync.
     fn checkpoint(&self) -> Result<Replicas, StateError> {
         self.health.check()?;
-        let mut manifest = lock(&self.manifest);
+        let mut manifest = self.manifest.lock();
         let covered = self.unwritten.begin_checkpoint();
         let mut is_changed = false;
         let mut durable = Replicas::default();
@@ -379,7 +379,7 @@ impl Inner {
                 Ok(is_synced) => {
                     is_changed |= is_synced;
                     manifest.synced[number] = file.pages.synced();
-                    durable.append(lock(&file.durable).clone());
+                    durable.append(file.durable.lock().clone());
                 }
                 Err(error) => durable.damages.push(self.damage_of(&file, error)?),
             }

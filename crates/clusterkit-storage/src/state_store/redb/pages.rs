@@ -47,14 +47,15 @@ use std::fmt;
 use std::io;
 use std::mem;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::Health;
 use super::header::{self, HEADERS_BYTES, Header};
 use crate::disk::{Disk, DiskError, DiskFile, OpenMode, Operation};
 use crate::limits::PAGE_BYTES;
-use crate::locks::{lock, read_lock, write_lock};
 use crate::state_store::{Damage, DamageKind, OpenError, StateError};
 
 const GROUP_PAGES: u64 = 512;
@@ -190,22 +191,22 @@ impl Pages {
 
     /// Returns the number of the last sync.
     pub(super) fn synced(&self) -> u32 {
-        read_lock(&self.state).synced
+        self.state.read().synced
     }
 
     #[cfg(test)]
     pub(super) fn is_written(&self, page: u64) -> bool {
-        read_lock(&self.state).entry(page) != Entry::default()
+        self.state.read().entry(page) != Entry::default()
     }
 
     pub(super) fn page_count(&self) -> u64 {
-        read_lock(&self.state).entries.len() as u64
+        self.state.read().entries.len() as u64
     }
 
     /// Returns the size of all pages that were ever written, in bytes, including free pages. This is about
     /// the space that the file takes on disk.
     pub(super) fn written_bytes(&self) -> u64 {
-        read_lock(&self.state).written_count * PAGE_BYTES as u64
+        self.state.read().written_count * PAGE_BYTES as u64
     }
 
     /// While the returned guard exists, each sync makes pages durable before it writes the header slot that
@@ -222,7 +223,7 @@ impl Pages {
 
     /// Returns the reason why the file is out of service, if it is.
     fn take_fault(&self) -> Option<StateError> {
-        match &mut *lock(&self.fault) {
+        match &mut *self.fault.lock() {
             None => None,
             Some(Fault::Damaged(damage)) => Some(damage.clone().into()),
             Some(Fault::Disk(error)) => Some(match error.take() {
@@ -246,13 +247,13 @@ impl Pages {
 
     /// Returns true if redb found inconsistent pages.
     pub(super) fn is_inconsistent(&self) -> bool {
-        matches!(*lock(&self.fault), Some(Fault::Damaged(Damage { kind: DamageKind::Structure, .. })))
+        matches!(*self.fault.lock(), Some(Fault::Damaged(Damage { kind: DamageKind::Structure, .. })))
     }
 
     /// Takes the file out of service because of damage, unless it already is.
     pub(super) fn take_out_of_service(&self, kind: DamageKind) -> StateError {
         let damage = self.record_damage(Damage::new(kind));
-        lock(&self.fault).get_or_insert_with(|| Fault::Damaged(damage.clone()));
+        self.fault.lock().get_or_insert_with(|| Fault::Damaged(damage.clone()));
         self.take_fault().unwrap_or_else(|| damage.into())
     }
 
@@ -260,11 +261,11 @@ impl Pages {
     /// was opened; see the module documentation.
     pub(super) fn check_page(&self, page: u64) -> Result<PageCheck, StateError> {
         let is_intact = if page == 0 {
-            let _writing = lock(&self.writing);
+            let _writing = self.writing.lock();
             let synced = self.synced();
             synced == 0 || header::is_intact(&*self.file, self.identity, synced)?
         } else {
-            let state = read_lock(&self.state);
+            let state = self.state.read();
             if !state.is_verified(page) {
                 return Ok(PageCheck::Unverified);
             }
@@ -277,17 +278,17 @@ impl Pages {
 
     fn begin_writing(&self) -> io::Result<MutexGuard<'_, ()>> {
         self.check_usable()?;
-        Ok(lock(&self.writing))
+        Ok(self.writing.lock())
     }
 
     fn check_usable(&self) -> io::Result<()> {
-        let is_usable = lock(&self.fault).is_none() && !self.health.is_poisoned();
+        let is_usable = self.fault.lock().is_none() && !self.health.is_poisoned();
         if is_usable { Ok(()) } else { Err(io::Error::other("the file is out of service")) }
     }
 
     fn fill(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.check_usable()?;
-        let state = read_lock(&self.state);
+        let state = self.state.read();
         if offset + out.len() as u64 > state.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -322,7 +323,7 @@ impl Pages {
 
     fn put(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let _writing = self.begin_writing()?;
-        let mut state = write_lock(&self.state);
+        let mut state = self.state.write();
         for piece in pieces(offset, bytes.len()) {
             let bytes = &bytes[piece.at..piece.at + piece.bytes];
             if piece.page == 0 {
@@ -362,7 +363,7 @@ impl Pages {
     /// Changes the length. A file that shrinks is truncated only after the shorter length is durable.
     fn resize(&self, length: u64) -> io::Result<()> {
         let _writing = self.begin_writing()?;
-        let mut state = write_lock(&self.state);
+        let mut state = self.state.write();
         let physical_length = physical_end(length);
         if physical_length > state.physical_length {
             self.file.set_length(physical_length).map_err(|error| self.poison(error))?;
@@ -375,7 +376,7 @@ impl Pages {
     fn sync(&self) -> io::Result<()> {
         let _writing = self.begin_writing()?;
         let (synced, length) = self.sync_all().map_err(|error| self.poison(error))?;
-        let mut state = write_lock(&self.state);
+        let mut state = self.state.write();
         state.synced = synced;
         if physical_end(length) < state.physical_length && length == state.length {
             self.file.set_length(physical_end(length)).map_err(|error| self.poison(error))?;
@@ -386,7 +387,7 @@ impl Pages {
 
     /// Writes checksums and header, and syncs the file. Reads continue meanwhile.
     fn sync_all(&self) -> Result<(u32, u64), DiskError> {
-        let (header, blocks) = write_lock(&self.state).begin_sync();
+        let (header, blocks) = self.state.write().begin_sync();
         let synced = header.synced;
         if synced == u32::MAX {
             return Err(DiskError::new(Operation::Sync, &self.path, io::ErrorKind::QuotaExceeded.into()));
@@ -410,7 +411,7 @@ impl Pages {
     fn unreadable(&self, error: DiskError) -> io::Error {
         let kind = error.kind();
         self.damaged.store(true, Ordering::Release);
-        lock(&self.fault).get_or_insert(Fault::Disk(Some(error)));
+        self.fault.lock().get_or_insert(Fault::Disk(Some(error)));
         kind.into()
     }
 }
@@ -590,7 +591,7 @@ pub(super) struct Backend(pub(super) Arc<Pages>);
 
 impl ::redb::StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        Ok(read_lock(&self.0.state).length)
+        Ok(self.0.state.read().length)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {

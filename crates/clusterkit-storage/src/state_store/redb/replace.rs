@@ -13,7 +13,6 @@ use super::manifest::Manifest;
 use super::pages::{Identity, Pages};
 use super::{Inner, Options, RedbStore, manifest_of, path_of};
 use crate::disk::{Disk, DiskError};
-use crate::locks::{lock, write_lock};
 use crate::state_store::{Damage, OpenError, StateError};
 
 impl RedbStore {
@@ -48,7 +47,7 @@ impl Inner {
     /// it is taken out of service.
     pub(super) fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
         self.health.check()?;
-        let mut manifest = lock(&self.manifest);
+        let mut manifest = self.manifest.lock();
         let replaced = (0..).zip(self.files()).find(|(_, file)| file.is_replaced_for(damage));
         let Some((number, old)) = replaced else { return Ok(()) };
         old.pages.take_out_of_service(damage.kind);
@@ -57,7 +56,7 @@ impl Inner {
         let file = self.recreate(Identity { store: manifest.store, file: number })?;
         manifest.synced[usize::from(number)] = file.pages.synced();
         self.write_manifest(&manifest)?;
-        *write_lock(&self.files[usize::from(number)]) = Arc::new(file);
+        *self.files[usize::from(number)].write() = Arc::new(file);
         Ok(())
     }
 

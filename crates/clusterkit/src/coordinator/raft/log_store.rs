@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit_storage::shared_log::SharedLog;
 use clusterkit_wire::versioned;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::Mutex;
 
 use super::config::APPEND_BYTES_MAX;
 use super::files::{self, LogNote, Recovered, STREAM};
@@ -49,11 +50,6 @@ impl LogStore {
         let Recovered { note, entries, .. } = recovered;
         Self { worker, cache: Arc::new(Mutex::new(Cache { entries, note })) }
     }
-
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        // Safe after a panic: every access is a single call, so the map can't be in an inconsistent state.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -61,14 +57,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + std::fmt::Debug + Send,
     {
-        Ok(self.cache().entries.range(range).map(|(_, stored)| stored.entry.clone()).collect())
+        Ok(self.cache.lock().entries.range(range).map(|(_, stored)| stored.entry.clone()).collect())
     }
 
     /// Returns as many entries as fit into one append message. Always includes the first one, because
     /// otherwise an oversized entry would block all later ones.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        for (_, stored) in self.cache().entries.range(start..end) {
+        for (_, stored) in self.cache.lock().entries.range(start..end) {
             bytes += stored.bytes;
             if bytes > APPEND_BYTES_MAX && !entries.is_empty() {
                 break;
@@ -79,7 +75,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.cache().note.vote)
+        Ok(self.cache.lock().note.vote)
     }
 }
 
@@ -87,7 +83,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let cache = self.cache();
+        let cache = self.cache.lock();
         let last = cache.entries.last_key_value().map(|(_, stored)| stored.entry.log_id);
         let purged = cache.note.purged;
         Ok(LogState { last_purged_log_id: purged, last_log_id: last.or(purged) })
@@ -98,7 +94,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let note = LogNote { vote: Some(*vote), ..self.cache().note };
+        let note = LogNote { vote: Some(*vote), ..self.cache.lock().note };
         // The vote may be the last change before a power failure. Without a durable mark, a damaged vote
         // would then be taken for an incomplete write, and the node could vote twice in the same term.
         let save = move |log: &mut SharedLog| {
@@ -106,7 +102,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Ok(log.sync_with_mark()?)
         };
         self.worker.change(Box::new(save)).await?;
-        self.cache().note = note;
+        self.cache.lock().note = note;
         Ok(())
     }
 
@@ -125,14 +121,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let index = entry.log_id.index;
             (index, Stored { entry, bytes: record.len() })
         });
-        self.cache().entries.extend(stored);
+        self.cache.lock().entries.extend(stored);
         let append = move |log: &mut SharedLog| log.append(STREAM, first, &records);
         self.worker.begin_change(Box::new(append), Box::new(|outcome| callback.io_completed(outcome))).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first_gone = last.map_or(0, |log_id| log_id.index + 1);
-        drop(self.cache().entries.split_off(&first_gone));
+        drop(self.cache.lock().entries.split_off(&first_gone));
         let truncate = move |log: &mut SharedLog| {
             let records = log.stream(STREAM).map_or(0..0, |stream| stream.records);
             log.truncate(STREAM, first_gone.clamp(records.start, records.end))
@@ -142,7 +138,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let note = {
-            let mut cache = self.cache();
+            let mut cache = self.cache.lock();
             cache.entries = cache.entries.split_off(&(log_id.index + 1));
             cache.note.purged = Some(log_id);
             cache.note

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse,
 };
+use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -55,7 +56,7 @@ impl AddressBook {
     /// Sets the address of `store`.
     pub(crate) fn note(&self, store: StoreId, addr: &str) {
         if addr.len() <= TEXT_BYTES_MAX && self.addr(store).as_deref() != Some(addr) {
-            self.write().note(store, addr.to_owned());
+            self.entries.write().note(store, addr.to_owned());
         }
     }
 
@@ -68,7 +69,7 @@ impl AddressBook {
 
     /// Sets the founders of the cluster. They count as members before the topology contains them.
     pub(crate) fn set_founders(&self, stores: impl IntoIterator<Item = StoreId>) {
-        let mut entries = self.write();
+        let mut entries = self.entries.write();
         entries.founders = stores.into_iter().collect();
         entries.sort();
     }
@@ -76,8 +77,8 @@ impl AddressBook {
     /// Sets the stores of the nodes in the topology. All others, except founders, are no longer members.
     pub(crate) fn set_recorded(&self, stores: impl IntoIterator<Item = StoreId>) {
         let recorded = stores.into_iter().collect();
-        if self.read().recorded != recorded {
-            let mut entries = self.write();
+        if self.entries.read().recorded != recorded {
+            let mut entries = self.entries.write();
             entries.recorded = recorded;
             entries.sort();
         }
@@ -86,7 +87,7 @@ impl AddressBook {
     /// Returns the addresses of all stores except `store`: members first, then the others, starting with
     /// the most recently heard one.
     pub(crate) fn addrs_but(&self, store: StoreId) -> Vec<String> {
-        let entries = self.read();
+        let entries = self.entries.read();
         let members = entries.members.iter().map(|(member, addr)| (*member, addr));
         let strangers = entries.strangers.iter().rev().map(|(stranger, addr)| (*stranger, addr));
         let mut addrs = Vec::new();
@@ -100,17 +101,9 @@ impl AddressBook {
 
     /// Returns the address of `store`, if known.
     pub(crate) fn addr(&self, store: StoreId) -> Option<String> {
-        let entries = self.read();
+        let entries = self.entries.read();
         let stranger = || entries.strangers.iter().find(|(other, _)| *other == store).map(|(_, addr)| addr);
         entries.members.get(&store).or_else(stranger).cloned()
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Entries> {
-        self.entries.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Entries> {
-        self.entries.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -267,7 +260,7 @@ mod tests {
         for number in 0..10_000 {
             book.note(StoreId(1_000 + number), &format!("stranger:{number}"));
         }
-        assert_eq!(book.read().strangers.len(), STRANGERS_MAX);
+        assert_eq!(book.entries.read().strangers.len(), STRANGERS_MAX);
         book.note(StoreId(4), "recorded:4");
         for (store, addr) in
             [(1, "founder:1"), (3, "recorded:3"), (4, "recorded:4"), (10_999, "stranger:9999")]

@@ -1,11 +1,12 @@
 //! Measures when a majority last confirmed the leader.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::time::Instant;
 use openraft::Instant as _;
 use openraft_rt_tokio::TokioInstant;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::net::Clock;
@@ -69,7 +70,7 @@ impl QuorumAge {
     /// but never too small. Returns `None` for times before [`new`](Self::new).
     pub(super) fn of(&self, acked: TokioInstant) -> Option<Duration> {
         let now = Moment::now(&*self.clock, &self.runtime);
-        let mut moments = self.moments.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut moments = self.moments.lock();
         // Not `<=`: the same time on Raft's clock can be from before a suspension.
         if moments.after.raft < acked {
             *moments = Moments { before: moments.after, after: now };

@@ -9,13 +9,14 @@
 //! entries, which have the same effect, and it includes the time during which the leader itself was paused:
 //! a leader that was frozen for a moment would be replaced.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, RaftMetrics};
 use openraft_rt_tokio::TokioInstant;
+use parking_lot::Mutex;
 
 use super::config::{ELECTION_TIMEOUT_MAX, HEARTBEAT};
 use super::types::TypeConfig;
@@ -82,7 +83,7 @@ impl QuorumCheck {
     /// Updates and returns the time without responses. Each call adds at most two heartbeat intervals, so
     /// that the time during which this node was paused doesn't count.
     fn unanswered(&self, last: (u64, Option<TokioInstant>), now: TokioInstant) -> Duration {
-        let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unanswered = self.unanswered.lock();
         let before = unanswered.filter(|before| before.last == last);
         let time = before.map_or(Duration::ZERO, |it| it.time + (now - it.asked_at).min(2 * HEARTBEAT));
         *unanswered = Some(Unanswered { last, time, asked_at: now });

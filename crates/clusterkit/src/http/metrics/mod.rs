@@ -5,13 +5,14 @@ mod observe;
 mod text;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderName, header};
 use clusterkit_api::cluster::PartitionCounts;
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio_util::task::AbortOnDropHandle;
 use utoipa::ToSchema;
@@ -82,11 +83,7 @@ impl Metrics {
 
     pub(super) fn observe_request(&self, labels: HttpLabels, took: Duration) {
         let histogram = || DurationHistogram::new(REQUEST_MICROS.map(Duration::from_micros));
-        self.requests().entry(labels).or_insert_with(histogram).observe(took);
-    }
-
-    fn requests(&self) -> MutexGuard<'_, BTreeMap<HttpLabels, DurationHistogram>> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.requests.lock().entry(labels).or_insert_with(histogram).observe(took);
     }
 }
 
@@ -94,11 +91,11 @@ async fn text(State(api): State<Api>) -> ([(HeaderName, &'static str); 1], Strin
     let (mut text, metrics) = (MetricsText::default(), &api.metrics);
     let name = "clusterkit_http_request_duration_seconds";
     text.family(HISTOGRAM, name, "Time from the start of a request to the start of its response.");
-    for (HttpLabels { route, method, code }, durations) in metrics.requests().iter() {
+    for (HttpLabels { route, method, code }, durations) in metrics.requests.lock().iter() {
         let labels = [("route", route.as_str()), ("method", method), ("code", &code.to_string())];
         text.histogram(name, &labels, &durations.value());
     }
-    let events = metrics.events.lock().unwrap_or_else(PoisonError::into_inner);
+    let events = metrics.events.lock();
     let rows = events.by_kind.iter().map(|(kind, count)| (*kind, *count));
     text.values(COUNTER, "clusterkit_events_total", "Events that this node observed.", "kind", rows);
     let help = "Events that are missing in the metrics, because they arrived too fast.";
@@ -148,7 +145,7 @@ struct MetricsDto {
 async fn json(State(api): State<Api>) -> Json<MetricsDto> {
     let (topology, control_plane) = (api.ck.topology(), api.ck.protocol().control_plane());
     let stats = api.ck.protocol().stats();
-    let requests = api.metrics.requests();
+    let requests = api.metrics.requests.lock();
     let count = |is_counted: fn(&HttpLabels) -> bool| {
         requests.iter().filter(|(labels, _)| is_counted(labels)).map(|(_, durations)| durations.count()).sum()
     };

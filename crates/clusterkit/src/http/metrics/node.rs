@@ -1,7 +1,6 @@
 //! Metrics that are read from the node at each scrape.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use clusterkit_core::handoff::Stage;
@@ -33,7 +32,7 @@ pub(super) fn write(text: &mut MetricsText, ck: &ClusterKit) {
     let left = leases.support.until().since(ck.shared().now());
     text.seconds("clusterkit_lease_support_seconds", help, left);
     let counters = &ck.shared().counters;
-    let forwarded = counters.forwarded.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let forwarded = counters.forwarded.lock().clone();
     let help = "Requests that this node forwarded to another node.";
     text.values(COUNTER, "clusterkit_forwarded_requests_total", help, "target_node", forwarded);
     let help = "Forwarded requests that got no response.";
@@ -109,7 +108,7 @@ fn write_control_plane(text: &mut MetricsText, ck: &ClusterKit) {
 /// partitions.
 fn write_hooks(text: &mut MetricsText, ck: &ClusterKit) {
     let hooks = ck.protocol().hooks_in_progress();
-    let overruns = ck.shared().counters.overruns.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let overruns = ck.shared().counters.overruns.lock().clone();
     let rows = |counts: BTreeMap<Stage, u64>| {
         STAGES.map(|stage| (stage.as_str(), counts.get(&stage).copied().unwrap_or_default()))
     };

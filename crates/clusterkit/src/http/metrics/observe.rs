@@ -1,12 +1,13 @@
 //! Metrics that are derived from the node's events: event counts, and the duration of rebalances.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Topology, TopologyEvent};
+use parking_lot::Mutex;
 
 use crate::events::EventsLost;
 use crate::handle::ClusterKit;
@@ -80,7 +81,7 @@ pub(super) fn follow(
 ) -> impl Future<Output = ()> + Send + use<> {
     let (mut events, topology, clock) = (ck.events(), ck.watch(), Arc::clone(&ck.shared().settings.clock));
     async move {
-        let lock = || counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || counts.lock();
         lock().restart(&topology.current(), clock.now());
         while let Some(next) = events.next().await {
             match next {

@@ -1,9 +1,10 @@
 //! Tracks the activity of a connection, to close connections that are silent or don't read for too long.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use hyper::Version;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use crate::http::limits::{
@@ -43,7 +44,7 @@ impl Activity {
 
     /// Records that bytes have arrived.
     pub(super) fn read(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.requests.is_empty() && state.awaits_headers {
             state.deadline = Instant::now() + HEADER_TIMEOUT;
             state.awaits_headers = false;
@@ -52,7 +53,7 @@ impl Activity {
 
     /// Records the start of a request. The request ends when the returned value is dropped.
     pub(super) fn begin(&self, version: Version) -> RunningRequest {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let number = state.next_number;
         state.next_number += 1;
         state.requests.insert(number, None);
@@ -62,12 +63,12 @@ impl Activity {
 
     /// Returns true if no request is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.state().requests.is_empty()
+        self.0.lock().requests.is_empty()
     }
 
     /// Returns the number of requests so far; `None` while one is in progress.
     pub(super) fn finished_count(&self) -> Option<u64> {
-        let state = self.state();
+        let state = self.0.lock();
         state.requests.is_empty().then_some(state.next_number)
     }
 
@@ -86,16 +87,12 @@ impl Activity {
 
     /// Returns when the connection has to be closed. `None` while the client waits for all of its requests.
     fn deadline(&self) -> Option<Instant> {
-        let state = self.state();
+        let state = self.0.lock();
         if state.requests.is_empty() {
             Some(state.deadline)
         } else {
             state.requests.values().flatten().min().copied()
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -109,13 +106,13 @@ pub(super) struct RunningRequest {
 impl RunningRequest {
     /// Records whether the response waits for the client, which then has [`SEND_TIMEOUT`] to read more of it.
     pub(super) fn set_waits_for_client(&self, waits: bool) {
-        self.activity.state().requests.insert(self.number, waits.then(|| Instant::now() + SEND_TIMEOUT));
+        self.activity.0.lock().requests.insert(self.number, waits.then(|| Instant::now() + SEND_TIMEOUT));
     }
 }
 
 impl Drop for RunningRequest {
     fn drop(&mut self) {
-        let mut state = self.activity.state();
+        let mut state = self.activity.0.lock();
         state.requests.remove(&self.number);
         state.deadline = Instant::now() + IDLE_TIMEOUT;
     }

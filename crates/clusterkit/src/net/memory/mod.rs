@@ -5,10 +5,11 @@ mod state;
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use self::pipe::{PipeReader, PipeWriter};
@@ -129,7 +130,7 @@ impl Shared {
     /// Runs `work` with the locked state, then wakes and drops what it released.
     fn with<R>(&self, work: impl FnOnce(&mut State) -> R) -> R {
         let (result, Released { wakers, backlogs }) = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             (work(&mut state), std::mem::take(&mut state.released))
         };
         wakers.into_iter().for_each(Waker::wake);
