@@ -182,12 +182,13 @@ impl Incoming {
             received_at: now,
         };
         let mut state = self.state.lock();
-        let is_open = !state.is_closed;
+        // Other snapshots may have begun in the meantime.
+        let is_kept = !state.is_closed && state.receiving.len() < SNAPSHOTS_MAX;
         // A snapshot that isn't kept is dropped after the lock is released.
-        let surplus = if is_open { state.receiving.insert(key, receiving) } else { Some(receiving) };
+        let surplus = if is_kept { state.receiving.insert(key, receiving) } else { Some(receiving) };
         drop(state);
         drop(surplus);
-        is_open
+        is_kept
     }
 
     async fn receive_chunk(
@@ -269,6 +270,7 @@ mod tests {
     use clusterkit_core::replica::{EpochIndex, LogTime};
     use clusterkit_sim_disk::SimDisk;
     use clusterkit_storage::state_store::{Digest, StateError};
+    use futures_util::future::join_all;
 
     use super::*;
     use crate::{Data, LogEntry, Options, QueryRequest, StateMachine, Transaction, View};
@@ -302,12 +304,36 @@ mod tests {
         Request::SnapshotBegin { transfer, header, digest: Digest::empty(9) }
     }
 
-    /// If no other node sent a snapshot, the received data would stay forever.
-    #[tokio::test]
-    async fn a_snapshot_that_receives_no_more_chunks_is_abandoned() {
+    fn opened() -> Data {
         let options = Options::new("partitions").environment(Arc::new(SystemClock), Arc::new(SimDisk::new()));
         let data = Data::new(options, Nothing);
         data.open(Path::new("/node"), &EarlierRun::default()).unwrap();
+        data
+    }
+
+    /// The only thread for disk work is busy until all snapshots have passed the first check of the limit.
+    #[test]
+    fn snapshots_that_begin_together_keep_the_limit() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+        runtime.unwrap().block_on(async {
+            let data = opened();
+            let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
+            let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+            let busy = tokio::task::spawn_blocking(move || released.recv());
+            let begin =
+                |number| shared.incoming.handle(shared, from.clone(), begin(number, key(number as u32)));
+            let begun = join_all((0..=SNAPSHOTS_MAX as u64).map(begin));
+            let (begun, ()) = tokio::join!(biased; begun, async { release.send(()).unwrap() });
+            busy.await.unwrap().unwrap();
+            assert_eq!(begun.into_iter().filter(|is_accepted| *is_accepted).count(), SNAPSHOTS_MAX);
+        });
+    }
+
+    /// If no other node sent a snapshot, the received data would stay forever.
+    #[tokio::test]
+    async fn a_snapshot_that_receives_no_more_chunks_is_abandoned() {
+        let data = opened();
         let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
         let incoming = &shared.incoming;
         for number in 0..SNAPSHOTS_MAX as u64 {
