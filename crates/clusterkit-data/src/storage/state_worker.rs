@@ -161,11 +161,11 @@ impl StateWorker {
             return None;
         }
         let next = batch.first + batch.outcome.results.len() as u64;
-        let loaded = self.shared.load(key, &mut slot).filter(|loaded| loaded.applied.end == next)?;
-        let applied = self.apply_records(loaded, &mut batch);
-        if applied.is_err() {
-            *slot = None;
-        }
+        self.shared.load(key, &mut slot)?;
+        // Taken out, so that it is read again after an error or a panic.
+        let mut loaded = slot.take_if(|loaded| loaded.applied.end == next)?;
+        let applied = self.apply_records(&mut loaded, &mut batch);
+        *slot = applied.is_ok().then_some(loaded);
         drop(slot);
         match applied {
             Ok(()) => self.shared.emit(batch.into_event()),

@@ -1,5 +1,6 @@
 //! The workers in threads and in tasks.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver as Events, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -115,6 +116,15 @@ async fn a_task_that_panics_stops_everything() {
     running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, vec![record(1, 1, set("a=1"))])));
     time::sleep(Duration::from_millis(1)).await; // tidy: the clock is paused
     assert!(is_panic(&events.try_recv().unwrap()));
+}
+
+/// Otherwise the next batch could be applied in memory, to a state that lacks the records of the failed batch.
+#[test]
+fn a_panic_discards_the_position_of_the_state() {
+    let mut node = Node::with(open(&SimDisk::new()).unwrap().storage, Panics);
+    node.create(key(1));
+    catch_unwind(AssertUnwindSafe(|| node.apply(key(1), 0, &[record(1, 1, set("a=1"))]))).unwrap_err();
+    assert!(node.shared().slot(key(1)).lock().is_none());
 }
 
 /// Otherwise another process could change files that are still being read.
