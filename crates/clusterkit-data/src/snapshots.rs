@@ -183,7 +183,8 @@ impl Incoming {
         };
         let mut state = self.state.lock();
         // Other snapshots may have begun in the meantime.
-        let is_kept = !state.is_closed && state.receiving.len() < SNAPSHOTS_MAX;
+        let has_room = state.receiving.len() < SNAPSHOTS_MAX || state.receiving.contains_key(&key);
+        let is_kept = has_room && !state.is_closed;
         // A snapshot that isn't kept is dropped after the lock is released.
         let surplus = if is_kept { state.receiving.insert(key, receiving) } else { Some(receiving) };
         drop(state);

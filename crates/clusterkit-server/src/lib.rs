@@ -49,7 +49,8 @@ impl Stores {
         &self.data
     }
 
-    /// Registers the hooks, message handlers, response headers and metrics of the stores with the node.
+    /// Registers the hooks, message handlers and metrics of the stores with the node, and replaces its
+    /// [exposed headers](Builder::exposed_headers) by those that the admin page reads.
     pub fn attach(&self, builder: Builder) -> Builder {
         let (data, measures, calls) = (self.data.clone(), self.measures.clone(), self.calls.clone());
         self.data.attach(builder).exposed_headers(page::EXPOSED_HEADERS).metrics(move || {

@@ -132,17 +132,21 @@ impl EntryHeader {
         let mut fields = bytes.get(..HEADER_BYTES)?;
         let checked = &fields[CHECKED_FROM..];
         let checksum = fields.get_u32_le();
-        // The fields are read in the order in which they are written here.
+        let (payload_checksum, length) = (fields.get_u32_le(), fields.get_u32_le());
+        let kind = EntryKind::from_code(fields.get_u8())?;
+        fields.advance(3);
+        let (mark_distance, previous_distance) = (fields.get_u32_le(), fields.get_u32_le());
+        let (number, stream, offset) =
+            (fields.get_u64_le(), StreamId(fields.get_u64_le()), fields.get_u64_le());
         let header = EntryHeader {
-            payload_checksum: fields.get_u32_le(),
-            length: fields.get_u32_le(),
-            // One byte, and three bytes of padding.
-            kind: EntryKind::from_code(fields.get_u32_le() as u8)?,
-            mark_distance: fields.get_u32_le(),
-            previous_distance: fields.get_u32_le(),
-            number: fields.get_u64_le(),
-            stream: StreamId(fields.get_u64_le()),
-            offset: fields.get_u64_le(),
+            kind,
+            number,
+            stream,
+            offset,
+            length,
+            payload_checksum,
+            mark_distance,
+            previous_distance,
         };
         let plausible = header.length as usize <= RECORD_BYTES_MAX && header.number > 0;
         (plausible && checksum == checksum_of(key, checked)).then_some(header)

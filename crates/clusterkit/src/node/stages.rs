@@ -181,9 +181,11 @@ impl StageRunner {
             return self.publish_all();
         }
         let is_released = self.summary().is_released;
-        let update =
-            |known: &mut StageView| std::mem::replace(&mut known.is_released, is_released) != is_released;
-        self.shared.stages.send_if_modified(update);
+        self.shared.stages.send_if_modified(|known| {
+            let changed = known.is_released != is_released;
+            known.is_released = is_released;
+            changed
+        });
     }
 
     fn publish_all(&self) {

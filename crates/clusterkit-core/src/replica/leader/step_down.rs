@@ -46,7 +46,11 @@ impl StepDown {
         match self {
             Self::Resigned { .. } => Self::LeavingLater { until: later },
             Self::HandedOff { .. } => Self::None,
-            other => other,
+            Self::None
+            | Self::Leaving { .. }
+            | Self::LeavingLater { .. }
+            | Self::Draining { .. }
+            | Self::Paused { .. } => self,
         }
     }
 
