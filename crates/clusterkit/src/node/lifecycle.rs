@@ -1,5 +1,6 @@
 //! Life cycle of a node: start, membership and end.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -206,7 +207,9 @@ pub(crate) fn random_u64() -> Result<u64, StartError> {
 async fn run(shared: Arc<Shared>, mut data_dir: DataDir, inboxes: Inboxes, access: Option<AccessTask>) {
     // The end of `live` closes the inboxes, so that nothing waits for tasks that weren't started.
     let reason = tokio::select! {
-        error = live(&shared, &mut data_dir, inboxes, access) => error,
+        ended = AssertUnwindSafe(live(&shared, &mut data_dir, inboxes, access)).catch_unwind() => {
+            ended.unwrap_or(StopReason::Failed(StartError::Panicked))
+        }
         () = shared.asked_to_stop.cancelled() => StopReason::Asked,
         () = shared.stop.cancelled() => StopReason::Asked,
     };
@@ -572,5 +575,14 @@ mod tests {
         let start = tokio::time::Instant::now();
         cluster.stop(controller).await;
         assert!(start.elapsed() < HAND_OVER_TIMEOUT, "it took {:?}", start.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_during_the_start_is_an_error_and_not_a_hang() {
+        let mut builder = Cluster::new().builder(1);
+        // Overflows when it is added to the current time.
+        builder.settings.join_timeout = Duration::MAX;
+        let started = tokio::time::timeout(Duration::from_mins(10), builder.start()).await;
+        assert!(matches!(started, Ok(Err(StartError::Panicked))), "{started:?}");
     }
 }
