@@ -66,7 +66,7 @@ pub struct Options {
     segment_bytes: u64,
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
-    io: IoMode,
+    pub(crate) io: IoMode,
 }
 
 impl Options {

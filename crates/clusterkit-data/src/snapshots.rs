@@ -271,6 +271,7 @@ mod tests {
     use clusterkit_core::replica::{EpochIndex, LogTime};
     use clusterkit_sim_disk::SimDisk;
     use clusterkit_storage::state_store::{Digest, StateError};
+    use clusterkit_storage::worker::IoMode;
     use futures_util::future::join_all;
 
     use super::*;
@@ -306,7 +307,9 @@ mod tests {
     }
 
     fn opened() -> Data {
-        let options = Options::new("partitions").environment(Arc::new(SystemClock), Arc::new(SimDisk::new()));
+        let mut options =
+            Options::new("partitions").environment(Arc::new(SystemClock), Arc::new(SimDisk::new()));
+        options.io = IoMode::Threads;
         let data = Data::new(options, Nothing);
         data.open(Path::new("/node"), &EarlierRun::default()).unwrap();
         data

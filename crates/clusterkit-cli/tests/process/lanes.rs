@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use clusterkit_api::queue::limits::LANES_MAX;
 use clusterkit_client::{Error, LeaseOptions, NewJob};
 use serde_json::{Value, json};
 
@@ -102,19 +101,6 @@ fn a_waiting_lease_request_gets_jobs_of_lanes_added_later() {
     fine("POST", "/v1/queues/b/rate_limit", json!({ "capacity": 10, "refill_rate": 6 }));
     let none = json!({ "lanes": 0 });
     assert_eq!(refused(&plan.http, "PUT", "/v1/queues/b", &none), (400, json!("invalid_value")));
-}
-
-#[test]
-fn too_many_lanes_create_no_queue() {
-    let home = tempfile::tempdir().expect("a directory");
-    let options = ["--bootstrap", "--replication-factor", "1", "--partitions", "128"];
-    let plan = NodePlan::new(home.path(), "node-1", &options);
-    let _node = plan.start();
-    plan.wait_until("healthy");
-    serves(&plan);
-    let lanes = json!({ "lanes": LANES_MAX + 1 });
-    assert_eq!(refused(&plan.http, "PUT", "/v1/queues/a", &lanes), (400, json!("invalid_value")));
-    assert_eq!(fine(&plan.http, "GET", "/v1/queues", &Value::Null)["items"], json!([]));
 }
 
 #[test]

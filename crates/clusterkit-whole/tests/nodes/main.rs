@@ -5,6 +5,7 @@ mod broken_disks;
 mod clocks;
 mod deposed;
 mod full_disks;
+mod lanes;
 mod losses;
 mod reads;
 mod slow_disks;
