@@ -86,7 +86,7 @@ async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<S
     }
 }
 
-/// Returns true if the node can't check the token yet, because it has no contact with a controller.
+/// Returns true if the node can't check the token yet, because it lags or has no contact with a controller.
 fn is_starting(error: &Error) -> bool {
     error.problem().is_some_and(|problem| problem.code() == clusterkit::http::code::NO_CONTROLLER.name())
 }

@@ -17,6 +17,7 @@ use clusterkit_core::replica::LogTime;
 use ring::hmac;
 use tokio::time::Instant;
 
+use super::auth::unconfirmed_token;
 use super::limits::{JOIN_TOKEN_LIFETIME, ROTATION_TIMEOUT};
 use super::request::Body;
 use super::{Api, Endpoint, JsonResult, Problem, Requirement, code, signature};
@@ -192,8 +193,11 @@ async fn revoke_token(
     Extension(by): Extension<Principal>,
     Path(id): Path<String>,
 ) -> JsonResult<Changed> {
-    let hash = access(&api)?.tokens.keys().find(|hash| hash.to_string() == id).copied();
-    let hash = hash.ok_or_else(|| {
+    let find = |access: Arc<Access>| access.tokens.keys().find(|hash| hash.to_string() == id).copied();
+    if find(access(&api)?).is_none() && !api.ck.shared().confirm_access(Instant::now()).await {
+        return Err(unconfirmed_token());
+    }
+    let hash = find(access(&api)?).ok_or_else(|| {
         Problem::invalid("there is no token with this id; `clusterkit token list` shows the ids")
     })?;
     change(&api, &by, AccessChange::RevokeToken { hash }, &format!("token {hash} is revoked")).await

@@ -15,7 +15,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use clusterkit_core::access::TokenHash;
 use hyper::body::{Body as _, Frame};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::limits::{NEW_TOKEN_WAIT, REVOCATION_GRACE, SIGNED_BODY_BYTES_MAX};
@@ -214,21 +214,25 @@ async fn find_user(
 ) -> Result<Option<Arc<TokenUser>>, Problem> {
     let find =
         |directory: &Directory| directory.users.range(hashes.clone()).next().map(|(_, user)| user.clone());
+    let has_token =
+        |directory: &Arc<Directory>| directory.access.tokens.range(hashes.clone()).next().is_some();
     let mut user = find(&shared.directory.borrow());
     if user.is_none() {
-        let mut directories = shared.directory.subscribe();
-        let known = directories.wait_for(|it| it.access.tokens.range(hashes.clone()).next().is_some());
-        user = timeout(NEW_TOKEN_WAIT, known).await.ok().and_then(Result::ok).and_then(|it| find(&it));
-    }
-    match user.filter(|user| user.expires_at.is_none_or(|at| shared.settings.clock.wall().0 < at)) {
-        Some(user) => Ok(Some(user)),
-        None if shared.is_registered() && shared.has_controller() => Ok(None),
-        None => {
-            let detail =
-                "this node doesn't know the token, and has no contact with the controller; use another node";
-            Err(Problem::new(code::NO_CONTROLLER, detail))
+        let (arrived_at, mut directories) = (Instant::now(), shared.directory.subscribe());
+        let is_known = timeout(NEW_TOKEN_WAIT, directories.wait_for(has_token)).await.is_ok();
+        if !is_known && !shared.confirm_access(arrived_at).await {
+            return Err(unconfirmed_token());
         }
+        user = find(&shared.directory.borrow());
     }
+    Ok(user.filter(|user| user.expires_at.is_none_or(|at| shared.settings.clock.wall().0 < at)))
+}
+
+/// Returns the error of a node that doesn't know a token, and can't rule out that the token is new.
+pub(super) fn unconfirmed_token() -> Problem {
+    let detail = "this node doesn't know the token, and lags or has no contact with the controller; try again, or \
+        use another node";
+    Problem::new(code::NO_CONTROLLER, detail)
 }
 
 fn unknown_access_key() -> Problem {

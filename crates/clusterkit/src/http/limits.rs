@@ -57,7 +57,8 @@ pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_hours(1);
 pub const SIGNED_BODY_BYTES_MAX: usize = 4 << 20;
 /// Maximum difference between the time of a signature and the clock of the node.
 pub const SIGNATURE_SKEW_MAX: Duration = Duration::from_mins(15);
-/// How long a request with an unknown token waits, because another node may just have created the token.
+/// How long a request with an unknown token waits, because another node may just have created the token. Then the
+/// node asks the controller whether it has missed a change.
 pub const NEW_TOKEN_WAIT: Duration = Duration::from_millis(500);
 /// How long a request may continue after its token was revoked. Streams end at once.
 pub const REVOCATION_GRACE: Duration = Duration::from_secs(2);

@@ -36,7 +36,7 @@ const ACCESS_FILE: &str = "access";
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a refusal of a join token is tolerated. The node that was asked may not know a new token yet.
+/// How long a node keeps trying after a seed has refused its join token. The seed may not use a new CA yet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time between two looks at the wall clock, which can jump.
 const WALL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -267,7 +267,7 @@ async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Re
             let problem = match response {
                 Ok(Ok(EnrolResponse::Accepted(access))) => return Ok(access),
                 Ok(Ok(EnrolResponse::Refused)) => AccessRefusal::JoinToken.to_string(),
-                Ok(_) => "the node has no controller".to_owned(),
+                Ok(_) => "the node has no controller, or lags behind it".to_owned(),
                 Err(error) => crate::error::reason_of(&error),
             };
             problems.push(format!("{seed}: {problem}"));
@@ -291,6 +291,9 @@ impl Shared {
     pub(super) async fn enrol(&self, Enrol { token, node, store }: Enrol) -> EnrolResponse {
         let (hash, now) = (hash_token(token.as_bytes()), self.settings.clock.wall().0);
         let principal = format!("node {node} (token {hash})");
+        if !self.access().tokens.contains_key(&hash) && !self.confirm_access(Instant::now()).await {
+            return EnrolResponse::TryAgain;
+        }
         // Checked here first, so that strangers can't write to the log.
         let access = self.access();
         let mut checked = access.check_join_token(&hash, store, now);
@@ -314,6 +317,37 @@ impl Shared {
             }
             Err(_) => EnrolResponse::TryAgain,
         }
+    }
+
+    /// Waits until this node has adopted every change of [`Access`] that was acknowledged before `since`. Only then
+    /// may it refuse a token that it doesn't know. Returns false if there is no controller, or this node lags.
+    pub(crate) async fn confirm_access(&self, since: Instant) -> bool {
+        let confirmed = async {
+            // Strangers can cause these requests, so there is one at a time, and waiting callers share its result.
+            let mut confirmed_at = self.access_confirmed_at.lock().await;
+            if confirmed_at.is_none_or(|at| at <= since) {
+                let asked_at = Instant::now();
+                let version = self.ask_access_version().await?;
+                self.directory.subscribe().wait_for(|it| it.access.version >= version).await.ok()?;
+                *confirmed_at = Some(asked_at);
+            }
+            Some(())
+        };
+        self.has_controller() && timeout(CONTROLLER_TIMEOUT, confirmed).await == Ok(Some(()))
+    }
+
+    async fn ask_access_version(&self) -> Option<u64> {
+        let Some(controller) = self.controller()? else { return self.authoritative_access_version() };
+        self.ask(&controller, kind::ACCESS_VERSION, Bytes::new(), CONTROLLER_TIMEOUT).await.ok()?
+    }
+
+    /// Returns the latest version of [`Access`]. Returns `None` unless this node is the controller, and while the
+    /// first CA is missing, because the founding token is added with it.
+    pub(super) fn authoritative_access_version(&self) -> Option<u64> {
+        let raft = self.raft.get().filter(|_| self.is_active_controller())?;
+        let access = &raft.view().state.access;
+        let creates_authority = self.tls.as_ref()?.options.node_files.is_none();
+        (!creates_authority || access.authority().is_some()).then_some(access.version)
     }
 
     /// Requests a change, and waits a moment until this node has adopted it.

@@ -155,6 +155,7 @@ fn share(
         tls,
         directory: watch::Sender::default(),
         logged_access: OnceLock::new(),
+        access_confirmed_at: tokio::sync::Mutex::default(),
         authority_in_use: AtomicU64::new(0),
         request_memory: FairShares::new("memory for requests", settings.request_memory_bytes),
         transport: OnceLock::new(),

@@ -81,6 +81,9 @@ pub(crate) mod kind {
     pub(crate) const RAFT_SNAPSHOT: u8 = 19;
     /// Raft: TimeoutNow. The leader steps down and asks the receiver to start an election immediately.
     pub(crate) const RAFT_TRANSFER: u8 = 20;
+    /// Asks the controller for the version of the cluster's users and tokens, without a body. Sent before a node
+    /// refuses a token that it doesn't know.
+    pub(crate) const ACCESS_VERSION: u8 = 21;
 }
 
 /// Codes of error responses.

@@ -71,6 +71,8 @@ pub(crate) struct Shared {
     pub(crate) directory: watch::Sender<Arc<Directory>>,
     /// The [`Access`] in the control plane's files at the start of this run.
     pub(crate) logged_access: OnceLock<Arc<Access>>,
+    /// `directory` has all changes that were acknowledged before this time. Locked while the controller is asked.
+    pub(crate) access_confirmed_at: tokio::sync::Mutex<Option<tokio::time::Instant>>,
     /// Generation of the CA that this node uses, and will still have after a restart.
     pub(crate) authority_in_use: AtomicU64,
     /// Memory for the requests and responses of the public port, and for large frames from other nodes, in bytes.

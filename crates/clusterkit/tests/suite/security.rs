@@ -7,13 +7,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Request, StatusCode};
+use axum::http::{Method, Request, StatusCode};
 use clusterkit::security::{CertificateFiles, JoinToken, Security};
-use clusterkit::testing::Cluster;
-use clusterkit::{Builder, StartError};
+use clusterkit::testing::{Cluster, PATIENCE};
+use clusterkit::{Builder, ClusterKit, StartError};
+use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
@@ -85,6 +87,63 @@ async fn a_node_needs_a_token_of_this_cluster_to_join() {
     cluster.start(7, Some(&token)).await.unwrap();
     cluster.start(8, Some(&token)).await.unwrap();
     assert_eq!(cluster.0.node(8).topology().nodes.len(), 5);
+}
+
+/// Repeats a request with `token` while the node responds with 503, as clients do. Returns the first other status.
+async fn final_status(node: &ClusterKit, method: Method, path: &str, token: &str) -> StatusCode {
+    let attempts = async {
+        loop {
+            let request = Request::builder().method(&method).uri(path);
+            let request = request.header("authorization", format!("Bearer {token}"));
+            let response = clusterkit::http::router(node).oneshot(request.body(Body::empty()).unwrap()).await;
+            match response.unwrap().status() {
+                StatusCode::SERVICE_UNAVAILABLE => {}
+                status => return status,
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, attempts).await.expect("the node catches up")
+}
+
+async fn status_with_token(node: &ClusterKit, token: &str) -> StatusCode {
+    final_status(node, Method::GET, "/v1/users", token).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_founding_token_is_not_refused_while_the_cluster_stores_it() {
+    let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
+    let (slow, sync_time) = watch::channel(Duration::ZERO);
+    let build = |builder| secure(builder, Some(&founding)).expect(3).sync_time(sync_time.clone());
+    cluster.launch(1..=3, build).await;
+    cluster.until(1, "formed", |topology| topology.cluster.is_some()).await;
+    slow.send_replace(Duration::from_millis(600));
+    let statuses = (1..=3).map(|number| status_with_token(cluster.node(number), founding.reveal()));
+    assert_eq!(join_all(statuses).await, [StatusCode::OK; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_a_slow_disk_does_not_call_a_new_token_unknown() {
+    let mut cluster = Secure::found().await;
+    let (slow, sync_time) = watch::channel(Duration::ZERO);
+    let founding = cluster.1.clone();
+    cluster.0.launch([4], |builder| secure(builder, Some(&founding)).sync_time(sync_time.clone())).await;
+    cluster.0.ready(4).await.unwrap();
+    slow.send_replace(Duration::from_secs(4));
+
+    let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder" })).await;
+    let token = created["token"].as_str().unwrap();
+    assert_eq!(status_with_token(cluster.0.node(4), token).await, StatusCode::OK);
+    assert_eq!(status_with_token(cluster.0.node(4), "wrong").await, StatusCode::UNAUTHORIZED);
+
+    let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder" })).await;
+    let path = format!("/v1/tokens/{}", created["info"]["id"].as_str().unwrap());
+    let revoked = final_status(cluster.0.node(4), Method::DELETE, &path, founding.reveal()).await;
+    assert_eq!(revoked, StatusCode::OK);
+
+    let token = cluster.join_token("join").await;
+    let build = |builder| secure(builder, Some(&token)).seeds(["node-4:7000"]).join_timeout(PATIENCE);
+    cluster.0.launch([5], build).await;
+    cluster.0.ready(5).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
