@@ -46,6 +46,7 @@ export async function startCluster(count, founding) {
     const options = [
       ["serve", "--parent-pipe", "--node-id", id, "--cluster-name", "demo", "--data-dir", join(home, id)],
       ["--listen", seeds[number - 1], "--http-addr", "127.0.0.1:0", "--expect", `${count}`, "--seeds", seeds.join()],
+      ["--segment-size", "8MiB"],
       founding ? ["--trust-local=false"] : [],
     ];
     const env = { ...environment, ...(founding && { CK_JOIN_TOKEN: founding }) };

@@ -69,6 +69,7 @@ impl Cluster {
                 "--rebalance-delay",
                 "1s",
                 "--parent-pipe",
+                "--segment-size=8MiB",
             ]);
             command
                 .arg("--data-dir")

@@ -154,8 +154,9 @@ impl Options {
         self
     }
 
-    /// Sets the size of each file of the log, in bytes. Default [`SEGMENT_BYTES_DEFAULT`]. The log has at
-    /// least two files. For tests whose disks are in memory.
+    /// Sets the size of each file of the log, in bytes. Default [`SEGMENT_BYTES_DEFAULT`]. A new log
+    /// writes three files, so smaller ones save time and space in tests. With smaller files, the log keeps fewer
+    /// records, and a replica that is behind needs a snapshot sooner.
     #[must_use]
     pub fn segment_bytes(mut self, bytes: u64) -> Self {
         self.segment_bytes = bytes;

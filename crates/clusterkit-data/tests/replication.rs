@@ -52,6 +52,11 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("timed out")
 }
 
+/// Returns options with small log segments, because each new node fills three segments with zeros.
+fn data_options() -> Options {
+    Options::new("partitions").segment_bytes(8 << 20)
+}
+
 struct Node {
     kit: ClusterKit,
     data: Data,
@@ -60,7 +65,7 @@ struct Node {
 async fn start(dir: &Path, number: u32, seeds: &[String]) -> Node {
     let home = dir.join(number.to_string());
     // Lets copies of small states take as long as those of large states.
-    let data = Data::new(Options::new("partitions").copy_rate(COPY_RATE_MIN), Lists);
+    let data = Data::new(data_options().copy_rate(COPY_RATE_MIN), Lists);
     let builder = ClusterKit::builder(&format!("node-{number}"), &format!("127.0.0.1:{number}"))
         .listen("127.0.0.1:0")
         .data_dir(&home)
@@ -149,7 +154,7 @@ impl StateMachine for Owner {
 async fn stopped_partitions_are_freed() {
     let dir = TempDir::new().unwrap();
     let (owned, mut freed) = mpsc::channel(1);
-    let data = Data::new(Options::new("partitions"), Owner(owned));
+    let data = Data::new(data_options(), Owner(owned));
     let builder = ClusterKit::builder("node-1", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(dir.path());
     let kit = within(data.start(builder)).await.unwrap();
     within(data.write(PartitionId(0), "a", &write_options())).await.unwrap();
@@ -231,7 +236,7 @@ async fn acknowledged_writes_survive_a_restart_of_all_nodes() {
 /// Starts a node again, with its data directory and its address.
 async fn restart(dir: &Path, number: u32, addrs: &[String]) -> Node {
     let home = dir.join(number.to_string());
-    let data = Data::new(Options::new("partitions"), Lists);
+    let data = Data::new(data_options(), Lists);
     let builder = ClusterKit::builder(&format!("node-{number}"), &format!("127.0.0.1:{number}"))
         .listen(&addrs[number as usize - 1])
         .data_dir(&home)
@@ -617,7 +622,7 @@ async fn the_only_replica_is_not_set_aside() {
     stop(start(dir.path(), 1, &[]).await).await;
     let home = dir.path().join("1");
     lose_log(&home);
-    let data = Data::new(Options::new("partitions"), Lists);
+    let data = Data::new(data_options(), Lists);
     let builder = ClusterKit::builder("node-1", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(&home);
     let Err(clusterkit::StartError::OpenStorage { source }) = within(data.start(builder)).await else {
         panic!("the node started without its data")

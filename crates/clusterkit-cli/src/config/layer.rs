@@ -56,6 +56,9 @@ pub(crate) struct Layer {
     /// Free disk space below which writes that add data are refused [default: 192MiB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) disk_reserve: Option<Size>,
+    /// Size of each file of the log, 8MiB to 64MiB; an empty node has three such files [default: 64MiB]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) segment_size: Option<Size>,
     /// Name of the cluster; nodes with another cluster name cannot join [default: clusterkit-cluster]
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster_name: Option<String>,
@@ -228,7 +231,7 @@ impl Layer {
                 cluster_name cluster_id partitions replication_factor min_in_sync key_hash strategy zone weight role
                 no_data heartbeat dead_after gone_after rebalance_delay copy_rate join_timeout shutdown_delay grace
                 log_level log_format join_token_file trust_local cert_lifetime tls_cert tls_key tls_ca public_cert public_key
-                insecure
+                insecure segment_size
             ],
             allowed_hosts, expect, bootstrap, seeds, metadata, cluster: None, server: None, storage: None
         )

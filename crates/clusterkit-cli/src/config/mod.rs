@@ -9,6 +9,7 @@ mod value;
 
 use std::fmt;
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +25,9 @@ pub(crate) use self::value::{Cluster, LogFormat, Role, Size, Span, port_of};
 
 /// Default listen address for clients, reachable only from this machine.
 pub(crate) const HTTP_ADDR_DEFAULT: &str = "127.0.0.1:8080";
+/// Possible sizes of a log segment, in bytes. A smaller segment can't list the replicas of the largest cluster, and the
+/// default disk reserve is too small for a larger one.
+const SEGMENT_BYTES: RangeInclusive<u64> = 8 << 20..=64 << 20;
 /// Default time between a failing readiness check and the end of the public port: a few health checks of a
 /// load balancer.
 pub(crate) const SHUTDOWN_DELAY_DEFAULT: Duration = Duration::from_secs(5);
@@ -105,7 +109,7 @@ impl Config {
     }
 }
 
-/// Checks the addresses and the number of shards.
+/// Checks the addresses, the segment size and the number of shards.
 fn check(settings: &Layer) -> Result<(), ConfigError> {
     for (option, addrs) in [
         ("--advertise", settings.advertise.as_slice()),
@@ -118,6 +122,9 @@ fn check(settings: &Layer) -> Result<(), ConfigError> {
         if let Some(addr) = addrs.iter().find(|addr| port_of(addr).is_none()) {
             return Err(ConfigError::Address { option, addr: addr.clone() });
         }
+    }
+    if settings.segment_size.is_some_and(|Size(bytes)| !SEGMENT_BYTES.contains(&bytes.get())) {
+        return Err(ConfigError::SegmentSize);
     }
     match settings.shards {
         Some(shards) if !shards.is_power_of_two() || shards > SHARDS_MAX => {
@@ -190,6 +197,9 @@ pub(crate) enum ConfigError {
     /// The id of the node is missing.
     #[error("missing node id; set --node-id, CK_NODE_ID, or node_id in the --config file")]
     NoNodeId,
+    /// The size of log segments is out of range.
+    #[error("--segment-size is out of range; use 8MiB to 64MiB")]
+    SegmentSize,
     /// The number of shards is not possible.
     #[error("--shards must be 1, 2, 4, 8 or 16, not {shards}")]
     Shards { shards: usize },

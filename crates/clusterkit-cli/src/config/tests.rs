@@ -27,6 +27,15 @@ fn the_defaults_listen_only_on_this_machine() {
 }
 
 #[test]
+fn the_segment_size_must_be_between_8_and_64_mib() {
+    let is_accepted = |size: &str| {
+        let options = Layer { segment_size: Some(size.parse().expect("a size")), ..options("a") };
+        !matches!(resolve(options, None, nothing), Err(ConfigError::SegmentSize))
+    };
+    assert_eq!(["7MiB", "8MiB", "64MiB", "65MiB"].map(is_accepted), [false, true, true, false]);
+}
+
+#[test]
 fn the_number_of_shards_must_be_a_small_power_of_two() {
     let is_accepted = |shards| {
         let options = Layer { node_id: Some("a".to_owned()), shards: Some(shards), ..Layer::default() };

@@ -104,6 +104,7 @@ async fn serve(config: &Config, parent: &Parent) -> Result {
     let options = option(options, settings.shards, Options::shards);
     let options = option(options, settings.copy_rate.map(bytes), Options::copy_rate);
     let options = option(options, settings.disk_reserve.map(bytes), Options::disk_reserve);
+    let options = option(options, settings.segment_size.map(bytes), Options::segment_bytes);
     let stores = Stores::new(options);
     let node = stores.attach(builder).launch().await?;
     let (app, background) = stores.run(&node);

@@ -242,6 +242,8 @@ impl NodePlan {
             &self.node,
             "--data-dir",
             &dir,
+            // By default, each new node writes 192 MiB of zeros.
+            "--segment-size=8MiB",
         ];
         let has_delay = self.more.iter().any(|option| option == "--shutdown-delay");
         let delay: &[&str] = if has_delay { &[] } else { &["--shutdown-delay", "0s"] };

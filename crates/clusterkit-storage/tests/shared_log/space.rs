@@ -404,6 +404,29 @@ fn a_larger_segment_size_does_not_change_existing_segments() {
 }
 
 #[test]
+fn a_log_continues_with_a_smaller_segment_size() {
+    let disk = SimDisk::new();
+    let open = |segment_bytes| {
+        let options = Options { segment_bytes, ..options() };
+        SharedLog::open(Arc::new(disk.clone()), Path::new(DIR), &options).unwrap().0
+    };
+    let mut log = open(8 * SEGMENT);
+    log.create(COLD, 0).unwrap();
+    let mut offsets = 0..;
+    for _ in 0..2 {
+        let segment_count = log.segment_count();
+        while log.segment_count() < segment_count + 4 {
+            log.append(COLD, offsets.next().unwrap(), &[record(1)]).unwrap();
+        }
+        log.sync().unwrap();
+        let expected = contents(&log);
+        drop(log);
+        log = open(SEGMENT);
+        assert_eq!(contents(&log), expected);
+    }
+}
+
+#[test]
 fn segments_prepared_on_another_thread_are_used() {
     let disk = SimDisk::new();
     let mut log = reopen(&disk);
