@@ -19,7 +19,7 @@ const FLIPS: u64 = 8;
 /// Number of entries written before each round, and again while the node is stopped.
 const ENTRIES: usize = 100;
 /// Size and number of large writes that make the log grow to several segments.
-const LARGE: (usize, usize) = (3 << 20, 24);
+const LARGE: (usize, usize) = (3 << 20, 4);
 /// Accepted error statuses: the node has no replica of the partition, or cannot tell which data is current.
 const TYPED: [u16; 4] = [421, 429, 503, 504];
 
@@ -252,5 +252,6 @@ fn a_missing_log_segment_is_repaired() {
             let put = ask(&world.plans[0].http, "PUT", "/v1/kv/large?timeout=60s", &[], &value);
             assert_eq!(put.status(), 200, "{}", put.body);
         }
+        eventually("the log has two segments", || (Part::Log.files(&world.plans[0]).len() > 1).then_some(()));
     });
 }

@@ -17,7 +17,7 @@ use clusterkit_core::replica::LogTime;
 use ring::hmac;
 use tokio::time::Instant;
 
-use super::auth::unconfirmed_token;
+use super::auth::unconfirmed;
 use super::limits::{JOIN_TOKEN_LIFETIME, ROTATION_TIMEOUT};
 use super::request::Body;
 use super::{Api, Endpoint, JsonResult, Problem, Requirement, code, signature};
@@ -161,6 +161,13 @@ async fn create_token(
             return Err(Problem::invalid("the token of a user needs `user`, and a join token has no `user`"));
         }
     };
+    // The response needs the key of the user. Checked before the change, so that retries leave no unused tokens.
+    if let TokenPurpose::User(user) = &purpose
+        && !access(&api)?.users.contains_key(user)
+        && !api.ck.shared().confirm_access(Instant::now()).await
+    {
+        return Err(unconfirmed("user"));
+    }
     let joins = if body.kind == TokenKind::User { None } else { Some(current_authority(&api).await?) };
     let lifetime = match body.ttl {
         Some(text) => {
@@ -182,9 +189,8 @@ async fn create_token(
 
 fn access_key(api: &Api, user: &str, token: &TokenHash) -> Result<AccessKey, Problem> {
     let access = access(api)?;
-    let unknown =
-        || Problem::new(code::NO_CONTROLLER, "this node doesn't know the user yet; use another node");
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &access.users.get(user).ok_or_else(unknown)?.key.0);
+    let user = access.users.get(user).ok_or_else(|| unconfirmed("user"))?;
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &user.key.0);
     Ok(signature::access_key(&key, token))
 }
 
@@ -195,7 +201,7 @@ async fn revoke_token(
 ) -> JsonResult<Changed> {
     let find = |access: Arc<Access>| access.tokens.keys().find(|hash| hash.to_string() == id).copied();
     if find(access(&api)?).is_none() && !api.ck.shared().confirm_access(Instant::now()).await {
-        return Err(unconfirmed_token());
+        return Err(unconfirmed("token"));
     }
     let hash = find(access(&api)?).ok_or_else(|| {
         Problem::invalid("there is no token with this id; `clusterkit token list` shows the ids")

@@ -221,17 +221,19 @@ async fn find_user(
         let (arrived_at, mut directories) = (Instant::now(), shared.directory.subscribe());
         let is_known = timeout(NEW_TOKEN_WAIT, directories.wait_for(has_token)).await.is_ok();
         if !is_known && !shared.confirm_access(arrived_at).await {
-            return Err(unconfirmed_token());
+            return Err(unconfirmed("token"));
         }
         user = find(&shared.directory.borrow());
     }
     Ok(user.filter(|user| user.expires_at.is_none_or(|at| shared.settings.clock.wall().0 < at)))
 }
 
-/// Returns the error of a node that doesn't know a token, and can't rule out that the token is new.
-pub(super) fn unconfirmed_token() -> Problem {
-    let detail = "this node doesn't know the token, and lags or has no contact with the controller; try again, or \
-        use another node";
+/// Returns the error of a node that doesn't know a token or a user, and can't rule out that it is new.
+pub(super) fn unconfirmed(subject: &str) -> Problem {
+    let detail = format!(
+        "this node doesn't know the {subject}, and lags or has no contact with the controller; try again, or use \
+         another node"
+    );
     Problem::new(code::NO_CONTROLLER, detail)
 }
 

@@ -32,7 +32,7 @@ use crate::transport::{self, CallError, NotSent, Target};
 
 const LOG: &str = "clusterkit::security";
 const ACCESS_FILE: &str = "access";
-/// Pause between two attempts to enrol, to create the CA, or to find out whether all nodes use a new CA.
+/// Pause between two attempts to enrol, to create the CA, or to get a response from another node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -327,7 +327,7 @@ impl Shared {
             let mut confirmed_at = self.access_confirmed_at.lock().await;
             if confirmed_at.is_none_or(|at| at <= since) {
                 let asked_at = Instant::now();
-                let version = self.ask_access_version().await?;
+                let version = self.ask_access_version().await;
                 self.directory.subscribe().wait_for(|it| it.access.version >= version).await.ok()?;
                 *confirmed_at = Some(asked_at);
             }
@@ -336,18 +336,31 @@ impl Shared {
         self.has_controller() && timeout(CONTROLLER_TIMEOUT, confirmed).await == Ok(Some(()))
     }
 
-    async fn ask_access_version(&self) -> Option<u64> {
-        let Some(controller) = self.controller()? else { return self.authoritative_access_version() };
-        self.ask(&controller, kind::ACCESS_VERSION, Bytes::new(), CONTROLLER_TIMEOUT).await.ok()?
+    /// Asks the controller until it responds. The caller limits the time.
+    async fn ask_access_version(&self) -> u64 {
+        loop {
+            let version = match self.controller() {
+                Some(Some(target)) => {
+                    let asked = self.ask(&target, kind::ACCESS_VERSION, Bytes::new(), CONTROLLER_TIMEOUT);
+                    asked.await.ok().flatten()
+                }
+                _ => self.latest_access_version().await,
+            };
+            if let Some(version) = version {
+                return version;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
-    /// Returns the latest version of [`Access`]. Returns `None` unless this node is the controller, and while the
-    /// first CA is missing, because the founding token is added with it.
-    pub(super) fn authoritative_access_version(&self) -> Option<u64> {
-        let raft = self.raft.get().filter(|_| self.is_active_controller())?;
+    /// Returns the latest version of [`Access`], if a majority confirms that this node is still the controller.
+    /// Returns `None` while the first CA is missing, because the founding token is added with that CA.
+    pub(super) async fn latest_access_version(&self) -> Option<u64> {
+        let raft = self.raft.get()?;
+        let is_controller = timeout(CONTROLLER_TIMEOUT, raft.barrier()).await == Ok(true);
         let access = &raft.view().state.access;
-        let creates_authority = self.tls.as_ref()?.options.node_files.is_none();
-        (!creates_authority || access.authority().is_some()).then_some(access.version)
+        let lacks_authority = self.tls.as_ref()?.options.node_files.is_none() && access.authority().is_none();
+        (is_controller && !lacks_authority).then_some(access.version)
     }
 
     /// Requests a change, and waits a moment until this node has adopted it.

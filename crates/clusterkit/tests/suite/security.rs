@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Method, Request, StatusCode};
+use axum::http::{Request, StatusCode};
 use clusterkit::security::{CertificateFiles, JoinToken, Security};
 use clusterkit::testing::{Cluster, PATIENCE};
-use clusterkit::{Builder, ClusterKit, StartError};
+use clusterkit::{Builder, ClusterKit, ControllerConfig, StartError};
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
@@ -52,20 +52,51 @@ impl Secure {
         self.0.kill(number).await;
     }
 
+    /// Starts a node whose syncs take `time` once it is a member.
+    async fn start_slow(&mut self, number: u32, time: Duration) {
+        let (slow, sync_time) = watch::channel(Duration::ZERO);
+        self.0.launch([number], |builder| secure(builder, Some(&self.1)).sync_time(sync_time.clone())).await;
+        self.0.ready(number).await.unwrap();
+        assert_eq!(status_with_token(self.0.node(number), self.1.reveal()).await, StatusCode::OK);
+        slow.send_replace(time);
+    }
+
     async fn post(&self, path: &str, body: Value) -> (StatusCode, Value) {
-        let request = Request::post(path).header("authorization", format!("Bearer {}", self.1.reveal()));
-        let request = request.header("content-type", "application/json").body(Body::from(body.to_string()));
-        let response = clusterkit::http::router(self.0.node(1)).oneshot(request.unwrap()).await.unwrap();
-        (
-            response.status(),
-            serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap(),
-        )
+        send(self.0.node(1), &format!("POST {path}"), self.1.reveal(), Some(body)).await
     }
 
     async fn join_token(&self, kind: &str) -> JoinToken {
         let (_, created) = self.post("/v1/tokens", json!({ "kind": kind, "ttl": "20s" })).await;
         created["token"].as_str().unwrap_or_else(|| panic!("{created}")).parse().unwrap()
     }
+}
+
+/// Sends a request such as `GET /v1/users` with a bearer token.
+async fn send(node: &ClusterKit, line: &str, token: &str, body: Option<Value>) -> (StatusCode, Value) {
+    let (method, path) = line.split_once(' ').unwrap();
+    let request = Request::builder().method(method).uri(path).header("content-type", "application/json");
+    let request = request.header("authorization", format!("Bearer {token}"));
+    let request = request.body(body.map_or_else(Body::empty, |body| body.to_string().into())).unwrap();
+    let (head, body) = clusterkit::http::router(node).oneshot(request).await.unwrap().into_parts();
+    (head.status, serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap())
+}
+
+/// Repeats a request while the node responds with 503, as clients do. Returns the first other status.
+async fn final_status(node: &ClusterKit, line: &str, token: &str) -> StatusCode {
+    let attempts = async {
+        loop {
+            let (status, _) = send(node, line, token, None).await;
+            if status != StatusCode::SERVICE_UNAVAILABLE {
+                return status;
+            }
+            sleep(Duration::from_millis(100)).await; // tidy: the clock is paused
+        }
+    };
+    tokio::time::timeout(PATIENCE, attempts).await.expect("the node catches up")
+}
+
+async fn status_with_token(node: &ClusterKit, token: &str) -> StatusCode {
+    final_status(node, "GET /v1/users", token).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,26 +120,6 @@ async fn a_node_needs_a_token_of_this_cluster_to_join() {
     assert_eq!(cluster.0.node(8).topology().nodes.len(), 5);
 }
 
-/// Repeats a request with `token` while the node responds with 503, as clients do. Returns the first other status.
-async fn final_status(node: &ClusterKit, method: Method, path: &str, token: &str) -> StatusCode {
-    let attempts = async {
-        loop {
-            let request = Request::builder().method(&method).uri(path);
-            let request = request.header("authorization", format!("Bearer {token}"));
-            let response = clusterkit::http::router(node).oneshot(request.body(Body::empty()).unwrap()).await;
-            match response.unwrap().status() {
-                StatusCode::SERVICE_UNAVAILABLE => {}
-                status => return status,
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, attempts).await.expect("the node catches up")
-}
-
-async fn status_with_token(node: &ClusterKit, token: &str) -> StatusCode {
-    final_status(node, Method::GET, "/v1/users", token).await
-}
-
 #[tokio::test(start_paused = true)]
 async fn the_founding_token_is_not_refused_while_the_cluster_stores_it() {
     let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
@@ -124,11 +135,7 @@ async fn the_founding_token_is_not_refused_while_the_cluster_stores_it() {
 #[tokio::test(start_paused = true)]
 async fn a_node_with_a_slow_disk_does_not_call_a_new_token_unknown() {
     let mut cluster = Secure::found().await;
-    let (slow, sync_time) = watch::channel(Duration::ZERO);
-    let founding = cluster.1.clone();
-    cluster.0.launch([4], |builder| secure(builder, Some(&founding)).sync_time(sync_time.clone())).await;
-    cluster.0.ready(4).await.unwrap();
-    slow.send_replace(Duration::from_secs(4));
+    cluster.start_slow(4, Duration::from_secs(4)).await;
 
     let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder" })).await;
     let token = created["token"].as_str().unwrap();
@@ -136,14 +143,54 @@ async fn a_node_with_a_slow_disk_does_not_call_a_new_token_unknown() {
     assert_eq!(status_with_token(cluster.0.node(4), "wrong").await, StatusCode::UNAUTHORIZED);
 
     let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder" })).await;
-    let path = format!("/v1/tokens/{}", created["info"]["id"].as_str().unwrap());
-    let revoked = final_status(cluster.0.node(4), Method::DELETE, &path, founding.reveal()).await;
-    assert_eq!(revoked, StatusCode::OK);
+    let revoke = format!("DELETE /v1/tokens/{}", created["info"]["id"].as_str().unwrap());
+    assert_eq!(final_status(cluster.0.node(4), &revoke, cluster.1.reveal()).await, StatusCode::OK);
 
     let token = cluster.join_token("join").await;
     let build = |builder| secure(builder, Some(&token)).seeds(["node-4:7000"]).join_timeout(PATIENCE);
     cluster.0.launch([5], build).await;
     cluster.0.ready(5).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_lags_creates_no_token_that_it_cannot_return() {
+    let mut cluster = Secure::found().await;
+    cluster.start_slow(4, Duration::from_secs(20)).await;
+    let roles = Some(json!({ "roles": [] }));
+    assert_eq!(
+        send(cluster.0.node(1), "PUT /v1/users/ann", cluster.1.reveal(), roles).await.0,
+        StatusCode::OK
+    );
+    let request = Some(json!({ "user": "ann" }));
+    let (status, _) = send(cluster.0.node(4), "POST /v1/tokens", cluster.1.reveal(), request).await;
+    assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+    let (_, tokens) = send(cluster.0.node(1), "GET /v1/tokens", cluster.1.reveal(), None).await;
+    assert_eq!(tokens["items"].as_array().unwrap().len(), 1, "only the founding token: {tokens}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_controller_does_not_call_a_new_token_unknown() {
+    let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
+    let mut config = ControllerConfig::default();
+    config.detector.dead_after = Duration::from_secs(10);
+    let build = |builder| secure(builder, Some(&founding)).expect(3).controller(config.clone());
+    cluster.launch(1..=3, build).await;
+    let statuses = (1..=3).map(|number| status_with_token(cluster.node(number), founding.reveal()));
+    assert_eq!(join_all(statuses).await, [StatusCode::OK; 3]);
+    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let old = (1..=3).find(|number| controller.as_str() == format!("node-{number}")).unwrap();
+    let others: Vec<String> =
+        (1..=3).filter(|number| *number != old).map(|it| format!("node-{it}")).collect();
+    cluster.net().partition(&[&[controller.as_str()], &[&others[0], &others[1]]]);
+    sleep(Duration::from_secs(2)).await; // tidy: the clock is paused
+
+    let request = Some(json!({ "user": "founder" }));
+    let (_, created) = send(cluster.node(old % 3 + 1), "POST /v1/tokens", founding.reveal(), request).await;
+    let token = created["token"].as_str().unwrap_or_else(|| panic!("{created}"));
+    assert_eq!(
+        send(cluster.node(old), "GET /v1/users", token, None).await.0,
+        StatusCode::SERVICE_UNAVAILABLE
+    );
 }
 
 #[tokio::test(start_paused = true)]
