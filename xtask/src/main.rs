@@ -182,8 +182,12 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     doc.env("RUSTDOCFLAGS", "-D warnings");
     let mut clippy = single_build(root, "clippy --workspace --all-targets --all-features --");
     clippy.args(["-D", "warnings"]);
-    // Tests leave a third of the CPU time unused, while they wait for timeouts and disks. The check of the format
-    // comes first because it doesn't lock the build directory, which `cargo test` needs for a moment.
+    // Steps with real nodes leave a third of the CPU time unused, while they wait for timeouts and disks. Builds and
+    // checks run in the background meanwhile.
+    let test_programs = single_build(root, "test --workspace --all-features --tests --examples --no-run");
+    let (start_build, build) = Step::background("build", vec![("test programs", test_programs)]);
+    // The check of the format comes first because it doesn't lock the build directory, which `cargo test` needs for
+    // a moment.
     let checks = vec![
         ("format", single_build(root, "fmt --all --check")),
         ("lints", clippy),
@@ -195,17 +199,7 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         Step::new("servers", SERVERS, move || servers::install(root).map_err(StepError::Spawn)),
         // Tests run these programs, but do not build them.
         cargo_step("programs", BUILD_PROGRAMS),
-        cargo_step("test programs", "test --workspace --all-features --tests --examples --no-run"),
-        start_checks,
-        cargo_step("tests", &format!("{TESTS} --skip in_chromium --skip {}", LONG_TESTS.join(" --skip "))),
-        Step::new("browser", "attack a node from a page in Chromium", move || {
-            if !servers::has_browser() {
-                return Err(StepError::Skipped("Chromium is not installed".to_owned()));
-            }
-            steps::check(
-                single_build(root, &format!("{TESTS} in_chromium")).status().map_err(StepError::Spawn)?,
-            )
-        }),
+        start_build,
         Step::command("faults", short_faults(root, metadata)),
         Step::command("clients", conformance(root, metadata, &["all", "--short"])),
         Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])),
@@ -214,7 +208,17 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         Step::new("site", "build the documentation site, and run its commands", || site::run(workspace)),
         Step::new("deployment", "check the files in deploy/", || tools::check_deployment(workspace, false)),
     ];
+    steps.extend(build);
+    steps.push(start_checks);
+    let skipped = LONG_TESTS.join(" --skip ");
+    steps.push(cargo_step("tests", &format!("{TESTS} --skip in_chromium --skip {skipped}")));
     steps.extend(checks);
+    steps.push(Step::new("browser", "attack a node from a page in Chromium", move || {
+        if !servers::has_browser() {
+            return Err(StepError::Skipped("Chromium is not installed".to_owned()));
+        }
+        steps::run_command(&mut single_build(root, &format!("{TESTS} in_chromium")))
+    }));
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);
