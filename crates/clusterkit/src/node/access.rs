@@ -38,6 +38,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node keeps trying after a seed has refused its join token. The seed may not use a new CA yet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time to catch up with the controller because of an unknown token. Clients wait only 2 s for a topology,
+/// and should get the reason for a failure before that.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time between two looks at the wall clock, which can jump.
 const WALL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -333,7 +336,7 @@ impl Shared {
             }
             Some(())
         };
-        self.has_controller() && timeout(CONTROLLER_TIMEOUT, confirmed).await == Ok(Some(()))
+        self.has_controller() && timeout(CONFIRM_TIMEOUT, confirmed).await == Ok(Some(()))
     }
 
     /// Asks the controller until it responds. The caller limits the time.
@@ -341,7 +344,7 @@ impl Shared {
         loop {
             let version = match self.controller() {
                 Some(Some(target)) => {
-                    let asked = self.ask(&target, kind::ACCESS_VERSION, Bytes::new(), CONTROLLER_TIMEOUT);
+                    let asked = self.ask(&target, kind::ACCESS_VERSION, Bytes::new(), CONFIRM_TIMEOUT);
                     asked.await.ok().flatten()
                 }
                 _ => self.latest_access_version().await,
@@ -357,7 +360,7 @@ impl Shared {
     /// Returns `None` while the first CA is missing, because the founding token is added with that CA.
     pub(super) async fn latest_access_version(&self) -> Option<u64> {
         let raft = self.raft.get()?;
-        let is_controller = timeout(CONTROLLER_TIMEOUT, raft.barrier()).await == Ok(true);
+        let is_controller = timeout(CONFIRM_TIMEOUT, raft.barrier()).await == Ok(true);
         let access = &raft.view().state.access;
         let lacks_authority = self.tls.as_ref()?.options.node_files.is_none() && access.authority().is_none();
         (is_controller && !lacks_authority).then_some(access.version)

@@ -16,7 +16,7 @@ use http_body_util::BodyExt as _;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(9);
@@ -92,7 +92,7 @@ async fn final_status(node: &ClusterKit, line: &str, token: &str) -> StatusCode 
             sleep(Duration::from_millis(100)).await; // tidy: the clock is paused
         }
     };
-    tokio::time::timeout(PATIENCE, attempts).await.expect("the node catches up")
+    timeout(PATIENCE, attempts).await.expect("the node catches up")
 }
 
 async fn status_with_token(node: &ClusterKit, token: &str) -> StatusCode {
@@ -139,6 +139,8 @@ async fn a_node_with_a_slow_disk_does_not_call_a_new_token_unknown() {
 
     let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder" })).await;
     let token = created["token"].as_str().unwrap();
+    let first = timeout(Duration::from_secs(2), send(cluster.0.node(4), "GET /v1/users", token, None)).await;
+    assert_eq!(first.expect("a response before clients give up").0, StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(status_with_token(cluster.0.node(4), token).await, StatusCode::OK);
     assert_eq!(status_with_token(cluster.0.node(4), "wrong").await, StatusCode::UNAUTHORIZED);
 
@@ -234,7 +236,7 @@ async fn a_forced_rotation_shuts_out_a_node_until_it_has_a_new_token() {
     cluster.0.kill(3).await;
     cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
     assert_eq!(cluster.post("/v1/ca/rotate", json!({ "force": true })).await.0, StatusCode::OK);
-    assert!(tokio::time::timeout(Duration::from_secs(5), cluster.start(3, None)).await.is_err());
+    assert!(timeout(Duration::from_secs(5), cluster.start(3, None)).await.is_err());
     cluster.0.kill(3).await;
     let token = cluster.join_token("join").await;
     cluster.start(3, Some(&token)).await.unwrap();

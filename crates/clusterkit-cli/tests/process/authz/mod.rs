@@ -281,8 +281,10 @@ fn every_command_reports_that_a_permission_is_missing() {
     check(cases, |line, sender| {
         let run = || cluster.command(1, &sender.credential, &line.split(' ').collect::<Vec<_>>());
         // A command that got no response from a busy node shows nothing, so it runs again.
-        let finished =
-            eventually(line, || Some(run()).filter(|it| !it.stderr.contains("deadline has elapsed")));
+        let timeouts = ["deadline has elapsed", "no response in time"];
+        let finished = eventually(line, || {
+            Some(run()).filter(|it| !timeouts.iter().any(|text| it.stderr.contains(text)))
+        });
         // The last reason is that of a node that is too busy to stay in contact with the controller.
         let reasons = ["lacks the permission", "send `authorization", "doesn't know the token"];
         let has_reason = reasons.iter().any(|text| finished.stderr.contains(text));
