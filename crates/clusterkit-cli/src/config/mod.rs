@@ -25,7 +25,7 @@ pub(crate) use self::value::{Cluster, LogFormat, Role, Size, Span, port_of};
 
 /// Default listen address for clients, reachable only from this machine.
 pub(crate) const HTTP_ADDR_DEFAULT: &str = "127.0.0.1:8080";
-/// Possible sizes of a log segment, in bytes. A smaller segment can't list the replicas of the largest cluster, and the
+/// Possible sizes of a log segment, in bytes. A smaller segment may not list all replicas of a large node, and the
 /// default disk reserve is too small for a larger one.
 const SEGMENT_BYTES: RangeInclusive<u64> = 8 << 20..=64 << 20;
 /// Default time between a failing readiness check and the end of the public port: a few health checks of a

@@ -16,7 +16,7 @@ use http_body_util::BodyExt as _;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{interval, sleep, timeout};
 use tower::ServiceExt as _;
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(9);
@@ -184,10 +184,18 @@ async fn a_replaced_controller_does_not_call_a_new_token_unknown() {
     let others: Vec<String> =
         (1..=3).filter(|number| *number != old).map(|it| format!("node-{it}")).collect();
     cluster.net().partition(&[&[controller.as_str()], &[&others[0], &others[1]]]);
-    sleep(Duration::from_secs(2)).await; // tidy: the clock is paused
+    let other = cluster.node(old % 3 + 1);
+    let is_replaced = || other.status().control_plane.controller.is_some_and(|new| new != controller);
+    let mut polls = interval(Duration::from_millis(50));
+    let election = async {
+        while !is_replaced() {
+            polls.tick().await;
+        }
+    };
+    timeout(PATIENCE, election).await.expect("the other nodes elect a controller");
 
     let request = Some(json!({ "user": "founder" }));
-    let (_, created) = send(cluster.node(old % 3 + 1), "POST /v1/tokens", founding.reveal(), request).await;
+    let (_, created) = send(other, "POST /v1/tokens", founding.reveal(), request).await;
     let token = created["token"].as_str().unwrap_or_else(|| panic!("{created}"));
     assert_eq!(
         send(cluster.node(old), "GET /v1/users", token, None).await.0,
