@@ -23,6 +23,9 @@ use crate::wire::PartitionEvents;
 /// A watch works on every node, and returns the same events on all nodes. A node with an in-sync replica
 /// returns the events of that replica. Any other node receives them from nodes that have one, and continues
 /// at the next node when such a node fails or the partition moves.
+///
+/// A follower can apply a command before its leader does. To read the effect of an event, use a linearizable
+/// query, or a session query whose `min_end` is the offset of the event plus 1.
 pub struct Watch {
     shared: Arc<Shared>,
     partition: PartitionId,

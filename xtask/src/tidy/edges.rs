@@ -24,7 +24,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("clusterkit-server", &["clusterkit-services"]),
     ("clusterkit-cli", &["clusterkit-server", "clusterkit-client"]),
     ("clusterkit-sim", &["clusterkit-data"]),
-    ("clusterkit-whole", &["clusterkit-services", "clusterkit-sim"]),
+    ("clusterkit-whole", &["clusterkit-server", "clusterkit-sim"]),
     ("clusterkit-proof", &["clusterkit-core", "clusterkit-random"]),
     ("clusterkit-faults", &["clusterkit-sim"]),
     ("clusterkit-conformance", &["clusterkit-client"]),

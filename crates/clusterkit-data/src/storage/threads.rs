@@ -96,7 +96,7 @@ impl Running {
         let run = run_log(log, handles.log.clone(), tasks.clone(), shared.clone(), io.clone());
         running.workers.extend(spawn(io, "log", &shared, run)?);
         for (state, inputs) in states.into_iter().zip(handles.states.0) {
-            running.workers.extend(spawn(io, "states", &shared, run_state(state, inputs))?);
+            running.workers.extend(spawn(io, "states", &shared, run_state(state, inputs, io.clone()))?);
         }
         for _ in 0..QUERY_THREADS {
             let run = run_queries(handles.query_worker.clone(), handles.query_queue.clone());
@@ -197,8 +197,10 @@ fn dispatch(outputs: Vec<BackgroundTask>, queue: &Queue<LogInput>, tasks: &TaskQ
     }
 }
 
-async fn run_state(mut worker: StateWorker, inputs: Arc<Queue<StateInput>>) {
+async fn run_state(mut worker: StateWorker, inputs: Arc<Queue<StateInput>>, io: IoMode) {
     while let Some(inputs) = inputs.wait(worker.timeout()).await {
+        // The state store may have to wait for a sync, so a leader can apply a record later than its followers.
+        io.pass_syncs(1).await;
         worker.step(inputs);
     }
 }

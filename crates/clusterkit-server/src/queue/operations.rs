@@ -11,8 +11,7 @@ use clusterkit_api::queue::{
     QueueName, QueueRefusal, QueueStatus, SetQueueAttributes, Settle, SettleAction, SettleOutcome,
     WaitForJob,
 };
-use clusterkit_data::ReadConsistency;
-use clusterkit_services::queue::{JobPage, LeaseRequest};
+use clusterkit_services::queue::{JobPage, LeaseRequest, Readiness};
 use clusterkit_services::{RequestOptions, ServiceError};
 use tokio::time::Instant;
 
@@ -102,9 +101,7 @@ async fn lease(
         if !is_empty || until <= Instant::now() {
             return Ok(leased?);
         }
-        // Reads at the leader are enough: the lease that follows confirms that the job exists.
-        let reads = RequestOptions { read: ReadConsistency::Leader, ..call.options.clone() };
-        permit = wait_for_job(call, queue, &reads, until).await?;
+        permit = wait_for_job(call, queue, until).await?;
         if permit.is_none() {
             return Ok(Vec::new());
         }
@@ -130,9 +127,9 @@ async fn pop(Pop { queue, wait }: Pop, call: Call<'_>) -> Result<Option<(JobHand
 
 async fn wait(WaitForJob { queue, wait }: WaitForJob, call: Call<'_>) -> Result<bool> {
     if wait.is_zero() {
-        return Ok(call.server.queue.is_ready(&queue, call.options).await?);
+        return Ok(call.server.queue.readiness(&queue, call.options).await? == Readiness::Ready);
     }
-    Ok(wait_for_job(call, &queue, call.options, Instant::now() + wait).await?.is_some())
+    Ok(wait_for_job(call, &queue, Instant::now() + wait).await?.is_some())
 }
 
 async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Call<'_>) -> Result<()> {

@@ -7,13 +7,14 @@ use std::sync::{Arc, Weak};
 
 use clusterkit_api::Namespace;
 use clusterkit_api::queue::{QueueName, QueueRefusal};
-use clusterkit_services::queue::ReadyWatch;
+use clusterkit_data::{QueryError, ReadConsistency};
+use clusterkit_services::queue::{Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::limits::{LEASE_PERMITS_MAX, WATCH_TIMEOUT};
+use super::limits::{LEASE_PERMITS_MAX, RECHECK_DELAY, WATCH_TIMEOUT};
 use crate::code;
 use crate::service::{Call, CallError, Result, Server};
 
@@ -42,13 +43,15 @@ impl LeasePermits {
 pub(super) async fn wait_for_job(
     call: Call<'_>,
     queue: &QueueName,
-    reads: &RequestOptions,
     until: Instant,
 ) -> Result<Option<LeasePermit>> {
     let busy =
         || CallError::new(code::TOO_BUSY, "too many requests wait for jobs at this node; use another node");
     let _permit = call.server.waits.take(call.client, 1).ok_or_else(busy)?;
-    let waiting = until_ready(call.server, queue, reads, until);
+    // The watch reports a job once, when this node applies it. The leader may apply it later, so a weaker read
+    // could miss the job.
+    let reads = RequestOptions { read: ReadConsistency::Linearizable, ..call.options.clone() };
+    let waiting = until_ready(call.server, queue, &reads, until);
     Ok(call.closing.run_until_cancelled(waiting).await.unwrap_or(Ok(None))?)
 }
 
@@ -60,40 +63,31 @@ async fn until_ready(
     until: Instant,
 ) -> Result<Option<LeasePermit>, ServiceError> {
     let permits = server.lease_permits.of(&reads.namespace, queue);
-    // Returns whether a job is ready (none if the queue doesn't exist) and a permit; none if the time is up.
-    let check_ready = || async {
-        let Ok(permit) = timeout_at(until, permits.clone().acquire_owned()).await else { return Ok(None) };
-        let found = match server.queue.is_ready(queue, reads).await {
-            Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => None,
-            found => Some(found?),
-        };
-        Ok::<_, ServiceError>(Some((found, permit.expect("the semaphore is never closed"))))
-    };
-    if let Some((Some(true), permit)) = check_ready().await? {
-        return Ok(Some(permit));
-    }
-    // Watch first, then look again: a job that becomes ready in between is not missed.
-    let watch = async || {
-        let mut watch = server.queue.watch(&reads.namespace, queue)?;
-        // A lane without a leader reports later.
-        timeout_at(until.min(Instant::now() + WATCH_TIMEOUT), watch.begin()).await.ok();
-        Ok::<ReadyWatch, ServiceError>(watch)
-    };
-    let mut events = watch().await?;
+    let mut watch: Option<ReadyWatch> = None;
     loop {
-        if events.is_outdated() {
-            events = watch().await?;
-        }
-        let Some((found, permit)) = check_ready().await? else { return Ok(None) };
-        if found == Some(true) {
-            return Ok(Some(permit));
-        }
+        let Ok(permit) = timeout_at(until, permits.clone().acquire_owned()).await else { return Ok(None) };
+        let found = server.queue.readiness(queue, reads).await;
+        let wake_at = match found {
+            Ok(Readiness::Ready) => return Ok(Some(permit.expect("the semaphore is never closed"))),
+            Ok(Readiness::Empty) | Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => until,
+            Ok(Readiness::Uncertain) | Err(ServiceError::Query(QueryError::Unavailable)) => {
+                until.min(Instant::now() + RECHECK_DELAY)
+            }
+            Err(error) => return Err(error),
+        };
         drop(permit);
-        if events.is_outdated() {
-            continue;
-        }
-        if !matches!(timeout_at(until, events.ready()).await, Ok(true)) {
-            return if found.is_some() { Ok(None) } else { Err(QueueRefusal::QueueUnknown.into()) };
+        let is_stopping = match watch.as_mut().filter(|watch| !watch.is_outdated()) {
+            Some(watch) => timeout_at(wake_at, watch.ready()).await == Ok(false),
+            // Watch first, then look again: a job that becomes ready in between is not missed.
+            None => {
+                let watch = watch.insert(server.queue.watch(&reads.namespace, queue)?);
+                // A lane without a leader reports later.
+                timeout_at(until.min(Instant::now() + WATCH_TIMEOUT), watch.begin()).await.ok();
+                false
+            }
+        };
+        if is_stopping || until <= Instant::now() {
+            return found.map(|_| None);
         }
     }
 }

@@ -45,7 +45,7 @@ use clusterkit_api::queue::*;
 use clusterkit_core::replica::LogTime;
 use clusterkit_data::{LogEntry, Transaction};
 
-pub use store::{JobPage, LeaseRequest, QueueStore, ReadyWatch};
+pub use store::{JobPage, LeaseRequest, QueueStore, Readiness, ReadyWatch};
 
 pub(crate) use read::query;
 

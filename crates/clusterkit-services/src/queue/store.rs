@@ -52,6 +52,18 @@ pub struct LeaseRequest {
     pub visibility: Option<Duration>,
 }
 
+/// Whether a queue has a job that can be leased.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Readiness {
+    /// A job can be leased now.
+    Ready,
+    /// No lane has a job that can be leased.
+    Empty,
+    /// Some lanes didn't respond, and the others are empty. Check again later: a [`ReadyWatch`] reports each job
+    /// only once.
+    Uncertain,
+}
+
 impl QueueStore {
     /// Creates the service for the partitions of a node. Their state machine has to be
     /// [`Services`](crate::Services).
@@ -280,18 +292,18 @@ impl QueueStore {
         Ok(jobs.into_iter().map(|job| (JobHandle { partition, job: job.job }, job)).collect())
     }
 
-    /// Returns true if a job of a queue can be leased now.
+    /// Checks whether a job of a queue can be leased now.
     ///
     /// # Errors
     ///
     /// Fails if the queue doesn't exist ([`ServiceError::Queue`]) or no lane responds in time
     /// ([`ServiceError::Query`]).
-    pub async fn is_ready(&self, queue: &QueueName, options: &RequestOptions) -> Result<bool> {
+    pub async fn readiness(&self, queue: &QueueName, options: &RequestOptions) -> Result<Readiness> {
         let mut lanes = self.lanes.of(&options.namespace, queue);
         if lanes == 1 {
             let (is_ready, known) = self.is_ready_in(queue, 0, options).await?;
             if known == 1 {
-                return Ok(is_ready);
+                return Ok(if is_ready { Readiness::Ready } else { Readiness::Empty });
             }
             self.lanes.learn(&options.namespace, queue, known);
             lanes = known;
@@ -303,13 +315,16 @@ impl QueueStore {
         let (mut failure, mut has_response) = (None, false);
         while let Some(found) = probes.next().await {
             match found {
-                Ok((true, _)) => return Ok(true),
+                Ok((true, _)) => return Ok(Readiness::Ready),
                 Ok((false, _)) => has_response = true,
                 Err(error) => failure = Some(error),
             }
         }
-        // A lane that doesn't respond may have no leader. Its watch reports when it has one again.
-        failure.filter(|_| !has_response).map_or(Ok(false), Err)
+        match failure {
+            None => Ok(Readiness::Empty),
+            Some(_) if has_response => Ok(Readiness::Uncertain),
+            Some(error) => Err(error),
+        }
     }
 
     /// Returns true if a lane has a job that can be leased, and the number of lanes that it knows. A lane that has
@@ -329,7 +344,8 @@ impl QueueStore {
         }
     }
 
-    /// Watches for jobs of a queue that become ready from now on.
+    /// Watches for jobs of a queue that become ready from now on. The reports can come from a follower, so only a
+    /// linearizable read is certain to find a job that was reported.
     ///
     /// # Errors
     ///

@@ -6,7 +6,7 @@ use clusterkit_api::kv::{Change, Deadline, Expiry, Write};
 use clusterkit_api::queue::{NewJob, QueueName};
 use clusterkit_data::ReadConsistency;
 use clusterkit_services::RequestOptions;
-use clusterkit_services::queue::LeaseRequest;
+use clusterkit_services::queue::{LeaseRequest, Readiness};
 use clusterkit_sim::cluster::{Cluster, SKEW_MAX};
 
 use super::{NODES, Node, cluster, leader};
@@ -55,8 +55,8 @@ fn a_lease_expires_even_if_the_log_is_an_hour_ahead_of_the_wall_clock() {
     let leased_at = cluster.elapsed();
     cluster.wait_until("the job is ready again", |cluster| {
         let name = name.clone();
-        let look = |node: Node| async move { node.queue.is_ready(&name, &RequestOptions::default()).await };
-        cluster.run_on(second, look).unwrap() == Ok(true)
+        let look = |node: Node| async move { node.queue.readiness(&name, &RequestOptions::default()).await };
+        cluster.run_on(second, look).unwrap() == Ok(Readiness::Ready)
     });
     let took = cluster.elapsed() - leased_at;
     assert!(took < Duration::from_secs(4), "{took:?}");

@@ -6,11 +6,12 @@ mod clocks;
 mod deposed;
 mod full_disks;
 mod lanes;
+mod long_polls;
 mod losses;
 mod reads;
 mod slow_disks;
 
-use clusterkit::{Builder, ClusterKit, StartError};
+use clusterkit::{Builder, ClusterKit, NodeId, StartError};
 use clusterkit_api::kv::Write;
 use clusterkit_data::{Data, Options};
 use clusterkit_services::RequestOptions;
@@ -56,8 +57,11 @@ fn cluster() -> Cluster<Node> {
 /// Returns the leader of the first partition.
 fn leader(cluster: &Cluster<Node>) -> Option<u32> {
     let up = cluster.running().into_iter().find_map(|number| cluster.node(number))?;
-    let leader = up.kit.topology().partitions[0].leader.clone()?;
-    leader.as_str().rsplit('-').next()?.parse().ok()
+    up.kit.topology().partitions[0].leader.as_ref().map(number)
+}
+
+fn number(node: &NodeId) -> u32 {
+    node.as_str().rsplit('-').next().unwrap().parse().unwrap()
 }
 
 fn put(cluster: &mut Cluster<Node>, at: u32, value: &'static str) {
