@@ -9,6 +9,7 @@
 //! It learns from them that its topology is outdated, and has another node route its requests.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use clusterkit_core::id::{Epoch, NodeId, PartitionId};
 use clusterkit_core::time::Instant;
@@ -24,6 +25,8 @@ pub(crate) struct Detours {
     /// Links to nodes of the topology that were ever in doubt.
     links: Mutex<BTreeMap<NodeId, Link>>,
     outdated: watch::Sender<Outdated>,
+    /// The topology that a shard adopted last. Locked while `outdated` changes.
+    adopted: Mutex<Option<Arc<Topology>>>,
 }
 
 /// Partitions that have a newer epoch than this node's topology contains.
@@ -94,8 +97,13 @@ impl Detours {
         is_due
     }
 
-    /// Notes that another node reported an epoch that this node doesn't know.
+    /// Notes that another node reported an epoch. Does nothing if the topology with this epoch was adopted
+    /// meanwhile, because no later topology would remove the note.
     pub(crate) fn note_outdated(&self, now: Instant, partition: PartitionId, epoch: Epoch) {
+        let adopted = self.adopted.lock();
+        if adopted.as_ref().is_some_and(|topology| !misses(topology, partition, epoch)) {
+            return;
+        }
         self.outdated.send_if_modified(|outdated| {
             let is_news = !outdated.contains_key(&partition);
             let newer = outdated.entry(partition).or_insert(NewerEpoch { epoch, known_since: now });
@@ -105,14 +113,13 @@ impl Detours {
     }
 
     /// Removes the nodes and the outdated partitions that a newer topology makes obsolete.
-    pub(crate) fn note_adopted(&self, topology: &Topology) {
+    pub(crate) fn note_adopted(&self, topology: &Arc<Topology>) {
+        let mut adopted = self.adopted.lock();
+        *adopted = Some(topology.clone());
         self.links.lock().retain(|node, _| topology.nodes.contains_key(node));
         self.outdated.send_if_modified(|outdated| {
             let count = outdated.len();
-            let is_missed = |partition: &PartitionId, newer: &mut NewerEpoch| {
-                topology.partition(*partition).is_some_and(|record| record.epoch < newer.epoch)
-            };
-            outdated.retain(is_missed);
+            outdated.retain(|partition, newer| misses(topology, *partition, newer.epoch));
             outdated.len() < count
         });
     }
@@ -131,10 +138,12 @@ impl Detours {
     }
 }
 
+fn misses(topology: &Topology, partition: PartitionId, epoch: Epoch) -> bool {
+    topology.partition(partition).is_some_and(|record| record.epoch < epoch)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use clusterkit_core::id::{BootId, Incarnation, StoreId};
     use clusterkit_core::topology::{Liveness, MembershipStage, Node, RaftRole};
 
@@ -204,7 +213,9 @@ mod tests {
         detours.note_outdated(begun, P, Epoch(2));
         detours.note_outdated(later, P, Epoch(2));
         assert_eq!((around(&detours, begun), around(&detours, later)), ("- - -".into(), "b c e".into()));
-        detours.note_adopted(&Topology::default());
+        detours.note_adopted(&Arc::default());
         assert_eq!(around(&detours, later), "- - -");
+        detours.note_outdated(begun, P, Epoch(2));
+        assert_eq!(around(&detours, later), "- - -", "the topology has overtaken this report");
     }
 }

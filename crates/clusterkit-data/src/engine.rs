@@ -649,11 +649,7 @@ impl Engine {
             }
             // The topology arrives without a request, unless the control plane can't reach this node.
             Action::RefreshTopology { partition, epoch } => {
-                // The newer topology may have been adopted in this same turn, so that no further one follows.
-                let known = self.replicas.topology().partition(partition).map(|record| record.epoch);
-                if known.is_some_and(|known| known < epoch) {
-                    self.shared.detours.note_outdated(self.shared.clock.now(), partition, epoch);
-                }
+                self.shared.detours.note_outdated(self.shared.clock.now(), partition, epoch);
             }
             Action::PublishLease { replica, lease } => {
                 self.shared.leases.publish(replica, lease, &self.storage.query_worker);

@@ -256,6 +256,9 @@ struct Relay {
     open: BTreeMap<NodeId, Newest>,
     /// Nodes that couldn't provide the events of a partition, and until when they aren't asked again.
     avoided: BTreeMap<(PartitionId, NodeId), Instant>,
+    /// The node that each partition is followed on. It stays until it fails: returning to a leader that can't be
+    /// reached would delay events by a timeout again and again.
+    followed: BTreeMap<PartitionId, NodeId>,
     number: u64,
 }
 
@@ -280,7 +283,7 @@ struct FinishedRequest {
 impl Relay {
     fn new(shared: Arc<Shared>, node: ClusterKit) -> Self {
         let (in_flight, open, avoided) = (FuturesUnordered::new(), BTreeMap::new(), BTreeMap::new());
-        Self { shared, node, in_flight, open, avoided, number: 0 }
+        Self { shared, node, in_flight, open, avoided, followed: BTreeMap::new(), number: 0 }
     }
 
     /// Starts the missing requests. Returns when to try again, if no node can currently provide the events of
@@ -290,11 +293,15 @@ impl Relay {
         self.avoided.retain(|_, until| *until > now);
         let mut groups: BTreeMap<NodeId, Partitions> = BTreeMap::new();
         let mut retry_at = None;
+        let followed = std::mem::take(&mut self.followed);
         for (&partition, watched) in &*self.shared.relays.watched.borrow() {
-            let sources = sources(&topology, partition, self.node.node_id());
+            let mut sources = sources(&topology, partition, self.node.node_id());
+            let current = sources.iter().position(|source| followed.get(&partition) == Some(source));
+            sources.rotate_left(current.unwrap_or(0));
             let avoided = |source: &NodeId| self.avoided.get(&(partition, source.clone())).copied();
             match sources.iter().find(|source| avoided(source).is_none()) {
                 Some(source) => {
+                    self.followed.insert(partition, source.clone());
                     groups.entry(source.clone()).or_default().insert((partition, watched.number));
                 }
                 None => retry_at = sources.iter().filter_map(avoided).chain(retry_at).min(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clusterkit::messages::{Lane, MessageError, NotSent};
 use clusterkit::{ClusterKit, TopologyWatch};
-use clusterkit_core::id::{Epoch, NodeId, PartitionId};
+use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::replica::{Ack, Operation, ReadConsistency, SessionId, SessionRequest, Write};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Partition, Topology};
@@ -187,7 +187,7 @@ impl<'a> Router<'a> {
                 None => Attempt::Retry(WriteError::Unavailable),
             };
             if let Attempt::Retry(WriteError::NotLeader { epoch, .. }) = &attempt {
-                self.note_epoch(node, partition, *epoch);
+                self.shared.detours.note_outdated(self.shared.clock.now(), partition, *epoch);
             }
             match attempt {
                 Attempt::Done(Ok(written)) => return Ok(written),
@@ -285,10 +285,17 @@ impl<'a> Router<'a> {
         let request = Request::Write { partition, entry: entry.clone(), ack, deadline_ms, detour };
         let exchange = self.exchange(node, &hop.node, &request, timeout);
         let unknown = Attempt::Done(Err(WriteError::OutcomeUnknown));
+        let replaced = async {
+            node.watch().leader_replaced(partition, &hop.node).await;
+            // After a handoff the old leader still responds, and no other node knows the outcome.
+            if !can_repeat(entry) {
+                self.until_silent(node, &hop.node).await;
+            }
+        };
         let response = tokio::select! {
             biased;
             response = exchange => response,
-            () = node.watch().leader_replaced(partition, &hop.node), if !hop.is_detour => return unknown,
+            () = replaced, if !hop.is_detour => return unknown,
             // A write that can't be repeated keeps waiting for the response.
             () = self.until_silent(node, &hop.node), if can_repeat(entry) => return unknown,
         };
@@ -377,7 +384,7 @@ impl Router<'_> {
                 None => Attempt::Retry(QueryError::Unavailable),
             };
             if let Attempt::Retry(QueryError::NotLeader { epoch, .. }) = &attempt {
-                self.note_epoch(node, partition, *epoch);
+                self.shared.detours.note_outdated(self.shared.clock.now(), partition, *epoch);
             }
             match attempt {
                 Attempt::Done(result) => return result,
@@ -507,14 +514,6 @@ impl Router<'_> {
             self.shared.tracker.spawn(async move { Router::new(&shared).probe(&node, &target, now).await });
         }
         Some(Hop { node: around, is_detour: true })
-    }
-
-    /// Notes that another node has reported this epoch of a partition. If the topology with this epoch has
-    /// arrived since the request began, this node is not outdated, and no newer topology will follow.
-    fn note_epoch(&self, node: &ClusterKit, partition: PartitionId, epoch: Epoch) {
-        if node.protocol().partition_info(partition).is_some_and(|known| epoch > known.epoch) {
-            self.shared.detours.note_outdated(self.shared.clock.now(), partition, epoch);
-        }
     }
 
     /// Sends a request and returns the response, or `None` if it can't be decoded. Notes whether the node can

@@ -319,7 +319,7 @@ impl<H: Clone + Send + Sync + 'static> Cluster<H> {
         self.net.reset(&name(one), &name(other));
     }
 
-    /// Sets how long each sync of a node's disk takes.
+    /// Sets how long each sync of a node's disk takes. Commands that aren't applied in memory wait that long, too.
     pub fn set_sync_time(&mut self, number: u32, sync_time: Duration) {
         if let Some(machine) = self.machines.get(&number) {
             machine.sync_time.send_replace(sync_time);

@@ -5,11 +5,13 @@ mod broken_disks;
 mod clocks;
 mod deposed;
 mod full_disks;
+mod handoffs;
 mod lanes;
 mod long_polls;
 mod losses;
 mod reads;
 mod slow_disks;
+mod watches;
 
 use clusterkit::{Builder, ClusterKit, NodeId, StartError};
 use clusterkit_api::kv::Write;

@@ -1,0 +1,37 @@
+//! Watches at a node that has no replica of the partition.
+
+use std::time::Duration;
+
+use clusterkit_sim::cluster::{Cluster, Progress};
+
+use super::{number, put, start};
+
+#[test]
+fn a_watch_does_not_return_to_an_unreachable_leader_after_each_event() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    cluster.form(5);
+    let node = cluster.node(1).unwrap();
+    let partition = node.kit.partition(b"key").unwrap();
+    let leader = number(&node.kit.leader(partition).unwrap().id);
+    let holders: Vec<u32> = node.kit.replicas(partition).iter().map(|holder| number(&holder.id)).collect();
+    // Both ends of the broken link have to reach the controller, or one of them is declared dead.
+    let controller = number(&node.kit.status().control_plane.controller.unwrap());
+    let watcher = (1..=5).find(|node| !holders.contains(node) && *node != controller).unwrap();
+    assert_ne!(leader, controller);
+    cluster.block(watcher, leader);
+    cluster.block(leader, watcher);
+    let begun = cluster.run_on(watcher, move |node| async move {
+        let mut watch = node.data.watch_from_now(partition);
+        watch.position().await.unwrap();
+        watch
+    });
+    let mut watch = begun.unwrap();
+    for round in 0..5 {
+        let mut next = cluster.spawn_on(watcher, |_| async move { (watch.next().await, watch) });
+        put(&mut cluster, leader, "value");
+        cluster.run_for(Duration::from_millis(300));
+        let Progress::Done((events, same)) = next.progress() else { panic!("event {round} is late") };
+        assert_eq!(events.unwrap().unwrap().len(), 1);
+        watch = same;
+    }
+}
