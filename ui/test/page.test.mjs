@@ -6,6 +6,8 @@ import { connect, createServer } from "node:net";
 import { after, before, describe, test } from "node:test";
 import { audit, openPage, pressByKeyboard, shell, startBrowser, startCluster, tabTo } from "./harness.mjs";
 
+const HEALTH_ATTEMPTS_MAX = 10;
+
 let browser;
 before(async () => (browser = await startBrowser()));
 after(() => browser.close());
@@ -29,15 +31,23 @@ describe("three nodes", () => {
   });
   after(() => cluster.stop());
 
-  async function assertSameHealth(node) {
-    const sentence = await page.locator("#health").textContent();
-    assert.equal((await (await fetch(`${node.url}/v1/status`)).json()).health.sentence, sentence);
-    assert.equal((await cluster.run("status", node)).split("\n")[0], sentence);
+  /** The three sentences are read one after the other, so a node that is briefly suspect needs another attempt. */
+  async function assertSameHealth(sentence) {
+    let stated;
+    for (let attempt = 0; attempt < HEALTH_ATTEMPTS_MAX; attempt++) {
+      await shows(sentence);
+      stated = [
+        await page.locator("#health").textContent(),
+        (await (await fetch(`${cluster.nodes[0].url}/v1/status`)).json()).health.sentence,
+        (await cluster.run("status")).split("\n")[0],
+      ];
+      if (new Set(stated).size === 1) return;
+    }
+    assert.fail(stated.join("\n"));
   }
 
   test("the page, the command line and the API state the same health", async () => {
-    await shows("healthy: 3 nodes, 64 partitions, all led and in sync");
-    await assertSameHealth(cluster.nodes[0]);
+    await assertSameHealth("healthy: 3 nodes, 64 partitions, all led and in sync");
   });
 
   test("browsers get the page at / and /cluster, and programs get JSON at /cluster", async () => {
@@ -180,8 +190,7 @@ describe("three nodes", () => {
     // CI doesn't depend on the speed of the machine; `cargo xtask ui test` sets the limit.
     assert.ok(delayMs <= Number(process.env.DELAY_MAX_MS ?? Infinity), `${delayMs} ms`);
 
-    await shows("degraded: 64 partitions have fewer than 3 in-sync replicas; node-3 is dead");
-    await assertSameHealth(cluster.nodes[0]);
+    await assertSameHealth("degraded: 64 partitions have fewer than 3 in-sync replicas; node-3 is dead");
     await page.getByRole("img", { name: /, [1-9]\d* failovers?$/ }).waitFor();
     await audit(page, "degraded");
     await link("Show the affected partitions").click();
@@ -220,6 +229,8 @@ describe("three nodes that need tokens", () => {
     await page.getByRole("alert").getByText("kv:default:write").waitFor();
     await cluster.run(`token revoke ${info.id}`);
     await shows("This cluster needs a token");
+    // A node that can't rule out a new token in time responds with 503, and the page asks again.
+    page.errors = page.errors.filter((error) => !error.includes("status of 503"));
   });
 
   test("a page behind a tunnel sends its token to no other address", async () => {
@@ -248,6 +259,7 @@ describe("three nodes that need tokens", () => {
     await shows("seen by node-1");
     await cluster.kill(cluster.nodes[0]);
     await shows(/seen by node-[23]/);
+    await cluster.run("status --wait degraded", cluster.nodes[1]);
     await page.getByLabel("Key", { exact: true }).fill("after");
     await page.keyboard.press("Enter");
     await shows("after is set.");

@@ -14,6 +14,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which the state of a new cluster is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Options for checks that measure nothing: small files, and no suspect or dead node after a pause of the machine.
+pub(crate) const CHECK_OPTIONS: &[&str] = &["--segment-size=8MiB", "--heartbeat=1s", "--dead-after=10s"];
+
 /// A node, which is killed when this is dropped.
 pub(crate) struct Node {
     pub(crate) process: Child,
@@ -29,7 +32,7 @@ impl Drop for Node {
 }
 
 /// Starts three nodes, and waits until each leads partitions.
-pub(crate) fn start(program: &Path, home: &Path, partitions: u32) -> io::Result<Vec<Node>> {
+pub(crate) fn start(program: &Path, home: &Path, partitions: u32, options: &[&str]) -> io::Result<Vec<Node>> {
     let mut nodes: Vec<Node> = Vec::new();
     for id in ["node-1", "node-2", "node-3"] {
         let mut command = Command::new(program);
@@ -44,7 +47,7 @@ pub(crate) fn start(program: &Path, home: &Path, partitions: u32) -> io::Result<
                 "--data-dir",
             ])
             .arg(home.join(id));
-        command.args(nodes.first().map(|first| format!("--seeds={}", first.node)));
+        command.args(options).args(nodes.first().map(|first| format!("--seeds={}", first.node)));
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut log = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
         let mut lines =

@@ -22,7 +22,7 @@ pub fn run(workspace: &Workspace) -> Result<(), StepError> {
         command.args(line.split(' ')).current_dir(&workspace.root);
         command
     };
-    let nodes = nodes::start(&workspace.server, &dir, 8)?;
+    let nodes = nodes::start(&workspace.server, &dir, 8, nodes::CHECK_OPTIONS)?;
     let mut client = Client::new(nodes[0].public);
     client.request("PUT /v1/kv/key", b"value")?;
     client.request("POST /v1/queues/queue/enqueue", br#"{"payload": 1}"#)?;

@@ -25,7 +25,7 @@ const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Fails if the cluster does not start, or a request fails.
 pub fn measure(program: &Path) -> io::Result<bool> {
     let home = env::temp_dir().join(format!("clusterkit-routing-{}", std::process::id()));
-    let outcome = nodes::start(program, &home, PARTITIONS).and_then(|nodes| {
+    let outcome = nodes::start(program, &home, PARTITIONS, &[]).and_then(|nodes| {
         wait_until_balanced(&nodes[0])?;
         compare_routing(&nodes)?;
         compare_polling(nodes[0].public)

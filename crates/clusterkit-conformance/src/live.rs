@@ -70,6 +70,8 @@ impl Cluster {
                 "1s",
                 "--parent-pipe",
                 "--segment-size=8MiB",
+                // A pause of the machine must not cause a failover. A killed node is still noticed at once.
+                "--dead-after=10s",
             ]);
             command
                 .arg("--data-dir")

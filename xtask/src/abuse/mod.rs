@@ -45,7 +45,7 @@ pub fn run(program: &Path, seconds: u64) -> io::Result<bool> {
 
 /// Starts the cluster, with the data that the attacks read.
 fn start(program: &Path, home: &Path) -> io::Result<Vec<Node>> {
-    let nodes = nodes::start(program, home, 16)?;
+    let nodes = nodes::start(program, home, 16, &[])?;
     let mut client = Client::new(nodes[0].public);
     for key in 0..LARGE_KEYS {
         client.request(&format!("PUT /v1/kv/large-{key}"), &vec![b'x'; 4 << 20])?;

@@ -30,7 +30,7 @@ pub(super) fn check(
     pages: &BTreeMap<String, String>,
 ) -> Result<Vec<String>, StepError> {
     let dir = workspace.empty_dir("snippets")?;
-    let nodes = nodes::start(&workspace.server, &dir, 64)?;
+    let nodes = nodes::start(&workspace.server, &dir, 64, nodes::CHECK_OPTIONS)?;
     let addr = nodes[0].public.to_string();
     let programs = workspace.server.parent().unwrap_or(&dir).display();
     let path = format!("{programs}:{}", env::var("PATH").unwrap_or_default());

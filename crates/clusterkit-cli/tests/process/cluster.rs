@@ -2,23 +2,8 @@
 
 use serde_json::Value;
 
-use crate::harness::{NodePlan, Running, eventually, plans};
+use crate::harness::{NodePlan, Running, eventually, formed, plans};
 use crate::http::ask;
-
-/// Starts a cluster, and waits until all nodes are alive and healthy.
-fn formed(plans: &[NodePlan]) -> Vec<Running> {
-    let nodes = plans.iter().map(NodePlan::start).collect();
-    for plan in plans {
-        let status = eventually("all nodes alive and healthy", || {
-            let status = plan.wait_until("healthy");
-            let alive =
-                status["nodes"].as_array().expect("nodes").iter().filter(|node| node["status"] == "alive");
-            (alive.count() == plans.len()).then_some(status)
-        });
-        assert_eq!(status["partitions"]["ok"], status["partitions"]["total"]);
-    }
-    nodes
-}
 
 fn store(plan: &NodePlan, node: &str) -> Value {
     plan.ask(&["node", "show", node, "-o", "json"]).json()["store"].clone()
@@ -68,7 +53,7 @@ fn the_last_of_three_nodes_reports_why_there_is_no_leader() {
             .as_array()
             .map(|all| all.iter().filter(|one| one["leader"] == node).count())
     };
-    assert!(led("node-2").is_some_and(|count| count > 0));
+    eventually("node-2 leads", || led("node-2").filter(|count| *count > 0));
     nodes[1..].iter_mut().for_each(Running::kill);
     eventually("no controller", || {
         plans[0].ask(&["status", "-o", "json"]).json()["health"]["reasons"]
@@ -81,7 +66,10 @@ fn the_last_of_three_nodes_reports_why_there_is_no_leader() {
     // With this many keys, some are in partitions that the killed nodes have led.
     let put = |number: u32| {
         let target = format!("/v1/kv/k{number}?timeout=1s");
-        let reply = ask(&plans[0].http, "PUT", &target, &[], "v");
+        // A partition that node-1 leads accepts writes until it notices that it can't commit them.
+        let reply = eventually("a known outcome", || {
+            Some(ask(&plans[0].http, "PUT", &target, &[], "v")).filter(|reply| reply.status() != 504)
+        });
         assert_eq!(reply.status(), 503, "{}", reply.body);
         reply.body
     };
@@ -153,7 +141,9 @@ fn a_node_that_is_drained_through_its_own_address_leaves_and_ends() {
     assert_eq!(nodes[0].wait().code(), Some(0), "{}", nodes[0].stderr());
     assert!(nodes[0].stdout().ends_with("\nthis node has left the cluster\n"), "{}", nodes[0].stdout());
     assert_eq!(nodes[0].stderr(), "");
-    assert_eq!(plans[1].ask(&["node", "show", "node-1", "-o", "json"]).json()["status"], "left");
+    eventually("node-2 knows that node-1 has left", || {
+        (plans[1].ask(&["node", "show", "node-1", "-o", "json"]).json()["status"] == "left").then_some(())
+    });
 }
 
 #[test]

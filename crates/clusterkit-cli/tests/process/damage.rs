@@ -61,7 +61,12 @@ impl Part {
 /// Returns the offset after the last byte that isn't zero.
 fn written_bytes(path: &Path) -> u64 {
     let bytes = fs::read(path).expect("read");
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)
+    // Without optimization, comparing whole pages is much faster than comparing bytes.
+    let unused_count = bytes.rchunks(4_096).take_while(|page| *page == [0; 4_096]).count();
+    bytes[..bytes.len() - unused_count * 4_096]
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |last| last as u64 + 1)
 }
 
 impl Corruption {

@@ -54,7 +54,7 @@ fn one_signal_stops_all_three_nodes() {
     {
         assert!(banner.text.contains(part), "{part:?} in\n{}", banner.text);
     }
-    let status = run(&["status", "--url", &banner.url]);
+    let status = run(&["status", "--wait", "healthy", "--url", &banner.url]);
     assert_eq!(status.code, Some(0), "{status:?}");
     assert!(
         status.stdout.starts_with("healthy: 3 nodes, 64 partitions, all led and in sync\n"),

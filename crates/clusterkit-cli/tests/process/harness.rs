@@ -14,6 +14,8 @@ use tempfile::TempDir;
 
 /// Maximum time to wait for any condition.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
+/// Option for tests in which no node fails, so that a pause of the machine causes no failover.
+pub(crate) const NO_FAILOVER: &str = "--dead-after=10s";
 /// Interval for polling a condition.
 const PAUSE: Duration = Duration::from_millis(50);
 /// First port for the nodes. The range is below the ports that operating systems assign to outgoing
@@ -283,4 +285,19 @@ pub(crate) fn plans(home: &TempDir, count: usize, more: &[&str]) -> Vec<NodePlan
         plan.more.extend(["--expect".to_owned(), count.to_string(), "--seeds".to_owned(), seeds.join(",")]);
     }
     plans
+}
+
+/// Starts a cluster, and waits until all nodes are alive and healthy.
+pub(crate) fn formed(plans: &[NodePlan]) -> Vec<Running> {
+    let nodes = plans.iter().map(NodePlan::start).collect();
+    for plan in plans {
+        let status = eventually("all nodes alive and healthy", || {
+            let status = plan.wait_until("healthy");
+            let alive =
+                status["nodes"].as_array().expect("nodes").iter().filter(|node| node["status"] == "alive");
+            (alive.count() == plans.len()).then_some(status)
+        });
+        assert_eq!(status["partitions"]["ok"], status["partitions"]["total"]);
+    }
+    nodes
 }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Finished, NodePlan, Running, clusterkit, eventually, plans};
+use crate::harness::{Finished, NO_FAILOVER, NodePlan, Running, clusterkit, eventually, plans};
 use crate::http::{Reply, ask, serves, single};
 
 fn fine(finished: &Finished) -> &str {
@@ -293,7 +293,7 @@ fn expired_keys_are_deleted_and_reported_to_watches() {
 #[test]
 fn any_node_serves_requests_and_names_the_leader_to_direct_requests() {
     let home = tempfile::tempdir().expect("a directory");
-    let plans = plans(&home, 3, &["--partitions", "8"]);
+    let plans = plans(&home, 3, &["--partitions", "8", NO_FAILOVER]);
     let _nodes: Vec<_> = plans.iter().map(NodePlan::start).collect();
     for plan in &plans {
         plan.wait_until("healthy");
@@ -331,7 +331,7 @@ fn writes_without_enough_replicas_are_refused_until_nodes_return() {
     assert_eq!(ask(&plans[0].http, "PUT", "/v1/kv/a", &[], "1").status(), 200);
     let leads =
         |plan: &NodePlan| ask(&plan.http, "GET", "/v1/kv/a", &["ck-route: direct"], "").status() == 200;
-    let leader = plans.iter().position(leads).expect("a leader");
+    let leader = eventually("a leader", || plans.iter().position(leads));
     let others: Vec<_> = (0..3).filter(|index| *index != leader).collect();
     others.iter().for_each(|index| nodes[*index].kill());
 

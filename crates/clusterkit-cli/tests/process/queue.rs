@@ -312,7 +312,7 @@ async fn a_worker_completes_jobs_whose_handlers_fail_panic_or_exceed_the_lease()
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     let queue = connect(std::slice::from_ref(&plan)).await.queue("jobs").expect("a name");
-    let visibility = Duration::from_secs(2);
+    let visibility = Duration::from_secs(5);
     queue.enqueue_many(["fine", "fails", "panics", "slow"]).await.expect("enqueued");
     let ended: Arc<Mutex<BTreeMap<String, u32>>> = Arc::default();
     let all = Arc::new(Notify::new());
@@ -325,7 +325,7 @@ async fn a_worker_completes_jobs_whose_handlers_fail_panic_or_exceed_the_lease()
                 ("fails", 1) => return Err("not yet"),
                 ("panics", 1) => panic!("a bug of the handler"),
                 // Longer than the lease, which the worker extends.
-                ("slow", _) => tokio::time::sleep(visibility * 2).await, // tidy: a handler that outlasts its lease
+                ("slow", _) => tokio::time::sleep(visibility * 3 / 2).await, // tidy: a handler that outlasts its lease
                 _ => {}
             }
             let mut ended = ended.lock().expect("nobody panics while holding it");
@@ -411,7 +411,8 @@ async fn leases_and_acknowledgements_survive_a_crash_of_all_nodes() {
         node.kill();
     }
     let _nodes: Vec<_> = plans.iter().map(NodePlan::start).collect();
-    plans[0].wait_until("healthy");
+    plans.iter().for_each(serves);
+    plans[2].wait_until("healthy");
 
     let refused = call(&plans[2].http, "POST", "/v1/queues/slow/enqueue", &json!({ "payload": 2 }));
     assert_eq!(refused.json()["code"], "rate_limited", "the rate limit survives the crash");

@@ -4,7 +4,7 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{NodePlan, Running, eventually, plans, run, signal};
+use crate::harness::{NO_FAILOVER, NodePlan, Running, eventually, formed, plans, run, signal};
 
 const SHAPE: [&str; 4] = ["--partitions", "8", "--log-format", "text"];
 
@@ -24,12 +24,6 @@ fn get(addr: &str, path: &str) -> Option<Answer> {
     })
 }
 
-fn formed(plans: &[NodePlan]) -> Vec<Running> {
-    let nodes = plans.iter().map(NodePlan::start).collect();
-    plans[0].wait_until("healthy");
-    nodes
-}
-
 fn events(plan: &NodePlan) -> Vec<Value> {
     let told = plan.ask(&["events", "-o", "json"]);
     told.stdout.lines().map(|line| serde_json::from_str(line).expect("an event")).collect()
@@ -38,13 +32,16 @@ fn events(plan: &NodePlan) -> Vec<Value> {
 #[test]
 fn a_clean_stop_hands_over_leadership_without_a_failure() {
     let home = tempfile::tempdir().expect("a directory");
-    let plans = plans(&home, 3, &SHAPE);
+    let plans = plans(&home, 3, &[&SHAPE[..], &[NO_FAILOVER]].concat());
     let mut nodes = formed(&plans);
     let before = events(&plans[0]).len();
     assert_eq!(nodes[1].terminate().code(), Some(0), "{}", nodes[1].stderr());
-    let told = events(&plans[0]).split_off(before);
+    let told = eventually("node-1 knows of the stop", || {
+        let told = events(&plans[0]).split_off(before);
+        told.iter().any(|event| event["kind"] == "node_stopped").then_some(told)
+    });
     let kinds: Vec<_> = told.iter().map(|event| event["kind"].as_str().expect("a kind")).collect();
-    assert!(kinds.contains(&"node_stopping") && kinds.contains(&"node_stopped"), "{kinds:?}");
+    assert!(kinds.contains(&"node_stopping"), "{kinds:?}");
     assert!(!kinds.contains(&"node_failed") && !kinds.contains(&"leader_lost"), "{kinds:?}");
     let elected = told.iter().filter(|event| event["kind"] == "leader_elected");
     assert!(elected.clone().count() > 0, "the stopped node led partitions: {kinds:?}");
