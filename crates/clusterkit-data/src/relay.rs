@@ -256,8 +256,8 @@ struct Relay {
     open: BTreeMap<NodeId, Newest>,
     /// Nodes that couldn't provide the events of a partition, and until when they aren't asked again.
     avoided: BTreeMap<(PartitionId, NodeId), Instant>,
-    /// The node that each partition is followed on. It stays until it fails: returning to a leader that can't be
-    /// reached would delay events by a timeout again and again.
+    /// The node that each partition is followed on. The relay keeps a node until that node fails: returning to
+    /// an unreachable leader would delay events by a timeout again and again.
     followed: BTreeMap<PartitionId, NodeId>,
     number: u64,
 }

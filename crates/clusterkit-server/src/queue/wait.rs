@@ -14,9 +14,11 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::limits::{LEASE_PERMITS_MAX, RECHECK_DELAY, WATCH_TIMEOUT};
+use super::limits::{LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
 use crate::code;
 use crate::service::{Call, CallError, Result, Server};
+
+const UNAVAILABLE: ServiceError = ServiceError::Query(QueryError::Unavailable);
 
 /// Permit to look for a job and lease it.
 pub(super) type LeasePermit = OwnedSemaphorePermit;
@@ -48,7 +50,7 @@ pub(super) async fn wait_for_job(
     let busy =
         || CallError::new(code::TOO_BUSY, "too many requests wait for jobs at this node; use another node");
     let _permit = call.server.waits.take(call.client, 1).ok_or_else(busy)?;
-    // The watch reports a job once, when this node applies it. The leader may apply it later, so a weaker read
+    // The watch reports a job once, when a replica applies it. The leader may apply it later, so a weaker read
     // could miss the job.
     let reads = RequestOptions { read: ReadConsistency::Linearizable, ..call.options.clone() };
     let waiting = until_ready(call.server, queue, &reads, until);
@@ -64,16 +66,20 @@ async fn until_ready(
 ) -> Result<Option<LeasePermit>, ServiceError> {
     let permits = server.lease_permits.of(&reads.namespace, queue);
     let mut watch: Option<ReadyWatch> = None;
-    loop {
-        let Ok(permit) = timeout_at(until, permits.clone().acquire_owned()).await else { return Ok(None) };
-        let found = server.queue.readiness(queue, reads).await;
+    let (mut found, mut fail_at) = (Ok(Readiness::Empty), until);
+    while let Ok(permit) = timeout_at(until, permits.clone().acquire_owned()).await {
+        // Lanes have a short timeout, so they are asked again until the timeout of the request.
+        if found != Err(UNAVAILABLE) {
+            fail_at = Instant::now() + reads.deadline.min(WAIT_MAX);
+        }
+        found = server.queue.readiness(queue, reads).await;
+        let recheck_at = Instant::now() + RECHECK_DELAY;
         let wake_at = match found {
             Ok(Readiness::Ready) => return Ok(Some(permit.expect("the semaphore is never closed"))),
             Ok(Readiness::Empty) | Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => until,
-            Ok(Readiness::Uncertain) | Err(ServiceError::Query(QueryError::Unavailable)) => {
-                until.min(Instant::now() + RECHECK_DELAY)
-            }
-            Err(error) => return Err(error),
+            Ok(Readiness::Uncertain) => until.min(recheck_at),
+            Err(ref error) if *error == UNAVAILABLE && recheck_at < fail_at => until.min(recheck_at),
+            Err(_) => break,
         };
         drop(permit);
         let is_stopping = match watch.as_mut().filter(|watch| !watch.is_outdated()) {
@@ -87,9 +93,10 @@ async fn until_ready(
             }
         };
         if is_stopping || until <= Instant::now() {
-            return found.map(|_| None);
+            break;
         }
     }
+    found.map(|_| None)
 }
 
 #[cfg(test)]

@@ -214,8 +214,8 @@ impl QueueStore {
     ///
     /// Fails if the request is refused ([`ServiceError::Queue`]) or not confirmed ([`ServiceError::Write`]). If
     /// the outcome is unknown, jobs may have been leased without a worker. They are ready again when their
-    /// leases expire. The request has no session and isn't repeated, so the outcome is unknown as soon as the
-    /// leader is lost.
+    /// leases expire. The request has no session and isn't repeated, so the outcome is unknown if the
+    /// leader doesn't respond.
     pub async fn lease(
         &self,
         queue: &QueueName,

@@ -1,4 +1,4 @@
-//! Requests that wait for a job at a follower, which applies records before its leader does.
+//! Requests that wait for a job, while leaders are slow or unreachable.
 
 use std::time::Duration;
 
@@ -68,4 +68,19 @@ fn a_wait_with_a_weaker_consistency_does_not_miss_a_job() {
 fn a_wait_does_not_miss_a_job_in_a_lane_that_responds_late() {
     let poll = request("GET", "/ready?wait=20s", "");
     assert_eq!(poll_with_slow_leader(poll, 2, Duration::from_millis(600)).trim(), r#"{"ready":true}"#);
+}
+
+#[test]
+fn an_isolated_node_ends_a_wait_after_the_timeout_of_the_request() {
+    for lanes in [1, 2] {
+        let mut cluster = Cluster::new(1, serve);
+        cluster.form(NODES);
+        cluster.request(1, request("PUT", "", &format!(r#"{{"lanes":{lanes}}}"#))).unwrap().unwrap();
+        cluster.partition(&[&[1], &[2, 3]]);
+        cluster.run_for(Duration::from_secs(1));
+        let begun = cluster.elapsed();
+        let response = cluster.request(1, request("GET", "/ready?wait=20s&timeout=2s", "")).unwrap().unwrap();
+        assert_eq!(response.status(), 503);
+        assert!(cluster.elapsed() - begun < Duration::from_secs(4), "{lanes} lanes");
+    }
 }
