@@ -21,6 +21,8 @@
 #include <unistd.h>
 
 #define BILLION 1000000000LL
+#define OFFSET_SAMPLES 8
+#define UNCHANGED INT64_MAX
 
 /* Settings of the clock. Since the true time `since`, when the clock was `ahead` of the true time, it has
  * run at another rate. `wall` is added to the time of day. All times are in nanoseconds. `version` is odd
@@ -30,6 +32,10 @@ struct setting {
 };
 
 static struct setting *setting;
+
+/* How far each true clock is ahead of the true monotonic clock, or UNCHANGED for a clock that the library
+ * leaves alone. With these offsets, a single reading is enough for every clock. */
+static int64_t offsets[CLOCK_TAI + 1];
 
 /* Reads the true time with a system call, since the function of libc may use the changed vDSO. */
 static long ask(long clock, struct timespec *time) {
@@ -43,29 +49,43 @@ static long ask(long clock, struct timespec *time) {
 
 static int64_t nanos(const struct timespec *time) { return time->tv_sec * BILLION + time->tv_nsec; }
 
-static int64_t ahead(int is_wall) {
-    struct timespec now;
+/* Returns how far the clock is ahead, and stores the true monotonic time of that moment in `now`. The time
+ * is read between the two checks of the version, because settings of another moment could make the clock
+ * go backwards. */
+static int64_t ahead(int is_wall, struct timespec *now) {
     int64_t version, ahead;
-    ask(CLOCK_MONOTONIC, &now);
     do {
         version = __atomic_load_n(&setting->version, __ATOMIC_ACQUIRE);
-        int64_t passed = nanos(&now) - setting->since;
+        ask(CLOCK_MONOTONIC, now);
+        int64_t passed = nanos(now) - setting->since;
         ahead = setting->ahead + passed * setting->parts_per_million / 1000000 + (is_wall ? setting->wall : 0);
         __atomic_thread_fence(__ATOMIC_ACQUIRE);
     } while (version % 2 || version != __atomic_load_n(&setting->version, __ATOMIC_ACQUIRE));
     return ahead;
 }
 
-static int our_clock_gettime(clockid_t clock, struct timespec *time) {
-    long result = ask(clock, time);
-    int is_wall = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE || clock == CLOCK_TAI;
-    int is_other = clock == CLOCK_PROCESS_CPUTIME_ID || clock == CLOCK_THREAD_CPUTIME_ID || clock < 0;
-    if (result == 0 && !is_other) {
-        int64_t changed = nanos(time) + ahead(is_wall);
-        time->tv_sec = changed / BILLION;
-        time->tv_nsec = changed % BILLION;
+/* Measures `offsets`. An interruption makes a sample too large, so the smallest sample counts. */
+static void measure_offsets(void) {
+    struct timespec monotonic, time;
+    for (int clock = 0; clock <= CLOCK_TAI; clock++) {
+        offsets[clock] = UNCHANGED;
+        if (clock == CLOCK_PROCESS_CPUTIME_ID || clock == CLOCK_THREAD_CPUTIME_ID) continue;
+        for (int sample = 0; sample < OFFSET_SAMPLES; sample++) {
+            if (ask(CLOCK_MONOTONIC, &monotonic) || ask(clock, &time)) break;
+            int64_t offset = nanos(&time) - nanos(&monotonic);
+            if (offset < offsets[clock]) offsets[clock] = offset;
+        }
     }
-    return (int)result;
+}
+
+static int our_clock_gettime(clockid_t clock, struct timespec *time) {
+    if (clock < 0 || clock > CLOCK_TAI || offsets[clock] == UNCHANGED) return (int)ask(clock, time);
+    int is_wall = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE || clock == CLOCK_TAI;
+    int64_t changed = ahead(is_wall, time);
+    changed += nanos(time) + offsets[clock];
+    time->tv_sec = changed / BILLION;
+    time->tv_nsec = changed % BILLION;
+    return 0;
 }
 
 static int our_gettimeofday(struct timeval *time, void *zone) {
@@ -91,12 +111,12 @@ static time_t our_time(time_t *time) {
 long syscall(long number, ...) {
     va_list list;
     long a[6], result;
-    struct timespec until;
+    struct timespec now, until;
     va_start(list, number);
     for (int at = 0; at < 6; at++) a[at] = va_arg(list, long);
     va_end(list);
     if (setting && number == SYS_futex && (a[1] & FUTEX_CMD_MASK) == FUTEX_WAIT_BITSET && a[3]) {
-        int64_t changed = nanos((struct timespec *)a[3]) - ahead((a[1] & FUTEX_CLOCK_REALTIME) != 0);
+        int64_t changed = nanos((struct timespec *)a[3]) - ahead((a[1] & FUTEX_CLOCK_REALTIME) != 0, &now);
         until.tv_sec = changed > 0 ? changed / BILLION : 0;
         until.tv_nsec = changed > 0 ? changed % BILLION : 0;
         a[3] = (long)&until;
@@ -139,6 +159,7 @@ __attribute__((constructor)) static void begin(void) {
     setting = file < 0 ? MAP_FAILED : mmap(NULL, sizeof *setting, PROT_READ, MAP_SHARED, file, 0);
     if (setting == MAP_FAILED) fail(path);
     close(file);
+    measure_offsets();
 
     unsigned char *base = (unsigned char *)getauxval(AT_SYSINFO_EHDR);
     if (!base) fail("there is no vDSO");

@@ -93,6 +93,14 @@ fn pause_leader(stage: &mut FaultContext<'_>) -> Result<(), Failure> {
     stage.cluster.signal(leader, Signal::CONT)
 }
 
+/// Compiles the library in `directory`, and returns the library's path.
+fn compile_library(directory: &Path) -> Result<String, Failure> {
+    let (source, library) = (directory.join("clock.c"), directory.join("clock.so").display().to_string());
+    fs::write(&source, LIBRARY)?;
+    run_words(&["cc", "-O2", "-shared", "-fPIC", "-o", &library, &source.display().to_string()])?;
+    Ok(library)
+}
+
 impl Fault for Clocks {
     fn prepare(&mut self, cluster: &mut Cluster) -> Result<(), Failure> {
         let is_possible = cfg!(all(target_os = "linux", target_arch = "x86_64")) && has("cc");
@@ -100,9 +108,7 @@ impl Fault for Clocks {
             return Err(Failure::Lacking("needs Linux on x86-64 and a C compiler named `cc`".to_owned()));
         }
         let home = cluster.home().to_owned();
-        let (source, library) = (home.join("clock.c"), home.join("clock.so").display().to_string());
-        fs::write(&source, LIBRARY)?;
-        run_words(&["cc", "-O2", "-shared", "-fPIC", "-o", &library, &source.display().to_string()])?;
+        let library = compile_library(&home)?;
         for site in &mut cluster.sites {
             let path = home.join(format!("{}.clock", site.id));
             self.clocks.push(Clock::new(&path)?);
@@ -136,5 +142,48 @@ impl Fault for Clocks {
     fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
         stage.story.tell("clock rates are correct again");
         self.clocks.iter_mut().try_for_each(|clock| clock.set(0, clock.wall))
+    }
+}
+
+#[cfg(test)]
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod tests {
+    use std::process::Command;
+    use std::{env, thread};
+
+    use super::*;
+
+    /// Enough readings for many interrupts and changes of the rate in the middle of a reading.
+    const READINGS: usize = 200_000;
+
+    fn check_clocks() {
+        assert!(clock_gettime(ClockId::Realtime).tv_sec < 3_600, "the library sets the wall clock");
+        for clock in [ClockId::Monotonic, ClockId::Boottime] {
+            assert!((0..READINGS).map(|_| clock_gettime(clock)).is_sorted(), "{clock:?} went backwards");
+        }
+    }
+
+    /// The test starts itself again in a process that has loaded the library.
+    #[test]
+    fn monotonic_clocks_never_go_backwards() {
+        if env::var_os("CLUSTERKIT_CLOCK").is_some() {
+            return check_clocks();
+        }
+        let home = tempfile::tempdir().expect("a directory");
+        let path = home.path().join("clock");
+        let mut clock = Clock::new(&path).expect("a clock");
+        let wall = HOUR / 2 - clock_gettime(ClockId::Realtime).tv_sec * 1_000_000_000;
+        clock.set(-RATE_MAX, wall).expect("a slow clock in the year 1970");
+        let mut reader = Command::new(env::current_exe().expect("the test program"))
+            .arg("monotonic_clocks_never_go_backwards")
+            .env("CLUSTERKIT_CLOCK", path)
+            .env("LD_PRELOAD", compile_library(home.path()).expect("the library"))
+            .spawn()
+            .expect("a process");
+        while reader.try_wait().expect("the exit status").is_none() {
+            clock.set(-clock.rate, wall).expect("the opposite rate");
+            thread::yield_now();
+        }
+        assert!(reader.wait().expect("the exit status").success());
     }
 }
