@@ -24,18 +24,28 @@ macro_rules! grpc_service {
 
         struct Methods(Server);
 
+        // The compiler can't reuse its proofs of `Send` in a function with lifetime bounds, which all methods of the trait
+        // have. So an inner function creates each future.
         #[tonic::async_trait]
         impl $service for Methods {
             $($other)*
 
-            $(async fn $method(
-                &self,
-                mut request: tonic::Request<v1::$request>,
-            ) -> crate::service::GrpcResult<v1::$response> {
-                let $server = &crate::service::Caller::new(self.0.clone(), request.extensions_mut());
-                let v1::$request { $($field)* } = request.into_inner();
-                let response = { $($body)* };
-                $server.respond(response)
+            $(fn $method<'a: 'b, 'b>(
+                &'a self,
+                request: tonic::Request<v1::$request>,
+            ) -> crate::service::GrpcFuture<'b, v1::$response> {
+                fn start(
+                    server: Server,
+                    mut request: tonic::Request<v1::$request>,
+                ) -> crate::service::GrpcFuture<'static, v1::$response> {
+                    Box::pin(async move {
+                        let $server = &crate::service::Caller::new(server, request.extensions_mut());
+                        let v1::$request { $($field)* } = request.into_inner();
+                        let response = { $($body)* };
+                        $server.respond(response)
+                    })
+                }
+                start(self.0.clone(), request)
             })+
         }
     };

@@ -16,6 +16,7 @@ use clusterkit_data::Data;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::kv::KvStore;
 use clusterkit_services::queue::QueueStore;
+use futures_util::future::BoxFuture;
 
 pub(crate) use self::admission::ReadSize;
 use self::admission::{ReadTurns, SessionOpenings};
@@ -35,6 +36,8 @@ pub(crate) type Server = Arc<Services>;
 
 /// The result of a gRPC call.
 pub(crate) type GrpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
+/// A running gRPC call.
+pub(crate) type GrpcFuture<'a, T> = BoxFuture<'a, GrpcResult<T>>;
 
 pub(crate) struct Services {
     pub(crate) ck: ClusterKit,

@@ -49,7 +49,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Handle of the Raft group. Clones share the group.
 #[derive(Clone)]
 pub(crate) struct RaftGroup {
-    raft: Raft,
+    /// A trait object, so that the compiler doesn't visit all types of openraft whenever it checks that a future with
+    /// a handle of the node is `Send`.
+    raft: Arc<dyn std::borrow::Borrow<Raft> + Send + Sync>,
     store: StoreId,
     /// Term for which this node starts an election even though other voters have recently heard from the
     /// leader.
@@ -128,24 +130,29 @@ impl RaftGroup {
         quorum_check.listen(raft.metrics());
         let heartbeat_timer = HeartbeatTimer::default();
         tokio::spawn(heartbeat_timer.clone().run(raft.clone()));
+        let raft = Arc::new(raft);
         Ok(Self { raft, store: shared.store, forced_term, views, quorum, heartbeat_timer, worker })
+    }
+
+    fn raft(&self) -> &Raft {
+        (*self.raft).borrow()
     }
 
     /// Returns true if the log has never had an entry, so that all entries from now on are new events.
     pub(crate) async fn is_pristine(&self) -> bool {
-        self.raft.is_initialized().await.is_ok_and(|initialized| !initialized)
+        self.raft().is_initialized().await.is_ok_and(|initialized| !initialized)
     }
 
     /// Initializes a new group with these voters. Every founder may do it with the same voters; they will
     /// elect one leader. Does nothing if the log isn't empty.
     pub(crate) async fn initialize(&self, voters: &[Candidate]) -> Result<(), ProposeError> {
-        if self.raft.is_initialized().await? {
+        if self.raft().is_initialized().await? {
             return Ok(());
         }
         let node = |voter: &Candidate| {
             (voter.store.0, RaftNode { node: voter.node.to_string(), addr: voter.node_addr.clone() })
         };
-        match self.raft.initialize(voters.iter().map(node).collect::<BTreeMap<_, _>>()).await {
+        match self.raft().initialize(voters.iter().map(node).collect::<BTreeMap<_, _>>()).await {
             Ok(()) | Err(RaftError::APIError(_)) => Ok(()),
             Err(RaftError::Fatal(fatal)) => Err(fatal.into()),
         }
@@ -153,13 +160,13 @@ impl RaftGroup {
 
     /// Writes `commands` as one log entry, and waits until it is applied on this node.
     pub(crate) async fn propose(&self, commands: &[Command]) -> ProposeResult {
-        Ok(self.raft.client_write(CommandBatch::new(commands)?).await?.data)
+        Ok(self.raft().client_write(CommandBatch::new(commands)?).await?.data)
     }
 
     /// Waits until this node, as the leader, has applied all entries that were committed before the call.
     /// Returns false if it isn't the leader.
     pub(crate) async fn barrier(&self) -> bool {
-        self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
+        self.raft().ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
     }
 
     /// Returns the latest applied state.
@@ -169,7 +176,7 @@ impl RaftGroup {
 
     /// Returns the current leader.
     pub(crate) fn leadership(&self) -> Leadership {
-        let metrics = self.raft.server_metrics();
+        let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let is_me = metrics.state == ServerState::Leader;
         let leader = metrics.current_leader.map(StoreId);
@@ -178,7 +185,7 @@ impl RaftGroup {
 
     /// Waits until the leadership differs from `known`. Returns false if the group has stopped.
     pub(crate) async fn leadership_changed(&self, known: Leadership) -> bool {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = self.raft().server_metrics();
         while self.leadership() == known {
             if metrics.changed().await.is_err() {
                 return false;
@@ -191,7 +198,7 @@ impl RaftGroup {
     pub(crate) async fn failed(&self) -> ControlPlaneError {
         // The metrics that contain the reason change with every heartbeat and would wake this task each
         // time. So wait for the server metrics, which change rarely and end with the group, too.
-        let (state, mut server_metrics) = (self.raft.metrics(), self.raft.server_metrics());
+        let (state, mut server_metrics) = (self.raft().metrics(), self.raft().server_metrics());
         loop {
             let has_ended = server_metrics.changed().await.is_err();
             if let Err(fatal) = &state.borrow_watched().running_state {
@@ -208,22 +215,22 @@ impl RaftGroup {
         Ok(match message_kind {
             kind::RAFT_APPEND => {
                 let heard_at = Instant::now();
-                let answer = self.raft.append_entries(self.decode(body)?).await?;
+                let answer = self.raft().append_entries(self.decode(body)?).await?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
                     self.heartbeat_timer.note(heard_at);
                 }
                 message::encode(&answer)
             }
-            kind::RAFT_VOTE => message::encode(&self.raft.vote(self.decode(body)?).await?),
-            kind::RAFT_PRE_VOTE => message::encode(&self.raft.pre_vote(self.decode(body)?).await?),
+            kind::RAFT_VOTE => message::encode(&self.raft().vote(self.decode(body)?).await?),
+            kind::RAFT_PRE_VOTE => message::encode(&self.raft().pre_vote(self.decode(body)?).await?),
             kind::RAFT_SNAPSHOT => {
                 let (vote, meta, bytes): (Vote, SnapshotMeta, Vec<u8>) = self.decode(body)?;
                 let snapshot = Snapshot { meta, snapshot: Bytes::from(bytes) };
-                let answer = self.raft.install_full_snapshot(vote, snapshot).await;
+                let answer = self.raft().install_full_snapshot(vote, snapshot).await;
                 message::encode(&answer.map_err(RaftError::from)?)
             }
             kind::RAFT_TRANSFER => {
-                let answer = self.raft.handle_transfer_leader(self.decode(body)?).await;
+                let answer = self.raft().handle_transfer_leader(self.decode(body)?).await;
                 message::encode(&answer.map_err(RaftError::from)?)
             }
             other => return Err(RaftMessageError::Kind(other)),
@@ -238,7 +245,7 @@ impl RaftGroup {
 
     /// Returns the members of the group, as seen by its leader.
     pub(crate) fn voter_set(&self) -> VoterSet {
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
@@ -256,15 +263,15 @@ impl RaftGroup {
     /// Returns true if a change of the voters is incomplete. Until it is completed, every decision needs a
     /// majority of both the old and the new voters.
     pub(crate) fn is_changing(&self) -> bool {
-        self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
+        self.raft().metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
     /// Completes a change of the voters that was interrupted by a change of the leader or a lost
     /// connection.
     pub(crate) async fn end_change(&self) -> Result<(), ProposeError> {
-        let config = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+        let config = Arc::clone(&self.raft().metrics().borrow_watched().membership_config);
         let voters = config.membership().get_joint_config().last().cloned().unwrap_or_default();
-        in_time(self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true)).await
+        in_time(self.raft().change_membership(ChangeMembers::ReplaceAllVoters(voters), true)).await
     }
 
     /// Carries out one step of a membership change.
@@ -272,7 +279,7 @@ impl RaftGroup {
         let (members, retain): (ChangeMembers<u64, RaftNode>, bool) = match step {
             VoterStep::AddLearner(store) => {
                 let node = node_of_store(&self.view().state.topology, store).map(|node| node.as_ref().into());
-                return in_time(self.raft.add_learner(store.0, node.unwrap_or_default(), false)).await;
+                return in_time(self.raft().add_learner(store.0, node.unwrap_or_default(), false)).await;
             }
             VoterStep::Promote(store) => (ChangeMembers::AddVoterIds([store.0].into()), true),
             VoterStep::Demote(store) => (ChangeMembers::RemoveVoters([store.0].into()), true),
@@ -281,12 +288,12 @@ impl RaftGroup {
             }
             VoterStep::Remove(store) => (ChangeMembers::RemoveNodes([store.0].into()), false),
         };
-        in_time(self.raft.change_membership(members, retain)).await
+        in_time(self.raft().change_membership(members, retain)).await
     }
 
     /// Asks another voter to become the leader. Returns before the voter has done so.
     pub(crate) async fn transfer_leadership(&self, to: StoreId) -> Result<(), ProposeError> {
-        Ok(self.raft.trigger().transfer_leader(to.0).await?)
+        Ok(self.raft().trigger().transfer_leader(to.0).await?)
     }
 
     /// Starts an election for the term after `term`, whose leader is known to be dead. Tells the other
@@ -294,7 +301,7 @@ impl RaftGroup {
     /// in this program reads under this lease.
     pub(crate) async fn campaign(&self, term: u64) {
         self.forced_term.store(term + 1, Ordering::Relaxed);
-        if let Err(error) = self.raft.trigger().elect(false).await {
+        if let Err(error) = self.raft().trigger().elect(false).await {
             tracing::warn!(target: "clusterkit::raft", %error, "cannot start an election");
         }
     }
@@ -307,9 +314,9 @@ impl RaftGroup {
 
     /// Returns the status for status pages and metrics. `topology` has the names of the members.
     pub(crate) fn status(&self, topology: &Topology) -> ControlPlaneStatus {
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        let data = self.raft.data_metrics();
+        let data = self.raft().data_metrics();
         let log_term_last = data.borrow_watched().last_log.map_or(0, |log_id| log_id.leader_id.term);
         let membership = metrics.membership_config.membership();
         let name = |store| node_of_store(topology, StoreId(store)).map(|node| node.id.clone());
@@ -334,7 +341,7 @@ impl RaftGroup {
     /// without them once it is written. The time that the machine was suspended counts, because the other
     /// nodes continued.
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
-        let metrics = self.raft.metrics();
+        let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         if metrics.membership_config.membership().voter_ids().count() <= 1 {
             return Some(Duration::ZERO);
@@ -345,7 +352,7 @@ impl RaftGroup {
     /// Stops the group. Everything that was promised stays on disk. Returns even if the disk hangs; the
     /// group then only waits for the disk.
     pub(crate) async fn shutdown(&self) {
-        match timeout(STOP_TIMEOUT, self.raft.shutdown()).await {
+        match timeout(STOP_TIMEOUT, self.raft().shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(target: "clusterkit::raft", %error, "error while stopping the Raft group");
