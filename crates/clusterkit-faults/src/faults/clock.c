@@ -34,7 +34,8 @@ struct setting {
 static struct setting *setting;
 
 /* How far each true clock is ahead of the true monotonic clock, or UNCHANGED for a clock that the library
- * leaves alone. With these offsets, a single reading is enough for every clock. */
+ * leaves alone. With these offsets, a single reading is enough for every clock. They are measured once, so
+ * the process doesn't notice if the machine is suspended or its wall clock is set. */
 static int64_t offsets[CLOCK_TAI + 1];
 
 /* Reads the true time with a system call, since the function of libc may use the changed vDSO. */

@@ -148,7 +148,7 @@ impl Fault for Clocks {
 #[cfg(test)]
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod tests {
-    use std::process::Command;
+    use std::process::{Command, Stdio};
     use std::{env, thread};
 
     use super::*;
@@ -157,6 +157,8 @@ mod tests {
     const READINGS: usize = 200_000;
 
     fn check_clocks() {
+        // A reading never ends if the parent dies in the middle of a change.
+        rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).expect("a valid signal");
         assert!(clock_gettime(ClockId::Realtime).tv_sec < 3_600, "the library sets the wall clock");
         for clock in [ClockId::Monotonic, ClockId::Boottime] {
             assert!((0..READINGS).map(|_| clock_gettime(clock)).is_sorted(), "{clock:?} went backwards");
@@ -178,12 +180,15 @@ mod tests {
             .arg("monotonic_clocks_never_go_backwards")
             .env("CLUSTERKIT_CLOCK", path)
             .env("LD_PRELOAD", compile_library(home.path()).expect("the library"))
+            .stdout(Stdio::piped())
             .spawn()
             .expect("a process");
         while reader.try_wait().expect("the exit status").is_none() {
             clock.set(-clock.rate, wall).expect("the opposite rate");
             thread::yield_now();
         }
-        assert!(reader.wait().expect("the exit status").success());
+        let output = reader.wait_with_output().expect("the output").stdout;
+        let output = String::from_utf8_lossy(&output);
+        assert!(output.contains("ok. 1 passed"), "{output}");
     }
 }
