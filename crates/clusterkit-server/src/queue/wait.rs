@@ -3,6 +3,7 @@
 //! Thousands of clients may wait for the same queue. When a job becomes ready, only a few of them at a time look for it.
 
 use std::collections::HashMap;
+use std::mem;
 use std::sync::{Arc, Weak};
 
 use clusterkit_api::Namespace;
@@ -11,8 +12,8 @@ use clusterkit_data::{QueryError, ReadConsistency};
 use clusterkit_services::queue::{Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::limits::{LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
 use crate::code;
@@ -21,14 +22,46 @@ use crate::service::{Call, CallError, Result, Server};
 const UNAVAILABLE: ServiceError = ServiceError::Query(QueryError::Unavailable);
 
 /// Permit to look for a job and lease it.
-pub(super) type LeasePermit = OwnedSemaphorePermit;
+pub(super) struct LeasePermit {
+    _permit: OwnedSemaphorePermit,
+    _queue: Arc<QueuePermits>,
+}
+
+/// The permits of one queue.
+#[derive(Debug)]
+struct QueuePermits {
+    permits: Arc<Semaphore>,
+    /// True if the last read of the queue got no response.
+    is_unavailable: watch::Sender<bool>,
+}
+
+impl QueuePermits {
+    /// Waits for a permit. After `fail_at`, fails if the holders of the permits can't read the queue. Otherwise
+    /// each request would have to wait for the timeouts of all requests before it.
+    async fn acquire(self: &Arc<Self>, fail_at: Instant) -> Result<LeasePermit, ServiceError> {
+        let failure = async {
+            sleep_until(fail_at).await;
+            self.is_unavailable.subscribe().wait_for(|&is_unavailable| is_unavailable).await.ok();
+        };
+        let permit = tokio::select! {
+            biased;
+            permit = self.permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
+            () = failure => return Err(UNAVAILABLE),
+        };
+        Ok(LeasePermit { _permit: permit, _queue: self.clone() })
+    }
+
+    fn set_unavailable(&self, is_unavailable: bool) {
+        self.is_unavailable.send_if_modified(|last| mem::replace(last, is_unavailable) != is_unavailable);
+    }
+}
 
 /// The permits of each queue that clients wait for.
 #[derive(Debug, Default)]
-pub(crate) struct LeasePermits(Mutex<HashMap<(Namespace, QueueName), Weak<Semaphore>>>);
+pub(crate) struct LeasePermits(Mutex<HashMap<(Namespace, QueueName), Weak<QueuePermits>>>);
 
 impl LeasePermits {
-    fn of(&self, namespace: &Namespace, queue: &QueueName) -> Arc<Semaphore> {
+    fn of(&self, namespace: &Namespace, queue: &QueueName) -> Arc<QueuePermits> {
         let mut known = self.0.lock();
         let name = (namespace.clone(), queue.clone());
         if let Some(permits) = known.get(&name).and_then(Weak::upgrade) {
@@ -36,6 +69,7 @@ impl LeasePermits {
         }
         known.retain(|_, permits| permits.strong_count() > 0);
         let permits = Arc::new(Semaphore::new(LEASE_PERMITS_MAX));
+        let permits = Arc::new(QueuePermits { permits, is_unavailable: watch::Sender::new(false) });
         known.insert(name, Arc::downgrade(&permits));
         permits
     }
@@ -67,15 +101,18 @@ async fn until_ready(
     let permits = server.lease_permits.of(&reads.namespace, queue);
     let mut watch: Option<ReadyWatch> = None;
     let (mut found, mut fail_at) = (Ok(Readiness::Empty), until);
-    while let Ok(permit) = timeout_at(until, permits.clone().acquire_owned()).await {
-        // Lanes have a short timeout, so they are asked again until the timeout of the request.
+    loop {
+        // Reads of several lanes have a short timeout, so they are repeated until the timeout of the request.
         if found != Err(UNAVAILABLE) {
             fail_at = Instant::now() + reads.deadline.min(WAIT_MAX);
         }
+        let Ok(permit) = timeout_at(until, permits.acquire(fail_at.min(until))).await else { break };
+        let permit = permit?;
         found = server.queue.readiness(queue, reads).await;
+        permits.set_unavailable(found == Err(UNAVAILABLE));
         let recheck_at = Instant::now() + RECHECK_DELAY;
         let wake_at = match found {
-            Ok(Readiness::Ready) => return Ok(Some(permit.expect("the semaphore is never closed"))),
+            Ok(Readiness::Ready) => return Ok(Some(permit)),
             Ok(Readiness::Empty) | Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => until,
             Ok(Readiness::Uncertain) => until.min(recheck_at),
             Err(ref error) if *error == UNAVAILABLE && recheck_at < fail_at => until.min(recheck_at),
@@ -101,19 +138,22 @@ async fn until_ready(
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
-    #[test]
-    fn a_queue_has_permits_while_clients_wait_for_it() {
+    #[tokio::test]
+    async fn a_queue_has_permits_while_clients_wait_for_it() {
         let (permits, namespace) = (LeasePermits::default(), Namespace::default());
-        let of = |queue: &str| permits.of(&namespace, &QueueName::new(queue).expect("a name"));
-        let first = of("a");
-        let held: Vec<LeasePermit> =
-            (0..LEASE_PERMITS_MAX).map(|_| of("a").try_acquire_owned().expect("a permit")).collect();
-        assert!(of("a").try_acquire_owned().is_err());
-        assert!(of("b").try_acquire_owned().is_ok());
-        drop((held, first));
-        drop(of("c"));
+        let try_acquire = |queue: &str| {
+            let permits = permits.of(&namespace, &QueueName::new(queue).expect("a name"));
+            permits.acquire(Instant::now()).now_or_never().transpose().expect("an available queue")
+        };
+        let held: Vec<_> = (0..LEASE_PERMITS_MAX).map(|_| try_acquire("a").expect("a permit")).collect();
+        assert!(try_acquire("a").is_none());
+        assert!(try_acquire("b").is_some());
+        drop(held);
+        drop(try_acquire("c"));
         assert_eq!(permits.0.lock().len(), 1, "unused permits are dropped");
     }
 }

@@ -71,16 +71,24 @@ fn a_wait_does_not_miss_a_job_in_a_lane_that_responds_late() {
 }
 
 #[test]
-fn an_isolated_node_ends_a_wait_after_the_timeout_of_the_request() {
+fn an_isolated_node_ends_all_waits_after_the_timeout_of_their_requests() {
+    // Many more requests than may read the queue at once.
+    const POLLS: usize = 50;
     for lanes in [1, 2] {
         let mut cluster = Cluster::new(1, serve);
         cluster.form(NODES);
         cluster.request(1, request("PUT", "", &format!(r#"{{"lanes":{lanes}}}"#))).unwrap().unwrap();
         cluster.partition(&[&[1], &[2, 3]]);
         cluster.run_for(Duration::from_secs(1));
-        let begun = cluster.elapsed();
-        let response = cluster.request(1, request("GET", "/ready?wait=20s&timeout=2s", "")).unwrap().unwrap();
-        assert_eq!(response.status(), 503);
-        assert!(cluster.elapsed() - begun < Duration::from_secs(4), "{lanes} lanes");
+        let poll = |_| cluster.spawn_request(1, request("GET", "/ready?wait=20s&timeout=2s", ""));
+        let mut polls: Vec<_> = (0..POLLS).map(poll).collect();
+        cluster.run_for(Duration::from_secs(1));
+        assert!(polls.iter_mut().all(|poll| !matches!(poll.progress(), Progress::Done(_))), "{lanes} lanes");
+        // A request can wait for its turn and then for its own read, each up to its timeout.
+        cluster.run_for(Duration::from_millis(3_500));
+        for mut poll in polls {
+            let Progress::Done(response) = poll.progress() else { panic!("no response with {lanes} lanes") };
+            assert_eq!(response.unwrap().status(), 503);
+        }
     }
 }
