@@ -3,7 +3,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | [`cluster`] | runs whole nodes with your program, and injects faults (default feature `cluster`) |
+//! | `cluster` | runs whole nodes with your program, and injects faults (default feature `cluster`) |
 //! | [`linearizability`] | checks whether the responses that clients received are consistent |
 //! | [`Random`] | random numbers from a seed, for faults and loads |
 //!

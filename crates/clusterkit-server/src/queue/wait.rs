@@ -3,8 +3,9 @@
 //! Thousands of clients may wait for the same queue. When a job becomes ready, only a few of them at a time look for it.
 
 use std::collections::HashMap;
-use std::mem;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use clusterkit_api::Namespace;
 use clusterkit_api::queue::{QueueName, QueueRefusal};
@@ -12,8 +13,8 @@ use clusterkit_data::{QueryError, ReadConsistency};
 use clusterkit_services::queue::{Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 use super::limits::{LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
 use crate::code;
@@ -31,28 +32,33 @@ pub(super) struct LeasePermit {
 #[derive(Debug)]
 struct QueuePermits {
     permits: Arc<Semaphore>,
-    /// True if the last read of the queue got no response.
-    is_unavailable: watch::Sender<bool>,
+    /// When a read of the queue last got a response.
+    responded_at: Mutex<Instant>,
 }
 
 impl QueuePermits {
-    /// Waits for a permit. After `fail_at`, fails if the holders of the permits can't read the queue. Otherwise
-    /// each request would have to wait for the timeouts of all requests before it.
-    async fn acquire(self: &Arc<Self>, fail_at: Instant) -> Result<LeasePermit, ServiceError> {
-        let failure = async {
-            sleep_until(fail_at).await;
-            self.is_unavailable.subscribe().wait_for(|&is_unavailable| is_unavailable).await.ok();
-        };
-        let permit = tokio::select! {
-            biased;
-            permit = self.permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
-            () = failure => return Err(UNAVAILABLE),
-        };
-        Ok(LeasePermit { _permit: permit, _queue: self.clone() })
+    /// Returns when a request that has tried to read since `since` fails, unless the queue responds to any request.
+    fn fail_at(&self, since: Instant, timeout: Duration) -> Instant {
+        since.max(*self.responded_at.lock()) + timeout
     }
 
-    fn set_unavailable(&self, is_unavailable: bool) {
-        self.is_unavailable.send_if_modified(|last| mem::replace(last, is_unavailable) != is_unavailable);
+    /// Waits for a permit until [`Self::fail_at`]. Without this limit, a request at an isolated node would wait
+    /// for the timeouts of all requests before it.
+    async fn acquire(
+        self: &Arc<Self>,
+        since: Instant,
+        timeout: Duration,
+    ) -> Result<LeasePermit, ServiceError> {
+        let mut acquiring = pin!(self.permits.clone().acquire_owned());
+        loop {
+            if let Ok(permit) = timeout_at(self.fail_at(since, timeout), &mut acquiring).await {
+                let permit = permit.expect("the semaphore is never closed");
+                return Ok(LeasePermit { _permit: permit, _queue: self.clone() });
+            }
+            if self.fail_at(since, timeout) <= Instant::now() {
+                return Err(UNAVAILABLE);
+            }
+        }
     }
 }
 
@@ -69,7 +75,7 @@ impl LeasePermits {
         }
         known.retain(|_, permits| permits.strong_count() > 0);
         let permits = Arc::new(Semaphore::new(LEASE_PERMITS_MAX));
-        let permits = Arc::new(QueuePermits { permits, is_unavailable: watch::Sender::new(false) });
+        let permits = Arc::new(QueuePermits { permits, responded_at: Mutex::new(Instant::now()) });
         known.insert(name, Arc::downgrade(&permits));
         permits
     }
@@ -100,16 +106,20 @@ async fn until_ready(
 ) -> Result<Option<LeasePermit>, ServiceError> {
     let permits = server.lease_permits.of(&reads.namespace, queue);
     let mut watch: Option<ReadyWatch> = None;
-    let (mut found, mut fail_at) = (Ok(Readiness::Empty), until);
+    let timeout = reads.deadline.min(WAIT_MAX);
+    let (mut found, mut since) = (Ok(Readiness::Empty), Instant::now());
     loop {
         // Reads of several lanes have a short timeout, so they are repeated until the timeout of the request.
         if found != Err(UNAVAILABLE) {
-            fail_at = Instant::now() + reads.deadline.min(WAIT_MAX);
+            since = Instant::now();
         }
-        let Ok(permit) = timeout_at(until, permits.acquire(fail_at.min(until))).await else { break };
+        let Ok(permit) = timeout_at(until, permits.acquire(since, timeout)).await else { break };
         let permit = permit?;
         found = server.queue.readiness(queue, reads).await;
-        permits.set_unavailable(found == Err(UNAVAILABLE));
+        if matches!(found, Ok(_) | Err(ServiceError::Queue(_))) {
+            *permits.responded_at.lock() = Instant::now();
+        }
+        let fail_at = permits.fail_at(since, timeout);
         let recheck_at = Instant::now() + RECHECK_DELAY;
         let wake_at = match found {
             Ok(Readiness::Ready) => return Ok(Some(permit)),
@@ -142,12 +152,14 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    const TIMEOUT: Duration = Duration::from_secs(2);
+
+    #[tokio::test(start_paused = true)]
     async fn a_queue_has_permits_while_clients_wait_for_it() {
         let (permits, namespace) = (LeasePermits::default(), Namespace::default());
         let try_acquire = |queue: &str| {
             let permits = permits.of(&namespace, &QueueName::new(queue).expect("a name"));
-            permits.acquire(Instant::now()).now_or_never().transpose().expect("an available queue")
+            permits.acquire(Instant::now(), TIMEOUT).now_or_never().transpose().expect("an available queue")
         };
         let held: Vec<_> = (0..LEASE_PERMITS_MAX).map(|_| try_acquire("a").expect("a permit")).collect();
         assert!(try_acquire("a").is_none());
@@ -155,5 +167,18 @@ mod tests {
         drop(held);
         drop(try_acquire("c"));
         assert_eq!(permits.0.lock().len(), 1, "unused permits are dropped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_for_a_permit_as_long_as_the_queue_responds() {
+        let queue = LeasePermits::default().of(&Namespace::default(), &QueueName::new("a").expect("a name"));
+        queue.permits.forget_permits(LEASE_PERMITS_MAX);
+        let mut acquiring = pin!(queue.acquire(Instant::now(), TIMEOUT));
+        for _ in 0..10 {
+            assert!(timeout_at(Instant::now() + TIMEOUT / 2, &mut acquiring).await.is_err());
+            *queue.responded_at.lock() = Instant::now();
+        }
+        assert_eq!(acquiring.await.err(), Some(UNAVAILABLE));
+        assert_eq!(queue.responded_at.lock().elapsed(), TIMEOUT);
     }
 }

@@ -74,12 +74,16 @@ fn a_wait_does_not_miss_a_job_in_a_lane_that_responds_late() {
 fn an_isolated_node_ends_all_waits_after_the_timeout_of_their_requests() {
     // Many more requests than may read the queue at once.
     const POLLS: usize = 50;
-    for lanes in [1, 2] {
+    for (lanes, earlier_polls) in [(1, 0), (2, 0), (1, POLLS)] {
         let mut cluster = Cluster::new(1, serve);
         cluster.form(NODES);
         cluster.request(1, request("PUT", "", &format!(r#"{{"lanes":{lanes}}}"#))).unwrap().unwrap();
         cluster.partition(&[&[1], &[2, 3]]);
         cluster.run_for(Duration::from_secs(1));
+        // The longer timeout of earlier requests must not matter.
+        let poll = |_| cluster.spawn_request(1, request("GET", "/ready?wait=20s&timeout=30s", ""));
+        let _earlier: Vec<_> = (0..earlier_polls).map(poll).collect();
+        cluster.run_for(Duration::from_millis(100));
         let poll = |_| cluster.spawn_request(1, request("GET", "/ready?wait=20s&timeout=2s", ""));
         let mut polls: Vec<_> = (0..POLLS).map(poll).collect();
         cluster.run_for(Duration::from_secs(1));
