@@ -21,6 +21,8 @@ use crate::terminal::{Meter, counted};
 const BATCH_BYTES_MAX: usize = 2 << 20;
 /// Maximum length of a line, in bytes: more than the largest key and value in base64.
 const LINE_BYTES_MAX: u64 = 16 << 20;
+/// How far the end of a line that is too long is searched, in bytes.
+const SKIPPED_BYTES_MAX: u64 = 1 << 30;
 /// Size of the buffer for input, in bytes.
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -146,13 +148,16 @@ impl LineReader {
         let (mut lines, mut bytes) = (Vec::new(), 0);
         let reading = async {
             while lines.len() < lines_max && (lines.is_empty() || bytes < BATCH_BYTES_MAX) {
-                let (mut text, mut input) = (Vec::new(), (&mut self.input).take(LINE_BYTES_MAX));
-                if input.read_until(b'\n', &mut text).await.map_err(unreadable)? == 0 {
+                let (text, length) = self.read_line().await.map_err(unreadable)?;
+                if length == 0 {
                     break;
                 }
-                let (line, behind) = (self.line + 1, self.offset + text.len() as u64);
+                let (line, behind) = (self.line + 1, self.offset + length);
+                let invalid = |source| Failure::ImportLine { line, behind, what: self.what, source };
+                if length > LINE_BYTES_MAX {
+                    return Err(invalid(InvalidLine::TooLong));
+                }
                 if !text.trim_ascii().is_empty() {
-                    let invalid = |source| Failure::ImportLine { line, behind, what: self.what, source };
                     let parsed = serde_json::from_slice(&text).map_err(InvalidLine::from).map_err(invalid)?;
                     check(&parsed).map_err(invalid)?;
                     lines.push(parsed);
@@ -164,6 +169,20 @@ impl LineReader {
         };
         self.failure = reading.await.err();
         self.failure.take_if(|_| lines.is_empty()).map_or(Ok(lines), Err)
+    }
+
+    /// Returns the next line and its length in bytes. Keeps only the end of a line that is too long.
+    async fn read_line(&mut self) -> io::Result<(Vec<u8>, u64)> {
+        let (mut text, mut length) = (Vec::new(), 0);
+        while length < SKIPPED_BYTES_MAX {
+            text.clear();
+            let read = (&mut self.input).take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut text).await? as u64;
+            length += read;
+            if read <= LINE_BYTES_MAX || text.ends_with(b"\n") {
+                return Ok((text, length));
+            }
+        }
+        Err(io::Error::other(format!("line {} doesn't end; write one JSON object per line", self.line + 1)))
     }
 }
 
@@ -206,6 +225,8 @@ pub(crate) enum InvalidLine {
     Field(String),
     #[error("{}", without_line(.0))]
     Json(#[from] serde_json::Error),
+    #[error("a line has at most {LINE_BYTES_MAX} bytes")]
+    TooLong,
 }
 
 /// Formats a JSON error without its line number: only a single line was parsed, so the number would be wrong.
@@ -256,6 +277,17 @@ mod tests {
         assert_eq!(input.offset, 5);
         let failure = batch(&mut input, 9).await.expect_err("the error is returned by the next call");
         assert!(matches!(failure, Failure::ImportLine { line: 4, behind: 13, .. }), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn a_line_that_is_too_long_can_be_skipped() {
+        // The start of the second long line is valid JSON.
+        for filler in ["a", " "] {
+            let text = format!("1{}2\n3\n", filler.repeat(2 * LINE_BYTES_MAX as usize));
+            let failure = batch(&mut reader(&text), 9).await.expect_err("the line is too long");
+            let Failure::ImportLine { line: 1, behind, .. } = failure else { panic!("{failure}") };
+            assert_eq!(&text[behind as usize..][..2], "3\n");
+        }
     }
 
     #[tokio::test]
