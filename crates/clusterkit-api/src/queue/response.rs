@@ -29,7 +29,7 @@ pub enum QueueResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum QueueEvent {
-    /// Jobs of this queue became ready, so workers can lease them.
+    /// Waiting workers should read this queue again: jobs became ready, or the queue was created or got lanes.
     Ready(QueueName),
 }
 

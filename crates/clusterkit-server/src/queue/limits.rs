@@ -23,6 +23,8 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(super) const WATCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time after which a waiting request looks for jobs again, if a lane didn't respond.
 pub(super) const RECHECK_DELAY: Duration = Duration::from_millis(500);
+/// Timeout of the read with which a request without a permit checks that its queue is unavailable.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of requests that wait for jobs at this node.
 pub(crate) const WAITS_MAX: usize = 16_384;
 /// Maximum number of waiting requests that look for a job of the same queue at a time.

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::limits::{LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
+use super::limits::{CHECK_TIMEOUT, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
 use crate::code;
 use crate::service::{Call, CallError, Result, Server};
 
@@ -42,12 +42,23 @@ impl QueuePermits {
         since.max(*self.responded_at.lock()) + timeout
     }
 
+    /// Notes the result of a read. Returns true if the queue has responded.
+    fn note_read(&self, found: &Result<Readiness, ServiceError>) -> bool {
+        let has_responded = matches!(found, Ok(_) | Err(ServiceError::Queue(_)));
+        if has_responded {
+            *self.responded_at.lock() = Instant::now();
+        }
+        has_responded
+    }
+
     /// Waits for a permit until [`Self::fail_at`]. Without this limit, a request at an isolated node would wait
-    /// for the timeouts of all requests before it.
-    async fn acquire(
+    /// for the timeouts of all requests before it. While all permits are used for slow leases, nobody reads the
+    /// queue, so the request fails only if its own read with `check` does.
+    async fn acquire<F: Future<Output = Result<Readiness, ServiceError>>>(
         self: &Arc<Self>,
         since: Instant,
         timeout: Duration,
+        check: impl Fn() -> F,
     ) -> Result<LeasePermit, ServiceError> {
         let mut acquiring = pin!(self.permits.clone().acquire_owned());
         loop {
@@ -55,7 +66,7 @@ impl QueuePermits {
                 let permit = permit.expect("the semaphore is never closed");
                 return Ok(LeasePermit { _permit: permit, _queue: self.clone() });
             }
-            if self.fail_at(since, timeout) <= Instant::now() {
+            if self.fail_at(since, timeout) <= Instant::now() && !self.note_read(&check().await) {
                 return Err(UNAVAILABLE);
             }
         }
@@ -107,25 +118,27 @@ async fn until_ready(
     let permits = server.lease_permits.of(&reads.namespace, queue);
     let mut watch: Option<ReadyWatch> = None;
     let timeout = reads.deadline.min(WAIT_MAX);
+    let checks = RequestOptions { deadline: timeout.min(CHECK_TIMEOUT), ..reads.clone() };
     let (mut found, mut since) = (Ok(Readiness::Empty), Instant::now());
     loop {
         // Reads of several lanes have a short timeout, so they are repeated until the timeout of the request.
         if found != Err(UNAVAILABLE) {
             since = Instant::now();
         }
-        let Ok(permit) = timeout_at(until, permits.acquire(since, timeout)).await else { break };
+        let acquiring = permits.acquire(since, timeout, || server.queue.readiness(queue, &checks));
+        let Ok(permit) = timeout_at(until, acquiring).await else { break };
         let permit = permit?;
         found = server.queue.readiness(queue, reads).await;
-        if matches!(found, Ok(_) | Err(ServiceError::Queue(_))) {
-            *permits.responded_at.lock() = Instant::now();
-        }
+        permits.note_read(&found);
         let fail_at = permits.fail_at(since, timeout);
         let recheck_at = Instant::now() + RECHECK_DELAY;
         let wake_at = match found {
             Ok(Readiness::Ready) => return Ok(Some(permit)),
             Ok(Readiness::Empty) | Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => until,
             Ok(Readiness::Uncertain) => until.min(recheck_at),
-            Err(ref error) if *error == UNAVAILABLE && recheck_at < fail_at => until.min(recheck_at),
+            Err(ref error) if *error == UNAVAILABLE && Instant::now() < fail_at => {
+                until.min(recheck_at).min(fail_at)
+            }
             Err(_) => break,
         };
         drop(permit);
@@ -154,12 +167,20 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(2);
 
+    async fn no_response() -> Result<Readiness, ServiceError> {
+        Err(UNAVAILABLE)
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_queue_has_permits_while_clients_wait_for_it() {
         let (permits, namespace) = (LeasePermits::default(), Namespace::default());
         let try_acquire = |queue: &str| {
             let permits = permits.of(&namespace, &QueueName::new(queue).expect("a name"));
-            permits.acquire(Instant::now(), TIMEOUT).now_or_never().transpose().expect("an available queue")
+            permits
+                .acquire(Instant::now(), TIMEOUT, no_response)
+                .now_or_never()
+                .transpose()
+                .expect("an available queue")
         };
         let held: Vec<_> = (0..LEASE_PERMITS_MAX).map(|_| try_acquire("a").expect("a permit")).collect();
         assert!(try_acquire("a").is_none());
@@ -173,7 +194,7 @@ mod tests {
     async fn a_request_waits_for_a_permit_as_long_as_the_queue_responds() {
         let queue = LeasePermits::default().of(&Namespace::default(), &QueueName::new("a").expect("a name"));
         queue.permits.forget_permits(LEASE_PERMITS_MAX);
-        let mut acquiring = pin!(queue.acquire(Instant::now(), TIMEOUT));
+        let mut acquiring = pin!(queue.acquire(Instant::now(), TIMEOUT, no_response));
         for _ in 0..10 {
             assert!(timeout_at(Instant::now() + TIMEOUT / 2, &mut acquiring).await.is_err());
             *queue.responded_at.lock() = Instant::now();

@@ -94,16 +94,18 @@ impl Changes<'_, '_> {
         if known == lanes { Ok(()) } else { Err(QueueRefusal::LanesOther(lanes).into()) }
     }
 
-    /// Creates a queue with default settings.
+    /// Creates a queue with default settings. Wakes waiting workers, which would otherwise report it as unknown.
     pub(super) fn create(&mut self, name: &QueueName) -> QueueId {
-        self.register(Queue {
+        let id = self.register(Queue {
             namespace: self.namespace.as_str().to_owned(),
             name: name.clone(),
             settings: QueueSettings::default(),
             counts: JobCounts::default(),
             totals: JobTotals::default(),
             bucket: Bucket { tokens_micros: 0, filled_at: self.now },
-        })
+        });
+        self.woken.insert(id);
+        id
     }
 
     /// Gives a queue of this namespace a new id. No jobs belong to it yet.

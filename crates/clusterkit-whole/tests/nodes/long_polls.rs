@@ -3,45 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit::{BoxError, ClusterKit};
-use clusterkit_server::Stores;
-use clusterkit_sim::cluster::{Cluster, NodeEnvironment, Progress};
+use clusterkit_sim::cluster::{Cluster, Progress};
 use hyper::Request;
-use hyper::header::CONTENT_TYPE;
 
-use super::{NODES, number};
-
-async fn serve(environment: NodeEnvironment) -> Result<ClusterKit, BoxError> {
-    let stores = Stores::new(environment.data());
-    let node = stores.attach(environment.builder().insecure().partitions(2)).launch().await?;
-    let (routes, background) = stores.run(&node);
-    tokio::spawn(background);
-    environment.serve(routes).await?;
-    node.ready().await?;
-    Ok(node)
-}
-
-fn request(method: &str, path: &str, body: &str) -> Request<Bytes> {
-    let request = Request::builder().method(method).uri(format!("/v1/queues/jobs{path}"));
-    request.header(CONTENT_TYPE, "application/json").body(body.to_owned().into()).unwrap()
-}
+use super::NODES;
+use super::queue_http::{lane_leader, request, send, serve, with_lanes};
 
 /// Sends `poll` to a follower, and returns the body of the response. The only job becomes due while each sync of its
 /// leader takes `sync_time`.
 fn poll_with_slow_leader(poll: Request<Bytes>, lanes: u32, sync_time: Duration) -> String {
-    let mut cluster = Cluster::new(1, serve);
-    cluster.form(NODES);
-    let setup = [
-        request("PUT", "", &format!(r#"{{"lanes":{lanes}}}"#)),
-        request("POST", "/enqueue", r#"{"payload":"late","delay_ms":2000}"#),
-    ];
-    for request in setup {
-        let response = cluster.request(1, request).unwrap().unwrap();
-        assert!(response.status().is_success(), "{response:?}");
-    }
+    let mut cluster = with_lanes(lanes);
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"late","delay_ms":2000}"#));
     // A node puts its first job into the first lane.
-    let node = cluster.node(1).unwrap();
-    let leader = number(&node.leader(node.partition(b"jobs").unwrap()).unwrap().id);
+    let leader = lane_leader(&cluster, 0);
     let mut poll = cluster.spawn_request(leader % NODES + 1, poll);
     cluster.run_for(Duration::from_secs(1));
     cluster.set_sync_time(leader, sync_time);
@@ -75,9 +49,7 @@ fn an_isolated_node_ends_all_waits_after_the_timeout_of_their_requests() {
     // Many more requests than may read the queue at once.
     const POLLS: usize = 50;
     for (lanes, earlier_polls) in [(1, 0), (2, 0), (1, POLLS)] {
-        let mut cluster = Cluster::new(1, serve);
-        cluster.form(NODES);
-        cluster.request(1, request("PUT", "", &format!(r#"{{"lanes":{lanes}}}"#))).unwrap().unwrap();
+        let mut cluster = with_lanes(lanes);
         cluster.partition(&[&[1], &[2, 3]]);
         cluster.run_for(Duration::from_secs(1));
         // The longer timeout of earlier requests must not matter.
@@ -95,4 +67,45 @@ fn an_isolated_node_ends_all_waits_after_the_timeout_of_their_requests() {
             assert_eq!(response.unwrap().status(), 503);
         }
     }
+}
+
+#[test]
+fn a_wait_for_several_lanes_does_not_fail_before_its_timeout() {
+    let mut cluster = with_lanes(2);
+    cluster.partition(&[&[1], &[2, 3]]);
+    cluster.run_for(Duration::from_secs(1));
+    let mut poll = cluster.spawn_request(1, request("GET", "/ready?wait=20s&timeout=1s", ""));
+    cluster.run_for(Duration::from_millis(900));
+    assert!(!matches!(poll.progress(), Progress::Done(_)));
+    cluster.run_for(Duration::from_millis(1_100));
+    let Progress::Done(response) = poll.progress() else { panic!("no response") };
+    assert_eq!(response.unwrap().status(), 503);
+}
+
+#[test]
+fn a_wait_does_not_fail_because_the_leases_of_other_requests_are_slow() {
+    let mut cluster = with_lanes(1);
+    let leader = lane_leader(&cluster, 0);
+    let lease = |_| cluster.spawn_request(leader, request("POST", "/lease?wait=20s", "{}"));
+    let _leases: Vec<_> = (0..8).map(lease).collect();
+    cluster.run_for(Duration::from_secs(1));
+    for node in 1..=NODES {
+        cluster.set_sync_time(node, Duration::from_millis(200));
+    }
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"a"}"#));
+    cluster.run_for(Duration::from_millis(20));
+    let response = cluster.request(leader, request("GET", "/ready?wait=150ms&timeout=100ms", ""));
+    assert_eq!(response.unwrap().unwrap().status(), 200);
+}
+
+#[test]
+fn a_wait_notices_that_its_queue_was_created() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(NODES);
+    let mut poll = cluster.spawn_request(1, request("GET", "/ready?wait=3s", ""));
+    cluster.run_for(Duration::from_secs(1));
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"a","delay_ms":60000}"#));
+    cluster.run_for(Duration::from_secs(3));
+    let Progress::Done(response) = poll.progress() else { panic!("no response") };
+    assert_eq!(response.unwrap().status(), 200);
 }

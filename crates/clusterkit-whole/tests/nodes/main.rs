@@ -9,6 +9,7 @@ mod handoffs;
 mod lanes;
 mod long_polls;
 mod losses;
+mod queue_http;
 mod reads;
 mod slow_disks;
 mod watches;
