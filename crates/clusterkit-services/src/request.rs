@@ -48,6 +48,12 @@ impl RequestOptions {
         Self { read: ReadConsistency::Leader, deadline, forward: false, repeat: false, ..Self::default() }
     }
 
+    /// Returns the options for a request to this number of partitions. No node leads all of several partitions, so
+    /// such a request is always forwarded.
+    pub(crate) fn across(&self, partitions: u32) -> Self {
+        Self { forward: self.forward || partitions > 1, ..self.clone() }
+    }
+
     /// Returns the same options with the time that is left until a deadline, or an error after the deadline.
     pub(crate) fn until(&self, deadline: Instant, data: &Data) -> Result<Self, QueryError> {
         let left = deadline.since(data.now());

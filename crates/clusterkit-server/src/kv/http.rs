@@ -126,7 +126,6 @@ fn of_many_keys() -> Vec<Endpoint<Server>> {
             .json::<KvDeleted>("The number of deleted keys.")
             .fails(&[code::NOT_ALL_REPLICAS])
             .call(|request| {
-                request.ignore_route();
                 let prefix = request.bytes("prefix")?.unwrap_or_default();
                 Ok(DeletePrefix { prefix, all: request.query.all })
             }, |deleted, _| Json(KvDeleted { deleted })),
@@ -201,7 +200,6 @@ fn by(request: &HttpRequest) -> i64 {
 }
 
 fn list(request: &mut HttpRequest) -> Result<ListKeys> {
-    request.ignore_route();
     Ok(ListKeys {
         prefix: request.bytes("prefix")?.unwrap_or_default(),
         cursor: parse_cursor(request.query.cursor.as_deref().unwrap_or_default())?,

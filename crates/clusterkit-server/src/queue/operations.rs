@@ -8,8 +8,8 @@ use clusterkit::PartitionId;
 use clusterkit_api::queue::{
     CancelJobs, ChangeQueue, ConfigureQueue, CreateQueue, Enqueue, GetJob, GetQueue, GetQueueAttributes,
     HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAttributes, QueueLimit,
-    QueueName, QueueRefusal, QueueStatus, SetQueueAttributes, Settle, SettleAction, SettleOutcome,
-    WaitForJob,
+    QueueName, QueueRefusal, QueueSetting, QueueStatus, SetQueueAttributes, Settle, SettleAction,
+    SettleOutcome, WaitForJob,
 };
 use clusterkit_services::queue::{JobPage, LeaseRequest, Readiness};
 use clusterkit_services::{RequestOptions, ServiceError};
@@ -133,8 +133,18 @@ async fn wait(WaitForJob { queue, wait }: WaitForJob, call: Call<'_>) -> Result<
 }
 
 async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Call<'_>) -> Result<()> {
-    for setting in settings {
-        call.server.queue.configure(&queue, setting, call.options).await?;
+    settings.iter().try_for_each(QueueSetting::check)?;
+    for (position, setting) in settings.into_iter().enumerate() {
+        let Err(error) = call.server.queue.configure(&queue, setting, call.options).await else { continue };
+        let is_refusal = matches!(error, ServiceError::Queue(_));
+        let error = CallError::from(error);
+        // Each setting is a write to each lane.
+        let is_unchanged = position == 0 && (is_refusal || error.code() == code::NOT_LEADER);
+        return Err(if is_unchanged {
+            error
+        } else {
+            error.partial("some settings or lanes may already have changed")
+        });
     }
     Ok(())
 }
@@ -155,9 +165,7 @@ async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
 }
 
 async fn cancel(jobs: Vec<JobHandle>, call: Call<'_>) -> Result<Vec<Result<()>>> {
-    let is_many = common_partition(jobs.iter().copied()).is_none();
-    let options = RequestOptions { forward: call.options.forward || is_many, ..call.options.clone() };
-    let outcomes = call.server.queue.cancel(&jobs, &options).await;
+    let outcomes = call.server.queue.cancel(&jobs, call.options).await;
     Ok(settled(call.server, jobs.into_iter(), outcomes))
 }
 

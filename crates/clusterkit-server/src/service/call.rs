@@ -236,7 +236,11 @@ impl Caller {
         let (needs, partition) = (operation.needs(), operation.partition(&self.server));
         let request = CallInfo { name: O::NAME, kind: O::KIND, needs, partition, begun: Instant::now() };
         let result = async {
-            let call = self.begin(&request, options)?;
+            let mut call = self.begin(&request, options)?;
+            // No node leads all partitions, so each would refuse the request, after carrying out its own part.
+            let forwarded = (partition.is_none() && !call.options.forward)
+                .then(|| RequestOptions { forward: true, ..call.options.clone() });
+            call.options = forwarded.as_ref().unwrap_or(call.options);
             match operation.read_size() {
                 Some(size) => call.admit(size, call.options.deadline, Box::pin(operation.run(call))).await?,
                 None => operation.run(call).await,

@@ -184,11 +184,6 @@ impl HttpRequest {
         self.headers.contains_key(CK_REQUEST)
     }
 
-    /// Ignores `ck-route: direct`, for requests to all partitions: no node leads all of them.
-    pub(crate) fn ignore_route(&mut self) {
-        self.headers.remove(CK_ROUTE);
-    }
-
     /// Returns how the request is carried out.
     pub(crate) fn options(&self) -> Result<CallOptions> {
         let (query, mut options) = (&self.query, CallOptions::default());

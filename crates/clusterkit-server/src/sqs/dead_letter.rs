@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use clusterkit_api::queue::limits::{HEADERS_MAX, JOB_BYTES_MAX, RETRIES_UNLIMITED};
 use clusterkit_api::queue::{
-    Enqueue, GetQueue, Headers, HeldJob, JobHandle, Lease, LeasedJob, NewJob, SettleAction, job_bytes,
+    Enqueue, GetQueue, Headers, HeldJob, JobCounts, JobHandle, Lease, LeasedJob, NewJob, SettleAction,
+    job_bytes,
 };
 use futures_util::future::join_all;
 use serde::Deserialize;
@@ -56,12 +57,9 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
         return Err(invalid("MaxNumberOfMessagesPerSecond isn't supported; leave it out"));
     }
     let (from, until) = (sqs.queue_of(&input.source_arn)?, Instant::now() + MOVE_TIMEOUT);
-    let status = from.call(GetQueue(from.name.clone())).await?;
-    if status.settings.is_paused {
-        return Err(invalid("the queue is paused; resume it with `clusterkit queue resume`"));
-    }
+    let counts = count_messages(&from).await?;
     // A message whose lease has just ended still counts as leased.
-    let mut left = status.counts.ready + status.counts.blocked + status.counts.leased;
+    let mut left = counts.ready + counts.blocked + counts.leased;
     while left > 0 {
         if Instant::now() >= until {
             let message = format!("{left} messages are not moved yet; send the same request again");
@@ -70,7 +68,8 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
         let (queue, jobs_max) = (from.name.clone(), left.min(MOVES_AT_ONCE) as u32);
         let leased =
             from.call(Lease { queue, jobs_max, visibility: Some(MOVE_LEASE), wait: Duration::ZERO }).await?;
-        if leased.is_empty() {
+        // A lease skips lanes that respond late.
+        if leased.is_empty() && count_messages(&from).await?.ready == 0 {
             break;
         }
         let moves = leased
@@ -80,6 +79,15 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
         left = left.saturating_sub(leased.len() as u64);
     }
     Ok(json!({"TaskHandle": "completed"}))
+}
+
+/// Counts the messages of all lanes. Fails if the queue is paused.
+async fn count_messages(queue: &Queue<'_>) -> Result<JobCounts> {
+    let status = queue.call(GetQueue(queue.name.clone())).await?;
+    if status.settings.is_paused {
+        return Err(invalid("the queue is paused; resume it with `clusterkit queue resume`"));
+    }
+    Ok(status.counts)
 }
 
 async fn move_one(

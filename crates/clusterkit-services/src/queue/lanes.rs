@@ -23,8 +23,23 @@ use clusterkit_api::queue::{NewJob, QueueName, RateLimit};
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     /// Queues with more than one lane.
-    known: RwLock<BTreeMap<(Namespace, QueueName), u32>>,
-    turn: AtomicU32,
+    known: RwLock<BTreeMap<(Namespace, QueueName), QueueLanes>>,
+}
+
+/// The lanes of one queue. If queues or kinds of requests shared a counter, alternating requests would always skip
+/// the same lanes.
+#[derive(Debug, Default)]
+struct QueueLanes {
+    count: u32,
+    enqueues: AtomicU32,
+    leases: AtomicU32,
+}
+
+/// The kinds of requests that use the lanes in turn.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Turn {
+    Enqueue,
+    Lease,
 }
 
 impl Lanes {
@@ -34,7 +49,7 @@ impl Lanes {
         if known.is_empty() {
             return 1;
         }
-        known.get(&(namespace.clone(), queue.clone())).copied().unwrap_or(1)
+        known.get(&(namespace.clone(), queue.clone())).map_or(1, |lanes| lanes.count)
     }
 
     pub(super) fn learn(&self, namespace: &Namespace, queue: &QueueName, lanes: u32) {
@@ -45,12 +60,19 @@ impl Lanes {
         if known.len() >= LANES_KNOWN_MAX {
             known.clear();
         }
-        known.insert((namespace.clone(), queue.clone()), lanes);
+        known
+            .insert((namespace.clone(), queue.clone()), QueueLanes { count: lanes, ..QueueLanes::default() });
     }
 
     /// Returns the next lane, in turn.
-    pub(super) fn next(&self, lanes: u32) -> u32 {
-        self.turn.fetch_add(1, Ordering::Relaxed) % lanes
+    pub(super) fn next(&self, namespace: &Namespace, queue: &QueueName, turn: Turn) -> u32 {
+        let known = self.known.read();
+        let Some(lanes) = known.get(&(namespace.clone(), queue.clone())) else { return 0 };
+        let counter = match turn {
+            Turn::Enqueue => &lanes.enqueues,
+            Turn::Lease => &lanes.leases,
+        };
+        counter.fetch_add(1, Ordering::Relaxed) % lanes.count
     }
 }
 

@@ -13,7 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
 use futures_util::stream::{self, StreamExt};
 
-use super::lanes::{Lanes, spread};
+use super::lanes::{Lanes, Turn, spread};
 use super::limits::{
     ANSWERED_BYTES_MAX, HEAD_START, JOBS_MAX, LANE_TIMEOUT, PARTITIONS_AT_ONCE_MAX, TICK_EVERY,
 };
@@ -50,6 +50,13 @@ pub struct LeaseRequest {
     pub jobs_max: u32,
     /// Duration of the leases. None for the default of the queue.
     pub visibility: Option<Duration>,
+}
+
+impl LeaseRequest {
+    fn command(&self, queue: &QueueName, lanes: Option<u32>) -> QueueCommand {
+        let visibility = self.visibility.map(Millis);
+        QueueCommand::Lease { queue: queue.clone(), jobs_max: self.jobs_max, visibility, lanes }
+    }
 }
 
 /// Whether a queue has a job that can be leased.
@@ -187,9 +194,11 @@ impl QueueStore {
                 .expect("the remainder is below the number of lanes")
         };
         // A repeated request uses the same lane as before.
-        let turn = options.session.map_or_else(|| self.lanes.next(lanes), of_request);
+        let turn = options
+            .session
+            .map_or_else(|| self.lanes.next(&options.namespace, queue, Turn::Enqueue), of_request);
         let groups = spread(jobs, lanes, turn, options.session);
-        let options = &RequestOptions { session: None, forward: true, ..options.clone() };
+        let options = &RequestOptions { session: None, ..options.across(lanes) };
         let put = async |lane, jobs| {
             let (partition, lanes) = (self.lane(queue, lane)?, (lane == 0).then_some(lanes));
             let command = QueueCommand::Enqueue { queue: queue.clone(), jobs, lanes };
@@ -208,7 +217,7 @@ impl QueueStore {
     ///
     /// If the queue has several lanes, this asks first the lane whose turn it is, then the others. As soon as
     /// there is a job, it doesn't wait for further lanes. A lane that doesn't respond is skipped, because it may
-    /// have no leader at the moment.
+    /// have no leader at the moment. If a lane with jobs refuses the lease and no other lane has a job, the request fails.
     ///
     /// # Errors
     ///
@@ -224,14 +233,16 @@ impl QueueStore {
     ) -> Result<Vec<(JobHandle, LeasedJob)>> {
         let mut lanes = self.lanes.of(&options.namespace, queue);
         if lanes == 1 {
-            match self.lease_in(queue, wanted, (0, 1), options).await {
+            match self.lease_in(queue, wanted, 0, 1, options).await {
                 Err(ServiceError::Queue(QueueRefusal::LanesOther(known))) => lanes = known,
                 leased => return leased,
             }
             self.lanes.learn(&options.namespace, queue, lanes);
         }
-        let turn = self.lanes.next(lanes);
-        let options = &RequestOptions { forward: true, ..options.clone() };
+        // Empty lanes get no command, but an invalid request is still refused.
+        wanted.command(queue, None).check()?;
+        let turn = self.lanes.next(&options.namespace, queue, Turn::Lease);
+        let options = &options.across(lanes);
         let probe = |lane, timeout: Duration| {
             let (lane, deadline) = ((turn + lane) % lanes, timeout.min(options.deadline));
             let options = RequestOptions { deadline, ..for_reads(options) };
@@ -241,48 +252,45 @@ impl QueueStore {
         let others = stream::iter(1..=lanes).map(|lane| probe(lane, LANE_TIMEOUT));
         let mut probes = Box::pin(first.chain(others.buffer_unordered(PARTITIONS_AT_ONCE_MAX)));
         let jobs_max = (wanted.jobs_max as usize).clamp(1, JOBS_MAX);
-        let (mut jobs, mut bytes, mut failure, mut has_response) = (Vec::new(), 0, None, false);
-        let mut is_unknown = false;
+        let (mut jobs, mut bytes) = (Vec::new(), 0);
+        let (mut read_error, mut write_error, mut has_response) = (None, None, false);
         while jobs.len() < jobs_max && bytes < ANSWERED_BYTES_MAX {
             let probed =
                 if jobs.is_empty() { probes.next().await } else { probes.next().now_or_never().flatten() };
             let Some((lane, found)) = probed else { break };
+            has_response |= found.is_ok();
+            if !matches!(found, Ok((true, _))) {
+                read_error = found.err();
+                continue;
+            }
             let left = u32::try_from(jobs_max - jobs.len()).expect("the number is limited");
             let wanted = LeaseRequest { jobs_max: left, ..*wanted };
-            let leased = match found {
-                Ok((true, _)) => self.lease_in(queue, &wanted, (lane, lanes), options).await,
-                Ok((false, _)) => Ok(Vec::new()),
-                Err(error) => Err(error),
-            };
-            match leased {
+            match self.lease_in(queue, &wanted, lane, lanes, options).await {
                 Ok(more) => {
-                    has_response = true;
                     bytes += more.iter().map(|(_, job)| job_bytes(&job.payload, &job.headers)).sum::<usize>();
                     jobs.extend(more);
                 }
-                Err(ServiceError::Write(WriteError::OutcomeUnknown)) => is_unknown = true,
-                Err(error) => failure = Some(error),
+                // The lane was deleted after it was read, but a queue with several lanes always exists.
+                Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => {}
+                // Jobs may have been leased without a worker, so this error replaces a refusal.
+                Err(error @ ServiceError::Write(WriteError::OutcomeUnknown)) => write_error = Some(error),
+                Err(error) => write_error = write_error.or(Some(error)),
             }
         }
-        // Jobs may have been leased without a worker, so the result is neither a refusal nor an empty queue.
-        if is_unknown && jobs.is_empty() {
-            return Err(WriteError::OutcomeUnknown.into());
-        }
-        failure.filter(|_| !has_response).map_or(Ok(jobs), Err)
+        let error = if has_response { write_error } else { read_error };
+        error.filter(|_| jobs.is_empty()).map_or(Ok(jobs), Err)
     }
 
     async fn lease_in(
         &self,
         queue: &QueueName,
         wanted: &LeaseRequest,
-        (lane, lanes): (u32, u32),
+        lane: u32,
+        lanes: u32,
         options: &RequestOptions,
     ) -> Result<Vec<(JobHandle, LeasedJob)>> {
         let partition = self.lane(queue, lane)?;
-        let LeaseRequest { jobs_max, visibility } = *wanted;
-        let (queue, visibility) = (queue.clone(), visibility.map(Millis));
-        let command =
-            QueueCommand::Lease { queue, jobs_max, visibility, lanes: (lane == 0).then_some(lanes) };
+        let command = wanted.command(queue, (lane == 0).then_some(lanes));
         // A session would allow repeating the request, but the partition would have to keep the response with
         // all jobs.
         let options = RequestOptions { session: None, repeat: false, ..options.clone() };
@@ -309,7 +317,7 @@ impl QueueStore {
             lanes = known;
         }
         let deadline = options.deadline.min(LANE_TIMEOUT);
-        let options = &RequestOptions { deadline, forward: true, ..options.clone() };
+        let options = &RequestOptions { deadline, ..options.across(lanes) };
         let probe = |lane| self.is_ready_in(queue, lane, options);
         let mut probes = stream::iter(0..lanes).map(probe).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         let (mut failure, mut has_response) = (None, false);
@@ -411,7 +419,7 @@ impl QueueStore {
         }
     }
 
-    /// Lists jobs of a queue without leasing them, in pages.
+    /// Lists jobs of a queue without leasing them, in pages, lane by lane.
     ///
     /// # Errors
     ///
@@ -426,15 +434,27 @@ impl QueueStore {
         let lanes = self.lane_count(queue, options).await?;
         // A cursor consists of the lane and the cursor within the lane.
         let cursor = peek.cursor.unwrap_or_default();
-        let lane = cursor.first().map_or(0, |lane| u32::from(*lane)).min(lanes - 1);
-        let cursor = (cursor.len() > 1).then(|| cursor.slice(1..));
-        let query = QueueQuery::Peek { queue: queue.clone(), page: PeekRequest { cursor, ..peek } };
-        let partition = self.lane(queue, lane)?;
-        let (jobs, after) = match self.query(partition, &query, options).await {
-            Ok(QueueQueryResult::Page { jobs, cursor }) => (jobs, cursor),
-            Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => (Vec::new(), None),
-            Ok(_) => return Err(UNEXPECTED),
-            Err(error) => return Err(error),
+        let mut lane = cursor.first().map_or(0, |lane| u32::from(*lane)).min(lanes - 1);
+        let mut cursor = (cursor.len() > 1).then(|| cursor.slice(1..));
+        let (options, until) = (options.across(lanes), self.data.now() + options.deadline);
+        let (partition, jobs, after) = loop {
+            let query = QueueQuery::Peek {
+                queue: queue.clone(),
+                page: PeekRequest { cursor: cursor.take(), ..peek },
+            };
+            let partition = self.lane(queue, lane)?;
+            let (jobs, after) = match self.query(partition, &query, &options.until(until, &self.data)?).await
+            {
+                Ok(QueueQueryResult::Page { jobs, cursor }) => (jobs, cursor),
+                Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => (Vec::new(), None),
+                Ok(_) => return Err(UNEXPECTED),
+                Err(error) => return Err(error),
+            };
+            // Skip empty lanes: an empty first page looks like an empty queue.
+            if !jobs.is_empty() || after.is_some() || lane + 1 == lanes {
+                break (partition, jobs, after);
+            }
+            lane += 1;
         };
         let next_lane = (lane + 1 < lanes).then(|| (lane + 1, Bytes::new()));
         let cursor = after.map(|after| (lane, after)).or(next_lane).map(|(lane, after)| {

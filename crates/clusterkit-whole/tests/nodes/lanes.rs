@@ -1,12 +1,18 @@
 //! Queues with several lanes.
 
-use clusterkit::PartitionId;
-use clusterkit_api::queue::limits::LANES_MAX;
-use clusterkit_api::queue::{QueueName, QueueRefusal, QueueSetting};
-use clusterkit_services::{RequestOptions, ServiceError};
-use clusterkit_sim::cluster::Cluster;
+use std::time::Duration;
 
-use super::start;
+use clusterkit::{ClusterKit, PartitionId};
+use clusterkit_api::queue::limits::LANES_MAX;
+use clusterkit_api::queue::{NewJob, QueueName, QueueRefusal, QueueSetting};
+use clusterkit_core::replica::Ack;
+use clusterkit_data::WriteError;
+use clusterkit_services::queue::LeaseRequest;
+use clusterkit_services::{RequestOptions, ServiceError};
+use clusterkit_sim::cluster::{Cluster, Progress};
+
+use super::queue_http::{lane_leader, request, request_to, send, with_lanes};
+use super::{NODES, start};
 
 #[test]
 fn too_many_lanes_leave_no_queue_in_any_partition() {
@@ -22,4 +28,152 @@ fn too_many_lanes_leave_no_queue_in_any_partition() {
         }
     });
     checked.unwrap();
+}
+
+#[test]
+fn an_invalid_lease_is_refused_although_a_lane_is_empty() {
+    let mut cluster = with_lanes(2);
+    for jobs in 0..2 {
+        let response = cluster.request(1, request("POST", "/lease", r#"{"visibility_ms":0}"#));
+        assert!(response.unwrap().unwrap().status().is_client_error(), "{jobs} jobs");
+        send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"a"}"#));
+    }
+}
+
+#[test]
+fn leases_that_alternate_with_other_requests_do_not_starve_a_lane() {
+    let mut cluster = with_lanes(2);
+    send(&mut cluster, request_to("PUT", "/v1/queues/other", r#"{"lanes":2}"#));
+    for payload in ["first-lane", "second-lane"].repeat(4) {
+        send(&mut cluster, request("POST", "/enqueue", &format!(r#"{{"payload":"{payload}"}}"#)));
+    }
+    for between in [
+        request_to("POST", "/v1/queues/other/lease", "{}"),
+        request("POST", "/enqueue", r#"{"payload":"a"}"#),
+    ] {
+        let mut leased = send(&mut cluster, request("POST", "/lease", "{}"));
+        send(&mut cluster, between);
+        leased += &send(&mut cluster, request("POST", "/lease", "{}"));
+        assert!(leased.contains("first-lane") && leased.contains("second-lane"), "{leased}");
+    }
+}
+
+#[test]
+fn an_empty_lane_does_not_hide_that_the_lane_with_jobs_refuses_leases() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(2)));
+    cluster.form(NODES);
+    cluster.kill(3);
+    cluster.run_for(Duration::from_secs(5));
+    let leased = cluster.run_on(1, |node| async move {
+        let (name, options) = (QueueName::new("jobs").unwrap(), RequestOptions::default());
+        node.queue.configure(&name, QueueSetting::Lanes(2), &options).await.unwrap();
+        node.queue.enqueue(&name, vec![NewJob::new("a")], &options).await.unwrap();
+        let request = LeaseRequest { jobs_max: 1, visibility: None };
+        node.queue.lease(&name, &request, &RequestOptions { ack: Ack::All, ..options }).await
+    });
+    assert_eq!(leased.unwrap(), Err(WriteError::NotAllReplicas.into()));
+}
+
+#[test]
+fn direct_requests_that_span_partitions_are_forwarded() {
+    let mut cluster = with_lanes(2);
+    let leader = lane_leader(&cluster, 0);
+    assert_ne!(leader, lane_leader(&cluster, 1));
+    let requests = [
+        request("GET", "/stats", ""),
+        request("GET", "/peek", ""),
+        request("POST", "/pause", ""),
+        request("POST", "/purge", ""),
+        request_to("GET", "/v1/queues", ""),
+        request_to("GET", "/v1/kv?prefix=a", ""),
+        request_to("DELETE", "/v1/kv?prefix=a", ""),
+    ];
+    let refused = requests.into_iter().filter_map(|mut request| {
+        request.headers_mut().insert("ck-route", "direct".parse().unwrap());
+        let uri = request.uri().clone();
+        let status = cluster.request(leader, request).unwrap().unwrap().status();
+        (!status.is_success()).then_some((uri, status))
+    });
+    assert_eq!(refused.collect::<Vec<_>>(), []);
+}
+
+/// Forms a cluster whose queue has a dead job in each of two lanes.
+fn with_dead_jobs() -> Cluster<ClusterKit> {
+    let mut cluster = with_lanes(2);
+    for payload in ["first-lane", "second-lane"] {
+        let job = format!(r#"{{"payload":"{payload}","max_retries":0}}"#);
+        send(&mut cluster, request("POST", "/enqueue", &job));
+    }
+    cluster.wait_until("both jobs are dead", |cluster| {
+        send(cluster, request("POST", "/lease", r#"{"visibility_ms":100}"#));
+        cluster.run_for(Duration::from_secs(1));
+        send(cluster, request("GET", "/stats", "")).contains(r#""dlq":2"#)
+    });
+    cluster
+}
+
+#[test]
+fn a_purge_of_one_dead_job_removes_the_job_that_is_listed_first() {
+    let mut cluster = with_dead_jobs();
+    for payload in ["first-lane", "second-lane"] {
+        let listed = send(&mut cluster, request("GET", "/dlq?limit=1", ""));
+        assert!(listed.contains(payload), "{listed}");
+        send(&mut cluster, request("POST", "/dlq/purge", r#"{"max_jobs":1}"#));
+    }
+}
+
+#[test]
+fn a_purge_that_has_removed_jobs_is_not_reported_as_refused() {
+    for slow_lane in 0..2 {
+        let mut cluster = with_dead_jobs();
+        let (slow, fast) = (lane_leader(&cluster, slow_lane), lane_leader(&cluster, 1 - slow_lane));
+        let node = (1..=NODES).find(|node| ![slow, fast].contains(node)).unwrap();
+        // The node learns the number of lanes.
+        cluster.request(node, request("GET", "/stats", "")).unwrap().unwrap();
+        cluster.delay(node, slow, Duration::from_millis(200));
+        let response = cluster.request(node, request("POST", "/dlq/purge?timeout=100ms", "{}"));
+        let problem = String::from_utf8(response.unwrap().unwrap().into_body().into()).unwrap();
+        let is_unchanged = send(&mut cluster, request("GET", "/stats", "")).contains(r#""dlq":2"#);
+        assert!(problem.contains(if is_unchanged { "unavailable" } else { "outcome_unknown" }), "{problem}");
+    }
+}
+
+#[test]
+fn an_invalid_setting_changes_no_other_setting() {
+    let mut cluster = with_lanes(1);
+    let before = send(&mut cluster, request("GET", "", ""));
+    let response = cluster.request(1, request("PUT", "", r#"{"lanes":2,"paused":true,"visibility_ms":0}"#));
+    assert!(response.unwrap().unwrap().status().is_client_error());
+    assert_eq!(send(&mut cluster, request("GET", "", "")), before);
+}
+
+#[test]
+fn a_move_of_sqs_messages_is_not_completed_without_a_lane_that_responds_late() {
+    let mut cluster = with_lanes(2);
+    send(&mut cluster, request_to("PUT", "/v1/queues/other", r#"{"paused":false}"#));
+    for _ in 0..2 {
+        send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"a"}"#));
+    }
+    // Only the second lane keeps its message.
+    send(&mut cluster, request("POST", "/pop", ""));
+    let leaders = [0, 1].map(|lane| lane_leader(&cluster, lane));
+    let node = (1..=NODES).find(|node| !leaders.contains(node)).unwrap();
+    let arn = "arn:aws:sqs:local:default";
+    let body = format!(r#"{{"SourceArn":"{arn}:jobs","DestinationArn":"{arn}:other"}}"#);
+    let mut start = request_to("POST", "/sqs", &body);
+    start.headers_mut().insert("x-amz-target", "AmazonSQS.StartMessageMoveTask".parse().unwrap());
+    // The leader stops after it has counted the messages, and before the lease arrives.
+    cluster.delay(node, leaders[1], Duration::from_millis(80));
+    let mut moving = cluster.spawn_request(node, start);
+    cluster.run_for(Duration::from_millis(200));
+    cluster.pause(leaders[1]);
+    // A slow disk delays the failover.
+    cluster.set_sync_time(node, Duration::from_millis(250));
+    cluster.run_for(Duration::from_millis(900));
+    cluster.set_sync_time(node, Duration::ZERO);
+    cluster.resume(leaders[1]);
+    cluster.run_for(Duration::from_secs(5));
+    let stats = send(&mut cluster, request_to("GET", "/v1/queues/other/stats", ""));
+    let Progress::Done(response) = moving.progress() else { panic!("no response") };
+    assert_eq!(response.unwrap().status().is_success(), stats.contains(r#""ready":1"#), "{stats}");
 }

@@ -10,7 +10,7 @@ use clusterkit_api::queue::{
 };
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
-use clusterkit_data::QueryError;
+use clusterkit_data::{QueryError, WriteError};
 use futures_util::stream::{self, StreamExt};
 
 use super::super::lanes::share;
@@ -61,6 +61,7 @@ impl QueueStore {
         };
         // Check all lanes first, so that none changes if the share of one is refused.
         some.clone().flat_map(of_lane).try_for_each(|change| change.check())?;
+        let options = options.across(lanes);
         for lane in some {
             for change in of_lane(lane) {
                 let command = QueueCommand::Configure { queue: queue.clone(), change };
@@ -163,7 +164,7 @@ impl QueueStore {
     /// # Errors
     ///
     /// Fails if the queue doesn't exist ([`ServiceError::Queue`]) or a lane doesn't confirm
-    /// ([`ServiceError::Write`]). A part may be done then; repeat the call.
+    /// ([`ServiceError::Write`]). If jobs were changed before, the outcome is unknown.
     pub async fn change(
         &self,
         queue: &QueueName,
@@ -172,43 +173,44 @@ impl QueueStore {
     ) -> Result<u64> {
         let until = self.data.now() + options.deadline;
         let lanes = self.lane_count(queue, &for_reads(options)).await?;
-        let (mut done, mut left) = match action {
-            QueueAction::Delete | QueueAction::Purge => (0, None),
-            QueueAction::PurgeDead { jobs_max } | QueueAction::Replay { jobs_max } => (0, Some(jobs_max)),
-        };
-        // The first lane comes last, so that the queue exists until all others are done, and a failed call can be repeated.
-        for lane in (0..lanes).rev() {
-            let jobs = match self.change_in(queue, lane, action, left, until, options).await {
-                Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => 0,
-                jobs => jobs?,
-            };
-            done += u64::from(jobs);
-            left = left.map(|left| left - jobs);
+        let (options, mut done) = (options.across(lanes), 0);
+        // In the order in which `peek` lists the lanes.
+        for lane in 0..lanes {
+            match self.change_in(queue, lane, action, &mut done, until, &options).await {
+                Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => {}
+                // Clients repeat a refused request, which would change more dead jobs than they asked for.
+                Err(_) if done > 0 => return Err(WriteError::OutcomeUnknown.into()),
+                result => result?,
+            }
         }
         Ok(done)
     }
 
-    /// Repeats a command on a lane until no jobs are left, or `dead_max` dead jobs are processed.
+    /// Repeats a command on a lane until no jobs are left, or `done` reaches the limit of the action. Adds the
+    /// number of changed jobs to `done`, even if a later command fails.
     async fn change_in(
         &self,
         queue: &QueueName,
         lane: u32,
         action: QueueAction,
-        dead_max: Option<u32>,
+        done: &mut u64,
         until: Instant,
         options: &RequestOptions,
-    ) -> Result<u32> {
-        let jobs_max = match dead_max {
-            // Jobs that die in the meantime aren't included.
-            Some(dead_max) => {
+    ) -> Result<()> {
+        let done_max = match action {
+            QueueAction::Delete | QueueAction::Purge => u64::MAX,
+            QueueAction::PurgeDead { jobs_max } | QueueAction::Replay { jobs_max } => {
+                if *done >= jobs_max.into() {
+                    return Ok(());
+                }
+                // Jobs that die in the meantime aren't included.
                 let dead = self.status_in(queue, lane, &for_reads(options)).await?.counts.dead;
-                u32::try_from(dead).unwrap_or(u32::MAX).min(dead_max)
+                (*done + dead).min(jobs_max.into())
             }
-            None => u32::MAX,
         };
-        let (partition, mut done) = (self.lane(queue, lane)?, 0);
-        while done < jobs_max {
-            let (queue, jobs_max) = (queue.clone(), jobs_max - done);
+        let partition = self.lane(queue, lane)?;
+        while *done < done_max {
+            let (queue, jobs_max) = (queue.clone(), u32::try_from(done_max - *done).unwrap_or(u32::MAX));
             let command = match action {
                 QueueAction::Delete => QueueCommand::Delete(queue),
                 QueueAction::Purge => QueueCommand::Purge(queue),
@@ -219,12 +221,12 @@ impl QueueStore {
             let QueueResponse::Done { jobs, more } = self.run(partition, &command, &options).await? else {
                 return Err(UNEXPECTED);
             };
-            done = done.saturating_add(jobs);
+            *done += u64::from(jobs);
             if !more {
                 break;
             }
         }
-        Ok(done.min(jobs_max))
+        Ok(())
     }
 
     /// Returns the settings and statistics of a queue, summed over its lanes.
@@ -236,6 +238,7 @@ impl QueueStore {
     pub async fn status(&self, queue: &QueueName, options: &RequestOptions) -> Result<QueueStatus> {
         let mut status = self.status_in(queue, 0, options).await?;
         self.lanes.learn(&options.namespace, queue, status.settings.lanes);
+        let options = &options.across(status.settings.lanes);
         let status_of = |lane| self.status_in(queue, lane, options);
         let lanes = 1..status.settings.lanes;
         let mut others = stream::iter(lanes).map(status_of).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
