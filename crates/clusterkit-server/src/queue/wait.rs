@@ -3,7 +3,6 @@
 //! Thousands of clients may wait for the same queue. When a job becomes ready, only a few of them at a time look for it.
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use clusterkit_services::queue::{Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::limits::{CHECK_TIMEOUT, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
 use crate::code;
@@ -53,23 +52,33 @@ impl QueuePermits {
 
     /// Waits for a permit until [`Self::fail_at`]. Without this limit, a request at an isolated node would wait
     /// for the timeouts of all requests before it. While all permits are used for slow leases, nobody reads the
-    /// queue, so the request fails only if its own read with `check` does.
+    /// queue, so the request reads the queue itself shortly before it would fail. `check` gets the timeout of that read.
     async fn acquire<F: Future<Output = Result<Readiness, ServiceError>>>(
         self: &Arc<Self>,
         since: Instant,
         timeout: Duration,
-        check: impl Fn() -> F,
+        check: impl Fn(Duration) -> F,
     ) -> Result<LeasePermit, ServiceError> {
-        let mut acquiring = pin!(self.permits.clone().acquire_owned());
-        loop {
-            if let Ok(permit) = timeout_at(self.fail_at(since, timeout), &mut acquiring).await {
-                let permit = permit.expect("the semaphore is never closed");
-                return Ok(LeasePermit { _permit: permit, _queue: self.clone() });
+        let unavailable = async {
+            let check_timeout = CHECK_TIMEOUT.min(timeout / 2);
+            loop {
+                let fail_at = self.fail_at(since, timeout);
+                let is_silent = || self.fail_at(since, timeout) == fail_at;
+                sleep_until(fail_at - check_timeout).await;
+                if is_silent() && !self.note_read(&check(check_timeout).await) {
+                    sleep_until(fail_at).await;
+                }
+                if is_silent() {
+                    return UNAVAILABLE;
+                }
             }
-            if self.fail_at(since, timeout) <= Instant::now() && !self.note_read(&check().await) {
-                return Err(UNAVAILABLE);
-            }
-        }
+        };
+        let permit = tokio::select! {
+            biased;
+            permit = self.permits.clone().acquire_owned() => permit,
+            error = unavailable => return Err(error),
+        };
+        Ok(LeasePermit { _permit: permit.expect("the semaphore is never closed"), _queue: self.clone() })
     }
 }
 
@@ -118,15 +127,16 @@ async fn until_ready(
     let permits = server.lease_permits.of(&reads.namespace, queue);
     let mut watch: Option<ReadyWatch> = None;
     let timeout = reads.deadline.min(WAIT_MAX);
-    let checks = RequestOptions { deadline: timeout.min(CHECK_TIMEOUT), ..reads.clone() };
+    let check = |deadline| async move {
+        server.queue.readiness(queue, &RequestOptions { deadline, ..reads.clone() }).await
+    };
     let (mut found, mut since) = (Ok(Readiness::Empty), Instant::now());
     loop {
         // Reads of several lanes have a short timeout, so they are repeated until the timeout of the request.
         if found != Err(UNAVAILABLE) {
             since = Instant::now();
         }
-        let acquiring = permits.acquire(since, timeout, || server.queue.readiness(queue, &checks));
-        let Ok(permit) = timeout_at(until, acquiring).await else { break };
+        let Ok(permit) = timeout_at(until, permits.acquire(since, timeout, check)).await else { break };
         let permit = permit?;
         found = server.queue.readiness(queue, reads).await;
         permits.note_read(&found);
@@ -161,14 +171,16 @@ async fn until_ready(
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use futures_util::FutureExt;
 
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(2);
 
-    async fn no_response() -> Result<Readiness, ServiceError> {
-        Err(UNAVAILABLE)
+    async fn no_response(timeout: Duration) -> Result<Readiness, ServiceError> {
+        tokio::time::timeout(timeout, std::future::pending()).await.map_err(|_| UNAVAILABLE)
     }
 
     #[tokio::test(start_paused = true)]
