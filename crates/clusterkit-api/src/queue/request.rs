@@ -124,12 +124,12 @@ pub enum QueueAction {
     Delete,
     /// Removes all jobs, also leased ones. The settings stay.
     Purge,
-    /// Removes dead jobs, the oldest first.
+    /// Removes dead jobs lane by lane, the oldest first.
     PurgeDead {
         /// Maximum number of jobs.
         jobs_max: u32,
     },
-    /// Makes dead jobs ready again, the oldest first, as if they had never been tried.
+    /// Makes dead jobs ready again, lane by lane and the oldest first, as if they had never been tried.
     Replay {
         /// Maximum number of jobs.
         jobs_max: u32,

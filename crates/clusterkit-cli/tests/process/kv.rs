@@ -317,6 +317,9 @@ fn any_node_serves_requests_and_names_the_leader_to_direct_requests() {
         let batch = json!({"atomic": true, "operations": [{"op": "delete", "key": "a"}]}).to_string();
         let batch = ask(&plan.http, "POST", "/v1/kv/batch", &headers, &batch);
         assert_eq!((batch.status(), batch.json()["leader"].clone()), (421, json!(leader)));
+        let batch = json!({"operations": [{"op": "delete", "key": "a"}]}).to_string();
+        let batch = ask(&plan.http, "POST", "/v1/kv/batch", &headers, &batch);
+        assert_eq!(batch.json()["results"][0]["error"]["code"], "not_leader", "{}", batch.body);
     }
     assert_eq!(ask(leader, "PUT", "/v1/kv/a?redirect=1", &[], "2").status(), 200);
 }

@@ -10,6 +10,7 @@ use axum::http::Extensions;
 use clusterkit::PartitionId;
 use clusterkit::http::{ClientId, PortClosing, RequestMemory};
 use clusterkit::security::{Principal, Verb};
+use clusterkit_api::kv::Batch;
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
 use futures_util::future::BoxFuture;
@@ -238,7 +239,8 @@ impl Caller {
         let result = async {
             let mut call = self.begin(&request, options)?;
             // No node leads all partitions, so each would refuse the request, after carrying out its own part.
-            let forwarded = (partition.is_none() && !call.options.forward)
+            // A batch is the exception, because each of its operations has its own result.
+            let forwarded = (!call.options.forward && partition.is_none() && O::NAME != Batch::NAME)
                 .then(|| RequestOptions { forward: true, ..call.options.clone() });
             call.options = forwarded.as_ref().unwrap_or(call.options);
             match operation.read_size() {

@@ -174,11 +174,12 @@ impl QueueStore {
         let until = self.data.now() + options.deadline;
         let lanes = self.lane_count(queue, &for_reads(options)).await?;
         let (options, mut done) = (options.across(lanes), 0);
-        // In the order in which `peek` lists the lanes.
         for lane in 0..lanes {
+            // The order is that of `peek`, except that the lane with the attributes of the queue is deleted last.
+            let lane = if action == QueueAction::Delete { lanes - 1 - lane } else { lane };
             match self.change_in(queue, lane, action, &mut done, until, &options).await {
                 Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) if lane > 0 => {}
-                // Clients repeat a refused request, which would change more dead jobs than they asked for.
+                // Other errors promise that no job has changed, so clients would repeat the request and exceed `jobs_max`.
                 Err(_) if done > 0 => return Err(WriteError::OutcomeUnknown.into()),
                 result => result?,
             }
