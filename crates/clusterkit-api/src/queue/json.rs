@@ -198,7 +198,7 @@ pub struct QueueSettings {
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct QueueDead {
-    /// Maximum number of jobs, the oldest first; all by default.
+    /// Maximum number of jobs, lane by lane and the oldest first; all by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_jobs: Option<u32>,
 }

@@ -276,7 +276,7 @@ pub(crate) enum Dlq {
 pub(crate) struct Dead {
     /// Name of the queue
     pub(crate) queue: QueueName,
-    /// Maximum number of jobs, oldest failure first [default: all jobs]
+    /// Maximum number of jobs, lane by lane and oldest first [default: all jobs]
     #[arg(long, value_name = "N")]
     pub(crate) jobs: Option<u32>,
 }

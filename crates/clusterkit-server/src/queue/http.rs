@@ -78,7 +78,7 @@ fn reads() -> Vec<Endpoint<Server>> {
             .summary("Lists the ready jobs of a queue, in the order in which they would be leased.")
             .call(|request| list_jobs(request, JobSelection::Ready), page_json),
         page(get("/v1/queues/{queue}/dlq"))
-            .summary("Lists the dead jobs of a queue, the oldest first.")
+            .summary("Lists the dead jobs of a queue lane by lane, the oldest first.")
             .call(|request| list_jobs(request, JobSelection::Dead), page_json),
         get("/v1/jobs/{job}")
             .reads()
