@@ -62,8 +62,12 @@ export function base64(value: unknown): Buffer {
   return Buffer.from(text(value), "base64");
 }
 
+/** The end of the year 9999, which nodes send as the text for all later times. */
+const TIME_MAX_MS = 253_402_300_799_999;
+
 export function time(value: unknown): Date {
-  const date = new Date(typeof value === "number" ? value : text(value));
+  const isNumber = typeof value === "number" || typeof value === "bigint";
+  const date = new Date(isNumber ? Math.min(Number(value), TIME_MAX_MS) : text(value));
   return expect(!Number.isNaN(date.getTime()), date, "a time");
 }
 

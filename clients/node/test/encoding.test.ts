@@ -4,7 +4,7 @@ import { parseJson, stringifyJson } from "../src/json.js";
 import { EVENT_LENGTH_MAX } from "../src/limits.js";
 import { EventParser } from "../src/net/event-stream.js";
 import { keepPayloads } from "../src/queue/job.js";
-import { keyPath } from "../src/wire.js";
+import { keyPath, time } from "../src/wire.js";
 
 test("events are parsed however their text arrives", () => {
   const text =
@@ -14,6 +14,10 @@ test("events are parsed however their text arrives", () => {
     const events = text.match(new RegExp(`.{1,${size}}`, "gs"))!.flatMap((chunk) => parser.push(chunk));
     assert.deepEqual(events, [{ id: "5:16" }, { data: '{"a":1}' }, { id: "5:17", data: "x\n\u2028" }]);
   }
+});
+
+test("times after the year 9999 are read as its end", () => {
+  for (const ms of [9e15, 2n ** 63n]) assert.equal(time(ms).toISOString(), "9999-12-31T23:59:59.999Z");
 });
 
 test("an endless event is refused", () => {

@@ -5,11 +5,14 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat, Utc};
 use clusterkit_core::replica::LogTime;
 
-/// Formats a time as in `2026-01-31T12:00:00.250Z` (RFC 3339). Times out of range are shown as the latest valid time.
+/// The last millisecond of the year 9999. RFC 3339 has no later times, and most parsers refuse them.
+const TIME_MAX_MS: u64 = 253_402_300_799_999;
+
+/// Formats a time as in `2026-01-31T12:00:00.250Z` (RFC 3339). Times after the year 9999 are shown as its end.
 #[must_use]
 pub fn rfc3339(at: LogTime) -> String {
-    let time = i64::try_from(at.0).ok().and_then(DateTime::<Utc>::from_timestamp_millis);
-    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
+    let time = DateTime::UNIX_EPOCH + Duration::from_millis(at.0.min(TIME_MAX_MS));
+    time.to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 /// Parses a time in the format of [`rfc3339`].
@@ -53,10 +56,15 @@ mod tests {
         };
         check(0, "1970-01-01T00:00:00.000Z");
         check(1_709_208_000_250, "2024-02-29T12:00:00.250Z");
-        check(253_402_300_800_000, "+10000-01-01T00:00:00.000Z");
-        assert!(!rfc3339(LogTime(u64::MAX)).is_empty());
         assert_eq!(parse_rfc3339("2026-13-31T12:00:00Z"), None);
         assert_eq!(parse_rfc3339("soon"), None);
+    }
+
+    #[test]
+    fn years_have_at_most_four_digits() {
+        for millis in [253_402_300_800_000, u64::MAX] {
+            assert_eq!(rfc3339(LogTime(millis)), "9999-12-31T23:59:59.999Z");
+        }
     }
 
     #[test]

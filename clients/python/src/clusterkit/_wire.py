@@ -5,7 +5,7 @@ import json
 import math
 import re
 from collections.abc import Iterator, Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote_from_bytes
 
@@ -98,10 +98,7 @@ def parse_duration(text: str) -> float:
 
 
 def parse_time(text: str | None) -> datetime | None:
-    if text is None:
-        return None
-    # Years after 9999 have a sign, and don't fit into a datetime.
-    return datetime.max.replace(tzinfo=UTC) if text.startswith("+") else datetime.fromisoformat(text)
+    return None if text is None else datetime.fromisoformat(text)
 
 
 def typed(value: object, kind: type[T]) -> T:
