@@ -346,6 +346,35 @@ async fn a_worker_completes_jobs_whose_handlers_fail_panic_or_exceed_the_lease()
     assert_eq!((stats.ready, stats.inflight, stats.delayed, stats.dlq), (0, 0, 0, 0));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_worker_leases_no_jobs() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let queue = connect(&[plan]).await.queue("jobs").expect("a name");
+    queue.enqueue("job").await.expect("enqueued");
+    for _ in 0..32 {
+        let worker = queue.worker(WorkerOptions::default(), async |_| Ok::<_, Error>(()));
+        worker.run_until(async {}).await.expect("a clean stop");
+    }
+    assert_eq!(queue.stats().await.expect("the queue exists").ready, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_that_panics_before_it_returns_its_future_fails_the_job() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let queue = connect(&[plan]).await.queue("jobs").expect("a name");
+    queue.enqueue("job").await.expect("enqueued");
+    let called = Arc::new(Notify::new());
+    let stop = called.clone().notified_owned();
+    let handler = move |_| -> std::future::Ready<Result<(), Error>> {
+        called.notify_one();
+        panic!("a bug of the handler")
+    };
+    queue.worker(WorkerOptions::default(), handler).run_until(stop).await.expect("a clean stop");
+    assert_eq!(queue.stats().await.expect("the queue exists").inflight, 0);
+}
+
 #[test]
 fn a_waiting_lease_request_continues_if_another_one_gets_the_job() {
     let home = tempfile::tempdir().expect("a directory");

@@ -84,6 +84,7 @@ where
         let mut may_be_ready = true;
         let outcome = loop {
             let waited = tokio::select! {
+                biased;
                 () = &mut stop => break Ok(()),
                 waited = self.wait(&mut running, may_be_ready) => waited,
             };
@@ -156,15 +157,15 @@ impl RunningJob {
     /// Runs the handler, and reports the result to the queue.
     async fn work<H, F, E>(mut self, handler: H)
     where
-        H: Fn(Job) -> F,
+        H: Fn(Job) -> F + Send + 'static,
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
         // The handler has its own task, so that panics are detected, and so that the lease is extended while
         // the handler blocks.
         let mut handling = JoinSet::new();
-        let handled = handler(self.job.clone());
-        handling.spawn(async move { handled.await.map_err(|error| error.to_string()) });
+        let job = self.job.clone();
+        handling.spawn(async move { handler(job).await.map_err(|error| error.to_string()) });
         let outcome = tokio::select! {
             Some(outcome) = handling.join_next() => outcome,
             () = self.hold() => return,
@@ -174,18 +175,18 @@ impl RunningJob {
 
     /// Extends the lease regularly. Returns when the lease has expired or is lost.
     async fn hold(&mut self) {
-        let mut pause = self.visibility / 3;
+        let mut extend_at = self.until - self.visibility / 3 * 2;
         while Instant::now() < self.until {
-            sleep_until((Instant::now() + pause).min(self.until)).await;
+            sleep_until(extend_at.min(self.until)).await;
             let asked = Instant::now();
             let extended = timeout_at(self.until, self.queue.extend(&self.job, self.visibility)).await;
-            pause = match extended {
+            extend_at = match extended {
                 Ok(Ok(())) => {
                     self.until = asked + self.visibility;
-                    self.visibility / 3
+                    asked + self.visibility / 3
                 }
                 Ok(Err(Error::LeaseLost { .. })) => return,
-                Ok(Err(_)) | Err(_) => WORKER_PAUSE,
+                Ok(Err(_)) | Err(_) => Instant::now() + WORKER_PAUSE,
             };
         }
     }
