@@ -36,8 +36,14 @@ func (f *follower) connect(ctx context.Context, timeout time.Duration, partition
 	log := newAttemptLog()
 	for {
 		var last error
-		for _, seed := range f.router.seeds {
-			p := f.fetch(ctx, seed, 0)
+		for i, seed := range f.router.seeds {
+			patience := remaining(ctx)
+			if i+1 < len(f.router.seeds) {
+				patience /= 2 // A seed that hangs leaves half of the time for the others.
+			}
+			seedCtx, cancelSeed := context.WithTimeoutCause(ctx, patience, errTimedOut)
+			p := f.fetch(seedCtx, seed, 0)
+			cancelSeed()
 			switch last = p.err; {
 			case p.topology != nil && partitions != 0 && partitions != p.topology.count:
 				return invalid("the cluster has %d partitions, not %d; correct the option, or leave it out",

@@ -141,7 +141,8 @@ func (r *router) usable(addr string, failed []string) bool {
 // excludes all: then the network is probably the cause, and any node may respond.
 func (r *router) choose(leader string, replicas, failed []string) (addr string, isLeader bool) {
 	usable := func(addr string) bool { return r.usable(addr, failed) }
-	for _, accepts := range []func(string) bool{usable, r.mayAsk} {
+	usableAgain := func(addr string) bool { return r.usable(addr, nil) }
+	for _, accepts := range []func(string) bool{usable, usableAgain, r.mayAsk} {
 		if leader != "" && accepts(leader) {
 			return leader, true
 		}

@@ -43,10 +43,11 @@ export class Follower {
     const seeds = this.#routes.addresses;
     const log = new AttemptLog();
     for (let round = 1; ; round++) {
-      // A seed that hangs must leave time for the others.
-      const timeoutMs = Math.min(limits.TOPOLOGY_TIMEOUT_MS, (deadline - performance.now()) / seeds.length);
       let fetched: Fetched | undefined;
       for (const seed of seeds) {
+        // A seed that hangs leaves half of the time for the others.
+        const restMs = Math.max(deadline - performance.now(), 0);
+        const timeoutMs = Math.min(limits.TOPOLOGY_TIMEOUT_MS, seed === seeds.at(-1) ? restMs : restMs / 2);
         fetched = await this.#fetch(seed, signal, { timeoutMs });
         if (fetched instanceof Topology) {
           this.#address = seed;
@@ -125,7 +126,7 @@ export class Follower {
   #anyNode(except?: string): string {
     const isUsable = (address: string) =>
       address !== except && this.#transport.mayAsk(address) && this.#routes.admits(address);
-    return choose(this.#routes.candidates(undefined, false), isUsable, Math.random()).address;
+    return choose(this.#routes.candidates(undefined, false), [isUsable], Math.random()).address;
   }
 
   async #poll(address: string, signal: AbortSignal, options: PollOptions): Promise<"newer" | "same" | "failed"> {

@@ -122,8 +122,12 @@ export class RunningCall {
   }
 
   #isUsable(address: string): boolean {
+    return !this.#failed.has(address) && this.#isAdmitted(address);
+  }
+
+  #isAdmitted(address: string): boolean {
     const { routes, transport } = this.#cluster;
-    return !this.#failed.has(address) && transport.mayAsk(address) && routes.admits(address);
+    return transport.mayAsk(address) && routes.admits(address);
   }
 
   #choose(): Choice {
@@ -131,7 +135,7 @@ export class RunningCall {
     if (this.#call.node !== undefined) candidates.replicas = [this.#call.node];
     candidates.leader = this.#namedLeader ?? candidates.leader;
     this.#namedLeader = undefined;
-    return choose(candidates, (address) => this.#isUsable(address), Math.random());
+    return choose(candidates, [this.#isUsable.bind(this), this.#isAdmitted.bind(this)], Math.random());
   }
 
   /** Sends one request to one node, and cancels it if the topology shows that the node won't respond. */

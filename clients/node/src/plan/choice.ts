@@ -13,14 +13,16 @@ export interface Choice {
 }
 
 /**
- * Chooses the leader, else a replica, else any node. Skips nodes that aren't usable, unless that excludes all: then
+ * Chooses the leader, else a replica, else any node, with the first condition that any node meets. Otherwise
  * the network or the whole cluster is probably the cause, and any node may respond.
  */
-export function choose(candidates: Candidates, isUsable: (address: string) => boolean, random: number): Choice {
+export function choose(candidates: Candidates, conditions: ((address: string) => boolean)[], random: number): Choice {
   const { leader, replicas, all } = candidates;
-  if (leader !== undefined && isUsable(leader)) return { address: leader, isLeader: true };
-  const usable = pick(replicas.filter(isUsable), random) ?? pick(all.filter(isUsable), random);
-  if (usable !== undefined) return { address: usable, isLeader: false };
+  for (const isUsable of conditions) {
+    if (leader !== undefined && isUsable(leader)) return { address: leader, isLeader: true };
+    const usable = pick(replicas.filter(isUsable), random) ?? pick(all.filter(isUsable), random);
+    if (usable !== undefined) return { address: usable, isLeader: false };
+  }
   return { address: leader ?? pick(replicas, random) ?? pick(all, random)!, isLeader: leader !== undefined };
 }
 

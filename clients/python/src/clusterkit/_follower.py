@@ -32,6 +32,8 @@ class Follower:
             for seed in self._router.addresses:
                 if (rest := until - monotonic()) <= 0:
                     break
+                if seed != self._router.addresses[-1]:
+                    rest /= 2  # A seed that hangs leaves half of the time for the others.
                 try:
                     if topology := await self._fetch(seed, min(rest, limits.TOPOLOGY_TIMEOUT)):
                         self._address, self._failures = seed, 0

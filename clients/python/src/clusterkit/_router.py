@@ -98,6 +98,7 @@ class Router:
         # If all nodes seem bad, the network or the whole cluster is probably the cause, and any node may respond.
         conditions: list[Callable[[str], bool]] = [
             lambda address: address not in failed and self.admits(address),
+            self.admits,
             self._settings.may_ask,
         ]
         for is_good in conditions:

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use clusterkit_api::kv::json::{KvChange, WatchPositions};
 use clusterkit_api::text::{bytes_of, from_base64};
 use clusterkit_core::id::PartitionId;
+use tokio::time::sleep;
 
 use super::scan::checked_prefix;
 use super::{Kv, Version};
 use crate::error::{Error, ProtocolFault};
+use crate::limits::BACKOFF_FIRST;
 use crate::net::{EventStream, StreamEvent};
 use crate::scope::Scope;
 use crate::wire::{optional, time};
@@ -105,6 +107,8 @@ impl Watch {
                 None => {
                     self.stream = None;
                     self.partial.clear();
+                    // A proxy may end every stream at once.
+                    sleep(BACKOFF_FIRST).await;
                 }
             }
         }

@@ -7,7 +7,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::header::ACCEPT;
 use hyper::{Request, StatusCode};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::http::collect;
 use super::reply::{AttemptOutcome, classify};
@@ -33,11 +33,13 @@ pub struct StreamEvent {
 pub struct EventStream {
     body: Incoming,
     parser: Parser,
+    /// When the stream counts as broken, unless the node sends something. Outlasts a dropped call of `next`.
+    broken_at: Option<Instant>,
 }
 
 impl EventStream {
     pub(crate) fn new(body: Incoming) -> Self {
-        Self { body, parser: Parser::default() }
+        Self { body, parser: Parser::default(), broken_at: None }
     }
 
     /// Waits for the next event. Returns none if the stream has ended, or the node has sent nothing for 40 s; a working
@@ -47,7 +49,9 @@ impl EventStream {
             if let Some(event) = self.parser.next() {
                 return Some(event);
             }
-            let frame = timeout(STREAM_SILENCE_MAX, self.body.frame()).await.ok()??.ok()?;
+            let broken_at = *self.broken_at.get_or_insert_with(|| Instant::now() + STREAM_SILENCE_MAX);
+            let frame = timeout_at(broken_at, self.body.frame()).await.ok()??.ok()?;
+            self.broken_at = None;
             if let Some(bytes) = frame.data_ref() {
                 self.parser.push(bytes)?;
             }
@@ -65,9 +69,9 @@ impl Shared {
     ) -> Result<(EventStream, StreamEvent), Error> {
         let until = Instant::now() + deadline.min(DEADLINE_MAX);
         let mut reasons = FailedAttempts::new(new_request_id());
-        let mut waits = 0;
+        let (mut waits, mut failed) = (0, Vec::new());
         loop {
-            let addr = self.nodes.any(&self.cache.addrs());
+            let addr = self.any_node(&failed);
             let request = Request::post(path).header(ACCEPT, "text/event-stream");
             let request = request.header("x-request-id", reasons.request_id()).body(body.clone());
             let request =
@@ -81,6 +85,9 @@ impl Shared {
                     self.nodes.failed(&addr);
                     reasons.push(&addr, AttemptError::TimedOut);
                 }
+            }
+            if !failed.contains(&addr) {
+                failed.push(addr);
             }
             let pause = backoff(waits, random());
             if Instant::now() + pause >= until {
@@ -155,7 +162,27 @@ fn value(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hyper_util::rt::TokioIo;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_stream_ends_although_the_caller_keeps_dropping_the_future() {
+        let (client, mut node) = duplex(1_024);
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(client)).await.unwrap();
+        tokio::spawn(connection);
+        let response = sender.send_request(Request::new(String::new()));
+        node.read_u8().await.unwrap();
+        node.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        let mut stream = EventStream::new(response.await.unwrap().into_body());
+        let patience = STREAM_SILENCE_MAX * 2 / 3;
+        assert!(timeout(patience, stream.next()).await.is_err());
+        node.write_all(b": alive\n\n").await.unwrap();
+        assert!(timeout(patience, stream.next()).await.is_err());
+        assert_eq!(timeout(patience, stream.next()).await, Ok(None));
+    }
 
     #[test]
     fn events_are_parsed_however_their_bytes_arrive() {

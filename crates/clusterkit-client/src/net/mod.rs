@@ -87,7 +87,7 @@ impl Shared {
     }
 
     pub(crate) fn admin(&self) -> Admin {
-        Admin { http: self.http.clone(), addr: self.nodes.any(&self.http.allowed(self.cache.addrs())) }
+        Admin { http: self.http.clone(), addr: self.any_node(&[]) }
     }
 
     pub(crate) fn token(&self) -> Token {

@@ -19,8 +19,8 @@ use crate::error::{AttemptError, Error, FailedAttempts, Problem};
 use crate::limits::{NODE_TIMEOUT_MAX, SLOW_AFTER, SLOW_CHECK_INTERVAL};
 use crate::options::Read;
 use crate::plan::{
-    AttemptResult, Choice, NextStep, RetryPolicy, SessionId, SessionRequest, choose, parse_session,
-    request_text,
+    AttemptResult, Candidates, Choice, NextStep, RetryPolicy, SessionId, SessionRequest, choose,
+    parse_session, request_text,
 };
 
 /// The value of the header `user-agent`.
@@ -101,23 +101,28 @@ impl Shared {
         self.http.may_ask(addr) && self.nodes.admits(addr) && !self.cache.routes().dead.contains(addr)
     }
 
-    /// Waits until the node at `addr` is declared dead or, if it was chosen as the leader of `led`, another
-    /// node leads this partition. Refreshes the topology from time to time.
-    async fn superseded(&self, addr: &str, led: Option<PartitionId>, wait: Duration) {
-        let leads_no_more = |partition| self.cache.leader(partition).is_some_and(|leader| leader != addr);
+    /// Returns the address of a node for a request that belongs to no partition.
+    pub(super) fn any_node(&self, failed: &[String]) -> String {
+        let candidates =
+            Candidates { others: self.http.allowed(self.cache.addrs()), ..Candidates::default() };
+        choose(&candidates, failed, |addr| self.admits(addr), random()).expect("a client has seeds").addr
+    }
+
+    /// Returns true if the node at `addr` is declared dead or, if it was chosen as the leader of `led`, another
+    /// node leads this partition.
+    fn is_superseded(&self, addr: &str, led: Option<PartitionId>) -> bool {
+        let leader = led.and_then(|partition| self.cache.leader(partition));
+        self.cache.routes().dead.contains(addr) || leader.is_some_and(|leader| leader != addr)
+    }
+
+    /// Waits until `is_outdated` returns true. Refreshes the topology from time to time.
+    async fn until_outdated(&self, is_outdated: impl Fn() -> bool, wait: Duration) {
         let mut routes = self.cache.routes.subscribe();
         let mut patience = SLOW_AFTER + wait;
-        loop {
-            if self.cache.routes().dead.contains(addr) || led.is_some_and(leads_no_more) {
-                return;
-            }
-            match timeout(patience, routes.changed()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return std::future::pending().await,
-                Err(_) => {
-                    self.cache.wanted.notify_one();
-                    patience = SLOW_CHECK_INTERVAL;
-                }
+        while !is_outdated() {
+            if timeout(patience, routes.changed()).await.is_err() {
+                self.cache.wanted.notify_one();
+                patience = SLOW_CHECK_INTERVAL;
             }
         }
     }
@@ -223,11 +228,17 @@ impl RunningCall<'_> {
         number: Option<SessionRequest>,
     ) -> Result<Result<Reply, Error>, AttemptResult> {
         let Self { shared, call, partition, .. } = *self;
+        let knowledge =
+            || (shared.cache.routes().version, partition.and_then(|partition| shared.cache.epoch(partition)));
+        let known = knowledge();
         let Some(Choice { addr, is_direct }) = self.choose() else {
             self.note("", AttemptError::NoNode);
             shared.cache.wanted.notify_one();
             return Err(AttemptResult::NotDone { retry_after: None });
         };
+        // Only news count: a dead node may have been the last choice.
+        let is_outdated =
+            || knowledge() != known && shared.is_superseded(&addr, partition.filter(|_| is_direct));
         let is_ahead = std::mem::take(&mut self.is_ahead);
         // If the deadline passes while the call waits for a permit, this client has too many concurrent
         // requests.
@@ -235,6 +246,9 @@ impl RunningCall<'_> {
         // A request that waits for an event causes no load, and would block others. It needs no permit.
         let permit = if call.wait.is_zero() { Some(shared.nodes.permit(&addr).await) } else { None };
         self.overload = None;
+        if is_outdated() {
+            return Err(AttemptResult::Misdirected { is_leader_named: true });
+        }
         let patience = call.attempt_timeout(self.deadline, self.failed.len());
         let request = match self.request(number, is_direct && !is_ahead, patience) {
             Ok(request) => request,
@@ -242,11 +256,10 @@ impl RunningCall<'_> {
         };
         shared.nodes.sent(&addr);
         self.is_under_way = true;
-        let led = partition.filter(|_| is_direct);
         let response = tokio::select! {
             biased;
             response = shared.http.send(&addr, request, patience) => response,
-            () = shared.superseded(&addr, led, call.wait), if self.policy.is_repeatable => {
+            () = shared.until_outdated(is_outdated, call.wait), if self.policy.is_repeatable => {
                 Err(AttemptError::Moved)
             }
         };

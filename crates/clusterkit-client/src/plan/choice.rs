@@ -21,7 +21,7 @@ pub(crate) struct Candidates {
 }
 
 /// Chooses the leader; otherwise a node with a replica; otherwise any node. Skips nodes that have failed in
-/// this call or have an open circuit breaker, unless that excludes all: then the network or the whole cluster
+/// this call, unless that excludes all admitted nodes. If no node is admitted, the network or the whole cluster
 /// is probably the cause, and any node may respond. `random` is a random number that decides between equal
 /// nodes.
 ///
@@ -33,7 +33,9 @@ pub(crate) fn choose(
     random: u64,
 ) -> Option<Choice> {
     let is_good = |addr: &str| !failed.iter().any(|failed| failed == addr) && admits(addr);
-    pick(candidates, is_good, random).or_else(|| pick(candidates, |_| true, random))
+    pick(candidates, is_good, random)
+        .or_else(|| pick(candidates, &admits, random))
+        .or_else(|| pick(candidates, |_| true, random))
 }
 
 fn pick(candidates: &Candidates, is_good: impl Fn(&str) -> bool, random: u64) -> Option<Choice> {
@@ -88,7 +90,12 @@ mod tests {
     #[test]
     fn after_all_nodes_have_failed_the_leader_is_tried_again() {
         check("a abc d", "abcd", "", 0, "a!");
-        check("- bc -", "b", "c", 1, "c");
+    }
+
+    #[test]
+    fn blocked_nodes_are_the_last_choice() {
+        check("- bc -", "b", "c", 1, "b");
+        check("- bc -", "b", "bc", 1, "c");
     }
 
     #[test]

@@ -27,6 +27,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     keys_are_hashed_as_in_the_shared_vectors,
     responses_become_the_errors_of_the_shared_vectors,
     invalid_unreachable_and_foreign_seeds_are_different_errors,
+    seeds_that_hang_leave_time_for_the_others,
     a_token_is_not_sent_to_another_machine_without_tls,
     writes_go_to_the_leader_with_increasing_request_numbers,
     a_write_without_a_whole_response_is_repeated_with_the_same_number,
@@ -37,6 +38,8 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     the_leader_of_a_redirect_is_remembered,
     a_redirect_with_an_older_epoch_is_not_followed,
     a_dead_node_gets_no_requests_while_there_is_no_leader,
+    a_dead_node_gets_no_requests_after_the_others_have_refused,
+    a_dead_node_gets_no_watches,
     a_read_moves_on_from_a_replica_that_hangs,
     another_node_is_asked_instead_of_waiting_for_a_stopping_one,
     an_expired_session_is_replaced_if_no_write_has_used_it,
@@ -55,6 +58,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     with_an_unknown_hash_requests_go_to_any_node_and_writes_are_not_repeated,
     connections_are_reused,
     concurrent_requests_to_a_node_are_limited,
+    a_request_that_has_waited_for_the_limit_goes_to_the_new_leader,
     a_session_read_names_the_offset_of_the_last_write,
     batch_reads_are_grouped_by_node_and_batch_writes_by_partition,
     an_invalid_key_in_a_batch_fails_alone,
@@ -65,6 +69,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_partly_executed_prefix_delete_has_an_unknown_outcome,
     a_watch_resumes_after_its_last_position,
     a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
+    a_worker_extends_a_lease_that_took_long_to_get,
 ];
 
 async fn connect(language: &Language, cluster: &Cluster) -> Driver {
@@ -167,6 +172,20 @@ async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: La
     client
         .fails("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": DEADLINE_MS}), "protocol")
         .await;
+}
+
+async fn seeds_that_hang_leave_time_for_the_others(language: Language) {
+    let cluster = Cluster::playing([]).await;
+    let hanging = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [first, second] = hanging.each_ref().map(|listener| listener.local_addr().unwrap());
+    let options = json!({"seeds": [first, second, cluster.addrs["n1"]], "deadline_ms": 4_000});
+    let client = language.driver();
+    for _ in 1..ATTEMPTS_MAX {
+        if client.call("connect", options.clone()).await.is_ok() {
+            return;
+        }
+    }
+    client.ok("connect", options).await;
 }
 
 async fn a_token_is_not_sent_to_another_machine_without_tls(language: Language) {
@@ -311,6 +330,28 @@ async fn a_dead_node_gets_no_requests_while_there_is_no_leader(language: Languag
     assert_eq!(client.ok("route", json!({"key": "a"})).await["leader"], json!(null));
     for _ in 0..16 {
         get_a(&client).await;
+    }
+    assert!(cluster.seen().iter().all(|seen| seen.node != "n1"), "{:?}", cluster.lines());
+}
+
+async fn a_dead_node_gets_no_requests_after_the_others_have_refused(language: Language) {
+    let refusal = Reaction::problem(503, "unavailable", "").with("retry-after", "0");
+    let expired = Reaction::problem(410, "session_expired", "");
+    let mut cluster = Cluster::playing([refusal.clone(), refusal, expired]).await;
+    cluster.dead = Some("n1");
+    cluster.publish(2, "crc16-slots", &[("n1", 1)]);
+    // The session is replaced only if no attempt has an unknown outcome.
+    assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
+    assert!(cluster.seen().iter().all(|seen| seen.node != "n1"), "{:?}", cluster.lines());
+}
+
+async fn a_dead_node_gets_no_watches(language: Language) {
+    let mut cluster = Cluster::start(|_, _| Reaction::problem(401, "unauthenticated", "")).await;
+    cluster.dead = Some("n1");
+    cluster.publish(2, "crc16-slots", &[("n2", 1)]);
+    let client = connect(&language, &cluster).await;
+    for _ in 0..32 {
+        client.fails("watch", json!({"prefix": ""}), "denied").await;
     }
     assert!(cluster.seen().iter().all(|seen| seen.node != "n1"), "{:?}", cluster.lines());
 }
@@ -506,6 +547,27 @@ async fn concurrent_requests_to_a_node_are_limited(language: Language) {
     assert!(cluster.lines().iter().all(|line| line.contains("/v1/kv/a")), "{:?}", cluster.lines());
 }
 
+async fn a_request_that_has_waited_for_the_limit_goes_to_the_new_leader(language: Language) {
+    let no_jobs = Reaction::json(r#"{"jobs":[]}"#).with("etag", "\"9\"");
+    let cluster =
+        Cluster::start(move |seen, _| if seen.node == "n1" { Reaction::Hang } else { no_jobs.clone() }).await;
+    let client = language.driver();
+    let options =
+        json!({"seeds": [cluster.addrs["n2"]], "requests_per_node_max": 1, "deadline_ms": DEADLINE_MS});
+    client.ok("connect", options).await;
+    let elect = async {
+        // This call starts after the lease, so the lease is waiting by the time it has failed.
+        client.fails("get", json!({"key": "b", "deadline_ms": 50}), "overloaded").await;
+        cluster.publish(2, "crc16-slots", &[("n3", 2)]);
+    };
+    let lease = async {
+        until(|| !cluster.lines().is_empty()).await;
+        tokio::join!(client.ok("lease", json!({"queue": "q", "jobs_max": 1, "visibility_ms": 1_000})), elect)
+    };
+    tokio::join!(get_a(&client), lease);
+    assert_eq!(cluster.seen().iter().filter(|seen| seen.node == "n1").count(), 1, "{:?}", cluster.lines());
+}
+
 async fn a_session_read_names_the_offset_of_the_last_write(language: Language) {
     let cluster = Cluster::playing([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
     let client = connect(&language, &cluster).await;
@@ -623,14 +685,30 @@ async fn a_watch_resumes_after_its_last_position(language: Language) {
     assert_eq!([&cluster.seen()[0].body, &cluster.seen()[1].body], ["", "0:6:1"]);
 }
 
-async fn a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost(language: Language) {
+fn leased() -> Reaction {
     let job = json!({
         "id": "0-1-2-0", "queue": "q", "payload": 1, "headers": {}, "priority": 0, "tries": 1, "lease_id": "7",
         "leased_until_ms": 2_000, "enqueued_at_ms": 1_000,
     });
-    let leased = Reaction::json(&json!({"jobs": [job]}).to_string());
+    Reaction::json(&json!({"jobs": [job]}).to_string())
+}
+
+async fn a_worker_extends_a_lease_that_took_long_to_get(language: Language) {
+    // More than two thirds of the lease.
+    let delay = Reaction::problem(429, "overloaded", "").with("retry-after", "7");
+    let extended = Reaction::json(r#"{"success":true}"#);
+    let cluster = Cluster::playing([delay, leased(), extended, Reaction::Hang]).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 10_400})).await;
+    tokio::select! {
+        _ = client.call("worker_cancelled", json!({})) => panic!("the lease has expired: {:?}", cluster.lines()),
+        () = until(|| cluster.lines().iter().any(|line| line.contains("/v1/extend"))) => {}
+    }
+}
+
+async fn a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost(language: Language) {
     let reactions = [
-        leased,
+        leased(),
         Reaction::json(r#"{"success":true}"#),
         Reaction::problem(409, "stale_lease", ""),
         Reaction::Hang,
