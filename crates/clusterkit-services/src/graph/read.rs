@@ -347,17 +347,20 @@ impl Reader<'_> {
         let indexes = self.range(&row::all_indexes(), usize::MAX)?.entries;
         let is_building = indexes.iter().any(|(_, stored)| row::read::<IndexRow>(stored).building.is_some());
         let tick = is_building || !self.range(&row::all_garbage(), 1)?.entries.is_empty();
-        let (mut messages, mut next) = (Vec::new(), Some(PartitionId(0)));
-        while let Some(from) = next.filter(|_| messages.len() < RECEIVERS_MAX)
+        let (mut receivers, mut next) = (Vec::new(), Some(PartitionId(0)));
+        while let Some(from) = next
             && let Some((first, _)) = self.range(&row::messages_from(from), 1)?.entries.pop()
         {
-            let (to, _) = row::read_message(&first);
+            let (to, oldest) = row::read_message(&first);
             if !skipped.contains(&to) {
-                messages.push((to, self.messages(to)?));
+                receivers.push((oldest, to));
             }
             next = to.0.checked_add(1).map(PartitionId);
         }
-        Ok(GraphPartitionResult::Work { messages, tick })
+        // The oldest messages come first, so that new messages starve no receiver.
+        receivers.sort_unstable();
+        let messages = receivers.into_iter().take(RECEIVERS_MAX).map(|(_, to)| Ok((to, self.messages(to)?)));
+        Ok(GraphPartitionResult::Work { messages: messages.collect::<Result<_, StateError>>()?, tick })
     }
 
     fn messages(&self, to: PartitionId) -> Result<Vec<(MessageId, Message)>, StateError> {

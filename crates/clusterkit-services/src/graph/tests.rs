@@ -498,3 +498,29 @@ fn the_encoding_of_commands_is_stable() {
     assert_eq!(bytes, Bytes::from_static(expect));
     assert_eq!(GraphCommand::decode(&bytes), Ok((Namespace::default(), command)));
 }
+
+#[test]
+fn new_messages_do_not_starve_the_last_partitions() {
+    let (mut lab, layout) = (Lab::default(), Layout { partition_count: 256, ..LAYOUT });
+    let tag = (0..).find(|tag| layout.of(&id(format!("{tag}"))) == PartitionId(0)).expect("a tag");
+    let mut served = BTreeSet::new();
+    for round in 0..8 {
+        let create = |index| GraphOperation::CreateNode {
+            id: id(format!("{{{tag}}}{round}.{index}")),
+            properties: Properties::new(),
+        };
+        lab.run(
+            PartitionId(0),
+            &GraphCommand::Execute { operations: (0..400).map(create).collect(), layout },
+        );
+        let GraphPartitionResult::Work { messages, .. } =
+            lab.ask(PartitionId(0), &GraphPartitionQuery::Work(Vec::new()))
+        else {
+            panic!("unexpected response")
+        };
+        served.extend(messages.iter().map(|(to, _)| *to));
+        let lasts = messages.iter().map(|(to, messages)| (*to, messages[messages.len() - 1].0));
+        lab.run(PartitionId(0), &GraphCommand::Delivered(lasts.collect()));
+    }
+    assert!(served.len() > 250, "only {} partitions got messages", served.len());
+}
