@@ -64,6 +64,24 @@ impl RequestOptions {
         }
     }
 
+    /// Returns a function that tells whether all nodes that could serve this read of a partition are down at the moment.
+    pub(crate) fn down_partitions(&self, data: &Data) -> impl Fn(PartitionId) -> bool + use<> {
+        #[expect(
+            clippy::redundant_closure_for_method_calls,
+            reason = "this crate can't name the type of a node"
+        )]
+        let topology = data.node().map(|node| node.topology());
+        let needs_leader = matches!(self.read, ReadConsistency::Leader | ReadConsistency::Linearizable);
+        move |partition| {
+            let Some(topology) = &topology else { return false };
+            topology.partition(partition).is_some_and(|partition| {
+                !partition
+                    .holders()
+                    .any(|node| topology.is_live(node) && (!needs_leader || partition.is_led_by(node)))
+            })
+        }
+    }
+
     /// Sends a command to a partition. There is no response if the write is acknowledged before it is carried out.
     pub(crate) async fn write<C: ServiceRequest, R: ServiceResponse>(
         &self,

@@ -10,18 +10,25 @@ use super::StoredValue;
 use super::limits::{GATHERED_BYTES_MAX, KEYS_MAX, QUERIES_AT_ONCE_MAX};
 use crate::request::{Result, ServiceError, grouped, send_grouped};
 
+/// The partition of a key. Partitions that are down sort last, so that their queries don't use up the time of the others.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Target {
+    pub(super) is_down: bool,
+    pub(super) partition: Option<PartitionId>,
+}
+
 /// Reads keys, each with its partition. `read` reads keys of one partition, and may return fewer values than
 /// keys, but at least one. After a value exceeds [`GATHERED_BYTES_MAX`], no more keys are read, because their
 /// values wouldn't fit, either.
 pub(super) async fn read_all<F>(
-    keys: impl Iterator<Item = (Option<PartitionId>, Bytes)>,
+    keys: Vec<(Target, Bytes)>,
     read: impl Fn(PartitionId, Vec<Bytes>) -> F,
 ) -> Vec<Result<Option<StoredValue>>>
 where
     F: Future<Output = Result<Vec<Option<StoredValue>>>>,
 {
     let bytes = AtomicUsize::new(0);
-    let read_part = async |partition: Option<PartitionId>, keys: Vec<Bytes>| {
+    let read_part = async |Target { partition, .. }, keys: Vec<Bytes>| {
         let partition = partition.ok_or(QueryError::NoPartition)?;
         let mut found = Vec::new();
         while found.len() < keys.len() {
@@ -70,12 +77,14 @@ mod tests {
         answer: impl Fn(PartitionId) -> Result<Vec<Option<StoredValue>>>,
     ) -> (Vec<usize>, String) {
         let queries = RefCell::new(Vec::new());
-        let keys = partitions.iter().map(|partition| (partition.map(PartitionId), Bytes::new()));
+        let keys = partitions.iter().map(|partition| {
+            (Target { is_down: false, partition: partition.map(PartitionId) }, Bytes::new())
+        });
         let read = |partition, keys: Vec<Bytes>| {
             queries.borrow_mut().push(keys.len());
             ready(answer(partition))
         };
-        let results = read_all(keys, read).now_or_never().expect("all answers are ready");
+        let results = read_all(keys.collect(), read).now_or_never().expect("all answers are ready");
         let letter = |result: &Result<Option<StoredValue>>| match result {
             Ok(Some(_)) => 'f',
             Ok(None) => 'm',

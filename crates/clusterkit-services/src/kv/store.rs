@@ -8,7 +8,7 @@ use clusterkit_data::{Data, QueryError, SessionId, WriteOptions};
 use futures_util::future::{AbortHandle, Abortable};
 
 use super::limits::{KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVED_ENTRIES_MAX, SWEEP_EVERY, VALUE_BYTES_MAX};
-use super::multi_read::read_all;
+use super::multi_read::{Target, read_all};
 use super::{
     EntryInfo, KvCommand, KvQuery, KvQueryResult, KvRefusal, KvResponse, KvStats, Scan, ScanCursor,
     ScanEntry, StoredValue, Write, WriteOutcome,
@@ -260,7 +260,7 @@ impl KvStore {
     ) -> Option<Vec<Result<Option<StoredValue>>>> {
         let (until, (too_large, registration)) =
             (self.data.now() + options.deadline, AbortHandle::new_pair());
-        let read = async |partition: Option<PartitionId>, own: Vec<Bytes>| {
+        let read = async |Target { partition, .. }, own: Vec<Bytes>| {
             let (partition, options) =
                 (partition.ok_or(QueryError::NoPartition)?, options.until(until, &self.data)?);
             let bytes_max = bytes_max / keys.len() * own.len();
@@ -270,9 +270,15 @@ impl KvStore {
             }
             Ok(reply?.value)
         };
-        let groups = grouped(keys.iter().map(|key| (self.partition(key).ok(), key.clone())));
+        let groups = grouped(self.targets(keys, options));
         let values = Abortable::new(send_grouped(groups, QUERIES_AT_ONCE_MAX, read), registration).await;
         values.ok().filter(|_| !too_large.is_aborted())
+    }
+
+    fn targets(&self, keys: &[Bytes], options: &RequestOptions) -> Vec<(Target, Bytes)> {
+        let is_down = options.down_partitions(&self.data);
+        let target = |partition: Option<_>| Target { is_down: partition.is_some_and(&is_down), partition };
+        keys.iter().map(|key| (target(self.partition(key).ok()), key.clone())).collect()
     }
 
     async fn query_up_to(
@@ -331,7 +337,7 @@ impl KvStore {
                 _ => Err(UNEXPECTED),
             }
         };
-        read_all(keys.iter().map(|key| (self.partition(key).ok(), key.clone())), read).await
+        read_all(self.targets(keys, options), read).await
     }
 
     /// Reads a page of the entries whose keys begin with a prefix, starting at `cursor`. Ignores

@@ -48,11 +48,10 @@ impl GraphStore {
         query.check()?;
         let near = near.as_ref().map(|near| self.partition(near)).transpose()?;
         let (until, budget) = (self.data.now() + options.deadline, query.budget());
-        let reader =
-            &PartitionReader { store: self, options, seen, until, budget, bytes: AtomicUsize::new(0) };
+        let (is_partial, bytes) = (query.partial, AtomicUsize::new(0));
+        let reader = &PartitionReader { store: self, options, seen, until, budget, is_partial, bytes };
         let results = GraphResults { complete: true, ..GraphResults::default() };
-        let (is_partial, positions) = (query.partial, BTreeMap::new());
-        let mut execution = QueryExecution { reader, is_partial, results, positions };
+        let mut execution = QueryExecution { reader, results, positions: BTreeMap::new() };
         execution.start(&query.find, near).await?;
         let QueryExecution { results, positions, .. } = execution;
         let complete = results.complete && results.next_cursor.is_none();
@@ -182,6 +181,14 @@ impl QueryExecution<'_> {
         let mut parts = parts.buffered(PARTITIONS_AT_ONCE_MAX);
         let (mut left, mut bytes) = (limit, 0);
         while let Some((partition, part)) = parts.next().await {
+            // The next page starts with new limits. Each page has to get past its first partition.
+            if let Err(ServiceError::LimitReached(reached)) = part
+                && partition != first
+            {
+                self.stop(reached.limit, reached.max)?;
+                self.results.next_cursor = Some(cursor(partition, &[]));
+                return Ok(());
+            }
             let Some((page, proceed)) = self.accept(partition, part)? else { continue };
             self.results.indexes.extend(page.index.as_ref().map(ToString::to_string));
             for (at, block) in page.blocks {

@@ -223,10 +223,11 @@ impl GraphStore {
             return Ok(Some(block));
         }
         // The owner may not be known yet, so ask all partitions.
-        let options = &within(1)?;
-        let send = |partition| self.read(PartitionId(partition), query, options);
-        let mut responses =
-            stream::iter(0..layout.partition_count).map(send).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let mut partitions: Vec<_> = (0..layout.partition_count).map(PartitionId).collect();
+        let is_down = options.down_partitions(&self.data);
+        partitions.sort_by_key(|partition| is_down(*partition));
+        let send = |partition| async move { self.read(partition, query, &within(1)?).await };
+        let mut responses = stream::iter(partitions).map(send).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         let mut failure = None;
         while let Some(found) = responses.next().await {
             match found.and_then(|seen| only(seen.value)) {
@@ -328,6 +329,8 @@ struct PartitionReader<'a> {
     seen: &'a BTreeMap<PartitionId, u64>,
     until: Instant,
     budget: u64,
+    /// True if the caller accepts incomplete results.
+    is_partial: bool,
     /// Size of all responses so far, in bytes. Concurrent queries may exceed the limit together.
     bytes: AtomicUsize,
 }
@@ -335,7 +338,6 @@ struct PartitionReader<'a> {
 /// A query of several partitions, and its results so far.
 struct QueryExecution<'a> {
     reader: &'a PartitionReader<'a>,
-    is_partial: bool,
     /// The results so far, without `places`.
     results: GraphResults,
     positions: BTreeMap<PartitionId, LogPosition>,
@@ -370,7 +372,12 @@ impl PartitionReader<'_> {
             (ReadConsistency::Any, Some(min_end)) => ReadConsistency::Session { min_end: *min_end },
             (read, _) => read,
         };
-        let options = RequestOptions { read, deadline, ..self.options.clone() };
+        let mut options = RequestOptions { read, deadline, ..self.options.clone() };
+        if self.is_partial && options.down_partitions(&self.store.data)(partition) {
+            // The second half of the time is for the other partitions.
+            options.deadline =
+                deadline.checked_sub(self.options.deadline / 2).ok_or(QueryError::Unavailable)?;
+        }
         let reply = self.store.read(partition, query, &options).await?;
         self.bytes.fetch_add(size(&reply.value), Ordering::Relaxed);
         Ok(reply)
@@ -404,14 +411,14 @@ impl QueryExecution<'_> {
     ) -> Result<Option<(T, bool)>> {
         let PartResult { found, position, examined } = match result {
             Ok(result) => result,
-            Err(ServiceError::LimitReached(reached)) if self.is_partial => {
+            Err(ServiceError::LimitReached(reached)) if self.reader.is_partial => {
                 self.cut_short(reached);
                 if reached.limit == QueryLimit::Time {
                     self.results.missing_partitions.insert(partition);
                 }
                 return Ok(None);
             }
-            Err(ServiceError::Query(_)) if self.is_partial => {
+            Err(ServiceError::Query(_)) if self.reader.is_partial => {
                 self.results.complete = false;
                 self.results.missing_partitions.insert(partition);
                 return Ok(None);
@@ -427,7 +434,7 @@ impl QueryExecution<'_> {
 
     /// Stops the query at a limit. Returns false if an incomplete result is accepted, otherwise an error.
     fn stop(&mut self, limit: QueryLimit, max: u64) -> Result<bool> {
-        if !self.is_partial {
+        if !self.reader.is_partial {
             return Err(limit_reached(limit, max));
         }
         self.cut_short(ReachedLimit { limit, max });
