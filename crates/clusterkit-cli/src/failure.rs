@@ -121,6 +121,11 @@ pub(crate) enum Failure {
     #[error("{count} of the keys up to line {line} were not set; the first is {key:?}: {detail}")]
     ImportRefused { line: u64, count: usize, key: String, detail: String },
     /// Clients saw errors although there was no fault.
+    #[error(
+        "left out {} without a source node, such as {first}; all other lines are stored; create the missing nodes, and import again",
+        crate::terminal::counted(*count, "edge")
+    )]
+    OrphanEdges { first: String, count: usize },
     #[error("clients saw errors during a planned change; see the logs of the nodes")]
     ErrorsSeen,
     /// Ctrl-C was pressed.

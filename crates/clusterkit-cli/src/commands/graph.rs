@@ -11,7 +11,8 @@ use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::graph::{ChangedElement, Edge, ElementId, Node, Properties, PropertyIndex, QueryLimit};
 use clusterkit_api::text::{Query, escaped};
 use clusterkit_client::{Admin, Error};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -240,11 +241,21 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     Ok(())
 }
 
-/// Creates the nodes and edges of an import.
+/// Creates the nodes and edges of an import. An export during writes can have an edge without its source. Such an edge fails
+/// the import only at the end, so that all other lines are restored.
 async fn load(to: &KvRemote, input: LineReader) -> Result {
-    let target = Target::new(to)?;
-    let create = async |lines| create_all(&target, lines).await;
-    import_lines(input, LINES_AT_ONCE, create, "line", "already existed", to.remote.output()).await
+    let (target, orphans) = (Target::new(to)?, Mutex::new(None));
+    let create = async |lines| {
+        let (stored, refused) = create_all(&target, lines).await?;
+        for id in refused {
+            orphans.lock().get_or_insert((id, 0)).1 += 1;
+        }
+        Ok(stored)
+    };
+    import_lines(input, LINES_AT_ONCE, create, "line", "already existed", to.remote.output()).await?;
+    orphans
+        .into_inner()
+        .map_or(Ok(()), |(first, count)| Err(Failure::OrphanEdges { first: first.into(), count }))
 }
 
 /// Creates the sample graph in the default namespace.
@@ -253,28 +264,24 @@ pub(crate) async fn create_sample(admin: Admin) -> Result {
     create_all(&Target { admin, ns: None }, lines.collect()).await.map(drop)
 }
 
-/// Creates nodes, and then edges. Returns the number of new elements.
-async fn create_all(target: &Target, lines: Vec<Line>) -> Result<usize> {
+/// Creates nodes, and then edges. Returns for each stored element whether it is new, and the edges without a source.
+async fn create_all(target: &Target, lines: Vec<Line>) -> Result<(Vec<bool>, Vec<ElementId>)> {
     let (nodes, edges): (Vec<_>, Vec<_>) =
         lines.into_iter().partition(|line| matches!(line, Line::Node { .. }));
-    let mut made = 0;
-    for lines in [nodes, edges] {
-        let created = stream::iter(lines).map(|line| create(target, line));
-        let created: Vec<bool> = created.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await?;
-        made += created.into_iter().filter(|is_new| *is_new).count();
+    let (mut stored, mut orphans) = (Vec::new(), Vec::new());
+    for (lines, path, kind) in [(nodes, "/v1/graph/nodes", "node"), (edges, "/v1/graph/edges", "edge")] {
+        let create = |line| async move {
+            (target.request::<Value>(Method::POST, path, body(&json!(line)[kind])).await, line)
+        };
+        let mut results = stream::iter(lines).map(create).buffer_unordered(REQUESTS_AT_ONCE);
+        while let Some(result) = results.next().await {
+            match result {
+                (Ok(_), _) => stored.push(true),
+                (Err(Failure::Client(Error::AlreadyExists { .. })), _) => stored.push(false),
+                (Err(Failure::Client(Error::NotFound { .. })), Line::Edge { id, .. }) => orphans.push(id),
+                (Err(failure), _) => return Err(failure),
+            }
+        }
     }
-    Ok(made)
-}
-
-/// Creates a node or an edge. Returns false if it exists.
-async fn create(target: &Target, line: Line) -> Result<bool> {
-    let (path, kind) = match line {
-        Line::Node { .. } => ("/v1/graph/nodes", "node"),
-        Line::Edge { .. } => ("/v1/graph/edges", "edge"),
-    };
-    match target.request::<Value>(Method::POST, path, body(&json!(line)[kind])).await {
-        Ok(_) => Ok(true),
-        Err(Failure::Client(Error::AlreadyExists { .. })) => Ok(false),
-        Err(failure) => Err(failure),
-    }
+    Ok((stored, orphans))
 }

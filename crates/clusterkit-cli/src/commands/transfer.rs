@@ -190,12 +190,12 @@ fn unreadable(source: io::Error) -> Failure {
     Failure::File { verb: "read", file: "the input".into(), source }
 }
 
-/// Imports all lines, and prints their number. `send` sends at most `lines_max` lines, and returns how many of them are new. `already`
+/// Imports all lines, and prints their number. `send` sends at most `lines_max` lines, and returns for each stored line whether it is new. `already`
 /// describes the others, as in `already existed`.
 pub(super) async fn import_lines<T: DeserializeOwned>(
     mut input: LineReader,
     lines_max: usize,
-    send: impl AsyncFn(Vec<T>) -> Result<usize>,
+    send: impl AsyncFn(Vec<T>) -> Result<Vec<bool>>,
     noun: &str,
     already: &str,
     output: Output,
@@ -206,9 +206,9 @@ pub(super) async fn import_lines<T: DeserializeOwned>(
         if lines.is_empty() {
             break;
         }
-        let count = lines.len();
-        let new = send(lines).await?;
-        (imported, known) = (imported + new, known + count - new);
+        let stored = send(lines).await?;
+        let new = stored.iter().filter(|is_new| **is_new).count();
+        (imported, known) = (imported + new, known + stored.len() - new);
         meter.show(&format!("{} imported", counted(imported, noun)));
     }
     drop(meter);

@@ -98,7 +98,7 @@ pub(super) async fn import(queue: &QueueName, file: &Path, to: &KvRemote) -> Res
         let jobs = QueueNewJobs { jobs: lines.into_iter().map(|line| line.into_new_job(now)).collect() };
         let path = path(queue, "/enqueue/batch");
         let enqueued: QueueEnqueuedJobs = target.request(Method::POST, &path, body(&jobs)).await?;
-        Ok(enqueued.jobs.iter().filter(|job| !job.duplicate).count())
+        Ok(enqueued.jobs.iter().map(|job| !job.duplicate).collect())
     };
     import_lines(input, JOBS_AT_ONCE, enqueue, "job", "were already imported", to.remote.output()).await
 }
