@@ -61,8 +61,12 @@ impl<T> Batch<T> {
 }
 
 impl EntryIds {
-    /// Returns the response of a batch, from a JSON object or an error for each entry.
-    pub(super) fn respond(self, results: Results<Value>) -> Value {
+    /// Returns the response of a batch, from a JSON object or an error for each entry. If all entries have failed
+    /// for a temporary reason, the batch fails, because SDKs don't retry single entries.
+    pub(super) fn respond(self, mut results: Results<Value>) -> Result<Value> {
+        if results.iter().all(|result| result.as_ref().is_err_and(|error| !error.kind.is_sender_fault())) {
+            return results.swap_remove(0);
+        }
         let (mut successful, mut failed) = (Vec::new(), Vec::new());
         for (id, result) in self.0.into_iter().zip(results) {
             match result {
@@ -78,7 +82,7 @@ impl EntryIds {
                 })),
             }
         }
-        json!({"Successful": successful, "Failed": failed})
+        Ok(json!({"Successful": successful, "Failed": failed}))
     }
 }
 

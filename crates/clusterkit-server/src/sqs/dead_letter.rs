@@ -68,9 +68,18 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
         let (queue, jobs_max) = (from.name.clone(), left.min(MOVES_AT_ONCE) as u32);
         let leased =
             from.call(Lease { queue, jobs_max, visibility: Some(MOVE_LEASE), wait: Duration::ZERO }).await?;
-        // A lease skips lanes that respond late.
-        if leased.is_empty() && count_messages(&from).await?.ready == 0 {
-            break;
+        if leased.is_empty() {
+            match count_messages(&from).await? {
+                JobCounts { ready: 0, leased: 0, .. } => break,
+                JobCounts { ready: 0, leased, .. } => {
+                    let message = format!(
+                        "{leased} messages are in flight; send the same request again when they are visible"
+                    );
+                    return Err(ErrorKind::ServiceUnavailable.with(message));
+                }
+                // A lease skips lanes that respond late.
+                _ => continue,
+            }
         }
         let moves = leased
             .iter()

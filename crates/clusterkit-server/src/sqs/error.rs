@@ -39,7 +39,8 @@ pub(super) enum ErrorKind {
     QueueNameExists,
     ReceiptHandleIsInvalid,
     RequestThrottled,
-    /// The only error after which the action may have taken effect. SDKs retry it.
+    /// The only error after which the action may have taken effect, except that a move of many messages can end
+    /// with any error. SDKs retry it.
     ServiceUnavailable,
     TooManyEntriesInBatchRequest,
     UnsupportedOperation,

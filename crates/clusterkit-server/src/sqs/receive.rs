@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+use clusterkit_api::queue::limits::VISIBILITY_DEFAULT;
 use clusterkit_api::queue::{HeldJob, JobHandle, Lease, LeasedJob, SettleAction};
 use clusterkit_api::text::to_base64;
-use futures_util::future::join_all;
+use futures_util::FutureExt as _;
+use futures_util::future::{Either, join_all};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Queue;
 use super::batch::ENTRIES_MAX;
@@ -23,6 +25,8 @@ use super::settle::settle_one;
 
 /// Maximum number of leases in one call, while all messages that it finds leave the queue instead of being delivered.
 const ROUNDS_MAX: usize = 32;
+/// Minimum time for the move of a message, however short the leases of other messages are.
+const RETIRE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// Message attribute that says that the body is in base64, because another client has added a job that isn't text.
 const ENCODING: &str = "content-transfer-encoding";
 
@@ -54,7 +58,18 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
         if leased.is_empty() {
             break;
         }
-        let gone = join_all(leased.iter().map(|(handle, job)| retire(&queue, &settings, *handle, job))).await;
+        let removals: Vec<_> =
+            leased.iter().map(|(handle, job)| retire(&queue, &settings, *handle, job)).collect();
+        // The leases of the other messages are already running.
+        let patience = match removals.iter().any(Option::is_none) {
+            true => (visibility.unwrap_or(VISIBILITY_DEFAULT) / 4).max(RETIRE_TIMEOUT_MIN),
+            false => Duration::MAX,
+        };
+        let gone = removals.into_iter().map(|removal| async move {
+            let Some(removal) = removal else { return false };
+            timeout(patience, removal).await.unwrap_or(true)
+        });
+        let gone = join_all(gone).await;
         let delivered = leased.iter().zip(gone).filter(|(_, is_gone)| !is_gone);
         let messages: Vec<_> =
             delivered.map(|((handle, job), _)| to_message(&queue, &input, *handle, job)).collect();
@@ -65,22 +80,27 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
     Ok(json!({}))
 }
 
-/// Removes a message that is too old, or moves one that was received too often. Returns true if the message must not be
-/// delivered. After a temporary error it comes back when its lease ends.
-async fn retire(queue: &Queue<'_>, settings: &Settings, handle: JobHandle, job: &LeasedJob) -> bool {
+/// Returns the removal of a message that is too old, or the move of a message that was received too often; none for other
+/// messages. Its result is false if the message must be delivered nevertheless. After a temporary error, the message comes
+/// back when its lease ends.
+fn retire(
+    queue: &Queue<'_>,
+    settings: &Settings,
+    handle: JobHandle,
+    job: &LeasedJob,
+) -> Option<impl Future<Output = bool>> {
     let age =
         UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(job.enqueued_at.0));
     if settings.seconds(&RETENTION).is_some_and(|retention| age > retention) {
-        drop(settle_one(queue, HeldJob { job: handle, lease: job.lease }, SettleAction::Ack).await);
-        return true;
+        let removal = settle_one(queue, HeldJob { job: handle, lease: job.lease }, SettleAction::Ack);
+        return Some(Either::Left(removal.map(|_| true)));
     }
-    match settings.redrive().filter(|policy| u64::from(job.tries) > policy.receives_max) {
+    let policy = settings.redrive().filter(|policy| u64::from(job.tries) > policy.receives_max)?;
+    Some(Either::Right(async move {
+        let moved = move_to_dead_letters(queue, &policy.target_arn, handle, job).await;
         // If the dead-letter queue is deleted, delivering the message is the only way not to lose it.
-        Some(policy) => !move_to_dead_letters(queue, &policy.target_arn, handle, job)
-            .await
-            .is_err_and(|error| error.kind.is_sender_fault()),
-        None => false,
-    }
+        !moved.is_err_and(|error| error.kind.is_sender_fault())
+    }))
 }
 
 fn to_message(queue: &Queue<'_>, input: &ReceiveInput, handle: JobHandle, job: &LeasedJob) -> Value {

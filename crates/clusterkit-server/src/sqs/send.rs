@@ -38,7 +38,7 @@ pub(super) async fn send_batch(queue: Queue<'_>, batch: Batch<NewMessage>) -> Re
             format!("the messages of a batch have at most {JOB_BYTES_MAX} bytes together; split the batch");
         return Err(ErrorKind::BatchRequestTooLong.with(message));
     }
-    Ok(ids.respond(send_all(&queue, messages).await?))
+    ids.respond(send_all(&queue, messages).await?)
 }
 
 /// Adds the valid messages with one command, which keeps their order.

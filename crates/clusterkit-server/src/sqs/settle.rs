@@ -26,7 +26,7 @@ pub(super) async fn delete(queue: Queue<'_>, receipt: Receipt) -> Result<Value> 
 
 pub(super) async fn delete_batch(queue: Queue<'_>, batch: Batch<Receipt>) -> Result<Value> {
     let (ids, receipts) = batch.split()?;
-    Ok(ids.respond(delete_all(&queue, receipts).await?))
+    ids.respond(delete_all(&queue, receipts).await?)
 }
 
 async fn delete_all(queue: &Queue<'_>, receipts: Vec<Receipt>) -> Result<Vec<Result<Value>>> {
@@ -59,7 +59,7 @@ pub(super) async fn change_visibility_batch(
     batch: Batch<VisibilityChange>,
 ) -> Result<Value> {
     let (ids, changes) = batch.split()?;
-    Ok(ids.respond(join_all(changes.into_iter().map(|change| change_one(&queue, change))).await))
+    ids.respond(join_all(changes.into_iter().map(|change| change_one(&queue, change))).await)
 }
 
 async fn change_one(queue: &Queue<'_>, change: VisibilityChange) -> Result<Value> {
