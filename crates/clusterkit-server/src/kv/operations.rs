@@ -7,7 +7,7 @@ use clusterkit_api::Reply;
 use clusterkit_api::kv::limits::READ_BYTES_MAX;
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, Condition, CountKeys, DeletePrefix, EntryInfo, Get, GetInfo,
-    KvRefusal, KvStats, ListKeys, OpenSession, RefusedWrite, Scan, StoredValue, Write, WriteAtomic,
+    KvQuery, KvRefusal, KvStats, ListKeys, OpenSession, RefusedWrite, Scan, StoredValue, Write, WriteAtomic,
     WriteOutcome,
 };
 use clusterkit_data::{Ack, LogTime};
@@ -123,10 +123,14 @@ async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Re
         return Err(CallError::new(code::TOO_LARGE, detail));
     }
     let keys: Vec<_> = operations.iter().map(|operation| operation.key().clone()).collect();
-    let (mut reads, mut writes) = (Vec::new(), Vec::new());
+    let (mut reads, mut writes, mut results) = (Vec::new(), Vec::new(), Vec::new());
     for (position, operation) in operations.into_iter().enumerate() {
         match operation {
-            BatchOperation::Get(key) => reads.push((position, key)),
+            // An invalid key would fail the query for all keys of its partition.
+            BatchOperation::Get(key) => match KvQuery::Read(key.clone()).check() {
+                Ok(()) => reads.push((position, key)),
+                Err(refusal) => results.push((position, Err(ServiceError::from(refusal).into()))),
+            },
             BatchOperation::Write(write) => writes.push((position, write)),
         }
     }
@@ -140,7 +144,7 @@ async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Re
         Err(ServiceError::Kv(refused)) => Err(in_batch(refused.among(&written).into())),
         Err(error) => Err(error.into()),
     });
-    let mut results: Vec<_> = written.iter().copied().zip(outcomes).collect();
+    results.extend(written.iter().copied().zip(outcomes));
     let values = match read_many(&reads, call).await {
         Ok(values) => values,
         // The client has to learn the results of the writes.

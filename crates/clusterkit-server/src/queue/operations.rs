@@ -134,6 +134,9 @@ async fn wait(WaitForJob { queue, wait }: WaitForJob, call: Call<'_>) -> Result<
 
 async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Call<'_>) -> Result<()> {
     settings.iter().try_for_each(QueueSetting::check)?;
+    if settings.is_empty() {
+        return Ok(call.server.queue.create(queue, QueueAttributes::default(), call.options).await?);
+    }
     for (position, setting) in settings.into_iter().enumerate() {
         let Err(error) = call.server.queue.configure(&queue, setting, call.options).await else { continue };
         let is_refusal = matches!(error, ServiceError::Queue(_));
