@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::http::{HeaderMap, HeaderName, header};
+use axum::http::{HeaderMap, HeaderName, Method, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use clusterkit::PartitionId;
@@ -303,6 +303,11 @@ fn may_be_foreign(headers: &HeaderMap) -> bool {
 }
 
 async fn consume(request: HttpRequest) -> Result<Response> {
+    // The router passes `HEAD` to the handler of `GET`, and drops the body of the response.
+    if request.method == Method::HEAD {
+        let refusal = CallError::new(code::METHOD_NOT_ALLOWED, "HEAD would lose the message; use GET");
+        return Ok(([(header::ALLOW, "GET")], refusal).into_response());
+    }
     // This is the only `GET` that changes something, and any page can make a browser send one.
     if may_be_foreign(&request.headers) {
         return Err(CallError::new(

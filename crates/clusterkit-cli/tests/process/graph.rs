@@ -4,6 +4,7 @@ use clusterkit_client::{Client, ElementId, Error, GraphOperation, Options, Prope
 use clusterkit_wire::grpc::graph::v1;
 use clusterkit_wire::grpc::graph::v1::graph_service_client::GraphServiceClient;
 use clusterkit_wire::grpc::graph::v1::operation::Kind;
+use clusterkit_wire::grpc::kv::v1::{SessionRequest, WriteOptions};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -418,6 +419,33 @@ async fn graphs_can_be_used_over_grpc() {
     assert_eq!(missing.code(), Code::NotFound);
     let wrong = client.query(query("{}")).await.expect_err("no query");
     assert_eq!(wrong.code(), Code::InvalidArgument);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_node_in_a_session_needs_an_id_over_grpc() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let opened = fine(&plan.http, "POST", "/v1/kv/sessions?key=a", &Value::Null);
+    let session = opened["session"].as_str().expect("a name").to_owned();
+    let options = WriteOptions { request: Some(SessionRequest { session, number: 1 }), ..Default::default() };
+    let operations = vec![v1::Operation { kind: Some(Kind::CreateNode(v1::NewNode::default())) }];
+    let request = v1::ExecuteRequest { operations, options: Some(options), ..Default::default() };
+    let result = GraphServiceClient::new(crate::grpc::channel(&plan).await).execute(request).await;
+    assert!(result.expect_err("no id").message().contains("`id` is missing"));
+}
+
+#[test]
+fn an_import_continues_after_an_edge_without_its_source() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let orphan = json!({"edge": {"id": "{x}e", "label": "L", "from": "x", "to": "n", "properties": {}}});
+    let node = |id| format!("{}\n", json!({"node": {"id": id, "properties": {}}}));
+    let file = home.path().join("graph.ndjson");
+    // The last line is in another batch than the edge.
+    std::fs::write(&file, format!("{orphan}\n{}{}", node("n").repeat(512), node("last"))).expect("a file");
+    let import = plan.ask(&["graph", "import", file.to_str().expect("text")]);
+    assert_eq!((import.code, import.stdout.trim()), (Some(1), "2 lines imported, 511 already existed"));
+    assert!(import.stderr.contains("1 edge") && import.stderr.contains("{x}e"), "{}", import.stderr);
 }
 
 /// Escapes an id for use in a path.

@@ -15,7 +15,7 @@ use crate::http::{serves, single};
 
 type Client = KvServiceClient<Channel>;
 
-async fn channel(plan: &NodePlan) -> Channel {
+pub(crate) async fn channel(plan: &NodePlan) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{}", plan.http)).expect("an address");
     endpoint.connect().await.expect("a connection")
 }

@@ -183,3 +183,31 @@ fn a_dead_partition_does_not_fail_the_large_values_of_other_partitions() {
         (body.contains("\"found\":true") && body.contains("unavailable")).then_some(())
     });
 }
+
+#[test]
+fn an_invalid_key_does_not_fail_other_reads_of_its_partition() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let gets = [5_000, 1].map(|bytes| json!({"op": "get", "key": format!("{{a}}{}", "x".repeat(bytes))}));
+    let batch =
+        ask(&plan.http, "POST", "/v1/kv/batch", &[JSON], &json!({"operations": gets}).to_string()).json();
+    assert!(batch["results"][0].to_string().contains("too_large"), "{batch}");
+    assert_eq!(batch["results"][1]["entry"]["found"], false, "{batch}");
+}
+
+#[test]
+fn a_head_request_consumes_no_message() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    assert_eq!(ask(&plan.http, "POST", "/publish?topic=a&payload=hello", &[], "").status(), 200);
+    assert_eq!(ask(&plan.http, "HEAD", "/consume?topic=a", &[], "").status(), 405);
+    assert!(ask(&plan.http, "GET", "/consume?topic=a", &[], "").body.contains("hello"));
+}
+
+#[test]
+fn a_queue_is_created_without_settings() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    assert_eq!(ask(&plan.http, "PUT", "/v1/queues/q", &[JSON], "{}").status(), 200);
+    assert_eq!(ask(&plan.http, "GET", "/v1/queues/q", &[], "").status(), 200);
+}

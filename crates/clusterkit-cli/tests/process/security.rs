@@ -6,6 +6,10 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use clusterkit_wire::grpc::kv::v1::Failure;
+use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
+use clusterkit_wire::grpc::queue::v1::{EnqueueRequest, NewJob};
+
 use crate::harness::{DEADLINE, NodePlan, clusterkit, finish};
 use crate::http::{ask, serves, single};
 use crate::secure::{Credential, SecureCluster};
@@ -213,4 +217,34 @@ fn the_public_port_presents_the_certificate_of_the_operator() {
     let status = |ca: &str| crate::harness::run(&["status", "--url", &url, "--ca", ca]);
     assert!(status(&certificate).stdout.contains("node-1"));
     assert!(status(&write("other.pem", "CERTIFICATE", other.cert.der())).stderr.contains("certificate"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_with_too_many_values_are_refused_before_they_are_decoded() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let list = format!("[{}{{}}]", "{},".repeat(100_000));
+    let headers = ["content-type: application/json", "x-amz-target: AmazonSQS.SendMessageBatch"];
+    for (path, field) in [
+        ("/v1/queues/q/enqueue/batch", "jobs"),
+        ("/v1/kv/batch", "operations"),
+        ("/v1/graph/operations", "payload"),
+        ("/v1/graph/query", "find"),
+        ("/sqs", "Entries"),
+    ] {
+        let problem = ask(&plan.http, "POST", path, &headers, &format!(r#"{{"{field}":{list}}}"#)).body;
+        assert!(problem.contains("too many values"), "{path}: {problem}");
+    }
+    let job = format!(r#"{{"payload":{list}}}"#);
+    assert_eq!(ask(&plan.http, "POST", "/v1/queues/q/enqueue", &headers, &job).status(), 200);
+
+    let mut client = QueueServiceClient::new(crate::grpc::channel(&plan).await);
+    let request =
+        EnqueueRequest { queue: "q".into(), jobs: vec![NewJob::default(); 100_000], ..Default::default() };
+    let status = client.enqueue(request).await.expect_err("too many jobs");
+    assert!(
+        status.code() == tonic::Code::OutOfRange && status.message().contains("too many values"),
+        "{status}"
+    );
+    assert!(Failure::from_status(&status).is_some_and(|failure| !failure.maybe_written));
 }

@@ -8,15 +8,15 @@ use clusterkit_api::graph::json::{
 };
 use clusterkit_api::graph::{
     ChangedElement, CountElements, Edge, ElementId, ElementKind, Execute, ExplainQuery, GetBlock, GetEdge,
-    GetHistory, GetNode, GraphOperation, GraphQuery, ListIndexes, Node, Properties, PropertyIndex,
-    PropertyValue, RunQuery, SetIndex,
+    GetHistory, GetNode, GraphOperation, ListIndexes, Node, Properties, PropertyIndex, PropertyValue,
+    RunQuery, SetIndex,
 };
 use clusterkit_wire::grpc::graph::v1;
 use clusterkit_wire::grpc::graph::v1::graph_service_server::{GraphService, GraphServiceServer};
 
+use super::operations::{new_node_id, parse_query};
 use crate::service::{
-    CallError, Result, Server, grpc_position, grpc_read, grpc_read_many, grpc_service, grpc_write, missing,
-    parse,
+    Result, Server, grpc_position, grpc_read, grpc_read_many, grpc_service, grpc_write, missing, parse,
 };
 
 /// Maximum size of a request.
@@ -81,12 +81,12 @@ fn edge(Edge { id, cid, label, from, to, properties }: Edge) -> v1::Edge {
     v1::Edge { id: id.into(), cid: cid.to_string(), label, from, to, properties: messages(properties) }
 }
 
-fn operation(operation: v1::Operation) -> Result<GraphOperation> {
+fn operation(operation: v1::Operation, has_session: bool) -> Result<GraphOperation> {
     use v1::operation::Kind;
     let expect = |text: &str| some(text).map(parse).transpose();
     Ok(match operation.kind.ok_or_else(|| missing("the operation is missing; set one"))? {
         Kind::CreateNode(v1::NewNode { id: name, properties: known }) => GraphOperation::CreateNode {
-            id: some(&name).map_or_else(|| Ok(ElementId::random()), parse)?,
+            id: new_node_id(some(&name).map(parse).transpose()?, has_session)?,
             properties: properties(known)?,
         },
         Kind::UpdateNode(v1::Update { id, properties: known, expect_cid }) => {
@@ -139,7 +139,8 @@ grpc_service! {
 
     execute(ExecuteRequest { operations, namespace, options }) -> ExecuteResponse {
         let options = grpc_write(&namespace, options)?;
-        let operations = operations.into_iter().map(operation).collect::<Result<_>>()?;
+        let operations = operations.into_iter().map(|message| operation(message, options.session.is_some()));
+        let operations = operations.collect::<Result<_>>()?;
         let reply = caller.call(Execute { operations }, &options).await?;
         let changed = |ChangedElement { id, cid }| v1::Changed { id: id.into(), cid: cid.to_string() };
         let changed = reply.value.into_iter().map(changed).collect();
@@ -169,7 +170,7 @@ grpc_service! {
 
     query(QueryRequest { query, namespace, near, options, seen }) -> QueryResponse {
         let options = grpc_read_many(&namespace, options)?;
-        let query = GraphQuery::from_json(query.as_bytes()).map_err(CallError::from)?;
+        let query = parse_query(query.as_bytes())?;
         let near = some(&near).map(parse).transpose()?;
         let seen = seen.into_iter().map(|place| (PartitionId(place.partition), place.index)).collect();
         results(caller.call(RunQuery { query, near, seen }, &options).await?)
@@ -177,7 +178,7 @@ grpc_service! {
 
     explain(QueryRequest { query, namespace, options, .. }) -> ExplainResponse {
         let options = grpc_read_many(&namespace, options)?;
-        let query = GraphQuery::from_json(query.as_bytes()).map_err(CallError::from)?;
+        let query = parse_query(query.as_bytes())?;
         let GraphExplained { partitions, indexes, scans } = caller.call(ExplainQuery(query), &options).await?;
         v1::ExplainResponse { partitions, indexes, scans }
     }

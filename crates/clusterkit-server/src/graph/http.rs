@@ -15,14 +15,15 @@ use clusterkit_api::graph::json::{
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::graph::{
     ChangedElement, CheckEdges, Cid, CountElements, Direction, Edge, ElementId, ElementKind, Execute,
-    ExplainQuery, Find, FindEdges, GetBlock, GetEdge, GetHistory, GetNode, GraphOperation, GraphQuery,
-    ListIndexes, Node, PropertyIndex, RunQuery, SetIndex,
+    ExplainQuery, Find, FindEdges, GetBlock, GetEdge, GetHistory, GetNode, GraphOperation, ListIndexes, Node,
+    PropertyIndex, RunQuery, SetIndex,
 };
 use utoipa::ToSchema;
 
+use super::operations::{new_node_id, parse_query};
 use crate::code;
 use crate::service::http::{HttpRequest, Route, delete, get, json_at, post, put};
-use crate::service::{ReadParam, Result, Server, invalid, missing, position_headers};
+use crate::service::{ReadParam, Result, Server, invalid, position_headers};
 
 /// The media type of a block.
 const DAG_CBOR: &str = "application/vnd.ipld.dag-cbor";
@@ -143,10 +144,7 @@ fn reads() -> Vec<Endpoint<Server>> {
             .body_bytes_max(QUERY_BYTES_MAX)
             .json::<GraphExplained>("The number of partitions that use each index or a full scan.")
             .fails(&[code::CROSS_SITE])
-            .call(
-                |request| Ok(ExplainQuery(GraphQuery::from_json(&request.body)?)),
-                |explained, _| Json(explained),
-            ),
+            .call(|request| Ok(ExplainQuery(parse_query(&request.body)?)), |explained, _| Json(explained)),
     ]
 }
 
@@ -196,11 +194,7 @@ fn one(operation: GraphOperation) -> Execute {
 
 fn create_node(request: &mut HttpRequest) -> Result<Execute> {
     let NewGraphNode { id, properties } = request.json()?;
-    if id.is_none() && request.has_session() {
-        // Each attempt would draw another id, and so create another node.
-        return Err(missing("`id` is missing; set it, or send the request without a session"));
-    }
-    Ok(one(GraphOperation::CreateNode { id: id.unwrap_or_else(ElementId::random), properties }))
+    Ok(one(GraphOperation::CreateNode { id: new_node_id(id, request.has_session())?, properties }))
 }
 
 fn update_node(request: &mut HttpRequest) -> Result<Execute> {
@@ -264,7 +258,7 @@ fn edges(request: &mut HttpRequest) -> Result<RunQuery> {
 }
 
 fn query(request: &mut HttpRequest) -> Result<RunQuery> {
-    let (query, parameters) = (GraphQuery::from_json(&request.body)?, &mut request.query);
+    let (query, parameters) = (parse_query(&request.body)?, &mut request.query);
     let seen = match (parameters.seen.take(), parameters.read) {
         (Some(seen), None | Some(ReadParam::Session)) => parse_seen(&seen)?,
         (Some(_), Some(_)) => return Err(invalid("`seen` requires `read=session`")),

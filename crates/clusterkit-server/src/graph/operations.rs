@@ -6,14 +6,16 @@ use clusterkit_api::Reply;
 use clusterkit_api::graph::json::{GraphCheck, GraphCounts, GraphExplained, GraphIndexState, GraphResults};
 use clusterkit_api::graph::{
     ChangedElement, CheckEdges, Cid, CountElements, Edge, ElementId, Execute, ExplainQuery, Find, GetBlock,
-    GetEdge, GetHistory, GetNode, GraphOperation, GraphRefusal, InvalidQuery, ListIndexes, Node, RunQuery,
-    SetIndex,
+    GetEdge, GetHistory, GetNode, GraphOperation, GraphQuery, GraphRefusal, InvalidQuery, ListIndexes, Node,
+    RunQuery, SetIndex,
 };
 use clusterkit_data::{Ack, ReadConsistency};
+use clusterkit_services::ServiceError;
 
 use crate::code;
 use crate::service::{
-    Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations,
+    Call, CallError, Operation, OperationKind, ReadSize, Result, Server, check_json, invalid, missing,
+    operations,
 };
 
 /// A query that reads all nodes or edges, in all partitions at once. A client runs one such query at a time.
@@ -41,6 +43,21 @@ impl From<InvalidQuery> for CallError {
     fn from(error: InvalidQuery) -> Self {
         invalid(error.to_string()).pointer(&error.pointer)
     }
+}
+
+/// Parses the JSON of a query.
+pub(super) fn parse_query(json: &[u8]) -> Result<GraphQuery> {
+    check_json(json, None)?;
+    Ok(GraphQuery::from_json(json)?)
+}
+
+/// Returns the given id of a new node, or a random id.
+pub(super) fn new_node_id(id: Option<ElementId>, has_session: bool) -> Result<ElementId> {
+    if id.is_none() && has_session {
+        // Each attempt would draw another id, and so create another node.
+        return Err(missing("`id` is missing; set it, or send the request without a session"));
+    }
+    Ok(id.unwrap_or_else(ElementId::random))
 }
 
 fn not_found(what: &str, id: impl std::fmt::Display) -> CallError {
@@ -72,8 +89,7 @@ operations! {
         |ExplainQuery(query), call| call.server.graph.explain(&query, call.options);
     ListIndexes => Vec<GraphIndexState>: "graph.list_indexes", needs Read, Read,
         |_, call| call.server.graph.indexes(call.options);
-    SetIndex => (): "graph.set_index", needs Admin, Write,
-        |set, call| call.server.graph.set_index(&set.index, set.exists, call.options);
+    SetIndex => (): "graph.set_index", needs Admin, Write, |set, call| set_index(set, call);
 }
 
 fn query_size(run: &RunQuery) -> ReadSize {
@@ -85,6 +101,13 @@ async fn execute(operations: Vec<GraphOperation>, call: Call<'_>) -> Result<Repl
         return Err(invalid("a graph needs `ack=quorum` or `ack=all`, to return the result"));
     }
     Ok(call.server.graph.execute(operations, call.options).await?)
+}
+
+async fn set_index(SetIndex { index, exists }: SetIndex, call: Call<'_>) -> Result<()> {
+    call.server.graph.set_index(&index, exists, call.options).await.map_err(|error| match error {
+        ServiceError::Graph(_) => error.into(),
+        _ => CallError::from(error).partial("some partitions may already have the change"),
+    })
 }
 
 async fn node(id: &ElementId, call: Call<'_>) -> Result<Reply<Node>> {

@@ -1,5 +1,18 @@
 //! gRPC: each method is one row of a table.
 
+use std::task::{Context, Poll};
+
+use axum::body::{Body, to_bytes};
+use axum::http::Request;
+use futures_util::stream;
+use tonic::Status;
+use tonic::codegen::Service;
+use tonic::server::NamedService;
+
+use super::CallError;
+use super::decoded_size::{GRPC_HEADER_BYTES, check_grpc};
+use crate::code;
+
 /// Defines the function `service`, which returns a gRPC service. The first line has the trait and the server that were
 /// generated from the schema, and the maximum sizes of a request and of a response.
 ///
@@ -18,6 +31,7 @@ macro_rules! grpc_service {
             let service = $generated::new(Methods(server))
                 .max_decoding_message_size($request_bytes_max)
                 .max_encoding_message_size($response_bytes_max);
+            let service = crate::service::CheckedService { service, bytes_max: $request_bytes_max };
             clusterkit::grpc::Service::new(service, clusterkit_wire::grpc::FILE_DESCRIPTOR_SET)
                 .requires(clusterkit::http::Requirement::Credential)
         }
@@ -51,3 +65,41 @@ macro_rules! grpc_service {
     };
 }
 pub(crate) use grpc_service;
+
+/// A service without request streams, whose requests are [checked](check_grpc) before they are decoded.
+#[derive(Clone)]
+pub(crate) struct CheckedService<S> {
+    pub(crate) service: S,
+    /// Maximum size of a request message.
+    pub(crate) bytes_max: usize,
+}
+
+impl<S: NamedService> NamedService for CheckedService<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S: Service<Request<Body>>> Service<Request<tonic::body::Body>> for CheckedService<S> {
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = S::Future;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<tonic::body::Body>) -> S::Future {
+        let (uri, bytes_max) = (request.uri().clone(), self.bytes_max);
+        let checked = move |body| async move {
+            let body = to_bytes(Body::new(body), GRPC_HEADER_BYTES + bytes_max).await.map_err(|error| {
+                // The errors of the body are statuses; only that of the limit isn't.
+                Status::try_from_error(error.into()).unwrap_or_else(|_| {
+                    let detail = format!("the request has more than {bytes_max} bytes; send less");
+                    CallError::new(code::TOO_LARGE, detail).into()
+                })
+            })?;
+            check_grpc(uri.path(), &body)?;
+            Ok::<_, Status>(body)
+        };
+        self.service.call(request.map(|body| Body::from_stream(stream::once(checked(body)))))
+    }
+}

@@ -11,7 +11,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Uri, header};
+use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use clusterkit::http::{
@@ -26,11 +26,11 @@ use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::IntoParams;
 
-use super::Server;
 use super::call::{CallOptions, Caller, Operation, Redirect};
 use super::error::{CallError, Result, invalid, parse};
 use super::options::{AckParam, ReadParam, consistency, duration, namespace, session_request};
 use super::position::position_headers;
+use super::{Server, check_json};
 
 use crate::code::{self, Code};
 
@@ -148,6 +148,7 @@ fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
 /// A request with its whole body.
 pub(crate) struct HttpRequest {
     pub(crate) caller: Caller,
+    pub(crate) method: Method,
     pub(crate) query: QueryParams,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
@@ -166,6 +167,7 @@ impl HttpRequest {
     /// Parses a JSON body.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         check_media_type(&self.headers, &self.body)?;
+        check_json(&self.body, self.uri.path().starts_with("/v1/queues/").then_some("payload"))?;
         Ok(parse_json(&self.body)?)
     }
 
@@ -243,7 +245,7 @@ struct Handler {
 
 impl Handler {
     async fn handle(&self, server: Server, request: Request) -> Result<Response> {
-        let (Parts { uri, mut headers, mut extensions, .. }, body) = request.into_parts();
+        let (Parts { method, uri, mut headers, mut extensions, .. }, body) = request.into_parts();
         if self.is_compat {
             headers.remove(CK_ROUTE);
             headers.remove(CK_REQUEST);
@@ -270,6 +272,7 @@ impl Handler {
         let request = HttpRequest {
             caller: Caller::new(server, &mut extensions),
             scheme: extensions.get().map_or("http", ClientConnection::scheme),
+            method,
             query,
             name,
             body: match self.body_limit {

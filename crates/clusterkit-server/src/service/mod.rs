@@ -2,6 +2,7 @@
 
 mod admission;
 mod call;
+mod decoded_size;
 mod error;
 mod grpc;
 pub(crate) mod http;
@@ -21,8 +22,9 @@ use futures_util::future::BoxFuture;
 pub(crate) use self::admission::ReadSize;
 use self::admission::{ReadTurns, SessionOpenings};
 pub(crate) use self::call::{Access, Call, CallOptions, Caller, Operation, OperationKind, operations};
+pub(crate) use self::decoded_size::check_json;
 pub(crate) use self::error::{CallError, Result, invalid, missing, parse};
-pub(crate) use self::grpc::grpc_service;
+pub(crate) use self::grpc::{CheckedService, grpc_service};
 pub(crate) use self::options::{
     ReadParam, grpc_options, grpc_read, grpc_read_many, grpc_write, session_name,
 };

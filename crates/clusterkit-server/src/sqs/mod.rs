@@ -31,7 +31,7 @@ use serde_json::Value;
 
 use self::error::{ErrorKind, Result, SqsError, invalid};
 use self::settings::Settings;
-use crate::service::{CallOptions, Caller, Operation, Server, parse};
+use crate::service::{CallOptions, Caller, Operation, Server, check_json, parse};
 
 const MEDIA_TYPE: &str = "application/x-amz-json-1.0";
 /// Header with the name of the action.
@@ -71,6 +71,7 @@ async fn handle(State(server): State<Server>, request: Request) -> Result<Respon
         endpoint: format!("{scheme}://{host}/sqs"),
         namespace: namespace.map(parse).transpose()?.unwrap_or_default(),
     };
+    check_json(&body, None)?;
     let result = dispatch(&sqs, action, &body)?.await?;
     Ok(([(CONTENT_TYPE, MEDIA_TYPE)], result.to_string()).into_response())
 }

@@ -3,6 +3,7 @@
 
 mod broken_disks;
 mod clocks;
+mod dead_partitions;
 mod deposed;
 mod full_disks;
 mod handoffs;

@@ -1,7 +1,7 @@
 //! Nodes with two partitions that serve the queue `jobs` over HTTP.
 
 use bytes::Bytes;
-use clusterkit::{BoxError, ClusterKit, PartitionId};
+use clusterkit::{BoxError, Builder, ClusterKit, PartitionId};
 use clusterkit_server::Stores;
 use clusterkit_sim::cluster::{Cluster, NodeEnvironment};
 use hyper::Request;
@@ -10,8 +10,15 @@ use hyper::header::CONTENT_TYPE;
 use super::{NODES, number};
 
 pub(super) async fn serve(environment: NodeEnvironment) -> Result<ClusterKit, BoxError> {
+    serve_with(environment.builder().partitions(2), environment).await
+}
+
+pub(super) async fn serve_with(
+    builder: Builder,
+    environment: NodeEnvironment,
+) -> Result<ClusterKit, BoxError> {
     let stores = Stores::new(environment.data());
-    let node = stores.attach(environment.builder().insecure().partitions(2)).launch().await?;
+    let node = stores.attach(builder.insecure()).launch().await?;
     let (routes, background) = stores.run(&node);
     tokio::spawn(background);
     environment.serve(routes).await?;

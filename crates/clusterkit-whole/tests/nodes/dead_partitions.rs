@@ -1,0 +1,157 @@
+//! Requests to many partitions, of which a third has lost its only replica.
+
+use std::time::Duration;
+
+use clusterkit::ClusterKit;
+use clusterkit_sim::cluster::Cluster;
+use hyper::StatusCode;
+use serde_json::{Value, json};
+
+use super::queue_http::{request_to, send, serve_with};
+use super::{NODES, number};
+
+/// The node that is killed.
+const DEAD: u32 = 3;
+
+fn formed() -> Cluster<ClusterKit> {
+    let mut cluster = Cluster::new(1, |environment| {
+        serve_with(environment.builder().partitions(64).replication_factor(1), environment)
+    });
+    cluster.form(NODES);
+    cluster
+}
+
+/// Returns names whose partitions survive, and names whose partitions don't.
+fn names(cluster: &Cluster<ClusterKit>) -> (Vec<String>, Vec<String>) {
+    let node = cluster.node(1).unwrap();
+    let leader = |name: &String| node.leader(node.partition(name.as_bytes()).unwrap()).unwrap();
+    (0..100).map(|index| format!("name-{index}")).partition(|name| number(&leader(name).id) != DEAD)
+}
+
+fn kill(cluster: &mut Cluster<ClusterKit>) {
+    cluster.kill(DEAD);
+    cluster.run_for(Duration::from_secs(5));
+}
+
+fn call(cluster: &mut Cluster<ClusterKit>, method: &str, uri: &str, body: &Value) -> Value {
+    let response = cluster.request(1, request_to(method, uri, &body.to_string())).unwrap().unwrap();
+    serde_json::from_slice(response.body()).unwrap()
+}
+
+fn sqs(cluster: &mut Cluster<ClusterKit>, action: &str, body: &Value) -> (StatusCode, Value) {
+    let mut request = request_to("POST", "/sqs", &body.to_string());
+    request.headers_mut().insert("x-amz-target", format!("AmazonSQS.{action}").parse().unwrap());
+    let response = cluster.request(1, request).unwrap().unwrap();
+    (response.status(), serde_json::from_slice(response.body()).unwrap())
+}
+
+/// Creates a queue with one message, and returns its receipt handle.
+fn received(cluster: &mut Cluster<ClusterKit>, queue: &str, attributes: &Value) -> Value {
+    assert_eq!(sqs(cluster, "CreateQueue", &json!({"QueueName": queue, "Attributes": attributes})).0, 200);
+    sqs(cluster, "SendMessage", &json!({"QueueUrl": queue, "MessageBody": "first"}));
+    sqs(cluster, "ReceiveMessage", &json!({"QueueUrl": queue})).1["Messages"][0]["ReceiptHandle"].take()
+}
+
+fn arn(queue: &str) -> String {
+    format!("arn:aws:sqs:local:default:{queue}")
+}
+
+#[test]
+fn a_batch_reads_all_keys_of_the_other_partitions() {
+    // Small and large values are read in different ways.
+    for bytes in [1, 1 << 20] {
+        let mut cluster = formed();
+        let (alive, dead) = names(&cluster);
+        send(&mut cluster, request_to("PUT", &format!("/v1/kv/{}", alive[0]), &"x".repeat(bytes)));
+        kill(&mut cluster);
+        let gets: Vec<_> = alive.iter().chain(&dead).map(|key| json!({"op": "get", "key": key})).collect();
+        let results = call(&mut cluster, "POST", "/v1/kv/batch", &json!({"operations": gets}));
+        assert_eq!(results.to_string().matches(r#""found""#).count(), alive.len(), "{bytes} bytes");
+    }
+}
+
+#[test]
+fn a_partial_query_finds_all_nodes_of_the_other_partitions() {
+    let mut cluster = formed();
+    let (alive, _) = names(&cluster);
+    for id in &alive {
+        call(&mut cluster, "POST", "/v1/graph/nodes", &json!({"id": id}));
+    }
+    kill(&mut cluster);
+    for uri in ["/v1/graph/query", "/v1/graph/query?read=any"] {
+        let found = call(&mut cluster, "POST", uri, &json!({"find": {"nodes": {}}, "partial": true}));
+        assert_eq!(found["nodes"].as_array().map(Vec::len), Some(alive.len()), "{uri}");
+        assert_eq!(found["complete"], false);
+    }
+}
+
+#[test]
+fn a_partial_query_has_a_cursor_for_the_partitions_that_it_had_no_time_for() {
+    let mut cluster = formed();
+    cluster.pause(DEAD);
+    let query = json!({"find": {"nodes": {}}, "partial": true});
+    let found = call(&mut cluster, "POST", "/v1/graph/query?timeout=200ms", &query);
+    assert!(found["next_cursor"].is_string(), "{found}");
+}
+
+#[test]
+fn the_search_for_a_block_ends_at_its_timeout() {
+    let mut cluster = formed();
+    let (_, dead) = names(&cluster);
+    let created = call(&mut cluster, "POST", "/v1/graph/nodes", &json!({"id": dead[0]}));
+    kill(&mut cluster);
+    let (uri, begun) =
+        (format!("/v1/graph/blocks/{}?timeout=1s", created["cid"].as_str().unwrap()), cluster.elapsed());
+    assert_eq!(cluster.request(1, request_to("GET", &uri, "")).unwrap().unwrap().status(), 503);
+    assert!(cluster.elapsed() - begun < Duration::from_millis(1_100), "{:?}", cluster.elapsed() - begun);
+}
+
+#[test]
+fn an_index_that_only_some_partitions_have_is_reported_as_partial() {
+    let mut cluster = formed();
+    kill(&mut cluster);
+    for (property, is_partial) in [("age", true), (&*"x".repeat(1_000), false)] {
+        let problem = call(&mut cluster, "POST", "/v1/graph/indexes", &json!({"property": property}));
+        assert_eq!(problem["detail"].as_str().unwrap().contains("some partitions"), is_partial, "{problem}");
+    }
+}
+
+#[test]
+fn an_sqs_batch_fails_as_a_whole_if_its_queue_is_unavailable() {
+    let mut cluster = formed();
+    let (_, dead) = names(&cluster);
+    let receipt = received(&mut cluster, &dead[0], &json!({}));
+    kill(&mut cluster);
+    let entries = json!([{"Id": "a", "ReceiptHandle": receipt, "VisibilityTimeout": 5}]);
+    for action in ["DeleteMessageBatch", "ChangeMessageVisibilityBatch"] {
+        assert_eq!(sqs(&mut cluster, action, &json!({"QueueUrl": dead[0], "Entries": entries})).0, 503);
+    }
+}
+
+#[test]
+fn an_unavailable_dead_letter_queue_does_not_use_up_the_leases_of_other_messages() {
+    let mut cluster = formed();
+    let (alive, dead) = names(&cluster);
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": dead[0]}));
+    let policy = json!({"deadLetterTargetArn": arn(&dead[0]), "maxReceiveCount": 1}).to_string();
+    received(&mut cluster, &alive[0], &json!({"RedrivePolicy": policy, "VisibilityTimeout": "2"}));
+    kill(&mut cluster);
+    sqs(&mut cluster, "SendMessage", &json!({"QueueUrl": alive[0], "MessageBody": "second"}));
+    let begun = cluster.elapsed();
+    let (_, found) =
+        sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": alive[0], "MaxNumberOfMessages": 2}));
+    assert!(found["Messages"][0]["Body"] == "second" && found["Messages"][1].is_null(), "{found}");
+    assert!(cluster.elapsed() - begun < Duration::from_secs(1));
+}
+
+#[test]
+fn a_move_of_sqs_messages_is_not_completed_while_a_message_is_leased() {
+    let mut cluster = formed();
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "to"}));
+    received(&mut cluster, "from", &json!({"VisibilityTimeout": "2"}));
+    let task = json!({"SourceArn": arn("from"), "DestinationArn": arn("to")});
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 503);
+    cluster.run_for(Duration::from_secs(4));
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 200);
+    assert!(send(&mut cluster, request_to("GET", "/v1/queues/to/stats", "")).contains(r#""ready":1"#));
+}
