@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit::messages::Lane;
-use clusterkit::{BoxError, ClusterKit, Lease, Node, NodeId, PartitionId, Permit, Route};
+use clusterkit::{BoxError, ClusterKit, Lease, Node, NodeId, NotReplicated, PartitionId, Permit, Route};
 use clusterkit_wire::grpc::cluster::v1::call::{Kind, Request as ProgramRequest, Store};
 use clusterkit_wire::grpc::cluster::v1::find_owner_response::Owner as FoundOwner;
 use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerService;
@@ -15,7 +15,7 @@ use clusterkit_wire::grpc::cluster::v1::{self, Call, CallReply};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use prost::Message as _;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::program::{BODY_BYTES_MAX, Program};
@@ -28,6 +28,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 30;
 const WRITE_BYTES_MAX: usize = 15 << 20;
 /// Maximum time to find a leader, to store a write on this node, and to replicate it.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after [`TIMEOUT`] in which a write can still report why it has failed.
+const REPORT_GRACE: Duration = Duration::from_secs(1);
 /// Maximum duration of a request to another program, which may be the copy of a partition.
 const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -105,7 +107,7 @@ impl OwnerService for Owner {
         let store = Kind::Store(Store { partition: lease.partition, epoch: lease.epoch, sequence, body });
         // A task of its own keeps the permit while the program stores the write, even if this call is cancelled.
         let written = tokio::spawn(write(self.node()?.clone(), self.program.clone(), permit, store));
-        match timeout(TIMEOUT, written).await {
+        match timeout(TIMEOUT + REPORT_GRACE, written).await {
             Ok(Ok(Ok(()))) => Ok(Response::new(v1::ReplicateResponse {})),
             Ok(Ok(Err(error))) => {
                 Err(Status::unknown(format!("the write may or may not have taken effect: {error}")))
@@ -138,13 +140,19 @@ impl OwnerService for Owner {
 }
 
 async fn write(node: ClusterKit, program: Arc<Program>, permit: Permit, store: Kind) -> Result<(), BoxError> {
+    let begun = Instant::now();
     program.call(store.clone()).await?;
     let message = encode(store);
     let send = |to: Arc<Node>| {
         let (node, message) = (&node, message.clone());
         async move { node.request(&to.id, Lane::Data, message, TIMEOUT).await }
     };
-    Ok(permit.replicate(TIMEOUT, send).await?)
+    permit.replicate(TIMEOUT.saturating_sub(begun.elapsed()), send).await.map_err(|error| match &error {
+        NotReplicated::TimedOut { node: Some(node), source: Some(source) } => {
+            format!("{error} ({node}: {source})").into()
+        }
+        _ => error.into(),
+    })
 }
 
 fn encode(kind: Kind) -> Bytes {
@@ -153,4 +161,46 @@ fn encode(kind: Kind) -> Bytes {
 
 fn no_lease(reason: impl Display) -> Status {
     Status::failed_precondition(reason.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use clusterkit_wire::grpc::cluster::v1::call_reply::Result as Outcome;
+
+    use super::*;
+
+    /// Starts a node whose program gives this reply to all writes.
+    async fn start(home: &Path, id: &str, seed: Option<String>, outcome: Outcome) -> Owner {
+        let program = Arc::new(Program::default());
+        let (mut calls, replying) = (program.attach().unwrap(), program.clone());
+        tokio::spawn(async move {
+            while let Some(Call { id, .. }) = calls.recv().await {
+                replying.handle_reply(CallReply { id, result: Some(outcome.clone()) });
+            }
+        });
+        let builder = ClusterKit::builder(id, "127.0.0.1:1").listen("127.0.0.1:0").data_dir(home.join(id));
+        let builder = builder.insecure().partitions(1).replication_factor(2).messages(program.clone());
+        let builder = if seed.is_some() { builder.seeds(seed) } else { builder.expect(1) };
+        Owner::new(program, Arc::new(builder.start().await.unwrap().into()))
+    }
+
+    #[tokio::test]
+    async fn the_error_of_a_write_names_the_replica_that_refused_it() {
+        let home = tempfile::tempdir().unwrap();
+        let leader = start(home.path(), "first", None, Outcome::Done(Bytes::new())).await;
+        let node = leader.node().unwrap();
+        let refusal = Outcome::Refused("the disk is full".into());
+        let _follower = start(home.path(), "second", Some(node.protocol().node_addr()), refusal).await;
+        node.watch().wait_for(|topology| topology.partitions[0].in_sync.len() == 2).await.unwrap();
+        let found = leader.find_owner(Request::new(v1::FindOwnerRequest::default())).await.unwrap();
+        let Some(FoundOwner::Lease(lease)) = found.into_inner().owner else { panic!("another leader") };
+        let write = v1::ReplicateRequest { lease: Some(lease), body: Bytes::new() };
+        let status = leader.replicate(Request::new(write)).await.unwrap_err();
+        assert!(
+            ["second", "the disk is full"].iter().all(|part| status.message().contains(part)),
+            "{status}"
+        );
+    }
 }
