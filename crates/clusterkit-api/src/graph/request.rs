@@ -45,8 +45,8 @@ pub struct GetBlock(pub Cid);
 pub struct RunQuery {
     /// The query.
     pub query: GraphQuery,
-    /// A node, or any other id with the same tag: the query starts only in its partition. Walks still follow edges into other
-    /// partitions.
+    /// A node, or any other id with the same tag: the query searches only its partition. Ignored by queries that name
+    /// their start: walks, paths, and the edges of a node.
     pub near: Option<ElementId>,
     /// For partitions named here: the response reflects at least this offset of their log.
     pub seen: BTreeMap<PartitionId, u64>,
