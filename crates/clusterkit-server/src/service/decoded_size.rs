@@ -19,7 +19,7 @@ use crate::code;
 /// Maximum estimated memory of a decoded request, without its texts and bytes.
 const DECODED_BYTES_MAX: usize = 64 << 20;
 /// Estimated memory of an element of a list or map.
-const VALUE_BYTES: usize = 128;
+const VALUE_BYTES: usize = 64;
 /// Estimated memory of an object or map. The first node of a `BTreeMap` has room for eleven entries.
 const MAP_BYTES: usize = 768;
 /// Bodies up to this size need no check, because each value has at least two bytes.
@@ -107,21 +107,24 @@ fn check_protobuf(path: &str, message: &[u8]) -> Result<()> {
                 _ => VALUE_BYTES,
             };
             check(bytes)?;
-            pending.extend(nested.map(|nested| (nested, content)));
+            if let Some(nested) = nested {
+                // prost ignores the wire type of a map, and would take a number for the length of an entry.
+                pending.push((nested, content.ok_or_else(malformed)?));
+            }
         }
     }
     Ok(())
 }
 
 /// Returns the number and the content of the next field; numbers have no content. Returns none if the field is malformed.
-fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
+fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
     let (number, wire_type) = decode_key(message).ok()?;
     if wire_type == WireType::LengthDelimited {
         let length = usize::try_from(decode_varint(message).ok()?).ok()?;
-        return Some((number, message.split_off(..length)?));
+        return Some((number, Some(message.split_off(..length)?)));
     }
     skip_field(wire_type, number, message, DecodeContext::default()).ok()?;
-    Some((number, &[]))
+    Some((number, None))
 }
 
 fn check(bytes: usize) -> Result<()> {
@@ -162,9 +165,17 @@ mod tests {
         let value = v1::Value { kind: Some(v1::value::Kind::Float(0.5)) };
         let array =
             |count| create_node(v1::value::Kind::Array(v1::Array { values: vec![value.clone(); count] }));
-        assert!(check_protobuf(EXECUTE, &array(500_000)).is_ok());
-        assert!(check_protobuf(EXECUTE, &array(530_000)).is_err());
-        assert!(check_protobuf(EXECUTE, &create_node(v1::value::Kind::Bytes(array(530_000).into()))).is_ok());
+        assert!(check_protobuf(EXECUTE, &array(1_000_000)).is_ok());
+        assert!(check_protobuf(EXECUTE, &array(1_050_000)).is_err());
+        assert!(
+            check_protobuf(EXECUTE, &create_node(v1::value::Kind::Bytes(array(1_050_000).into()))).is_ok()
+        );
+    }
+
+    #[test]
+    fn a_map_with_the_wire_type_of_a_number_is_refused() {
+        assert!(check_protobuf(EXECUTE, b"\x0a\x04\x0a\x02\x12\x00").is_ok());
+        assert!(check_protobuf(EXECUTE, b"\x0a\x04\x0a\x02\x10\x00").is_err());
     }
 
     #[test]

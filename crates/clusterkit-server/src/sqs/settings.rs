@@ -26,6 +26,8 @@ pub(super) const WAIT: Number = Number { name: "ReceiveMessageWaitTimeSeconds", 
 const RECEIVES: Number = Number { name: "maxReceiveCount", range: 1..=1_000 };
 /// Value of `maxReceiveCount` if a redrive policy has none.
 const RECEIVES_DEFAULT: u64 = 10;
+/// Maximum size of a redrive policy. Parsed JSON can take a hundred times as much memory.
+const REDRIVE_BYTES_MAX: usize = 4 << 10;
 
 /// Stands for a visibility timeout of 0, which a lease can't have.
 pub(super) const VISIBILITY_MIN: Duration = Duration::from_millis(1);
@@ -163,6 +165,10 @@ async fn check_redrive(queue: &Queue<'_>, text: &str) -> Result<String> {
 }
 
 fn parse_redrive(text: &str) -> Result<RedrivePolicy> {
+    if text.len() > REDRIVE_BYTES_MAX {
+        let message = format!("the RedrivePolicy is too long; use at most {REDRIVE_BYTES_MAX} bytes");
+        return Err(ErrorKind::InvalidAttributeValue.with(message));
+    }
     let policy: Value = serde_json::from_str(text).unwrap_or_default();
     let Some(target_arn) = policy["deadLetterTargetArn"].as_str().map(str::to_owned) else {
         let message = "invalid RedrivePolicy; use a JSON object with deadLetterTargetArn and maxReceiveCount";
@@ -174,4 +180,15 @@ fn parse_redrive(text: &str) -> Result<RedrivePolicy> {
         other => RECEIVES.parse(&other.to_string())?,
     };
     Ok(RedrivePolicy { target_arn, receives_max })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_redrive_policy_is_not_parsed() {
+        let policy = |count| json!({"deadLetterTargetArn": "a", "more": vec![0; count]}).to_string();
+        assert!(parse_redrive(&policy(1)).is_ok() && parse_redrive(&policy(10_000)).is_err());
+    }
 }
