@@ -92,6 +92,7 @@ fn a_partial_query_has_a_cursor_for_the_partitions_that_it_had_no_time_for() {
     let query = json!({"find": {"nodes": {}}, "partial": true});
     let found = call(&mut cluster, "POST", "/v1/graph/query?timeout=200ms", &query);
     assert!(found["next_cursor"].is_string(), "{found}");
+    assert_eq!(found["missing_partitions"], json!([]), "the next page repeats the reads that were under way");
 }
 
 #[test]

@@ -183,7 +183,7 @@ impl QueryExecution<'_> {
         while let Some((partition, part)) = parts.next().await {
             // The next page starts with new limits. Each page has to get past its first partition.
             if let Err(ServiceError::LimitReached(reached)) = part
-                && partition != first
+                && partition.0 > partitions.start.max(first.0)
             {
                 self.stop(reached.limit, reached.max)?;
                 self.results.next_cursor = Some(cursor(partition, &[]));

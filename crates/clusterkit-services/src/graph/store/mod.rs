@@ -364,9 +364,9 @@ impl PartitionReader<'_> {
             return Err(limit_reached(QueryLimit::Bytes, GATHERED_BYTES_MAX as u64));
         }
         let deadline = self.until.since(self.store.data.now());
+        let timeout_ms = u64::try_from(self.options.deadline.as_millis()).unwrap_or(u64::MAX);
         if deadline.is_zero() {
-            let max = u64::try_from(self.options.deadline.as_millis()).unwrap_or(u64::MAX);
-            return Err(limit_reached(QueryLimit::Time, max));
+            return Err(limit_reached(QueryLimit::Time, timeout_ms));
         }
         let read = match (self.options.read, self.seen.get(&partition)) {
             (ReadConsistency::Any, Some(min_end)) => ReadConsistency::Session { min_end: *min_end },
@@ -378,7 +378,12 @@ impl PartitionReader<'_> {
             options.deadline =
                 deadline.checked_sub(self.options.deadline / 2).ok_or(QueryError::Unavailable)?;
         }
-        let reply = self.store.read(partition, query, &options).await?;
+        let reply = match self.store.read(partition, query, &options).await {
+            Err(ServiceError::Query(_)) if self.is_partial && self.store.data.now() >= self.until => {
+                return Err(limit_reached(QueryLimit::Time, timeout_ms));
+            }
+            reply => reply?,
+        };
         self.bytes.fetch_add(size(&reply.value), Ordering::Relaxed);
         Ok(reply)
     }
