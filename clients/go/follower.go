@@ -39,7 +39,7 @@ func (f *follower) connect(ctx context.Context, timeout time.Duration, partition
 		for i, seed := range f.router.seeds {
 			patience := remaining(ctx)
 			if i+1 < len(f.router.seeds) {
-				patience /= 2 // A seed that hangs leaves half of the time for the others.
+				patience = max(patience/2, seedTimeoutMin) // A seed that hangs leaves half of the time for the others.
 			}
 			seedCtx, cancelSeed := context.WithTimeoutCause(ctx, patience, errTimedOut)
 			p := f.fetch(seedCtx, seed, 0)

@@ -51,9 +51,10 @@ const (
 
 // Topology.
 const (
-	topologyWait        = 30 * time.Second // Duration of a long poll.
-	topologyGrace       = 5 * time.Second  // Additional time for its response.
-	topologyTimeout     = 2 * time.Second  // Time for a request that nodes answer at once.
+	topologyWait        = 30 * time.Second       // Duration of a long poll.
+	topologyGrace       = 5 * time.Second        // Additional time for its response.
+	seedTimeoutMin      = 500 * time.Millisecond // Time that a seed gets, even if none is left for the others.
+	topologyTimeout     = 2 * time.Second        // Time for a request that nodes answer at once.
 	topologyIntervalMin = 100 * time.Millisecond
 	refreshWait         = time.Second            // Duration of a long poll when a call needs a newer topology.
 	refreshGrace        = 200 * time.Millisecond // Time for the second node, after the first had no newer topology.

@@ -74,6 +74,8 @@ export const TOPOLOGY_WAIT_MS = 30_000;
 export const TOPOLOGY_GRACE_MS = 5_000;
 /** Timeout of other requests for the topology. */
 export const TOPOLOGY_TIMEOUT_MS = 2_000;
+/** Time that a seed gets, even if none is left for the others. */
+export const SEED_TIMEOUT_MIN_MS = 500;
 /** Minimum interval between requests for the topology. */
 export const TOPOLOGY_INTERVAL_MIN_MS = 100;
 /** Time for which two nodes hold a request for a newer topology, when a call needs one. */

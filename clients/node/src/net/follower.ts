@@ -46,8 +46,8 @@ export class Follower {
       let fetched: Fetched | undefined;
       for (const seed of seeds) {
         // A seed that hangs leaves half of the time for the others.
-        const restMs = Math.max(deadline - performance.now(), 0);
-        const timeoutMs = Math.min(limits.TOPOLOGY_TIMEOUT_MS, seed === seeds.at(-1) ? restMs : restMs / 2);
+        const shareMs = (deadline - performance.now()) / (seed === seeds.at(-1) ? 1 : 2);
+        const timeoutMs = Math.min(limits.TOPOLOGY_TIMEOUT_MS, Math.max(shareMs, limits.SEED_TIMEOUT_MIN_MS));
         fetched = await this.#fetch(seed, signal, { timeoutMs });
         if (fetched instanceof Topology) {
           this.#address = seed;

@@ -33,7 +33,8 @@ class Follower:
                 if (rest := until - monotonic()) <= 0:
                     break
                 if seed != self._router.addresses[-1]:
-                    rest /= 2  # A seed that hangs leaves half of the time for the others.
+                    # A seed that hangs leaves half of the time for the others.
+                    rest = min(rest, max(rest / 2, limits.SEED_TIMEOUT_MIN))
                 try:
                     if topology := await self._fetch(seed, min(rest, limits.TOPOLOGY_TIMEOUT)):
                         self._address, self._failures = seed, 0

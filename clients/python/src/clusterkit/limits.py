@@ -60,6 +60,7 @@ SESSIONS_PER_PARTITION_MAX: Final = 4
 # Topology
 TOPOLOGY_WAIT: Final = 30.0  # of a long poll
 TOPOLOGY_GRACE: Final = 5.0  # additional time for its response
+SEED_TIMEOUT_MIN: Final = 0.5  # what a seed gets, even if no time is left for the others
 TOPOLOGY_TIMEOUT: Final = 2.0  # of a request that doesn't wait
 TOPOLOGY_INTERVAL_MIN: Final = 0.1
 REFRESH_WAIT: Final = 1.0  # for which two nodes hold a request when a call needs a newer topology

@@ -55,12 +55,8 @@ impl Follower {
         let mut reasons = FailedAttempts::new(new_request_id());
         loop {
             let mut foreign = None;
-            for (index, seed) in seeds.iter().enumerate() {
-                // A seed that hangs leaves half of the time for the others.
-                let rest = deadline.saturating_sub(started.elapsed());
-                let patience = if index + 1 < seeds.len() { rest / 2 } else { rest };
-                let polled = timeout(patience, self.poll(seed, None)).await;
-                match polled.unwrap_or(Err(PollError::Failed(AttemptError::TimedOut))) {
+            for seed in &seeds {
+                match self.poll(seed, None).await {
                     Ok(_) => {
                         self.addr = Some(seed.clone());
                         return Ok(());
