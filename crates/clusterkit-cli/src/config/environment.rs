@@ -24,6 +24,8 @@ pub(crate) const CA: &str = "CK_CA";
 pub(crate) const TOKEN: &str = "CK_TOKEN";
 /// Variable with the token with which a node joins its cluster.
 pub(crate) const JOIN_TOKEN: &str = "CK_JOIN_TOKEN";
+/// Variables that `queue worker` sets for its command: the queue, and the id, tries and lease of the job.
+pub(crate) const JOB: [&str; 4] = ["CK_QUEUE", "CK_JOB_ID", "CK_JOB_TRIES", "CK_JOB_LEASE"];
 /// Variable with the display name of the node, which is the metadata entry `name`.
 const DISPLAY_NAME: &str = "NODE_NAME";
 /// Older names of variables, and their options.
@@ -98,7 +100,11 @@ pub(crate) fn check(variables: impl IntoIterator<Item = (String, String)>) -> Re
     let known: Vec<_> = names.iter().filter_map(|name| name.strip_prefix(PREFIX)).collect();
     for (name, text) in variables {
         let Some(setting) = name.strip_prefix(PREFIX) else { continue };
-        if text.is_empty() || known.contains(&setting) || is_of_a_service(&name, &text) {
+        if text.is_empty()
+            || known.contains(&setting)
+            || JOB.contains(&&*name)
+            || is_of_a_service(&name, &text)
+        {
             continue;
         }
         let nearest = nearest(setting, known).map(|known| format!("{PREFIX}{known}"));

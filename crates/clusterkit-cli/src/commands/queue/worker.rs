@@ -11,6 +11,7 @@ use tokio::process::{ChildStderr, Command};
 use tokio::signal::unix::SignalKind;
 
 use crate::cli::{KvRemote, Worker};
+use crate::config::environment;
 use crate::failure::{self, Failure};
 use crate::terminal::Signals;
 
@@ -34,13 +35,11 @@ pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
 /// Runs the command for a job. If the lease is lost, the future is dropped, which kills all processes of the
 /// command.
 async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
+    let values = [queue, job.id.to_string(), job.tries.to_string(), job.lease.to_string()];
     let mut child = Command::new("sh")
         .arg("-c")
         .arg(&command)
-        .env("CK_QUEUE", &queue)
-        .env("CK_JOB_ID", job.id.to_string())
-        .env("CK_JOB_TRIES", job.tries.to_string())
-        .env("CK_JOB_LEASE", job.lease.to_string())
+        .envs(environment::JOB.into_iter().zip(values))
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         // Ctrl-C must reach only the worker, so that the command can finish.
