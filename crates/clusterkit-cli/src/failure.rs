@@ -91,6 +91,9 @@ pub(crate) enum Failure {
     /// Another process is writing an export to the same file.
     #[error("another export to {} is in progress; wait until it ends", file.display())]
     ExportInProgress { file: PathBuf },
+    /// An export would replace a link, a device or a pipe.
+    #[error("{} is not a regular file; name another file, or omit --file and redirect the output", file.display())]
+    SpecialFile { file: PathBuf },
     /// A new cluster cannot be made from the data directory.
     #[error(transparent)]
     Recovery(#[from] clusterkit::recovery::RecoveryError),
@@ -120,12 +123,13 @@ pub(crate) enum Failure {
     /// Some keys of an import could not be set. The others are set.
     #[error("{count} of the keys up to line {line} were not set; the first is {key:?}: {detail}")]
     ImportRefused { line: u64, count: usize, key: String, detail: String },
-    /// Clients saw errors although there was no fault.
+    /// An import has left out edges whose source nodes don't exist. All other lines are stored.
     #[error(
         "left out {} without a source node, such as {first}; all other lines are stored; create the missing nodes, and import again",
         crate::terminal::counted(*count, "edge")
     )]
     OrphanEdges { first: String, count: usize },
+    /// Clients saw errors although there was no fault.
     #[error("clients saw errors during a planned change; see the logs of the nodes")]
     ErrorsSeen,
     /// Ctrl-C was pressed.

@@ -269,9 +269,11 @@ async fn create_all(target: &Target, lines: Vec<Line>) -> Result<(Vec<bool>, Vec
     let (nodes, edges): (Vec<_>, Vec<_>) =
         lines.into_iter().partition(|line| matches!(line, Line::Node { .. }));
     let (mut stored, mut orphans) = (Vec::new(), Vec::new());
-    for (lines, path, kind) in [(nodes, "/v1/graph/nodes", "node"), (edges, "/v1/graph/edges", "edge")] {
+    for (lines, kind) in [(nodes, "node"), (edges, "edge")] {
         let create = |line| async move {
-            (target.request::<Value>(Method::POST, path, body(&json!(line)[kind])).await, line)
+            // The JSON of the largest elements exceeds the limit of the routes for single elements.
+            let operations = json!({ "operations": [{ format!("create_{kind}"): json!(line)[kind] }] });
+            (target.request::<Value>(Method::POST, "/v1/graph/operations", body(&operations)).await, line)
         };
         let mut results = stream::iter(lines).map(create).buffer_unordered(REQUESTS_AT_ONCE);
         while let Some(result) = results.next().await {

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -223,4 +224,28 @@ fn an_export_to_a_full_disk_says_how_to_continue() {
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{error}");
     assert!(error.contains("continue with `clusterkit kv export --url"), "{error}");
+}
+
+#[test]
+fn an_export_keeps_the_permissions_of_its_file_and_replaces_no_link() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let export = |file: &Path| plan.ask(&["kv", "export", "--file", file.to_str().expect("text")]);
+    let (file, link) = (home.path().join("private"), home.path().join("link"));
+    File::options().write(true).create_new(true).mode(0o600).open(&file).expect("a file");
+    assert_eq!(export(&file).code, Some(0));
+    assert_eq!(file.metadata().expect("a file").mode() & 0o777, 0o600);
+    std::os::unix::fs::symlink(&file, &link).expect("a link");
+    export(&link).assert_refused(1, "not a regular file");
+}
+
+#[test]
+fn a_graph_node_with_more_json_than_its_route_accepts_is_imported() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let file = home.path().join("graph.ndjson");
+    let line = serde_json::json!({"node": {"id": "a", "properties": {"flags": vec![false; 200_000]}}});
+    std::fs::write(&file, format!("{line}\n")).expect("a file");
+    let import = plan.ask(&["graph", "import", file.to_str().expect("text")]);
+    assert_eq!(import.stdout.trim(), "1 line imported", "{import:?}");
 }

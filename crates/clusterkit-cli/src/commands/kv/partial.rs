@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Seek, SeekFrom, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -41,8 +42,13 @@ impl PartialFile {
     pub(super) fn open(file: &Path, subject: Subject, resume: bool) -> Result<Self> {
         let path = beside(file, ".part");
         let wrong = Failure::file("write", &path);
+        // The complete export replaces the file, so other users get no more permissions than they have now.
+        let mode = match fs::symlink_metadata(file) {
+            Ok(old) if !old.is_file() => return Err(Failure::SpecialFile { file: file.to_owned() }),
+            old => old.map_or(0o666, |old| old.mode() & 0o666 | 0o600),
+        };
         // The file is truncated below, after the last valid byte.
-        let opened = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
+        let opened = OpenOptions::new().create(true).truncate(false).write(true).mode(mode).open(&path);
         let mut part = opened.map_err(wrong)?;
         part.try_lock().map_err(|error| match error {
             TryLockError::Error(source) => wrong(source),
