@@ -143,6 +143,8 @@ Examples:
     #[command(after_help = "\
 All jobs are added as new jobs, even if they were leased or dead when they were exported. If the import fails, run it again: within 24 hours, no job is added twice.
 
+Groups are restored in the order in which their jobs were added, and a pending retry in a group is due at once. A rate limit of the queue makes larger imports fail, so set it afterwards.
+
 Examples:
   clusterkit queue import emails emails.ndjson
   clusterkit queue export emails | clusterkit queue import emails - --url http://other:8080")]

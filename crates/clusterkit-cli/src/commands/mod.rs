@@ -39,7 +39,7 @@ pub(crate) fn version(format: Format) -> Result {
 /// Prints a response as JSON, or formatted by `text`.
 fn print<T: Serialize>(output: Output, response: &T, text: impl FnOnce(&T) -> String) -> Result {
     Ok(terminal::print(&match output {
-        Output::Json => format!("{:#}", json!(response)),
+        Output::Json => serde_json::to_string_pretty(response).expect("text and numbers make JSON"),
         Output::Table => text(response),
     })?)
 }

@@ -250,7 +250,7 @@ fn queue_commands_work_like_the_http_routes() {
     done(&["enqueue", "mail", "{\"to\": \"ann\"}", "--priority", "3", "--header", "a=b", "--key", "k"]);
     assert!(done(&["enqueue", "mail", "x", "--key", "k"]).contains("already"));
     done(&["enqueue", "mail", "hello", "--delay", "1h", "--max-retries", "0"]);
-    assert!(done(&["peek", "mail"]).contains("{\"to\":\"ann\"}"));
+    assert!(done(&["peek", "mail"]).contains("{\"to\": \"ann\"}"));
     assert!(done(&["list"]).contains("mail   1      0        0       1"));
     let leased: Value = serde_json::from_str(&done(&["lease", "mail", "-o", "json"])).expect("JSON");
     let job = &leased["jobs"][0];
@@ -544,4 +544,47 @@ async fn the_longest_deadline_does_not_overflow() {
     queue.enqueue("job").await.expect("enqueued");
     assert!(queue.ready(Duration::MAX).await.expect("a response"));
     client.kv().watch("a").await.expect("a watch");
+}
+
+#[test]
+fn an_imported_job_that_waited_for_its_retry_stays_first_in_its_group() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let post = |path: &str, body: Value| fine(&plan.http, "POST", path, &body);
+    for payload in [1, 2] {
+        post("/v1/queues/q/enqueue", json!({"payload": payload, "group": "g"}));
+    }
+    let mut nack = held(&post("/v1/queues/q/lease", json!({}))["jobs"][0]);
+    nack["delay_ms"] = 3_600_000.into();
+    post("/v1/nack", nack);
+    let file = home.path().join("jobs.ndjson");
+    fs::write(&file, plan.ask(&["queue", "export", "q"]).stdout).expect("a file");
+    assert_eq!(plan.ask(&["queue", "import", "copy", file.to_str().expect("text")]).code, Some(0));
+    assert_eq!(post("/v1/queues/copy/lease", json!({}))["jobs"][0]["payload"], 1);
+}
+
+#[test]
+fn the_command_of_a_worker_can_run_clusterkit() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({}));
+    let script =
+        format!("'{}' kv put a b --url {}; echo exit $?", env!("CARGO_BIN_EXE_clusterkit"), plan.http);
+    let args = ["queue", "worker", "q", "--exec", &script, "--url", &plan.http];
+    let mut worker = crate::harness::Running::start(clusterkit(&args), home.path(), "worker");
+    worker.wait_for("exit ");
+    assert!(worker.stdout().contains("exit 0"), "{}", worker.stderr());
+}
+
+#[test]
+fn commands_print_payloads_unchanged() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    for payload in [r#"{"n":12345678901234567890123,"a":1}"#, r#"{"$serde_json::private::RawValue":1}"#] {
+        assert_eq!(plan.ask(&["queue", "enqueue", "q", payload]).code, Some(0));
+        for args in [&["queue", "peek", "q"][..], &["queue", "lease", "q", "--json"]] {
+            let printed = plan.ask(args);
+            assert!(printed.stdout.contains(payload), "{printed:?}");
+        }
+    }
 }

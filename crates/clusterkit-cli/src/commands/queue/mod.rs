@@ -15,7 +15,6 @@ use clusterkit_api::queue::json::{
 };
 use clusterkit_api::queue::limits::JOB_BYTES_MAX;
 use clusterkit_api::text::{Query, to_base64};
-use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::kv::{readable, shown, write_value};
@@ -183,7 +182,7 @@ async fn enqueue(options: Enqueue, to: &KvRemote) -> Result {
 fn display(payload: Option<&RawValue>, encoded: Option<&str>) -> String {
     match encoded {
         Some(encoded) => shown(encoded),
-        None => json!(payload).to_string(),
+        None => payload.map_or("null", RawValue::get).replace(char::is_control, " "),
     }
 }
 

@@ -60,13 +60,15 @@ impl Line {
 
     /// Returns the job for another queue. Its idempotency key prevents duplicates.
     fn into_new_job(self, now_ms: u64) -> QueueNewJob {
+        // With a delay, a job that waits for its retry would go to the end of its group.
+        let is_delayed = self.state == "delayed" && (self.group.is_none() || self.tries == 0);
         QueueNewJob {
             idempotency_key: Some(self.key()),
             payload: self.payload,
             payload_base64: self.payload_base64,
             headers: self.headers,
             priority: self.priority,
-            delay_ms: if self.state == "delayed" { self.at_ms.saturating_sub(now_ms) } else { 0 },
+            delay_ms: if is_delayed { self.at_ms.saturating_sub(now_ms) } else { 0 },
             max_retries: Some(self.max_retries),
             group: self.group,
         }
