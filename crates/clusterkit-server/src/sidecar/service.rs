@@ -15,7 +15,7 @@ use clusterkit_wire::grpc::cluster::v1::{self, Call, CallReply};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use prost::Message as _;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::program::{BODY_BYTES_MAX, Program};
@@ -140,14 +140,13 @@ impl OwnerService for Owner {
 }
 
 async fn write(node: ClusterKit, program: Arc<Program>, permit: Permit, store: Kind) -> Result<(), BoxError> {
-    let begun = Instant::now();
     program.call(store.clone()).await?;
     let message = encode(store);
     let send = |to: Arc<Node>| {
         let (node, message) = (&node, message.clone());
         async move { node.request(&to.id, Lane::Data, message, TIMEOUT).await }
     };
-    permit.replicate(TIMEOUT.saturating_sub(begun.elapsed()), send).await.map_err(|error| match &error {
+    permit.replicate(TIMEOUT, send).await.map_err(|error| match &error {
         NotReplicated::TimedOut { node: Some(node), source: Some(source) } => {
             format!("{error} ({node}: {source})").into()
         }
