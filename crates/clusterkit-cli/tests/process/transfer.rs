@@ -233,6 +233,8 @@ fn an_export_keeps_the_permissions_of_its_file_and_replaces_no_link() {
     let export = |file: &Path| plan.ask(&["kv", "export", "--file", file.to_str().expect("text")]);
     let (file, link) = (home.path().join("private"), home.path().join("link"));
     File::options().write(true).create_new(true).mode(0o600).open(&file).expect("a file");
+    // An interrupted export has left this file.
+    File::create(home.path().join("private.part")).expect("a file");
     assert_eq!(export(&file).code, Some(0));
     assert_eq!(file.metadata().expect("a file").mode() & 0o777, 0o600);
     std::os::unix::fs::symlink(&file, &link).expect("a link");

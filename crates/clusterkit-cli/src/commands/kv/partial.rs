@@ -1,9 +1,9 @@
 //! An export file that appears only once it is complete.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -54,6 +54,11 @@ impl PartialFile {
             TryLockError::Error(source) => wrong(source),
             TryLockError::WouldBlock => Failure::ExportInProgress { file: file.to_owned() },
         })?;
+        // The file of an interrupted export still has its old permissions.
+        let current = part.metadata().map_err(wrong)?.mode();
+        if current & 0o066 & !mode != 0 {
+            part.set_permissions(Permissions::from_mode(current & mode)).map_err(wrong)?;
+        }
         let left = if resume { read_state(file)? } else { None };
         if left.as_ref().is_some_and(|left| left.subject != subject) {
             return Err(Failure::OtherExport { file: file.to_owned() });
