@@ -247,4 +247,6 @@ async fn requests_with_too_many_values_are_refused_before_they_are_decoded() {
         "{status}"
     );
     assert!(Failure::from_status(&status).is_some_and(|failure| !failure.maybe_written));
+    let request = EnqueueRequest { queue: "q".repeat(16 << 20), ..Default::default() };
+    assert_eq!(client.enqueue(request).await.expect_err("too many bytes").code(), tonic::Code::OutOfRange);
 }
