@@ -85,7 +85,7 @@ impl Graph {
         self.scope.json(&self.call(Method::POST, "/v1/graph/query", kind, Target::Any).json(query)).await
     }
 
-    /// Compares the outgoing with the incoming edges of all namespaces, to detect inconsistencies. Reads all
+    /// Compares the outgoing with the incoming edges of a namespace, to detect inconsistencies. Reads all
     /// edges, so it is expensive for large graphs.
     ///
     /// # Errors

@@ -172,7 +172,7 @@ pub struct GraphCounts {
     pub waiting: u64,
 }
 
-/// A comparison of the outgoing with the incoming edges of all namespaces.
+/// A comparison of the outgoing with the incoming edges of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct GraphCheck {

@@ -65,7 +65,7 @@ pub enum GraphPartitionQuery {
     Owner(Cid),
     /// Returns the size of the namespace in this partition.
     Stats,
-    /// Returns checksums of the outgoing and incoming edges in all namespaces, to verify the copies of edges. Has
+    /// Returns checksums of the outgoing and incoming edges of a namespace, to verify the copies of edges. Has
     /// the cursor of the previous page; none for the first page.
     Sums(Option<Bytes>),
     /// Returns the undelivered messages, and whether [`Tick`](super::GraphCommand::Tick) has something to do. Skips

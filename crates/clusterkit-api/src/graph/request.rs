@@ -79,6 +79,6 @@ pub struct SetIndex {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CountElements;
 
-/// Compares the outgoing with the incoming edges of all namespaces.
+/// Compares the outgoing with the incoming edges of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckEdges;

@@ -136,6 +136,11 @@ pub(super) fn canonical<S: Serializer>(values: &Properties, serializer: S) -> Re
 }
 
 impl PropertyValue {
+    /// Returns the canonical encoding, as in a block. It is empty if the value has a number that isn't finite.
+    pub fn to_dag_cbor(&self) -> Vec<u8> {
+        serde_ipld_dagcbor::to_vec(&Canonical(self)).unwrap_or_default()
+    }
+
     /// Converts a value of IPLD. Returns `None` if it has an unsupported integer or link.
     pub fn of_ipld(value: Ipld) -> Option<Self> {
         Some(match value {

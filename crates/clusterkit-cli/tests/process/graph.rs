@@ -273,6 +273,52 @@ fn a_query_with_too_many_results_is_refused_or_truncated() {
 }
 
 #[test]
+fn tiny_maps_count_by_their_memory_against_the_limits_of_a_query() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    // Each node has 120 kB in its block, and takes 30 MB once it is decoded.
+    let ids: Vec<_> = (0..12).map(|number| format!("n{number}")).collect();
+    for id in &ids {
+        let node = json!({ "id": id, "properties": { "maps": vec![json!({ "": 0 }); 40_000] } });
+        fine(&plan.http, "POST", "/v1/graph/nodes?timeout=60s", &node);
+    }
+    let ask = |find| call(&plan.http, "POST", "/v1/graph/query?timeout=60s", &json!({ "find": find }));
+    assert_eq!(ask(json!({ "walk": { "start": ids } })).status(), 413);
+    assert_eq!(ask(json!({ "count": { "of": "nodes", "by": "maps" } })).status(), 413);
+    let page = ask(json!({ "nodes": {} })).json();
+    assert_eq!((self::ids(&page["nodes"]).len(), page["next_cursor"].is_string()), (1, true));
+}
+
+/// Creates the node `a`, with an edge to each of the nodes `n0` to `n199`.
+fn create_star(plan: &NodePlan) {
+    let mut operations = vec![json!({ "create_node": { "id": "a" } })];
+    operations.extend((0..200).map(|number| {
+        let (id, to) = (format!("{{a}}{number:03}"), format!("n{number}"));
+        json!({ "create_edge": { "id": id, "label": "L", "from": "a", "to": to } })
+    }));
+    fine(&plan.http, "POST", "/v1/graph/operations", &json!({ "operations": operations }));
+}
+
+#[test]
+fn edges_to_other_nodes_do_not_fill_a_page() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    create_star(&plan);
+    let query = json!({ "find": { "edges": { "from": "a", "to": "n150", "limit": 2 } } });
+    let found = fine(&plan.http, "POST", "/v1/graph/query", &query);
+    assert_eq!((ids(&found["edges"]), &found["complete"]), (vec!["{a}150"], &json!(true)));
+}
+
+#[test]
+fn the_check_of_a_graph_does_not_count_other_namespaces() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    create_star(&plan);
+    let edges = |path| fine(&plan.http, "GET", path, &Value::Null)["out"].as_u64();
+    assert_eq!((edges("/v1/graph/check"), edges("/v1/graph/check?ns=other")), (Some(200), Some(0)));
+}
+
+#[test]
 fn graph_commands_work_like_the_http_routes() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

@@ -171,7 +171,7 @@ fn indexes() -> Vec<Endpoint<Server>> {
             .json::<GraphCounts>("The number of nodes and edges.")
             .call(|_| Ok(CountElements), |counts, _| Json(counts)),
         read(get("/v1/graph/check"))
-            .summary("Compares the outgoing with the incoming edges of all namespaces. Examines every edge.")
+            .summary("Compares the outgoing with the incoming edges of a namespace. Examines every edge.")
             .json::<GraphCheck>("The number of outgoing and incoming edges, and whether they match.")
             .call(|_| Ok(CheckEdges), |check, _| Json(check)),
     ]

@@ -29,6 +29,7 @@ mod limits;
 mod messages;
 mod read;
 mod row;
+mod size;
 mod store;
 
 #[cfg(test)]

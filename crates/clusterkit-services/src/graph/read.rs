@@ -8,12 +8,12 @@ use clusterkit_core::id::PartitionId;
 use clusterkit_data::View;
 use clusterkit_storage::state_store::{Query, RangeResult, StateError};
 
-use super::index;
 use super::limits::{
     ANSWERED_BYTES_MAX, ASKED_MAX, DELIVERED_BYTES_MAX, DELIVERED_MAX, EXAMINED_AT_ONCE_MAX,
     EXAMINED_BYTES_MAX, INDEXES_MAX, LABELS_MAX, PAGE_MAX, RECEIVERS_MAX,
 };
 use super::row::{self, ElementRow, IndexRow};
+use super::{index, size};
 use crate::rows::first;
 use clusterkit_api::Namespace;
 use clusterkit_api::graph::{
@@ -186,7 +186,7 @@ impl Reader<'_> {
                 }
             };
             let bytes = self.bytes(&head.cid)?;
-            let read_bytes = bytes.len();
+            let read_bytes = size::of_block(&bytes);
             let Some(block) = Block::read_named(head.cid, &bytes) else {
                 return Ok(RowCost { read_bytes, taken: None });
             };
@@ -208,7 +208,7 @@ impl Reader<'_> {
     ) -> Result<GraphPartitionResult, StateError> {
         let mut blocks = Vec::new();
         let found = self.seek(selection, page, |at, bytes, _| {
-            let size = bytes.len();
+            let size = size::of_block(&bytes);
             blocks.push((at.clone(), bytes));
             size
         })?;
@@ -242,7 +242,7 @@ impl Reader<'_> {
             };
             let Some(value) = value else { return 0 };
             let name = row::write(&value);
-            let size = if groups.contains_key(&name) { 0 } else { name.len() };
+            let size = if groups.contains_key(&name) { 0 } else { size::of_value(&value) };
             groups.entry(name).or_insert((value, 0)).1 += 1;
             size
         })?;
@@ -281,7 +281,7 @@ impl Reader<'_> {
         let (cursor, examined) = self.walk(ranges, page, |at, value| {
             let is_incoming = row::is_incoming(at);
             let bytes = if is_incoming { value.clone() } else { self.bytes(&row::read(value))? };
-            let read_bytes = bytes.len();
+            let read_bytes = size::of_block(&bytes);
             let Some(Block::Edge(edge)) = Block::read(&bytes) else {
                 return Ok(RowCost { read_bytes, taken: None });
             };
@@ -310,16 +310,16 @@ impl Reader<'_> {
             };
             let ElementRow { cid, .. } = row::read(&head);
             let block = self.bytes(&cid)?;
+            bytes += size::of_block(&block);
+            if bytes > ANSWERED_BYTES_MAX && !each.is_empty() {
+                break;
+            }
             let holds = |filter: &Filter| {
                 Block::read_named(cid, &block).is_some_and(|block| filter.holds(block.properties()))
             };
             if !filter.is_none_or(holds) {
                 each.push(ElementLookup::Other);
                 continue;
-            }
-            bytes += block.len();
-            if bytes > ANSWERED_BYTES_MAX && !each.is_empty() {
-                break;
             }
             each.push(ElementLookup::Block(block));
         }
@@ -330,7 +330,7 @@ impl Reader<'_> {
         let page =
             PartitionPage { behind: after.cloned(), limit: PAGE_MAX, examined_max: EXAMINED_AT_ONCE_MAX };
         let (mut out, mut incoming) = ((0, 0_u64), (0, 0_u64));
-        let ranges = vec![row::all_edges(false), row::all_edges(true)];
+        let ranges = vec![row::all_edges(self.namespace, false), row::all_edges(self.namespace, true)];
         let (cursor, _) = self.walk(ranges, &page, |at, value| {
             let (sums, cid) = match row::is_incoming(at) {
                 true => (&mut incoming, Cid::of(value)),

@@ -96,9 +96,9 @@ pub(super) fn edges(
     if let Some(label) = label { row.short(label).all() } else { row.all() }
 }
 
-/// Returns the range of all incoming or outgoing edges of a partition, in all namespaces.
-pub(super) fn all_edges(incoming: bool) -> Range<Bytes> {
-    begin(if incoming { IN } else { OUT }).all()
+/// Returns the range of all incoming or outgoing edges of a namespace.
+pub(super) fn all_edges(namespace: &Namespace, incoming: bool) -> Range<Bytes> {
+    within(if incoming { IN } else { OUT }, namespace).all()
 }
 
 pub(super) fn edge(

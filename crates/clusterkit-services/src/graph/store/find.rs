@@ -8,7 +8,7 @@ use bytes::Bytes;
 use clusterkit_api::Reply;
 use clusterkit_api::graph::json::{GraphExplained, GraphGroup, GraphResults};
 use clusterkit_api::graph::{
-    Count, Counted, Direction, ElementKind, ElementSelection, Find, FindEdges, FindNodes,
+    Block, Count, Counted, Direction, ElementId, ElementKind, ElementSelection, Find, FindEdges, FindNodes,
     GraphPartitionQuery, GraphPartitionResult, GraphQuery, PartitionPage, Path, PropertyIndex, PropertyValue,
     QueryLimit, RunQuery, Walk,
 };
@@ -17,10 +17,11 @@ use clusterkit_core::id::PartitionId;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 
-use super::super::index;
+use super::super::{index, size};
 use super::{GraphStore, PartResult, PartitionReader, QueryExecution, at_once};
 use crate::graph::limits::{
-    ANSWERED_BYTES_MAX, EXAMINED_AT_ONCE_MAX, GROUPS_MAX, PAGE_DEFAULT, PAGE_MAX, PARTITIONS_AT_ONCE_MAX,
+    ANSWERED_BYTES_MAX, EXAMINED_AT_ONCE_MAX, GATHERED_BYTES_MAX, GROUPS_MAX, PAGE_DEFAULT, PAGE_MAX,
+    PARTITIONS_AT_ONCE_MAX,
 };
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 
@@ -49,7 +50,11 @@ impl GraphStore {
         let near = near.as_ref().map(|near| self.partition(near)).transpose()?;
         let (until, budget) = (self.data.now() + options.deadline, query.budget());
         let (is_partial, bytes) = (query.partial, AtomicUsize::new(0));
-        let reader = &PartitionReader { store: self, options, seen, until, budget, is_partial, bytes };
+        // A page limits its own size. It must not fail because of the partitions that were read ahead.
+        let has_pages = matches!(query.find, Find::Edges(_) | Find::Nodes(_));
+        let bytes_max = if has_pages { usize::MAX } else { GATHERED_BYTES_MAX };
+        let reader =
+            &PartitionReader { store: self, options, seen, until, budget, is_partial, bytes, bytes_max };
         let results = GraphResults { complete: true, ..GraphResults::default() };
         let mut execution = QueryExecution { reader, results, positions: BTreeMap::new() };
         execution.start(&query.find, near).await?;
@@ -141,15 +146,12 @@ impl QueryExecution<'_> {
                     filter: selection.filter.clone(),
                     page,
                 };
-                self.gather(query, Some(partition), *limit, cursor.as_ref()).await?;
-                if let (Some(_), Some(to)) = (from, to) {
-                    self.results.edges.retain(|edge| edge.to == *to);
-                }
-                Ok(())
+                let target = from.as_ref().and(to.as_ref());
+                self.gather(query, target, Some(partition), *limit, cursor.as_ref()).await
             }
             Find::Edges(FindEdges { limit, cursor, .. }) | Find::Nodes(FindNodes { limit, cursor, .. }) => {
                 let query = |page| GraphPartitionQuery::Find { selection: selection.clone(), page };
-                self.gather(query, near, *limit, cursor.as_ref()).await
+                self.gather(query, None, near, *limit, cursor.as_ref()).await
             }
             Find::Walk(walk) => self.walk(walk).await,
             Find::Path(path) => self.path(path).await,
@@ -161,6 +163,7 @@ impl QueryExecution<'_> {
     async fn gather(
         &mut self,
         query: impl Fn(PartitionPage) -> GraphPartitionQuery,
+        target: Option<&ElementId>,
         near: Option<PartitionId>,
         limit: Option<u32>,
         start_at: Option<&String>,
@@ -175,7 +178,7 @@ impl QueryExecution<'_> {
         let part = |partition| {
             let behind = behind.clone().filter(|behind| partition == first.0 && !behind.is_empty());
             let partition = PartitionId(partition);
-            async move { (partition, reader.part(partition, query, Some(limit), behind).await) }
+            async move { (partition, reader.part(partition, query, target, Some(limit), behind).await) }
         };
         let parts = stream::iter(partitions.start.max(first.0)..partitions.end).map(part);
         let mut parts = parts.buffered(PARTITIONS_AT_ONCE_MAX);
@@ -193,7 +196,7 @@ impl QueryExecution<'_> {
             self.results.indexes.extend(page.index.as_ref().map(ToString::to_string));
             for (at, block) in page.blocks {
                 self.push(&block, 0)?;
-                (left, bytes) = (left - 1, bytes + block.len());
+                (left, bytes) = (left - 1, bytes + size::of_block(&block));
                 if left == 0 || bytes >= ANSWERED_BYTES_MAX {
                     self.results.next_cursor = Some(cursor(partition, &at));
                     return Ok(());
@@ -244,21 +247,23 @@ impl PartitionReader<'_> {
         })
     }
 
-    /// Reads the results of one partition. If there is a limit, reads up to so many, and up to about the maximum
-    /// size of a response.
+    /// Reads the results of one partition. If there is a limit, stops once it has so many, or about the maximum
+    /// size of a response. With a `target`, keeps only the edges to this node.
     pub(super) async fn part(
         &self,
         partition: PartitionId,
         query: impl Fn(PartitionPage) -> GraphPartitionQuery,
+        target: Option<&ElementId>,
         limit: Option<u32>,
         start_at: Option<Bytes>,
     ) -> Result<PartResult<Page>> {
         let (mut blocks, mut total, mut behind) = (Vec::new(), 0_u32, start_at.clone());
         loop {
-            let left = limit.map_or(PAGE_MAX, |limit| limit - blocks.len() as u32);
+            let left =
+                limit.filter(|_| target.is_none()).map_or(PAGE_MAX, |limit| limit - blocks.len() as u32);
             let page = PartitionPage { behind, limit: left, examined_max: EXAMINED_AT_ONCE_MAX };
             let Reply { value: found, position, .. } = self.read(partition, &query(page)).await?;
-            let (more, cursor, examined, index) = match found {
+            let (mut more, cursor, examined, index) = match found {
                 GraphPartitionResult::Blocks { blocks, cursor, examined, index } => {
                     (blocks, cursor, examined, index)
                 }
@@ -272,10 +277,16 @@ impl PartitionReader<'_> {
                 }
                 _ => return Err(UNEXPECTED),
             };
+            if let Some(target) = target {
+                more.retain(
+                    |(_, block)| matches!(Block::read(block), Some(Block::Edge(edge)) if edge.to == *target),
+                );
+            }
             blocks.extend(more);
             total = total.saturating_add(examined);
             let is_full = limit.is_some_and(|limit| {
-                let bytes: usize = blocks.iter().map(|(_, block): &(Bytes, Bytes)| block.len()).sum();
+                let bytes: usize =
+                    blocks.iter().map(|(_, block): &(Bytes, Bytes)| size::of_block(block)).sum();
                 blocks.len() >= limit as usize || bytes >= ANSWERED_BYTES_MAX
             });
             if cursor.is_none() || is_full || u64::from(total) > self.budget {

@@ -13,13 +13,14 @@ use clusterkit_api::graph::{
     Block, ChangedElement, Cid, Edge, ElementId, ElementKind, ElementLookup, GraphCommand, GraphOperation,
     GraphPartitionQuery, GraphPartitionResult, GraphResponse, Layout, Node, PropertyIndex, QueryLimit,
 };
-use clusterkit_api::{LogPosition, Reply, codec};
+use clusterkit_api::{LogPosition, Reply};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
 use clusterkit_data::{Data, QueryError, ReadConsistency};
 use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
 
-use super::limits::{GATHERED_BYTES_MAX, PARTITIONS_AT_ONCE_MAX};
+use super::limits::PARTITIONS_AT_ONCE_MAX;
+use super::size;
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 
 /// The graphs of a cluster. Every node accepts requests for all graphs and forwards them to the leader of the
@@ -280,7 +281,7 @@ impl GraphStore {
         Ok(indexes.into_iter().map(state).collect())
     }
 
-    /// Compares the outgoing with the incoming edges of all namespaces. They are the same once all messages
+    /// Compares the outgoing with the incoming edges of a namespace. They are the same once all messages
     /// between partitions are delivered.
     ///
     /// # Errors
@@ -331,8 +332,9 @@ struct PartitionReader<'a> {
     budget: u64,
     /// True if the caller accepts incomplete results.
     is_partial: bool,
-    /// Size of all responses so far, in bytes. Concurrent queries may exceed the limit together.
+    /// Size of all responses so far, in bytes.
     bytes: AtomicUsize,
+    bytes_max: usize,
 }
 
 /// A query of several partitions, and its results so far.
@@ -360,9 +362,7 @@ impl PartitionReader<'_> {
         partition: PartitionId,
         query: &GraphPartitionQuery,
     ) -> Result<Reply<GraphPartitionResult>> {
-        if self.bytes.load(Ordering::Relaxed) > GATHERED_BYTES_MAX {
-            return Err(limit_reached(QueryLimit::Bytes, GATHERED_BYTES_MAX as u64));
-        }
+        self.count_bytes(0)?;
         let deadline = self.until.since(self.store.data.now());
         let timeout_ms = u64::try_from(self.options.deadline.as_millis()).unwrap_or(u64::MAX);
         if deadline.is_zero() {
@@ -384,8 +384,16 @@ impl PartitionReader<'_> {
             }
             reply => reply?,
         };
-        self.bytes.fetch_add(size(&reply.value), Ordering::Relaxed);
+        self.count_bytes(counted_size(&reply.value))?;
         Ok(reply)
+    }
+
+    /// Adds to the size of all responses. Fails if it then exceeds the limit.
+    fn count_bytes(&self, more: usize) -> Result<()> {
+        if self.bytes.fetch_add(more, Ordering::Relaxed).saturating_add(more) > self.bytes_max {
+            return Err(limit_reached(QueryLimit::Bytes, self.bytes_max as u64));
+        }
+        Ok(())
     }
 }
 
@@ -480,14 +488,17 @@ fn limit_reached(limit: QueryLimit, max: u64) -> ServiceError {
 }
 
 /// Returns the size of the blocks and values in a response, in bytes.
-fn size(found: &GraphPartitionResult) -> usize {
+fn counted_size(found: &GraphPartitionResult) -> usize {
     match found {
-        GraphPartitionResult::Blocks { blocks, .. } => blocks.iter().map(|(_, block)| block.len()).sum(),
-        GraphPartitionResult::Lookups(each) => {
-            each.iter().map(|each| if let ElementLookup::Block(block) = each { block.len() } else { 0 }).sum()
+        GraphPartitionResult::Blocks { blocks, .. } => {
+            blocks.iter().map(|(_, block)| size::of_block(block)).sum()
         }
+        GraphPartitionResult::Lookups(each) => each
+            .iter()
+            .map(|each| if let ElementLookup::Block(block) = each { size::of_block(block) } else { 0 })
+            .sum(),
         GraphPartitionResult::Counted { groups, .. } => {
-            groups.iter().map(|(value, _)| codec::write(value, Vec::new()).len()).sum()
+            groups.iter().map(|(value, _)| size::of_value(value)).sum()
         }
         _ => 0,
     }

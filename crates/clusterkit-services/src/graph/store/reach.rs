@@ -171,7 +171,7 @@ impl QueryExecution<'_> {
                 filter: walk.edges.clone(),
                 page,
             };
-            (partition, reader.part(partition, query, None, None))
+            (partition, reader.part(partition, query, None, None, None))
         });
         let (pages, proceed) = self.accept_all(parts).await?;
         let mut edges = BTreeMap::new();
