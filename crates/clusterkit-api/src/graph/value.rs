@@ -151,7 +151,11 @@ impl PropertyValue {
             Ipld::String(text) => Self::String(text),
             Ipld::Bytes(bytes) => Self::Bytes(bytes.into()),
             Ipld::Link(link) => Self::Link(Cid::of_link(&link)?),
-            Ipld::List(values) => Self::Array(values.into_iter().map(Self::of_ipld).collect::<Option<_>>()?),
+            Ipld::List(values) => {
+                // A `Vec` would keep the larger allocation of `values`.
+                let values: Box<[Self]> = values.into_iter().map(Self::of_ipld).collect::<Option<_>>()?;
+                Self::Array(values.into())
+            }
             Ipld::Map(values) => {
                 let value = |(name, value): (String, Ipld)| Some((name, Self::of_ipld(value)?));
                 Self::Map(values.into_iter().map(value).collect::<Option<_>>()?)
@@ -325,5 +329,11 @@ mod tests {
         check(i64::MIN.into(), f64::MIN.into(), Some(Ordering::Greater));
         check("1".into(), 1.into(), None);
         check(PropertyValue::Array(Vec::new()), PropertyValue::Array(Vec::new()), None);
+    }
+
+    #[test]
+    fn a_decoded_list_has_no_spare_capacity() {
+        let list = PropertyValue::of_ipld(Ipld::List(vec![Ipld::Null]));
+        assert!(matches!(list, Some(PropertyValue::Array(values)) if values.capacity() == 1));
     }
 }
