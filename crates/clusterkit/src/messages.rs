@@ -86,8 +86,8 @@ pub trait MessageHandler: Send + Sync + 'static {
     /// keeps running if the sender disconnects, and is dropped when this node stops. If it panics, the panic
     /// is logged and the sender gets [`MessageError::Failed`].
     ///
-    /// At most 1,024 requests of one connection are executed at the same time. Further messages on that
-    /// connection, including one-way messages, wait until one of them has finished.
+    /// At most 1,024 requests of one connection, with 64 MiB in all, are executed at the same time. Further
+    /// requests wait at their sender. One-way messages don't wait for them.
     fn handle_request(&self, request: Message) -> impl Future<Output = Result<Bytes, BoxError>> + Send;
 }
 

@@ -55,18 +55,19 @@ impl Claim {
 pub(super) struct Call {
     pub(super) message: OutgoingMessage,
     pub(super) claim: Arc<Claim>,
-    /// Receives the response. `None` for one-way messages.
-    pub(super) answer: Option<ResponseSender>,
+    /// `None` for one-way messages.
+    pub(super) answer: Option<AwaitedResponse>,
     /// Permits for its bytes in the link's queue.
     pub(super) room: OwnedSemaphorePermit,
 }
 
-pub(super) type ResponseSender = oneshot::Sender<CallResult>;
+/// The channel for the response to a request, and the request's share of the link's window.
+pub(super) type AwaitedResponse = (oneshot::Sender<CallResult>, OwnedSemaphorePermit);
 
 impl Call {
     /// Fails a call that was not sent.
     pub(super) fn fail(self, error: CallError) {
-        if let Some(answer) = self.answer {
+        if let Some((answer, _)) = self.answer {
             // Fails if the caller no longer waits.
             let _ = answer.send(Err(error));
         }
@@ -91,12 +92,12 @@ impl Call {
 /// still working on the request, so it counts as in flight.
 #[derive(Default)]
 pub(super) struct PendingCalls {
-    calls: Mutex<BTreeMap<CallId, (ResponseSender, OwnedSemaphorePermit)>>,
+    calls: Mutex<BTreeMap<CallId, AwaitedResponse>>,
 }
 
 impl PendingCalls {
-    pub(super) fn insert(&self, id: CallId, answer: ResponseSender, in_flight: OwnedSemaphorePermit) {
-        self.calls.lock().insert(id, (answer, in_flight));
+    pub(super) fn insert(&self, id: CallId, answer: AwaitedResponse) {
+        self.calls.lock().insert(id, answer);
     }
 
     pub(super) fn is_empty(&self) -> bool {

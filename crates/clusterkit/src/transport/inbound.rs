@@ -71,8 +71,9 @@ async fn run_connection(shared: Arc<Shared>, accepted: EstablishedConnection, _p
         writer_closed.cancel();
     });
     let answers = ResponseQueue { queue, room: Arc::new(Semaphore::new(BODY_BYTES_MAX)), class };
-    let in_flight = Arc::new(Semaphore::new(shared.options.limits.in_flight_max));
-    let bodies = Arc::new(Semaphore::new(BODY_BYTES_MAX));
+    // One frame more than the sender's window of requests, so that a one-way message always fits.
+    let in_flight = Arc::new(Semaphore::new(shared.options.limits.in_flight_max + 1));
+    let bodies = Arc::new(Semaphore::new(BODY_BYTES_MAX + class.frame_bytes_max()));
     let mut request_reader =
         RequestReader { shared: shared.clone(), reader, peer: peer.clone(), in_flight, bodies, answers };
     let hearing = shared.heard.begin(peer.store);

@@ -34,8 +34,8 @@ pub(super) const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
 /// Maximum number of addresses to which this node has links at the same time.
 pub(super) const LINK_ADDRS_MAX: usize = 4 * NODES_MAX;
-/// Maximum number of queued calls per link.
-pub(super) const CALL_QUEUE_MAX: usize = 1_024;
+/// Maximum number of queued calls per link. Requests can fill only half of the queue.
+pub(super) const CALL_QUEUE_MAX: usize = 2 * Limits::DEFAULT.in_flight_max;
 /// Maximum number of links that a call tries, if each of them ends before the call was sent.
 pub(super) const LINK_ATTEMPTS_MAX: usize = 3;
 /// Maximum total size of the queued or unanswered bodies of a connection, in bytes.
@@ -86,7 +86,7 @@ pub struct Limits {
     /// Connections from one host that have not completed the handshake. Default 64. Must not exceed
     /// `handshakes_max`, otherwise one host could use up that limit.
     pub handshakes_per_host_max: usize,
-    /// Requests per connection that are executed at the same time. Default 1,024. The next request is read
+    /// Requests per connection that are executed at the same time. Default 1,024. The next request is sent
     /// when one of them has finished.
     pub in_flight_max: usize,
 }

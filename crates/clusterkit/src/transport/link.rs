@@ -11,7 +11,7 @@ use clusterkit_wire::frame::{CallId, Frame, MessageType, kind};
 use clusterkit_wire::hello::{Identity, Refusal, TrafficClass};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -78,6 +78,11 @@ pub(super) struct LinkHandle {
     calls: mpsc::Sender<Call>,
     /// Permits for the bytes of queued bodies.
     room: Arc<Semaphore>,
+    /// Permits for the bytes of unanswered requests. Further requests wait here, and not in the queue or in the socket,
+    /// where they would delay the one-way messages that the earlier requests may be waiting for.
+    window: Arc<Semaphore>,
+    /// Permits of the window that each request takes at least, which limits the number of requests.
+    request_bytes_min: u32,
     /// Notified when the other node has connected to this one.
     heard: Arc<Notify>,
 }
@@ -99,8 +104,10 @@ impl LinkHandle {
     /// Queues the call and waits for its result. Returns `None` if the link or the connection ended before.
     async fn exchange(&self, message: OutgoingMessage, claim: Arc<Claim>) -> Option<CallResult> {
         let (answer, answered) = oneshot::channel();
+        let bytes = permits(&message.body).max(self.request_bytes_min);
+        let share = self.window.clone().acquire_many_owned(bytes).await.ok()?;
         let room = self.room.clone().acquire_many_owned(permits(&message.body)).await.ok()?;
-        let call = Call { message, claim, answer: Some(answer), room };
+        let call = Call { message, claim, answer: Some((answer, share)), room };
         self.calls.send(call).await.ok()?;
         answered.await.ok()
     }
@@ -141,7 +148,9 @@ impl Link {
             Self { shared: shared.clone(), addr, class, calls, held, failures: 0, heard: heard.clone() };
         let stop = shared.options.stop.clone();
         shared.options.tracker.spawn(stop.run_until_cancelled_owned(link.run()));
-        LinkHandle { calls: sender, room, heard }
+        let window = Arc::new(Semaphore::new(BODY_BYTES_MAX));
+        let request_bytes_min = (BODY_BYTES_MAX / shared.options.limits.in_flight_max) as u32;
+        LinkHandle { calls: sender, room, window, request_bytes_min, heard }
     }
 
     async fn run(mut self) {
@@ -208,7 +217,6 @@ impl Link {
             shared: self.shared.clone(),
             writer,
             waiting: waiting.clone(),
-            in_flight: Arc::new(Semaphore::new(self.shared.options.limits.in_flight_max)),
             peer: peer.clone(),
             call_next: CallId::default().next(),
             called_at: Instant::now(),
@@ -240,14 +248,13 @@ impl Link {
         distrusted: &CancellationToken,
     ) -> io::Result<()> {
         while !distrusted.is_cancelled() {
-            match timeout_at(sender.writer.ping_due(), self.next_call(&sender.in_flight)).await {
-                Ok(Some((call, in_flight))) => {
-                    sender.write_call(call, in_flight).await?;
+            match timeout_at(sender.writer.ping_due(), self.next_call()).await {
+                Ok(Some(call)) => {
+                    sender.write_call(call).await?;
                     // Also write the queued calls, up to a limit, before the flush.
                     for _ in 1..BATCH_MAX {
-                        let Ok(in_flight) = sender.in_flight.clone().try_acquire_owned() else { break };
                         let Ok(call) = self.calls.try_recv() else { break };
-                        sender.write_call(call, in_flight).await?;
+                        sender.write_call(call).await?;
                     }
                     sender.writer.flush().await?;
                     sender.called_at = Instant::now();
@@ -262,15 +269,12 @@ impl Link {
         Ok(())
     }
 
-    /// Waits for the next call, and for a permit to have one more in flight. Dropping the future loses no
-    /// call.
-    async fn next_call(&mut self, in_flight: &Arc<Semaphore>) -> Option<(Call, OwnedSemaphorePermit)> {
-        let permit = in_flight.clone().acquire_owned().await.ok()?;
-        let call = match self.held.take() {
-            Some(call) => call,
-            None => self.calls.recv().await?,
-        };
-        Some((call, permit))
+    /// Waits for the next call. Dropping the future loses no call.
+    async fn next_call(&mut self) -> Option<Call> {
+        match self.held.take() {
+            None => self.calls.recv().await,
+            held => held,
+        }
     }
 }
 
@@ -284,7 +288,6 @@ struct RequestWriter {
     shared: Arc<Shared>,
     writer: FrameWriter,
     waiting: Arc<PendingCalls>,
-    in_flight: Arc<Semaphore>,
     peer: Arc<Identity>,
     call_next: CallId,
     called_at: Instant,
@@ -292,13 +295,13 @@ struct RequestWriter {
 
 impl RequestWriter {
     /// Writes a call. From here on it counts as sent, even if writing fails.
-    async fn write_call(&mut self, call: Call, in_flight: OwnedSemaphorePermit) -> io::Result<()> {
+    async fn write_call(&mut self, call: Call) -> io::Result<()> {
         let Some(call) = call.take_for(&self.peer.node) else { return Ok(()) };
         let id = self.call_next;
         self.call_next = id.next();
         let exchange = if call.answer.is_some() { MessageType::Request } else { MessageType::OneWay };
         if let Some(answer) = call.answer {
-            self.waiting.insert(id, answer, in_flight);
+            self.waiting.insert(id, answer);
         }
         let (kind, body) = (call.message.kind, call.message.body);
         let cluster = self.shared.cluster();

@@ -240,3 +240,16 @@ async fn links_are_limited_and_removed_when_idle() {
     assert_echo(a.echo("b").await);
     assert_eq!(a.transport.shared.links.addrs_count(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn unanswered_requests_do_not_delay_one_way_messages() {
+    for (count, bytes) in [(3_000, 0), (10, 8 << 20)] {
+        let net = MemNet::new();
+        let (a, mut b) = (node(&net, "a").await, node(&net, "b").await);
+        let (to, body) = (target("b"), Bytes::from(vec![0; bytes]));
+        let call = |_| a.transport.call(&to, TrafficClass::Data, kinds::GATED, body.clone(), SECOND);
+        join_all((0..count).map(call)).await;
+        a.transport.notify(&to, TrafficClass::Data, kinds::TELL, "ack".into()).unwrap();
+        assert_eq!(tokio::time::timeout(SECOND, b.told.recv()).await.unwrap().unwrap(), "ack");
+    }
+}
