@@ -326,9 +326,10 @@ impl FoundLog {
         let (sealed, prepared) = (self.sealed(&active), self.prepared()?);
         let held = sealed.keys().copied().chain([active.id]).chain(prepared.iter().map(|segment| segment.id));
         let held: BTreeSet<SegmentId> = held.collect();
+        // The entry that frees a segment has to be durable before the segment is removed.
+        self.rewrite_unsynced()?;
         let leftover_count = files.remove_except(&dir, &held)?;
         let torn = self.cut(&active)?;
-        self.rewrite_unsynced()?;
 
         let Self { sources, position, number, mut replay, .. } = self;
         replay.index.break_outside(|id| held.contains(&id));

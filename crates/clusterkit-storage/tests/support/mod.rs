@@ -71,9 +71,15 @@ pub(crate) fn cut_every_recovery<T: Debug, S, E>(
     open: impl Fn(&SimDisk) -> Result<S, E>,
     check: impl Fn(&SimDisk, &T, &str),
 ) {
-    for count in (0..operations(&run)).step_by(stride) {
+    for (count, is_killed) in
+        (0..operations(&run)).step_by(stride).flat_map(|count| [(count, false), (count, true)])
+    {
         let (cut, outcome) = cut_at(count, &run);
-        cut.crash(count);
+        if is_killed {
+            cut.kill()
+        } else {
+            cut.crash(count)
+        }
         for recovery_count in 0.. {
             let disk = cut.fork();
             disk.stop_after(recovery_count);

@@ -465,7 +465,11 @@ fn manifest_of(disk: &dyn Disk, dir: &Path, options: &Options) -> Result<Manifes
         return Err(OpenError::FileCount { asked, stored });
     }
     match found {
-        Some(manifest) if manifest.store == options.store => Ok(manifest),
+        Some(manifest) if manifest.store == options.store => {
+            // An earlier process may have ended before it synced the name of the manifest.
+            disk.sync_dir(dir).map_err(StateError::from)?;
+            Ok(manifest)
+        }
         Some(manifest) => Err(OpenError::Foreign { dir: dir.to_path_buf(), found: manifest.store }),
         None => new_manifest(disk, dir, options),
     }
