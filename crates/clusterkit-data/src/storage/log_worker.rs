@@ -578,6 +578,9 @@ impl LogWorker {
         match self.log.compact(COMPACT_BYTES) {
             Ok(progress) if progress.lost_count > 0 => self.find_damaged(),
             Ok(_) => {}
+            Err(CompactError::Read(ReadError::Disk(error))) => {
+                return Err(StorageError::LogUnreadable(error));
+            }
             Err(CompactError::Log(error)) => return Err(log_failed(error)),
             Err(error) => {
                 warn!(error = &error as &dyn std::error::Error, "could not compact a segment of the log");
@@ -597,20 +600,21 @@ impl LogWorker {
 }
 
 impl ReadTask {
-    /// Reads the records and reports them. If they can't be read, marks the replica as damaged and reports no
-    /// records.
+    /// Reads the records and reports them. If they are damaged, marks the replica and reports no records.
+    /// An error of the disk stops the storage.
     pub(crate) fn run(self, shared: &Shared) {
         let Self { key, token, first, pending } = self;
-        let records = read_records(pending).unwrap_or_else(|error| {
+        let records: Result<Vec<Record>, BoxError> = match pending.run() {
+            Ok(read) => read.into_iter().map(|(_, bytes)| Ok(decode_record(bytes)?)).collect(),
+            Err(ReadError::Disk(error)) => return shared.fail(StorageError::LogUnreadable(error)),
+            Err(error) => Err(error.into()),
+        };
+        let records = records.unwrap_or_else(|error| {
             shared.damage(key, &*error);
             Vec::new()
         });
         shared.emit(StorageEvent::Fetched { key, token, first, records });
     }
-}
-
-fn read_records(pending: PendingRead) -> Result<Vec<Record>, BoxError> {
-    pending.run()?.into_iter().map(|(_, bytes)| Ok(decode_record(bytes)?)).collect()
 }
 
 impl From<ChangeError> for ChangeFailure {

@@ -1,8 +1,9 @@
 //! Regular maintenance: makes states durable, frees unused space, and finds and repairs damage.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use clusterkit_storage::state_store::{Damage, StateError};
+use clusterkit_storage::state_store::{Damage, ReplicaKey as StateKey, StateError};
 
 use super::disk_space::{SpaceLevel, state_headroom};
 use super::limits::{COMPACT_FILES, RECLAIM_ENTRIES, SCRUB_PAUSE_STEPS, SCRUB_UNITS};
@@ -17,11 +18,13 @@ pub(crate) struct Maintenance {
     scrub_pause: u32,
     /// Snapshots that wait until the disk has room for a checkpoint. There is at most one per replica.
     waiting: Vec<Installation>,
+    /// The offsets of the last checkpoint.
+    durable: BTreeMap<StateKey, u64>,
 }
 
 impl Maintenance {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, scrub_pause: 0, waiting: Vec::new() }
+        Self { shared, scrub_pause: 0, waiting: Vec::new(), durable: BTreeMap::new() }
     }
 
     /// Installs snapshots, makes all states durable, and does a part of the other maintenance. Returns inputs
@@ -33,7 +36,8 @@ impl Maintenance {
         self.waiting.extend(installations);
         self.shared.measure_disk();
         if !self.has_room() {
-            return Vec::new();
+            // The log makes room by releasing the records that it has kept for followers.
+            return vec![LogInput::Checkpointed(self.durable.clone())];
         }
         self.shared.disk.keep_spare();
         let installations = std::mem::take(&mut self.waiting);
@@ -55,7 +59,11 @@ impl Maintenance {
         self.compact()?;
         let damages = [durable.damages, reclaimed.damages, found].concat();
         damages.into_iter().for_each(|damage| self.shared.note_damage(damage));
+        if self.shared.has_failed() {
+            return Ok(Vec::new());
+        }
         self.shared.take_damages().iter().try_for_each(|damage| self.repair(damage))?;
+        self.durable.clone_from(&durable.offsets);
         inputs.push(LogInput::Checkpointed(durable.offsets));
         Ok(inputs)
     }

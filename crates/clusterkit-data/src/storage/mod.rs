@@ -70,6 +70,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit_core::replica::{FetchToken, LogChangeId, ReadId, Record, ReplicaKey};
+use clusterkit_storage::disk::DiskError;
 use clusterkit_storage::shared_log::ChangeError;
 use clusterkit_storage::state_store::StateError;
 
@@ -167,6 +168,9 @@ pub enum StorageError {
     /// fewer partitions on this node.
     #[error("the log has no room for another partition; place fewer partitions on this node")]
     LogFull(#[source] ChangeError),
+    /// The disk failed to read a part of the log. If the error remains, the next start reports the affected replicas as damaged.
+    #[error("the log cannot be read; check the disk, then restart")]
+    LogUnreadable(#[source] DiskError),
     /// A thread or a task panicked, because of an error in a state machine or in this library.
     #[error("a thread of the storage panicked")]
     Panicked,

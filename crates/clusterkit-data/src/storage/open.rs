@@ -21,13 +21,15 @@ use super::disk_space::DiskGauge;
 use super::limits::{RECOVERY_BYTES, SET_ASIDE_MAX, STATE_THREADS_MIN};
 use super::log_worker::stream_of;
 use super::rows::{Applied, RowError};
-use super::shared::{Shared, state_of};
+use super::shared::{Shared, is_failed_read, state_of};
 use super::{EventSink, LogWorker, Maintenance, QueryWorker, Snapshots, StateWorker};
 use crate::machine::StateMachine;
 
 const LOCK_NAME: &str = "lock";
 const IDENTITY_NAME: &str = "identity";
 const LOG_NAME: &str = "log";
+/// Without this file, the log would be created anew, and all states would count as orphaned.
+const LOG_FORMAT_NAME: &str = "log/format";
 const STATE_NAME: &str = "state";
 
 /// Options to open the storage of a node.
@@ -260,7 +262,7 @@ impl Identity {
 /// disk.
 fn check_complete(disk: &dyn Disk, dir: &Path, state: &StateOptions) -> Result<(), OpenError> {
     let is_on_disk = matches!(state, StateOptions::Disk(_));
-    let parts = [Some(LOG_NAME), is_on_disk.then_some(STATE_NAME)];
+    let parts = [Some(LOG_NAME), Some(LOG_FORMAT_NAME), is_on_disk.then_some(STATE_NAME)];
     for path in parts.into_iter().flatten().map(|name| dir.join(name)) {
         if !disk.exists(&path)? {
             return Err(OpenError::Missing { path });
@@ -385,7 +387,7 @@ impl Opened {
             applied: applied.end,
             damaged: false,
         };
-        recovered.damaged = !self.read_unapplied(key, &mut recovered);
+        recovered.damaged = !self.read_unapplied(key, &mut recovered)?;
         Ok(recovered)
     }
 
@@ -413,20 +415,24 @@ impl Opened {
         Ok((note, self.storage.log.stream(stream).unwrap_or(status)))
     }
 
-    /// Reads the records that are not applied yet. Returns true if all of them are readable.
-    fn read_unapplied(&self, key: ReplicaKey, recovered: &mut RecoveredReplica) -> bool {
+    /// Reads the records that are not applied yet. Returns true if all of them are intact.
+    fn read_unapplied(&self, key: ReplicaKey, recovered: &mut RecoveredReplica) -> Result<bool, DiskError> {
         let mut next = recovered.applied.max(recovered.log_start);
         while next < recovered.log_end {
             let read = self.storage.log.read(stream_of(key), next..recovered.log_end, RECOVERY_BYTES);
-            let Ok(records) = read else { return false };
+            let records = match read {
+                Ok(records) => records,
+                Err(shared_log::ReadError::Disk(error)) => return Err(error),
+                Err(_) => return Ok(false),
+            };
             for (offset, bytes) in records {
-                let Ok(record) = decode_record(bytes) else { return false };
+                let Ok(record) = decode_record(bytes) else { return Ok(false) };
                 recovered.epochs.note(record.epoch, offset);
                 recovered.time_last = recovered.time_last.max(record.time);
                 next = offset + 1;
             }
         }
-        true
+        Ok(true)
     }
 
     fn handle_row_error(&mut self, key: ReplicaKey, error: RowError) -> Result<(), OpenError> {
@@ -434,10 +440,7 @@ impl Opened {
         let damage = match error {
             RowError::Row(UnknownFormat) => None,
             RowError::State(StateError::Damaged(damage)) => Some(damage),
-            RowError::State(error) => match self.storage.store.digest(state_of(key)) {
-                Err(StateError::Damaged(damage)) => Some(damage),
-                _ => return Err(OpenError::State(error)),
-            },
+            RowError::State(error) => return Err(OpenError::State(error)),
         };
         self.storage.damages.extend(damage);
         Ok(())
@@ -447,6 +450,9 @@ impl Opened {
     /// after a late installation.
     fn drop_orphaned_states(&mut self) -> Result<(), OpenError> {
         let found = self.storage.store.replicas().map_err(OpenError::State)?;
+        if let Some(damage) = found.damages.iter().find(|damage| is_failed_read(damage)) {
+            return Err(OpenError::State(damage.clone().into()));
+        }
         self.storage.damages.extend(found.damages);
         for StateKey(uid) in found.offsets.into_keys() {
             if self.storage.log.stream(StreamId(uid)).is_none() {

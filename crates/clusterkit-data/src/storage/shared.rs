@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clusterkit_core::id::ReplicaUid;
 use clusterkit_core::replica::{ReplicaKey, Sessions};
 use clusterkit_storage::disk::DiskLock;
-use clusterkit_storage::state_store::{Damage, ReplicaKey as StateKey, StateError, StateStore};
+use clusterkit_storage::state_store::{Damage, DamageKind, ReplicaKey as StateKey, StateError, StateStore};
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::error;
@@ -164,7 +164,8 @@ impl Shared {
 
     /// Marks a replica as damaged and emits an event. The replica is not served any more.
     pub(super) fn damage(&self, key: ReplicaKey, cause: &(dyn std::error::Error + 'static)) {
-        let is_new = self.replicas.lock(key.partition).damaged.insert(key);
+        // After a failure, errors say nothing about the data.
+        let is_new = !self.has_failed() && self.replicas.lock(key.partition).damaged.insert(key);
         if is_new {
             error!(partition = %key.partition, uid = key.uid.0, error = cause, "a replica is damaged");
             self.emit(StorageEvent::Damaged { key });
@@ -174,10 +175,14 @@ impl Shared {
     /// Handles damage that the state store has found. Marks all replicas as damaged that its repair removes, or
     /// that can no longer be read.
     pub(super) fn note_damage(&self, damage: Damage) {
+        if is_failed_read(&damage) {
+            return self.fail(StorageError::State(damage.into()));
+        }
         let keys: Vec<ReplicaKey> = self.table.lock().keys.values().copied().collect();
         for key in keys {
             let is_affected = self.store.is_affected(state_of(key), &damage);
-            if is_affected || matches!(self.store.applied_offset(state_of(key)), Err(StateError::Damaged(_)))
+            if is_affected
+                || matches!(self.store.applied_offset(state_of(key)), Err(StateError::Damaged(own)) if !is_failed_read(&own))
             {
                 self.damage(key, &damage);
             }
@@ -198,11 +203,11 @@ impl Shared {
     /// damages only its replica.
     pub(super) fn note_state_error(&self, key: ReplicaKey, error: StateError) {
         if let StateError::Damaged(damage) = error {
-            self.damage(key, &damage);
-            return self.note_damage(damage);
+            self.note_damage(damage.clone());
+            return self.damage(key, &damage);
         }
         match self.store.applied_offset(state_of(key)) {
-            Err(StateError::Damaged(damage)) => {
+            Err(StateError::Damaged(damage)) if !is_failed_read(&damage) => {
                 self.damage(key, &error);
                 self.note_damage(damage);
             }
@@ -249,6 +254,12 @@ impl Shared {
     pub(super) fn take_received(&self, key: ReplicaKey, end: u64) -> Option<Received> {
         self.table.lock().received.remove(&(key, end))
     }
+}
+
+/// Returns true if a file is out of service only because a read failed. This stops the storage. A repair would discard the file,
+/// although the error may be transient, and may hit the only copy or the disks of all replicas.
+pub(super) fn is_failed_read(damage: &Damage) -> bool {
+    damage.kind == DamageKind::Unreadable
 }
 
 /// Returns the state store's id of a replica.

@@ -189,8 +189,7 @@ fn noting_damage<T>(
     outcome: Result<T, StateError>,
 ) -> Result<T, StateError> {
     if let Err(StateError::Damaged(damage)) = &outcome {
-        shared.damage(key, damage);
-        shared.note_damage(damage.clone());
+        shared.note_state_error(key, damage.clone().into());
     }
     outcome
 }

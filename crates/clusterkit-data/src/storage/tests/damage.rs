@@ -171,3 +171,57 @@ fn the_notes_of_the_node_identify_a_replica_whose_own_note_is_unreadable() {
     drop(node);
     assert!(open(&disk).unwrap().unnamed.is_empty(), "the damaged replica was removed");
 }
+
+#[test]
+fn an_emptied_log_directory_does_not_delete_the_states() {
+    let disk = SimDisk::new();
+    drop(filled(&disk, 1));
+    let log = Path::new(DIR).join("log");
+    disk.list(&log).unwrap().iter().for_each(|name| disk.remove(&log.join(name)).unwrap());
+    assert!(matches!(open(&disk), Err(OpenError::Missing { .. })));
+}
+
+/// The error may be transient, and this node may have the only copy.
+#[test]
+fn a_failed_read_stops_the_storage_and_discards_nothing() {
+    let read_state = |node: &mut Node| drop(node.evaluate(key(1), "50", 0));
+    let read_log = |node: &mut Node| {
+        node.log(vec![LogInput::Fetch {
+            key: key(1),
+            token: FetchToken::Apply,
+            range: 99..100,
+            bytes_max: 1,
+        }]);
+    };
+    for read in [read_state, read_log] {
+        let disk = SimDisk::new();
+        drop(node(&disk));
+        let (mut node, _) = Node::open(&disk);
+        disk.fail(clusterkit_storage::disk::Operation::Read, 0);
+        read(&mut node);
+        node.maintain();
+        assert_eq!((node.shared().has_failed(), node.shared().is_damaged(key(1))), (true, false));
+        drop(node);
+        assert!(Node::open(&disk).1.values().all(|found| !found.is_damaged() && found.applied == 100));
+    }
+}
+
+#[test]
+fn a_failed_read_at_the_start_discards_nothing() {
+    let made = SimDisk::new();
+    filled(&made, 2).append(key(1), 2, &[record(1, 2, large(2))]);
+    for before in 0.. {
+        let disk = made.fork();
+        disk.fail(clusterkit_storage::disk::Operation::Read, before);
+        if let Ok(opened) = open(&disk) {
+            assert!(opened.recovered.values().all(|found| !found.is_damaged()), "read {before}");
+            if read_checked(&disk, &Path::new(DIR).join("identity")).is_err() {
+                break;
+            }
+            Node::of(opened.storage).maintain();
+        }
+        let (_, recovered) = Node::open(&disk);
+        let intact = recovered.values().filter(|found| !found.is_damaged() && found.applied == 2);
+        assert_eq!(intact.count(), 4, "read {before}");
+    }
+}

@@ -177,3 +177,20 @@ fn deleted_data_frees_disk_space() {
     let (states, log) = (node.shared().store.disk_use(), node.shared().log_metrics.size());
     assert!(left < 2 << 20, "400 empty values take up {left} bytes: {states:?}, {log:?}");
 }
+
+#[test]
+fn the_log_releases_records_when_there_is_no_room_for_a_checkpoint() {
+    let disk = SimDisk::new();
+    let mut node = open_small(&disk);
+    node.workers.log.records_kept = 1_000;
+    node.create(key(1));
+    let records = vec![record(1, 1, value(1_000)); 20];
+    node.append(key(1), 0, &records);
+    node.apply(key(1), 0, &records[1..]);
+    node.maintain();
+    node.apply(key(1), 19, &records[..1]);
+    leave(&disk, 0);
+    node.events();
+    node.maintain();
+    assert!(node.events().iter().any(|event| matches!(event, StorageEvent::Released { .. })));
+}
