@@ -255,9 +255,14 @@ impl Data {
     /// # Errors
     ///
     /// The errors of [`Builder::start`]. If the stored partitions can't be opened, the source of the error is
-    /// an [`OpenError`].
+    /// an [`OpenError`]. Another attempt needs a new `Data`.
     pub async fn start(&self, builder: Builder) -> Result<ClusterKit, StartError> {
-        let node = self.attach(builder).launch().await?;
+        let node = self.attach(builder).launch().await.inspect_err(|_| {
+            // Without inboxes, the replicas already run for another node.
+            if !std::mem::take(&mut self.startup.lock().inboxes).is_empty() {
+                self.shared.stop.cancel();
+            }
+        })?;
         self.run(&node);
         node.ready().await?;
         Ok(node)
@@ -286,7 +291,7 @@ impl Data {
         earlier: &EarlierRun,
     ) -> Result<BTreeMap<PartitionId, ReplicaUid>, OpenError> {
         let mut startup = self.startup.lock();
-        if self.shared.storage.get().is_some() {
+        if self.shared.storage.get().is_some() || self.shared.stop.is_cancelled() {
             return Err(OpenError::OpenedBefore);
         }
         let Options {
@@ -479,8 +484,8 @@ impl Data {
         Watch::new(self.shared.clone(), partition, Some(from.into()))
     }
 
-    /// Watches the events of all commands that are written from now on. [`Watch::position`] returns where the
-    /// watch begins.
+    /// Watches the events of new commands. The watch begins when it is first awaited, so await [`Watch::position`]
+    /// before a write whose events it must return.
     #[must_use]
     pub fn watch_from_now(&self, partition: PartitionId) -> Watch {
         Watch::new(self.shared.clone(), partition, None)

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use crate::engine::{Input, ReadRequest};
 use crate::error::{QueryError, WriteError};
 use crate::limits::{
-    DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, SILENCE_MAX, STALL_PAUSE_MAX,
+    DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, STALL_PAUSE_MAX,
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::session_pool::{AcquireResult, SessionPool};
@@ -262,7 +262,7 @@ impl<'a> Router<'a> {
             biased;
             received = self.shared.within(timeout, received) => received,
             // Another node leads by now. It may have received the record that was proposed here.
-            () = self.until_outdated(partition) => None,
+            () = self.shared.until_outdated(partition) => None,
         };
         match received {
             Some(Ok(Err(error @ WriteError::NotLeader { .. }))) => Attempt::Retry(error),
@@ -365,11 +365,17 @@ impl Router<'_> {
             if timeout.is_zero() {
                 return Err(last_error);
             }
-            let target = target(node, record, options.read, tries);
+            // A session read would wait at a lagging replica until its deadline.
+            let avoids_lag = options.forward && matches!(options.read, ReadConsistency::Session { .. });
+            let is_outdated =
+                avoids_lag && self.shared.detours.is_outdated(self.shared.clock.now(), partition);
+            let target = target(node, record, options.read, avoids_lag, tries);
             let is_here = target.as_ref() == Some(node.node_id());
             // If this node has a replica, it answers, whichever node leads.
             let hop = match &target {
-                Some(target) if is_here && !needs_leader(options.read) => Some(Hop::to(target)),
+                Some(target) if is_here && !is_outdated && !needs_leader(options.read) => {
+                    Some(Hop::to(target))
+                }
                 target => self.next_hop(node, &seen, partition, target.as_ref(), tries),
             };
             let attempt = match hop {
@@ -441,7 +447,7 @@ impl Router<'_> {
         let received = tokio::select! {
             biased;
             received = self.shared.within(timeout, received) => received,
-            () = self.until_outdated(partition), if by_leader => return Attempt::Retry(QueryError::Unavailable),
+            () = self.shared.until_outdated(partition), if by_leader => return Attempt::Retry(QueryError::Unavailable),
         };
         match received {
             Some(Ok(Err(error @ (QueryError::NotLeader { .. } | QueryError::Damaged)))) => {
@@ -567,19 +573,6 @@ impl Router<'_> {
             }
         }
     }
-
-    /// Ends once this node has missed a newer epoch of a partition for so long that it can't know the leader.
-    async fn until_outdated(&self, partition: PartitionId) {
-        let mut outdated = self.shared.detours.watch_outdated();
-        loop {
-            let since = outdated.borrow_and_update().get(&partition).map(|newer| newer.known_since);
-            tokio::select! {
-                () = self.shared.sleep_until(since.map(|since| since + SILENCE_MAX)) => return,
-                // The sender lives as long as `Shared`.
-                _ = outdated.changed() => {}
-            }
-        }
-    }
 }
 
 impl Hop {
@@ -659,14 +652,20 @@ fn can_repeat(entry: &Operation) -> bool {
 }
 
 /// Returns a node that can answer. This is the leader if the read needs it. Otherwise it is any replica:
-/// first the one on this node, then another one with each try.
-fn target(node: &ClusterKit, record: &Partition, read: ReadConsistency, tries: usize) -> Option<NodeId> {
+/// first the one on this node, then another one with each try. With `avoids_lag`, in-sync replicas come first.
+fn target(
+    node: &ClusterKit,
+    record: &Partition,
+    read: ReadConsistency,
+    avoids_lag: bool,
+    tries: usize,
+) -> Option<NodeId> {
     if needs_leader(read) {
         return record.leader.clone();
     }
     let me = node.node_id();
     let mut holders: Vec<&NodeId> = record.holders().collect();
-    holders.sort_by_key(|holder| *holder != me);
+    holders.sort_by_key(|holder| (avoids_lag && !record.is_electable(holder), *holder != me));
     holders.get(tries % holders.len().max(1)).copied().cloned()
 }
 

@@ -18,6 +18,7 @@ use crate::detour::Detours;
 use crate::direct::PublishedLeases;
 use crate::engine::Input;
 use crate::events::EventHub;
+use crate::limits::SILENCE_MAX;
 use crate::machine::StateMachine;
 use crate::metrics::Counters;
 use crate::monitoring::Reporter;
@@ -144,5 +145,18 @@ impl Shared {
             tracing::error!(target: "clusterkit::data", %error, "the disk failed; this node is stopping");
         }
         self.stop.cancel();
+    }
+
+    /// Ends once this node has missed a newer epoch of a partition for so long that it can't know the leader.
+    pub(crate) async fn until_outdated(&self, partition: PartitionId) {
+        let mut outdated = self.detours.watch_outdated();
+        loop {
+            let since = outdated.borrow_and_update().get(&partition).map(|newer| newer.known_since);
+            tokio::select! {
+                () = self.sleep_until(since.map(|since| since + SILENCE_MAX)) => return,
+                // The sender lives as long as `Shared`.
+                _ = outdated.changed() => {}
+            }
+        }
     }
 }

@@ -132,7 +132,10 @@ impl Watch {
         let node = self.shared.node.get()?.clone();
         let mut topology = node.watch();
         let is_own = relay::is_own(&topology.current(), self.partition, node.node_id());
-        self.listen(is_own);
+        // The replica of a node that has missed a newer epoch receives no records.
+        let mut outdated = self.shared.detours.watch_outdated();
+        let is_outdated = self.shared.detours.is_outdated(self.shared.clock.now(), self.partition);
+        self.listen(is_own && !is_outdated);
         match self.hub().read(self.partition, self.next) {
             PartitionEvents::Events { events, next, epochs, .. } => {
                 let has_begun = self.next.is_none();
@@ -155,6 +158,8 @@ impl Watch {
         tokio::select! {
             changed = changed.changed() => changed.ok()?,
             moved = moved => drop(moved?),
+            () = self.shared.until_outdated(self.partition), if !is_outdated => {}
+            _ = outdated.changed(), if is_outdated => {}
             () = self.shared.stop.cancelled() => return None,
         }
         Some(None)

@@ -630,3 +630,13 @@ async fn the_only_replica_is_not_set_aside() {
     assert!(source.downcast_ref::<clusterkit_data::OpenError>().unwrap().is_damage(), "{source}");
     assert!(home.join("partitions/log").is_dir());
 }
+
+#[tokio::test]
+async fn the_replicas_stop_if_the_node_cannot_be_launched() {
+    let (dir, taken) = (TempDir::new().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let data = Data::new(data_options(), Lists);
+    let builder = ClusterKit::builder("node", "127.0.0.1:1").listen(&taken.local_addr().unwrap().to_string());
+    data.start(builder.data_dir(dir.path())).await.unwrap_err();
+    within(data.stopped()).await.unwrap();
+    assert!(within(data.status(PartitionId(0))).await.is_none());
+}

@@ -6,6 +6,7 @@ use clusterkit_api::kv::Write;
 use clusterkit_data::{QueryError, ReadConsistency, WriteError};
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
+use tokio::time::{sleep, timeout};
 
 use super::{NODES, Node, cluster, launch, leader, put};
 
@@ -159,5 +160,29 @@ fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
     put(&mut cluster, 1, "four");
     for node in 1..=NODES {
         assert_eq!(get(&mut cluster, node, ReadConsistency::Linearizable), "four");
+    }
+}
+
+#[test]
+fn watches_and_session_reads_go_around_a_broken_link() {
+    for [one, other] in [[1, 2], [2, 3], [1, 3]] {
+        let mut cluster = cluster();
+        let first = leader(&cluster).unwrap();
+        put(&mut cluster, first, "old");
+        cluster.block(one, other);
+        cluster.block(other, one);
+        let read = cluster.run_on(first, |node| async move {
+            let mut watch = node.data.watch_from_now(clusterkit::PartitionId(0));
+            watch.position().await;
+            let event = tokio::spawn(async move { timeout(Duration::from_secs(30), watch.next()).await });
+            // Until a leader that the controller can't reach is replaced.
+            sleep(Duration::from_secs(2)).await; // tidy: the time is virtual
+            let written = node.kv.write(Write::put("key", "new"), &RequestOptions::default()).await.unwrap();
+            let read = ReadConsistency::Session { min_end: written.position.end };
+            let read =
+                node.kv.read(&"key".into(), &RequestOptions { read, ..RequestOptions::default() }).await;
+            (read.is_ok(), matches!(event.await, Ok(Ok(Some(Ok(_))))))
+        });
+        assert_eq!(read, Some((true, true)), "cut between {one} and {other}");
     }
 }

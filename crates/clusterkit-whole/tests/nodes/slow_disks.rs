@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use clusterkit_api::kv::Write;
 use clusterkit_api::queue::{NewJob, QueueName, QueueSetting};
-use clusterkit_data::WriteError;
+use clusterkit_data::{ReadConsistency, WriteError};
 use clusterkit_services::queue::LeaseRequest;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::{Cluster, Task};
+use tokio::task::JoinSet;
 
 use super::{NODES, Node, cluster, leader, put, start};
 
@@ -77,4 +78,44 @@ fn an_empty_lane_does_not_hide_the_unknown_outcome_of_a_lease() {
         node.queue.lease(&name(), &LeaseRequest { jobs_max: 1, visibility: None }, &options).await
     });
     assert!(matches!(leased, Some(Err(ServiceError::Write(WriteError::OutcomeUnknown)))), "{leased:?}");
+}
+
+#[test]
+fn a_burst_of_forwarded_writes_does_not_block_their_replication() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(64)));
+    cluster.form(NODES);
+    cluster
+        .wait_until("the cluster is healthy", |cluster| cluster.node(1).unwrap().kit.health().is_healthy());
+    (1..=NODES).for_each(|number| cluster.set_sync_time(number, Duration::from_millis(50)));
+    let put = async |node: Node, key: u32| {
+        node.kv.write(Write::put(key.to_string(), "value"), &RequestOptions::default()).await.is_ok()
+    };
+    let burst = move |node: Node| async move {
+        let writes: JoinSet<_> = (0..5_000).map(|key| put(node.clone(), key)).collect();
+        writes.join_all().await.into_iter().filter(|is_written| !is_written).count()
+    };
+    let version = |cluster: &Cluster<Node>| cluster.node(1).unwrap().kit.topology().version;
+    let (before, _other) = (version(&cluster), cluster.spawn_on(2, burst));
+    assert_eq!(cluster.run_on(3, burst), Some(0));
+    assert_eq!(version(&cluster), before, "no follower has left an in-sync set");
+}
+
+#[test]
+fn a_session_read_does_not_wait_for_a_replica_that_is_out_of_sync() {
+    let (mut cluster, leader, followers) = running();
+    let slow = followers[1];
+    cluster.set_sync_time(slow, STALL);
+    put(&mut cluster, leader, "third");
+    cluster.wait_until("the follower knows that it lags", |cluster| {
+        put(cluster, leader, "third");
+        cluster.node(slow).unwrap().kit.topology().partitions[0].in_sync.len() == 2
+    });
+    let read = cluster.run_on(slow, |node| async move {
+        let written = node.kv.write(Write::put("key", "own"), &RequestOptions::default()).await?;
+        let read = ReadConsistency::Session { min_end: written.position.end };
+        node.kv
+            .read(&"key".into(), &RequestOptions { read, deadline: STALL / 10, ..RequestOptions::default() })
+            .await
+    });
+    assert_eq!(read.unwrap().unwrap().value.unwrap().bytes, "own");
 }
