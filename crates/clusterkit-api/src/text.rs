@@ -227,6 +227,17 @@ macro_rules! checked_text {
 
 pub(crate) use checked_text;
 
+/// Removes the middle of an error message of more than 2 KiB. A message that quotes a request could be larger than the request.
+#[must_use]
+pub fn shortened(message: String) -> String {
+    const PART_BYTES_MAX: usize = 1_024;
+    if message.len() <= 2 * PART_BYTES_MAX {
+        return message;
+    }
+    let start = &message[..message.floor_char_boundary(PART_BYTES_MAX)];
+    format!("{start}...{}", &message[message.ceil_char_boundary(message.len() - PART_BYTES_MAX)..])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

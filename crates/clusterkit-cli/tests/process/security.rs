@@ -116,9 +116,12 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
 
     let log = cluster.nodes[0].stdout();
     let audit: Vec<_> = log.lines().filter(|line| line.contains("clusterkit::audit")).collect();
-    for parts in
-        [["user founder", "DELETE /v1/users/ann"], ["changed", "*:other:write"], ["denied", "GET /v1/kv/k"]]
-    {
+    for parts in [
+        ["user founder", "DELETE /v1/users/ann"],
+        ["proposing", "*:other:write"],
+        ["changed", "*:other:write"],
+        ["denied", "GET /v1/kv/k"],
+    ] {
         assert!(
             audit.iter().any(|line| parts.iter().all(|part| line.contains(part))),
             "{parts:?} in {audit:#?}"
@@ -249,4 +252,27 @@ async fn requests_with_too_many_values_are_refused_before_they_are_decoded() {
     assert!(Failure::from_status(&status).is_some_and(|failure| !failure.maybe_written));
     let request = EnqueueRequest { queue: "q".repeat(16 << 20), ..Default::default() };
     assert_eq!(client.enqueue(request).await.expect_err("too many bytes").code(), tonic::Code::OutOfRange);
+}
+
+#[test]
+fn an_access_key_that_is_revoked_during_the_upload_is_refused() {
+    let cluster = SecureCluster::start(1);
+    cluster.user("ann", "*:default:write");
+    let created = cluster.admin(&["token", "create", "--user", "ann", "--aws"]).stdout;
+    let key = created.lines().find_map(|line| line.strip_prefix("AWS_ACCESS_KEY_ID=")).expect("a key");
+    let mut stream = TcpStream::connect(&cluster.plans[0].http).expect("a connection");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+    let head = format!(
+        "POST /sqs HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: 2\r\nexpect: 100-continue\r\n\
+         authorization: AWS4-HMAC-SHA256 Credential={key}/scope, SignedHeaders=host, Signature=00\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes()).expect("sent");
+    // The node asks for the body once it has found the key.
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).expect("a response");
+    assert_eq!(&status, b"HTTP/1.1 100");
+    cluster.admin(&["user", "delete", "ann"]);
+    stream.write_all(b"{}").expect("sent");
+    let response = std::io::read_to_string(stream).expect("a response");
+    assert!(response.contains("revoked"), "{response}");
 }

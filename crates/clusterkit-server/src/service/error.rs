@@ -13,6 +13,7 @@ use clusterkit_api::graph::json::ReachedLimit;
 use clusterkit_api::graph::{QueryLimit, RefusedOperation};
 use clusterkit_api::kv::RefusedWrite;
 use clusterkit_api::text::InvalidBytes;
+use clusterkit_api::text::shortened;
 use clusterkit_data::{QueryError, WriteError};
 use clusterkit_services::ServiceError;
 use clusterkit_wire::grpc::kv::v1;
@@ -73,7 +74,7 @@ pub(crate) fn parse<T: FromStr<Err: fmt::Display>>(text: &str) -> Result<T> {
 
 impl CallError {
     pub(crate) fn new(code: Code, detail: impl Into<String>) -> Self {
-        Self { code, details: Box::new(Details { detail: detail.into(), ..Details::default() }) }
+        Self { code, details: Box::new(Details { detail: shortened(detail.into()), ..Details::default() }) }
     }
 
     pub(crate) fn code(&self) -> Code {

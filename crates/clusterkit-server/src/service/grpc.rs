@@ -2,8 +2,9 @@
 
 use std::task::{Context, Poll};
 
-use axum::body::{Body, to_bytes};
-use axum::http::Request;
+use axum::body::Body;
+use axum::http::{HeaderMap, Request};
+use clusterkit::http::read_body;
 use futures_util::stream;
 use tonic::Status;
 use tonic::codegen::Service;
@@ -90,12 +91,14 @@ impl<S: Service<Request<Body>>> Service<Request<tonic::body::Body>> for CheckedS
     fn call(&mut self, request: Request<tonic::body::Body>) -> S::Future {
         let (uri, bytes_max) = (request.uri().clone(), self.bytes_max);
         let checked = move |body| async move {
-            let body = to_bytes(Body::new(body), GRPC_HEADER_BYTES + bytes_max).await.map_err(|error| {
-                // The errors of the body are statuses; only that of the limit isn't.
-                Status::try_from_error(error.into()).unwrap_or_else(|_| {
+            let body = read_body(&HeaderMap::new(), Body::new(body), GRPC_HEADER_BYTES + bytes_max).await;
+            let body = body.map_err(|problem| match problem.code() {
+                clusterkit::http::code::BODY_TOO_LARGE => {
                     let detail = format!("the request has more than {bytes_max} bytes; send less");
                     CallError::new(code::TOO_LARGE, detail).into()
-                })
+                }
+                // The request is incomplete, so nothing has happened.
+                _ => Status::unavailable(problem.detail()),
             })?;
             check_grpc(uri.path(), &body)?;
             Ok::<_, Status>(body)

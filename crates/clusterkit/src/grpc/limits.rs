@@ -10,6 +10,8 @@ pub const CHANNEL_KEEP_ALIVE: Duration = Duration::from_secs(5);
 pub const CHANNEL_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a request, in bytes. Requests contain little more than a key.
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of a health check, in bytes. It has only the name of a service.
+pub(super) const HEALTH_REQUEST_BYTES_MAX: usize = 1_024;
 /// Maximum number of streams that a node serves at the same time, including health watches. Each stream
 /// holds the topology version that its client has; most of the data is shared between versions.
 pub const STREAMS_MAX: usize = 1_024;

@@ -31,7 +31,7 @@ pub use self::limits::{
 pub use self::program::Service;
 use self::service::ClusterApi;
 use crate::handle::ClusterKit;
-use crate::http::{FairShares, Requirement, Share, auth, browser, code};
+use crate::http::{FairShares, Requirement, Share, auth, browser, code, read_body};
 use crate::security::Verb;
 
 /// Returns the gRPC services of `node`, to be served over HTTP/2 or merged into another router.
@@ -89,14 +89,22 @@ async fn guard(
     };
     // Browsers have no gRPC client, but a page can send the bytes of a call in a `POST` over HTTP/1.1.
     let response = match browser::check(&node.shared().settings, &request) {
+        // Strangers have no memory budget, so their requests must be small and must arrive soon.
+        Ok(()) if request.uri().path() == "/grpc.health.v1.Health/Check" => {
+            let (parts, body) = request.into_parts();
+            match read_body(&parts.headers, body, limits::HEALTH_REQUEST_BYTES_MAX).await {
+                Ok(body) => Ok(next.run(Request::from_parts(parts, body.into())).await),
+                Err(problem) => Err(problem),
+            }
+        }
         Ok(()) => auth::guard(node.shared(), requirement, request, |request| next.run(request)).await,
         Err(problem) => Err(problem),
     };
     response.unwrap_or_else(|problem| {
         let code = match problem.code() {
             code::UNAUTHENTICATED => tonic::Code::Unauthenticated,
-            code::OVERLOADED => tonic::Code::ResourceExhausted,
-            code::OUTCOME_UNKNOWN => tonic::Code::DeadlineExceeded,
+            code::OVERLOADED | code::BODY_TOO_LARGE => tonic::Code::ResourceExhausted,
+            code::OUTCOME_UNKNOWN | code::BODY_TOO_SLOW => tonic::Code::DeadlineExceeded,
             code if code.is_retryable() => tonic::Code::Unavailable,
             _ => tonic::Code::PermissionDenied,
         };

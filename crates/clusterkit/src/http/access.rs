@@ -1,6 +1,7 @@
 //! Routes for roles, users, tokens and the certificate authority.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
@@ -234,24 +235,37 @@ async fn rotate(
     Extension(by): Extension<Principal>,
     Body(body): Body<RotateAuthority>,
 ) -> JsonResult<CertificateAuthority> {
-    let (shared, mut authority) = (api.ck.shared(), current_authority(&api).await?);
-    // An unfinished rotation is completed, so that the request can be repeated.
-    if access(&api)?.authorities.iter().rev().skip(1).all(|earlier| earlier.is_retired) {
-        authority = create_authority(Some(&authority), shared.settings.clock.wall())?;
-        let add = AccessChange::AddAuthority { authority: authority.clone(), founder: None };
-        drop(change(&api, &by, add, &format!("{} signs certificates", authority.name)).await?);
+    let current = current_authority(&api).await?;
+    // Completing an unfinished rotation isn't enough, because its key may have been stolen since.
+    if access(&api)?.authorities.iter().rev().skip(1).any(|earlier| !earlier.is_retired) {
+        // The nodes have had time for this CA, and the client waits for both rotations.
+        retire_before(&api, &by, &current, ROTATION_TIMEOUT / 2, body.force).await?;
     }
+    let authority = create_authority(Some(&current), api.ck.shared().settings.clock.wall())?;
+    let add = AccessChange::AddAuthority { authority: authority.clone(), founder: None };
+    drop(change(&api, &by, add, &format!("{} signs certificates", authority.name)).await?);
+    retire_before(&api, &by, &authority, ROTATION_TIMEOUT, body.force).await?;
+    Ok(Json(describe(&authority)))
+}
+
+/// Retires the CAs before `authority` once all nodes use it, or with `force` after `timeout`.
+async fn retire_before(
+    api: &Api,
+    by: &Principal,
+    authority: &Authority,
+    timeout: Duration,
+    force: bool,
+) -> Result<(), Problem> {
     let lagging =
-        shared.until_authority_is_used(authority.generation, Instant::now() + ROTATION_TIMEOUT).await;
-    if !lagging.is_empty() && !body.force {
+        api.ck.shared().until_authority_is_used(authority.generation, Instant::now() + timeout).await;
+    if !lagging.is_empty() && !force {
         let detail = "the previous CA is still trusted, because not all nodes use the new one; start or remove them and \
                       repeat the request, or force it, after which they need a join token";
         let reasons = lagging.iter().map(|node| format!("{node} has not confirmed the new CA"));
         return Err(Problem::new(code::UNDER_WAY, detail).reasons(reasons));
     }
     let retire = AccessChange::RetireAuthorities { before: authority.generation };
-    drop(change(&api, &by, retire, &format!("the CAs before {} are retired", authority.name)).await?);
-    Ok(Json(describe(&authority)))
+    change(api, by, retire, &format!("the CAs before {} are retired", authority.name)).await.map(drop)
 }
 
 fn describe(authority: &Authority) -> CertificateAuthority {
@@ -282,6 +296,8 @@ fn access(api: &Api) -> Result<Arc<Access>, Problem> {
 /// Makes a change, and writes `summary` to the audit log.
 async fn change(api: &Api, by: &Principal, change: AccessChange, summary: &str) -> JsonResult<Changed> {
     access(api)?;
+    // The change can take effect without the second line, if the client disconnects or the outcome is unknown.
+    tracing::info!(target: AUDIT_LOG, principal = %by, change = summary, "proposing");
     let applied = api.ck.shared().change_access(change, by.token()).await?;
     tracing::info!(target: AUDIT_LOG, principal = %by, change = summary, "changed");
     Ok(Json(applied.into()))

@@ -200,6 +200,9 @@ async fn verify_signature(
     let user = find_user(shared, tokens).await?.ok_or_else(unknown_access_key)?;
     let (headers, body) = (request.headers().clone(), std::mem::take(request.body_mut()));
     let body = read_body(&headers, body, SIGNED_BODY_BYTES_MAX).await?;
+    if user.revoked.is_cancelled() {
+        return Err(unknown_access_key());
+    }
     let secret = access_key(&user.key, &user.token).secret;
     let verified = signature.verify(request, &body, &secret, shared.settings.clock.wall().0);
     verified.map_err(|reason| Problem::new(code::UNAUTHENTICATED, reason))?;

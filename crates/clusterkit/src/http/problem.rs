@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use clusterkit_api::text::shortened;
 use clusterkit_core::access::AccessRefusal;
 use clusterkit_core::control::Rejected;
 use clusterkit_core::id::{Epoch, PartitionId};
@@ -78,7 +79,7 @@ impl Problem {
             r#type: format!("{TYPE_PREFIX}{}", code.name()),
             title: code.title,
             status: code.status().as_u16(),
-            detail: detail.into(),
+            detail: shortened(detail.into()),
             code: code.name(),
             retryable: code.is_retryable(),
             ..ProblemBody::default()
@@ -127,7 +128,7 @@ impl Problem {
 
     /// Sets the position of the error in the request body, as a JSON pointer (RFC 6901).
     pub fn pointer(mut self, pointer: impl Into<String>) -> Self {
-        self.body.pointer = Some(pointer.into());
+        self.body.pointer = Some(shortened(pointer.into()));
         self
     }
 

@@ -6,7 +6,7 @@ use axum::extract::{FromRequest, FromRequestParts, Path, Query as AxumQuery, Req
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri, header};
 use bytes::Bytes;
-use clusterkit_api::text::unescaped;
+use clusterkit_api::text::{shortened, unescaped};
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::topology::{Node, Partition, Topology};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -50,7 +50,7 @@ impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { b"{}" } else { body };
     serde_json::from_slice(body).map_err(|error| match error.is_data() {
-        true => field_problem(&error.to_string()),
+        true => field_problem(error.to_string()),
         false => {
             Problem::new(code::MALFORMED_JSON, format!("the body is not JSON: {error}; correct its syntax"))
         }
@@ -98,8 +98,8 @@ pub async fn read_body(
         // The client waits for `100 Continue` and hasn't sent any of the body.
         return Err(too_large());
     }
-    match timeout(BODY_TIMEOUT, Limited::new(&mut body, bytes_max).collect()).await {
-        Ok(Ok(collected)) => Ok(collected.to_bytes()),
+    match timeout(BODY_TIMEOUT, copy_frames(Limited::new(&mut body, bytes_max))).await {
+        Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             // The response is the same, whether or not the rest of the body could be read.
             drop(timeout(BODY_TIMEOUT, read_over(body)).await);
@@ -117,6 +117,15 @@ pub async fn read_body(
     }
 }
 
+/// Copies each frame as it arrives. A frame of one byte would otherwise keep a whole read buffer of the connection.
+async fn copy_frames(mut body: Limited<&mut axum::body::Body>) -> Result<Bytes, axum::BoxError> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    }
+    Ok(bytes.into_boxed_slice().into())
+}
+
 /// Reads and discards the rest of a body that is too large. Otherwise the connection would close while the
 /// client is still writing, and the client would see a broken pipe instead of the error response.
 async fn read_over(mut body: axum::body::Body) {
@@ -130,7 +139,8 @@ async fn read_over(mut body: axum::body::Body) {
 
 /// Converts an error message of serde to a problem that names the wrong field. Serde puts the unknown field
 /// and the known fields in backticks, and offers no other way to get them.
-fn field_problem(text: &str) -> Problem {
+fn field_problem(text: String) -> Problem {
+    let text = shortened(text);
     let names: Vec<&str> = text.split('`').skip(1).step_by(2).collect();
     match names.split_first() {
         Some((unknown, known)) if text.contains("unknown field") => {
@@ -184,7 +194,7 @@ pub fn parse_query<T: DeserializeOwned>(uri: &Uri, known: &[String]) -> Result<T
 fn decode_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Problem> {
     AxumQuery::try_from_uri(uri).map(|AxumQuery(query)| query).map_err(|rejection| {
         let text = rejection.body_text();
-        field_problem(text.strip_prefix("Failed to deserialize query string: ").unwrap_or(&text))
+        field_problem(text.strip_prefix("Failed to deserialize query string: ").unwrap_or(&text).to_owned())
     })
 }
 
@@ -370,5 +380,19 @@ mod tests {
         check(r#"{"force":true}"#, "`node_id` is missing; add it to the request");
         check(r#"{"node_id":1}"#, "invalid_value");
         check(r#"{"node_id":"#, "malformed_json");
+    }
+
+    #[test]
+    fn an_error_does_not_repeat_a_long_input() {
+        let problem = parse_json::<u8>(format!("\"{}\"", "€".repeat(100_000)).as_bytes()).expect_err("text");
+        assert!(problem.detail().len() < 3_000 && problem.detail().contains("expected u8"));
+    }
+
+    #[tokio::test]
+    async fn small_frames_of_a_body_do_not_keep_the_read_buffer() {
+        let buffer = Bytes::from(vec![7; 16_384]);
+        let frames = (0..3).map(move |_| buffer.is_unique().then(|| buffer.slice(..1)).ok_or("still in use"));
+        let body = read_body(&HeaderMap::new(), axum::body::Body::from_stream(stream::iter(frames)), 3).await;
+        assert_eq!(body.expect("a body"), [7; 3][..]);
     }
 }

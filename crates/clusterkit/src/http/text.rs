@@ -23,6 +23,11 @@ pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
 
 /// Returns the entry of `known` that `name` is probably a misspelling of.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    /// Longer names are not compared, because a comparison takes quadratic time.
+    const NAME_BYTES_MAX: usize = 128;
+    if name.len() > NAME_BYTES_MAX {
+        return None;
+    }
     let bare = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let name = bare(name);
     let ranked = known.into_iter().map(|candidate| (osa_distance(&name, &bare(candidate)), candidate));
@@ -46,5 +51,7 @@ mod tests {
         check("adrd", Some("addr"));
         check("colour", None);
         check("", None);
+        let long = "a".repeat(129);
+        assert_eq!(nearest(&long, [&*long]), None, "long names take too long to compare");
     }
 }

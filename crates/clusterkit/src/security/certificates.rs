@@ -31,6 +31,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub(crate) enum CertificateError {
     #[error("cannot create a certificate: {0}")]
     Create(#[from] rcgen::Error),
+    #[error("{} has expired or is not valid yet; renew the certificate, or check the clock", file.display())]
+    Dates { file: PathBuf },
     #[error("cannot read {}: {source}; check the path and its permissions", file.display())]
     File { file: PathBuf, source: io::Error },
     #[error("{} has no {what} in PEM format; check the file", file.display())]

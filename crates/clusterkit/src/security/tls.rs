@@ -19,7 +19,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{CertificateError, Credentials, Subject, issue, node_uri_prefix};
-use super::verifier::{KeyPin, NodeVerifier, Trust, node_of};
+use super::verifier::{KeyPin, NodeVerifier, Trust, is_out_of_date, node_of};
 use super::{CertificateFiles, Security};
 use crate::net::{Clock, Connection};
 
@@ -127,17 +127,27 @@ impl Tls {
             return Ok(false);
         }
         if let Some((files, authorities)) = node_files {
-            let credentials = read_credentials(files)?;
+            let credentials = self.read_replacement(files)?;
             if node_of(&credentials.chain[0], &self.uri_prefix).as_ref() != Some(&self.node) {
                 return Err(CertificateError::Role { file: files.certificate.clone(), uri: self.uri() });
             }
             self.use_for_node(credentials, read_certificates(authorities)?)?;
         }
         if let Some(files) = public_files {
-            self.use_for_public(read_credentials(files)?)?;
+            self.use_for_public(self.read_replacement(files)?)?;
         }
         self.current.lock().files = contents;
         Ok(true)
+    }
+
+    /// Reads a certificate of the operator. It replaces an earlier one only while it is valid.
+    fn read_replacement(&self, files: &CertificateFiles) -> Result<Credentials> {
+        let (credentials, is_first) = (read_credentials(files)?, self.current.lock().files.is_empty());
+        if !is_first && self.time.current_time().is_some_and(|now| is_out_of_date(&credentials.chain[0], now))
+        {
+            return Err(CertificateError::Dates { file: files.certificate.clone() });
+        }
+        Ok(credentials)
     }
 
     /// Performs the handshake on a connection to another node.

@@ -85,6 +85,16 @@ pub(crate) fn node_of(certificate: &CertificateDer<'_>, uri_prefix: &str) -> Opt
     parsed.valid_uri_names().find_map(|uri| uri.strip_prefix(uri_prefix)).map(str::to_owned)
 }
 
+/// Returns true if a certificate has expired or is not valid yet.
+pub(super) fn is_out_of_date(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
+    use CertificateError::{ExpiredContext, NotValidYetContext};
+    // The dates are checked before the issuer, so no CA is needed.
+    let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
+        verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], now, &[])
+    });
+    matches!(verified, Err(Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })))
+}
+
 /// Returns the hash of the public key in a certificate.
 pub(crate) fn key_pin(certificate: &[u8]) -> Option<KeyPin> {
     let certificate = CertificateDer::from(certificate);

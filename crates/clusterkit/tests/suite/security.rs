@@ -235,7 +235,18 @@ async fn a_rotation_waits_for_a_node_that_is_down_and_causes_no_failover() {
         (504, &json!(["node-3 has not confirmed the new CA"]))
     );
     cluster.start(3, Some(&founding)).await.unwrap();
-    assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.1["generation"], 3);
+    // The key of generation 3 may have been stolen since the last request.
+    assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.1["generation"], 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grpc_health_check_does_not_wait_forever_for_its_body() {
+    let cluster = Secure::found().await;
+    let body = Body::from_stream(futures_util::stream::pending::<std::io::Result<Vec<u8>>>());
+    let request = Request::post("/grpc.health.v1.Health/Check").header("content-type", "application/grpc");
+    let response = clusterkit::grpc::routes(cluster.0.node(1)).oneshot(request.body(body).unwrap());
+    let response = timeout(PATIENCE, response).await.unwrap().unwrap();
+    assert!(response.headers()["grpc-message"].to_str().unwrap().contains("arrive"), "{response:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -276,6 +287,17 @@ fn own_certificate(
     signer: &Authority,
     trusted: &[&Authority],
 ) -> Security {
+    certificate_with(CertificateParams::default(), dir, number, uri, signer, trusted)
+}
+
+fn certificate_with(
+    mut params: CertificateParams,
+    dir: &Path,
+    number: u32,
+    uri: &str,
+    signer: &Authority,
+    trusted: &[&Authority],
+) -> Security {
     let write = |name: &str, label: &str, blocks: &[&[u8]]| {
         let base64 = |der: &[u8]| base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der);
         let block =
@@ -284,7 +306,7 @@ fn own_certificate(
         fs::write(&file, blocks.iter().map(block).collect::<String>()).unwrap();
         file
     };
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let key = KeyPair::generate().unwrap();
     params.subject_alt_names.push(SanType::URI(uri.try_into().unwrap()));
     let certificate = write("node", "CERTIFICATE", &[params.signed_by(&key, signer).unwrap().der()]);
     let files = CertificateFiles { certificate, key: write("key", "PRIVATE KEY", &[key.serialized_der()]) };
@@ -315,5 +337,11 @@ async fn own_certificates_must_name_a_node_of_the_cluster_and_are_reloaded() {
     sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
     let of_the_old = own_certificate(dir.path(), 5, &uri(5), &old, &[&old, &new]);
     assert!(start(5, "clusterkit-cluster", of_the_old).await.unwrap_err().contains("retired"));
+
+    // An expired certificate doesn't replace the valid one.
+    let mut expired = CertificateParams::default();
+    expired.not_after = rcgen::date_time_ymd(1980, 1, 1);
+    drop(certificate_with(expired, dir.path(), 1, &uri(1), &new, &[&new]));
+    sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
     start(6, "clusterkit-cluster", own_certificate(dir.path(), 6, &uri(6), &new, &[&new])).await.unwrap();
 }
