@@ -43,8 +43,8 @@ pub const REQUEST_MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 pub const REQUEST_MEMORY_BYTES_MIN: usize = 192 << 20;
 /// Default time that a node searches for its cluster before [`Builder::start`] fails.
 pub const JOIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
-/// Longer join timeouts are cut to this one, so that adding them to the current time can't overflow.
-const JOIN_TIMEOUT_MAX: Duration = Duration::from_hours(365 * 24);
+/// Longer timeouts are cut to this one, so that adding them to the current time can't overflow.
+const TIMEOUT_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// Configures and starts a node. The node id and the public address are required; everything else has a
 /// default.
@@ -351,7 +351,7 @@ impl Builder {
     /// Sets how long the node searches for its cluster before [`start`](Self::start) fails with the response
     /// of each seed. Default: two minutes; at most a year.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.join_timeout = timeout.min(JOIN_TIMEOUT_MAX);
+        self.settings.join_timeout = timeout.min(TIMEOUT_MAX);
         self
     }
 
@@ -403,8 +403,19 @@ impl Builder {
     }
 
     /// Sets the deadlines of hooks and the number of replicas that are copied at the same time.
+    /// Durations above a year count as a year.
     pub fn hook_config(mut self, config: HookConfig) -> Self {
-        self.settings.hooks = config;
+        self.settings.hooks = HookConfig {
+            prepare_deadline: config.prepare_deadline.min(TIMEOUT_MAX),
+            catch_up_deadline: config.catch_up_deadline.min(TIMEOUT_MAX),
+            seal_deadline: config.seal_deadline.min(TIMEOUT_MAX),
+            activate_deadline: config.activate_deadline.min(TIMEOUT_MAX),
+            release_deadline: config.release_deadline.min(TIMEOUT_MAX),
+            cancel_grace: config.cancel_grace.min(TIMEOUT_MAX),
+            retry_min: config.retry_min.min(TIMEOUT_MAX),
+            retry_max: config.retry_max.min(TIMEOUT_MAX),
+            ..config
+        };
         self
     }
 

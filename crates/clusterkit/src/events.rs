@@ -8,9 +8,11 @@ use std::sync::Arc;
 use clusterkit_core::id::TopologyVersion;
 use clusterkit_core::topology::{Topology, TopologyEvent};
 use parking_lot::Mutex;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::net::{Clock, WallTime};
+use crate::node::Shared;
 
 /// Number of events that a node keeps for subscribers that reconnect, and the number that a slow subscriber
 /// may lag behind before events are dropped for it.
@@ -63,24 +65,43 @@ pub struct InvalidEventId;
 pub struct Events {
     backlog: VecDeque<ClusterEvent>,
     receiver: broadcast::Receiver<ClusterEvent>,
+    topology: watch::Receiver<Arc<Topology>>,
+    stop: CancellationToken,
 }
 
 impl Events {
-    /// Waits for the next event. Returns `None` once the node has stopped.
+    /// Subscribes to new events. With `last`, the subscription begins with the recorded events after `last`.
+    pub(crate) fn subscribe(shared: &Shared, last: Option<EventId>) -> Self {
+        let history = shared.events.history.lock();
+        let missed = |event: &&ClusterEvent| last.is_some_and(|last| event.id > last);
+        let backlog = history.kept.iter().filter(missed).cloned().collect();
+        let closed = || broadcast::channel(1).1;
+        let receiver = history.sender.as_ref().map_or_else(closed, broadcast::Sender::subscribe);
+        Self { backlog, receiver, topology: shared.topology.subscribe(), stop: shared.stop.clone() }
+    }
+
+    /// Waits for the next event, and until the node's topology reflects it. Returns `None` once the node has stopped.
     ///
     /// # Errors
     ///
     /// [`EventsLost`] if this subscriber was too slow and events were dropped for it. The next call continues
     /// with the oldest event that is still available.
     pub async fn next(&mut self) -> Option<Result<ClusterEvent, EventsLost>> {
-        if let Some(event) = self.backlog.pop_front() {
-            return Some(Ok(event));
+        if self.backlog.is_empty() {
+            match self.receiver.recv().await {
+                Ok(event) => self.backlog.push_back(event),
+                Err(broadcast::error::RecvError::Lagged(count)) => return Some(Err(EventsLost { count })),
+                Err(broadcast::error::RecvError::Closed) => return None,
+            }
         }
-        match self.receiver.recv().await {
-            Ok(event) => Some(Ok(event)),
-            Err(broadcast::error::RecvError::Lagged(count)) => Some(Err(EventsLost { count })),
-            Err(broadcast::error::RecvError::Closed) => None,
-        }
+        // The event stays in the backlog meanwhile, so that a dropped future doesn't lose it.
+        let version = self.backlog.front()?.id.version;
+        drop(
+            self.stop
+                .run_until_cancelled(self.topology.wait_for(|topology| topology.version >= version))
+                .await,
+        );
+        self.backlog.pop_front().map(Ok)
     }
 }
 
@@ -146,16 +167,6 @@ impl EventLog {
                 drop(sender.send(event));
             }
         }
-    }
-
-    /// Subscribes to new events. With `last`, the subscription begins with the recorded events after `last`.
-    pub(crate) fn subscribe(&self, last: Option<EventId>) -> Events {
-        let history = self.history.lock();
-        let missed = |event: &&ClusterEvent| last.is_some_and(|last| event.id > last);
-        let backlog = history.kept.iter().filter(missed).cloned().collect();
-        let closed = || broadcast::channel(1).1;
-        let receiver = history.sender.as_ref().map_or_else(closed, broadcast::Sender::subscribe);
-        Events { backlog, receiver }
     }
 
     /// Returns the newest `count` events, oldest first.

@@ -193,7 +193,7 @@ impl ClusterKit {
     /// Subscribes to events that happen from now on.
     #[must_use]
     pub fn events(&self) -> Events {
-        self.shared.events.subscribe(None)
+        Events::subscribe(&self.shared, None)
     }
 
     /// Returns the partition that `key` belongs to, or `None` before the cluster has formed.

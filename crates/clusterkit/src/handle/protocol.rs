@@ -101,7 +101,7 @@ impl Protocol<'_> {
     /// [`EVENTS_KEPT`](crate::EVENTS_KEPT).
     #[must_use]
     pub fn events_after(self, last: EventId) -> Events {
-        self.ck.shared.events.subscribe(Some(last))
+        Events::subscribe(&self.ck.shared, Some(last))
     }
 
     /// Returns the newest `count` events that this node has recorded, oldest first.

@@ -18,7 +18,8 @@
 //! - Every hook is called at least once. After a refusal, a crash or a restart it is called again with the
 //!   same arguments, so hooks must be idempotent.
 //! - In a failover, there is no old leader to seal. The new epoch is committed first, and only `activate` is
-//!   called. The old leader's `seal` and `release` are called when that node returns.
+//!   called. The old leader's `seal` is called when that node learns of the failover. After a restart of its
+//!   process, no earlier epoch is sealed, so clean up in `prepare`.
 //! - A newer epoch cancels hooks of older ones: [`Context::cancelled`] fires, and a hook that is still
 //!   running after a grace period is dropped at its next await.
 //! - Hooks that exceed their deadline are reported in status, events and metrics. If `seal` or `activate` is

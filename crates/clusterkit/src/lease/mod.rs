@@ -149,7 +149,7 @@ impl fmt::Debug for Lease {
 ///
 /// As long as a permit exists, the partition is not handed over to another node, and changes of its replicas
 /// do not complete. So a permit that is held for a long time delays them, and a leaked permit blocks them
-/// until the epoch ends for another reason. Take one permit per write, not one per connection.
+/// until the node restarts. Take one permit per write, not one per connection.
 ///
 /// Dropping the permit ends the write, whether it was confirmed or not.
 #[must_use = "a write ends when its permit is dropped: hold it until then, and confirm it"]

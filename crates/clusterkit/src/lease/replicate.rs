@@ -95,7 +95,7 @@ impl Permit {
         loop {
             self.check()?;
             let nodes = Arc::clone(&topology.borrow_and_update());
-            write.skip_copies = write.begun.elapsed() >= COPY_TIMEOUT;
+            write.skip_copies = write.begun.elapsed() >= COPY_TIMEOUT.min(patience);
             let missing = self.gate.replicas.missing(self.epoch, &write);
             if missing.as_ref().is_some_and(BTreeSet::is_empty) {
                 return Ok(self.confirm()?);

@@ -30,7 +30,7 @@ use super::{agent, campaign, register, service::NodeService, starting, stop};
 use crate::builder::{EarlierRun, OpenStorage, Settings};
 use crate::coordinator::raft::{AddressBook, ELECTION_TIMEOUT_MAX, RaftGroup};
 use crate::error::{DataDirError, StartError};
-use crate::events::{ClusterEvent, EventLog};
+use crate::events::{ClusterEvent, EventLog, Events};
 use crate::handle::ClusterKit;
 use crate::lease::{ControllerSupport, Leases};
 use crate::security::Tls;
@@ -317,11 +317,16 @@ fn start_agent(shared: &Arc<Shared>, data_dir: &DataDir, inboxes: agent::Inboxes
 
 /// Passes events to the program's handler, one at a time.
 async fn observe(shared: Arc<Shared>) {
-    let mut events = shared.events.subscribe(None);
+    let mut events = Events::subscribe(&shared, None);
     while let Some(next) = events.next().await {
         match next {
             Ok(ClusterEvent { event, .. }) => {
-                shared.settings.handler.handle_event(ClusterKit::for_handler(&shared), event).await;
+                let handled = async {
+                    shared.settings.handler.handle_event(ClusterKit::for_handler(&shared), event).await
+                };
+                if AssertUnwindSafe(handled).catch_unwind().await.is_err() {
+                    tracing::error!(target: "clusterkit::hooks", "the handler of events panicked; it still gets the next events");
+                }
             }
             // Most handlers ignore events, so this is rarely a problem.
             Err(lost) => debug!(

@@ -146,7 +146,11 @@ fn copy_counts(shared: &Shared, peer: &Peer, notice: CopyNotice) -> bool {
     }
     let gate = shared.leases.gate(partition);
     let (replicas, node) = (&gate.replicas, &peer.identity.node);
-    if is_complete { replicas.end_copy(node, copy) } else { replicas.begin_copy(node, copy) }
+    if is_complete {
+        return replicas.end_copy(node, copy);
+    }
+    // Before the lease opens, `prepare` or `activate` may still be loading the data.
+    gate.epoch() == Some(copy.epoch) && replicas.begin_copy(node, copy)
 }
 
 /// Returns the status of the run that sent `beat`, according to `view`.

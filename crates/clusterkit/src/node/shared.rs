@@ -2,6 +2,7 @@
 //! inboxes, published snapshots, and cells that are set once.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -462,13 +463,15 @@ impl Shared {
     /// available within the time that an election waits are left out.
     pub(crate) async fn positions(&self, asked: Vec<(PartitionId, PartitionVersion)>) -> Positions {
         let incarnation = self.incarnation();
-        let patience = self.settings.controller.position_timeout;
+        // The last quarter is for the network, so that one slow hook doesn't make all positions late.
+        let patience = self.settings.controller.position_timeout / 4 * 3;
         let asked = asked.into_iter().map(|(partition, version)| async move {
             let position = async {
                 self.until_known(partition, version).await;
                 self.settings.handler.position(partition).await
             };
-            Some((partition, tokio::time::timeout(patience, position).await.ok()?))
+            let position = tokio::time::timeout(patience, AssertUnwindSafe(position).catch_unwind());
+            Some((partition, position.await.ok()?.ok()?))
         });
         let positions = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
         Positions { incarnation, positions }

@@ -265,3 +265,14 @@ async fn a_write_fails_at_once_when_its_epoch_ends() {
         other => panic!("{other:?}"),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_with_little_patience_completes_without_a_failing_copy() {
+    let leader = Leader::new();
+    assert!(leader.begin_copy("c", copy(3)));
+    let permit = leader.leases.lead(PartitionId(0)).expect("leads").begin().expect("leads");
+    let send =
+        |node: Arc<Node>| async move { if node.id == id("c") { Err("the disk is full") } else { Ok(()) } };
+    permit.replicate(Duration::from_millis(500), send).await.expect("the in-sync set has the write");
+    assert!(!leader.end_copy("c", copy(3)));
+}

@@ -4,6 +4,7 @@
 mod claims;
 mod crashes;
 mod drain;
+mod faulty;
 mod leases;
 mod memory;
 mod positions;
