@@ -92,7 +92,10 @@ fn planted(anomaly: Anomaly, seed: u64) -> Case {
 fn long(seed: u64, anomaly: Option<Anomaly>) -> Case {
     let mut random = Random::new(seed);
     let history = match anomaly {
-        Some(anomaly) => histories::planted(&mut random, OPERATIONS_LONG, anomaly),
+        // Not every history has a place for the mistake.
+        Some(anomaly) => {
+            (0..HISTORIES).find_map(|_| histories::planted(&mut random, OPERATIONS_LONG, anomaly))
+        }
         None => Some(histories::sound(&mut random, OPERATIONS_LONG)),
     };
     let history = history.unwrap_or_else(|| History::new(Vec::new()).expect("an empty history is valid"));
@@ -163,4 +166,16 @@ fn recorded(mistake: Mistake, seed: u64) -> Result<Case, Failure> {
         _ => found == planted && planted > 0,
     };
     Ok(Case { name: format!("store with {mistake}"), planted, found, is_well })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_history_gets_its_mistake_even_if_the_first_attempt_fails() {
+        let (seed, anomaly) = (31_017, Anomaly::StaleRead);
+        assert!(histories::planted(&mut Random::new(seed), OPERATIONS_LONG, anomaly).is_none());
+        assert_eq!(long(seed, Some(anomaly)).found, 1);
+    }
 }
