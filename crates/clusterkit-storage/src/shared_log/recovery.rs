@@ -228,14 +228,21 @@ fn expected_segments(
 }
 
 /// Returns the newest table in segments up to `base_max`, and the index of its segment.
-fn newest_table(all: &[Source], base_max: SegmentId) -> Result<Option<(usize, Table)>, DiskError> {
+fn newest_table(all: &[Source], base_max: SegmentId) -> Result<Option<(usize, Table)>, OpenError> {
+    let mut failure = None;
     for at in (0..all.len()).rev().filter(|at| all[*at].id <= base_max) {
-        let payload = EntryReader::new(all, at).table(at)?;
-        if let Some(table) = payload.and_then(Table::decode) {
+        let mut reader = EntryReader::new(all, at);
+        if let Some(table) = reader.table(at)?.and_then(Table::decode) {
             return Ok(Some((at, table)));
         }
+        failure = failure.or(reader.unreadable_from(at, 0));
     }
-    Ok(None)
+    failure.map_or(Ok(None), |error| Err(unreadable(&error)))
+}
+
+fn unreadable(error: &Arc<DiskError>) -> OpenError {
+    let source = io::Error::new(error.kind(), Arc::clone(error));
+    OpenError::Unreadable(DiskError::new(error.operation, &error.path, source))
 }
 
 /// Removes freed segments from `gone`. If any entry says that a segment was freed, the missing file is
@@ -298,8 +305,7 @@ impl FoundLog {
         };
         // Unreadable data at the end is not a torn tail.
         if let Some(error) = reader.unreadable_from(at, position) {
-            let source = io::Error::new(error.kind(), error.clone());
-            return Err(OpenError::Unreadable(DiskError::new(error.operation, &error.path, source)));
+            return Err(unreadable(&error));
         }
         let is_unclear = !replay.unattributed_losses.is_empty();
         if is_cut || is_unclear {

@@ -777,3 +777,12 @@ impl DiskFile for BadFile {
         self.file.sync_all()
     }
 }
+
+#[test]
+fn an_unreadable_table_is_not_reported_as_a_missing_segment() {
+    let disk = SimDisk::new();
+    reopen(&disk).close().unwrap();
+    let bad = BadPage { disk, path: Path::new(DIR).join("0000000001.seg"), page: 0 };
+    let opened = SharedLog::open(Arc::new(bad), Path::new(DIR), &options());
+    assert!(matches!(opened, Err(OpenError::Unreadable(_))), "{opened:?}");
+}

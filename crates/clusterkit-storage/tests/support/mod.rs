@@ -76,9 +76,9 @@ pub(crate) fn cut_every_recovery<T: Debug, S, E>(
     {
         let (cut, outcome) = cut_at(count, &run);
         if is_killed {
-            cut.kill()
+            cut.kill();
         } else {
-            cut.crash(count)
+            cut.crash(count);
         }
         for recovery_count in 0.. {
             let disk = cut.fork();
