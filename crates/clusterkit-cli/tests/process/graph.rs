@@ -307,6 +307,8 @@ fn edges_to_other_nodes_do_not_fill_a_page() {
     let query = json!({ "find": { "edges": { "from": "a", "to": "n150", "limit": 2 } } });
     let found = fine(&plan.http, "POST", "/v1/graph/query", &query);
     assert_eq!((ids(&found["edges"]), &found["complete"]), (vec!["{a}150"], &json!(true)));
+    let query = json!({ "find": { "edges": { "from": "a", "to": "n0", "limit": 1 } }, "budget": 100 });
+    assert_eq!(ids(&fine(&plan.http, "POST", "/v1/graph/query", &query)["edges"]), ["{a}000"]);
 }
 
 #[test]

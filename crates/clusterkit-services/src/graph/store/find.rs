@@ -259,8 +259,11 @@ impl PartitionReader<'_> {
     ) -> Result<PartResult<Page>> {
         let (mut blocks, mut total, mut behind) = (Vec::new(), 0_u32, start_at.clone());
         loop {
-            let left =
-                limit.filter(|_| target.is_none()).map_or(PAGE_MAX, |limit| limit - blocks.len() as u32);
+            let left = match target {
+                // The partition also returns the edges to other nodes.
+                Some(_) => self.budget.saturating_sub(total.into()).clamp(1, PAGE_MAX.into()) as u32,
+                None => limit.map_or(PAGE_MAX, |limit| limit - blocks.len() as u32),
+            };
             let page = PartitionPage { behind, limit: left, examined_max: EXAMINED_AT_ONCE_MAX };
             let Reply { value: found, position, .. } = self.read(partition, &query(page)).await?;
             let (mut more, cursor, examined, index) = match found {
