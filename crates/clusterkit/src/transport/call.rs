@@ -57,8 +57,8 @@ pub(super) struct Call {
     pub(super) claim: Arc<Claim>,
     /// `None` for one-way messages.
     pub(super) answer: Option<AwaitedResponse>,
-    /// Permits for its bytes in the link's queue.
-    pub(super) room: OwnedSemaphorePermit,
+    /// Permits for the bytes of a one-way message in the link's queue.
+    pub(super) room: Option<OwnedSemaphorePermit>,
 }
 
 /// The channel for the response to a request, and the request's share of the link's window.

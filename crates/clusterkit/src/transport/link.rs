@@ -76,7 +76,7 @@ impl Links {
 #[derive(Clone)]
 pub(super) struct LinkHandle {
     calls: mpsc::Sender<Call>,
-    /// Permits for the bytes of queued bodies.
+    /// Permits for the bytes of queued one-way messages.
     room: Arc<Semaphore>,
     /// Permits for the bytes of unanswered requests. Further requests wait here, and not in the queue or in the socket,
     /// where they would delay the one-way messages that the earlier requests may be waiting for.
@@ -106,8 +106,7 @@ impl LinkHandle {
         let (answer, answered) = oneshot::channel();
         let bytes = permits(&message.body).max(self.request_bytes_min);
         let share = self.window.clone().acquire_many_owned(bytes).await.ok()?;
-        let room = self.room.clone().acquire_many_owned(permits(&message.body)).await.ok()?;
-        let call = Call { message, claim, answer: Some((answer, share)), room };
+        let call = Call { message, claim, answer: Some((answer, share)), room: None };
         self.calls.send(call).await.ok()?;
         answered.await.ok()
     }
@@ -117,7 +116,7 @@ impl LinkHandle {
         let Ok(room) = self.room.clone().try_acquire_many_owned(permits(&message.body)) else {
             return Some(Err(NotSent::Busy.into()));
         };
-        match self.calls.try_send(Call { message, claim: Arc::default(), answer: None, room }) {
+        match self.calls.try_send(Call { message, claim: Arc::default(), answer: None, room: Some(room) }) {
             Ok(()) => Some(Ok(())),
             Err(TrySendError::Full(_)) => Some(Err(NotSent::Busy.into())),
             Err(TrySendError::Closed(_)) => None,

@@ -248,7 +248,12 @@ async fn unanswered_requests_do_not_delay_one_way_messages() {
         let (a, mut b) = (node(&net, "a").await, node(&net, "b").await);
         let (to, body) = (target("b"), Bytes::from(vec![0; bytes]));
         let call = |_| a.transport.call(&to, TrafficClass::Data, kinds::GATED, body.clone(), SECOND);
-        join_all((0..count).map(call)).await;
+        let mut calls = join_all((0..count).map(call));
+        assert!(futures_util::FutureExt::now_or_never(&mut calls).is_none());
+        a.transport
+            .notify(&to, TrafficClass::Data, kinds::ECHO, "while the requests are queued".into())
+            .unwrap();
+        calls.await;
         a.transport.notify(&to, TrafficClass::Data, kinds::TELL, "ack".into()).unwrap();
         assert_eq!(tokio::time::timeout(SECOND, b.told.recv()).await.unwrap().unwrap(), "ack");
     }
