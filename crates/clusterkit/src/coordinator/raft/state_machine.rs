@@ -39,6 +39,8 @@ pub(crate) struct StateMachine {
     views: watch::Sender<Arc<View>>,
     events: Arc<EventLog>,
     worker: LogWorkerHandle,
+    /// The last entry of the last installed snapshot. Locked while any snapshot is saved.
+    installed: Arc<tokio::sync::Mutex<Option<LogId>>>,
 }
 
 /// Content of a snapshot: the state after an entry.
@@ -57,7 +59,8 @@ impl StateMachine {
         views: watch::Sender<Arc<View>>,
         events: Arc<EventLog>,
     ) -> Result<Self, SnapshotError> {
-        let mut machine = Self { applied: SnapshotRecord::default(), views, events, worker };
+        let mut machine =
+            Self { applied: SnapshotRecord::default(), views, events, worker, installed: Arc::default() };
         if let Some(bytes) = snapshot {
             machine.applied = decode_snapshot(bytes)?;
             machine.publish();
@@ -109,12 +112,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { record: self.applied.clone(), worker: self.worker.clone() }
+        SnapshotBuilder {
+            record: self.applied.clone(),
+            worker: self.worker.clone(),
+            installed: Arc::clone(&self.installed),
+        }
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
         let record = decode_snapshot(&snapshot).map_err(io::Error::other)?;
+        let mut installed = self.installed.lock().await;
         self.worker.save_snapshot(snapshot).await?;
+        *installed = record.last_applied;
         self.applied = record;
         self.publish();
         Ok(())
@@ -133,6 +142,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 pub(crate) struct SnapshotBuilder {
     record: SnapshotRecord,
     worker: LogWorkerHandle,
+    installed: Arc<tokio::sync::Mutex<Option<LogId>>>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -140,7 +150,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let bytes = Bytes::from(versioned::encode(SNAPSHOT_VERSION, &self.record));
-        self.worker.save_snapshot(bytes.clone()).await?;
+        // A newer snapshot may have been installed meanwhile, and the log is purged up to its end.
+        let installed = self.installed.lock().await;
+        if *installed <= self.record.last_applied {
+            self.worker.save_snapshot(bytes.clone()).await?;
+        }
         let last_membership = self.record.membership.clone();
         let meta = SnapshotMeta { last_log_id: self.record.last_applied, last_membership };
         Ok(Snapshot { meta, snapshot: bytes })
@@ -253,5 +267,19 @@ mod tests {
         assert!(matches!(inner, Some(SnapshotError::State(_))), "{error:?}");
         assert_eq!(machine.applied.state, ControlState::default());
         assert_eq!(machine.worker.read_snapshot().await.unwrap(), None, "nothing was written");
+    }
+
+    #[tokio::test]
+    async fn a_late_snapshot_does_not_replace_a_newer_installed_one() {
+        let mut machine = open(&SimDisk::new(), None).unwrap();
+        let mut builder = machine.get_snapshot_builder().await;
+        let last_applied = Some(openraft::testing::log_id::<TypeConfig>(1, 1, 9));
+        let newer = versioned::encode(
+            SNAPSHOT_VERSION,
+            &SnapshotRecord { last_applied, ..SnapshotRecord::default() },
+        );
+        machine.install_snapshot(&SnapshotMeta::default(), newer.into()).await.unwrap();
+        builder.build_snapshot().await.unwrap();
+        assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().meta.last_log_id, last_applied);
     }
 }
