@@ -41,6 +41,7 @@ pub(crate) struct NewerEpoch {
 #[derive(Debug, Default)]
 struct Link {
     silent_since: Option<Instant>,
+    answered_at: Option<Instant>,
     /// When the node was last probed.
     probed_at: Option<Instant>,
 }
@@ -66,16 +67,18 @@ impl Detours {
         others.get(turn % others.len().max(1)).copied().cloned()
     }
 
-    /// Notes that `node` has not answered since `since`.
+    /// Notes that `node` has not answered a request of the time `since`. A busy node that answers other requests
+    /// counts as silent only from its last response on.
     pub(crate) fn note_silent(&self, since: Instant, node: &NodeId) {
         let mut links = self.links.lock();
-        let silent_since = &mut links.entry(node.clone()).or_default().silent_since;
+        let Link { silent_since, answered_at, .. } = links.entry(node.clone()).or_default();
+        let since = answered_at.map_or(since, |at| at.max(since));
         *silent_since = Some(silent_since.map_or(since, |known| known.min(since)));
     }
 
-    pub(crate) fn note_response(&self, node: &NodeId) {
+    pub(crate) fn note_response(&self, now: Instant, node: &NodeId) {
         if let Some(link) = self.links.lock().get_mut(node) {
-            link.silent_since = None;
+            (link.silent_since, link.answered_at) = (None, Some(now));
         }
     }
 
@@ -200,8 +203,10 @@ mod tests {
         assert_eq!(around(&detours, later), "e e e");
         detours.note_silent(begun, &id("e"));
         assert_eq!(around(&detours, later), "- - -", "no other node is available");
-        detours.note_response(&id("b"));
+        detours.note_response(later, &id("b"));
         assert_eq!(around(&detours, later), "- - -", "the node answers again");
+        detours.note_silent(begun, &id("b"));
+        assert!(!detours.is_silent(later, &id("b")), "a probe has only waited behind other requests");
     }
 
     #[test]

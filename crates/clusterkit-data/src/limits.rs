@@ -82,6 +82,8 @@ pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// Interval at which a waiting hook checks the progress of its replica.
 pub(crate) const HOOK_PAUSE: Duration = Duration::from_millis(200);
+/// How long a session read waits for this node's replica to catch up, before another replica is tried.
+pub(crate) const SESSION_READ_LAG_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of events that a node keeps per partition, for watches that are slow or resume.
 pub(crate) const EVENTS_KEPT: usize = 4_096;
 /// Maximum total size of the events that a node keeps per partition, in bytes.

@@ -18,7 +18,8 @@ use tokio::sync::oneshot;
 use crate::engine::{Input, ReadRequest};
 use crate::error::{QueryError, WriteError};
 use crate::limits::{
-    DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, STALL_PAUSE_MAX,
+    DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, SESSION_READ_LAG_MAX,
+    STALL_PAUSE_MAX,
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::session_pool::{AcquireResult, SessionPool};
@@ -336,7 +337,8 @@ impl Router<'_> {
             }
             // The replicas of the previous run answer: see `offline`.
             let timeout = duration(millis(options.deadline));
-            let result = self.query_once(partition, query.clone(), options.read, timeout).await.into_result();
+            let result =
+                self.query_once(partition, query.clone(), options.read, timeout, timeout).await.into_result();
             if result.is_ok() || self.is_offline() {
                 return result;
             }
@@ -380,7 +382,13 @@ impl Router<'_> {
             };
             let attempt = match hop {
                 Some(hop) if hop.is_here(node) => {
-                    self.query_once(partition, query.clone(), options.read, timeout).await
+                    let lag_max = if avoids_lag { timeout.min(SESSION_READ_LAG_MAX) } else { timeout };
+                    match self.query_once(partition, query.clone(), options.read, lag_max, timeout).await {
+                        Attempt::Done(Err(error @ QueryError::Unavailable)) if avoids_lag => {
+                            Attempt::Retry(error)
+                        }
+                        attempt => attempt,
+                    }
                 }
                 _ if !options.forward => {
                     let leader = target.filter(|_| !is_here);
@@ -415,18 +423,21 @@ impl Router<'_> {
         is_detour: bool,
     ) -> Result<QueryResponse, QueryError> {
         if !is_detour {
-            return self.query_once(partition, query, read, duration(deadline_ms)).await.into_result();
+            let timeout = duration(deadline_ms);
+            return self.query_once(partition, query, read, timeout, timeout).await.into_result();
         }
         let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
         let deadline = self.shared.clock.now() + duration(deadline_ms);
         self.route_query(partition, query, &ReadOptions { read, ..ReadOptions::default() }, deadline).await
     }
 
+    /// Queries this node's replica. `lag_max` limits the wait until the replica can begin the query.
     async fn query_once(
         &self,
         partition: PartitionId,
         query: Bytes,
         read: ReadConsistency,
+        lag_max: Duration,
         timeout: Duration,
     ) -> Attempt<QueryResponse, QueryError> {
         if read == ReadConsistency::Linearizable
@@ -435,7 +446,7 @@ impl Router<'_> {
             self.shared.counters.reads_by_lease.add(1);
             return Attempt::Done(Ok(response));
         }
-        let deadline = self.shared.clock.now() + timeout;
+        let deadline = self.shared.clock.now() + lag_max;
         let by_leader = needs_leader(read);
         let read = ReadRequest { read, deadline, query };
         let (reply, received) = oneshot::channel();
@@ -534,7 +545,7 @@ impl Router<'_> {
         let begun = self.shared.clock.now();
         let response = node.request(to, Lane::Data, wire::encode(request), timeout).await;
         match &response {
-            Ok(_) => self.shared.detours.note_response(to),
+            Ok(_) => self.shared.detours.note_response(self.shared.clock.now(), to),
             Err(MessageError::NotSent { reason: NotSent::TimedOut | NotSent::Unreachable(_) }) => {
                 self.shared.detours.note_silent(begun, to);
             }

@@ -119,3 +119,23 @@ fn a_session_read_does_not_wait_for_a_replica_that_is_out_of_sync() {
     });
     assert_eq!(read.unwrap().unwrap().value.unwrap().bytes, "own");
 }
+
+#[test]
+fn a_waiting_session_read_moves_on_when_its_replica_falls_out_of_sync() {
+    let (mut cluster, leader, followers) = running();
+    let end = cluster
+        .run_on(leader, |node| async move { node.kv.read(&"key".into(), &RequestOptions::default()).await });
+    let read = ReadConsistency::Session { min_end: end.unwrap().unwrap().position.end + 1 };
+    let slow = followers[1];
+    cluster.set_sync_time(slow, STALL);
+    let _write = cluster.spawn_on(leader, write);
+    let read = cluster.run_on(slow, move |node| async move {
+        node.kv
+            .read(
+                &"key".into(),
+                &RequestOptions { read, deadline: STALL * 3 / 4, ..RequestOptions::default() },
+            )
+            .await
+    });
+    assert_eq!(read.unwrap().unwrap().value.unwrap().bytes, "value");
+}
