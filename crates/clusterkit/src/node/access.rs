@@ -87,7 +87,11 @@ impl AccessTask {
         let patience = if is_needed { self.shared.settings.join_timeout } else { Duration::ZERO };
         match ask_seeds(&self.shared, &token, patience).await {
             Ok(access) => {
-                self.file.save(Arc::clone(&access)).await?;
+                // The token may be of another cluster, so a member keeps its file until it has reached its own.
+                self.unsaved = is_member;
+                if !is_member {
+                    self.file.save(Arc::clone(&access)).await?;
+                }
                 Ok(self.adopt(access)?)
             }
             Err(reason) if is_needed => Err(StartError::JoinToken { reason }),
@@ -106,7 +110,8 @@ impl AccessTask {
             let mut logged = None;
             loop {
                 let latest = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
-                let problem = self.update(latest.clone()).await.err().map(|error| error.to_string());
+                let updated = self.update(latest.clone()).await;
+                let problem = updated.and(self.reload_files().await).err().map(|error| error.to_string());
                 if let Some(error) = problem.as_ref().filter(|_| problem != logged) {
                     warn!(target: LOG, error, "cannot update certificates and tokens; trying again");
                 }
@@ -136,8 +141,11 @@ impl AccessTask {
             self.unsaved = self.file.save(Arc::clone(&access)).await.is_err();
             self.adopt(access)?;
         }
-        self.maintain().await?;
+        self.maintain()?;
         if self.unsaved {
+            if !self.shared.is_ready() {
+                return Ok(());
+            }
             self.file.save(self.shared.access()).await?;
             self.unsaved = false;
         }
@@ -177,8 +185,8 @@ impl AccessTask {
         Ok(())
     }
 
-    /// Does what depends on the time and on the operator's files.
-    async fn maintain(&mut self) -> Result<(), BoxError> {
+    /// Removes expired tokens, and renews the node's certificate when it is due.
+    fn maintain(&mut self) -> Result<(), BoxError> {
         let (directory, now) = (self.shared.directory(), self.now());
         if directory.next_expiry().is_some_and(|expires_at| expires_at <= now) {
             self.adopt(Arc::clone(&directory.access))?;
@@ -187,6 +195,10 @@ impl AccessTask {
         if !(self.issued_at..self.renewal_at()).contains(&now) {
             self.renew(&directory.access)?;
         }
+        Ok(())
+    }
+
+    async fn reload_files(&self) -> Result<(), BoxError> {
         if self.has_files() {
             let tls = Arc::clone(&self.tls);
             if self.shared.settings.io.run(1, move || tls.reload()).await? {

@@ -142,8 +142,11 @@ impl Tls {
 
     /// Reads a certificate of the operator. It replaces an earlier one only while it is valid.
     fn read_replacement(&self, files: &CertificateFiles) -> Result<Credentials> {
-        let (credentials, is_first) = (read_credentials(files)?, self.current.lock().files.is_empty());
-        if !is_first && self.time.current_time().is_some_and(|now| is_out_of_date(&credentials.chain[0], now))
+        let (credentials, used) = (read_credentials(files)?, self.current.lock().files.clone());
+        // The certificate in use must not hold up changes of the other files.
+        let is_replacement = !used.is_empty() && !used.contains(&read(&files.certificate)?);
+        if is_replacement
+            && self.time.current_time().is_some_and(|now| is_out_of_date(&credentials.chain[0], now))
         {
             return Err(CertificateError::Dates { file: files.certificate.clone() });
         }

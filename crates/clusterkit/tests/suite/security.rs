@@ -345,3 +345,31 @@ async fn own_certificates_must_name_a_node_of_the_cluster_and_are_reloaded() {
     sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
     start(6, "clusterkit-cluster", own_certificate(dir.path(), 6, &uri(6), &new, &[&new])).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_start_with_the_token_of_another_cluster_does_not_lock_a_member_out() {
+    let (mut cluster, founding) = (Secure::found().await, JoinToken::founding().unwrap());
+    let own = |builder| secure(builder, Some(&founding)).seeds(["node-4:7000", "node-5:7000"]).expect(2);
+    cluster.0.launch(4..=5, own).await;
+    cluster.0.ready(5).await.unwrap();
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    cluster.0.kill(5).await;
+    let foreign = cluster.join_token("join").await;
+    assert!(!matches!(timeout(Duration::from_secs(5), cluster.start(5, Some(&foreign))).await, Ok(Ok(()))));
+    cluster.0.kill(5).await;
+    cluster.0.launch([5], own).await;
+    timeout(PATIENCE, cluster.0.ready(5)).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_public_certificate_does_not_block_a_rotation() {
+    let (mut cluster, dir) = (Secure::found().await, tempfile::tempdir().unwrap());
+    drop(own_certificate(dir.path(), 4, "https://example.org", &authority("public"), &[]));
+    let files =
+        CertificateFiles { certificate: dir.path().join("node-4.pem"), key: dir.path().join("key-4.pem") };
+    let security = Security::default().join_token(cluster.1.clone()).public_certificate(files);
+    cluster.0.launch([4], |builder| builder.security(security.clone())).await;
+    cluster.0.ready(4).await.unwrap();
+    drop(dir);
+    assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.0, StatusCode::OK);
+}
