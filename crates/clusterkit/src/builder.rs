@@ -404,18 +404,20 @@ impl Builder {
 
     /// Sets the deadlines of hooks and the number of replicas that are copied at the same time.
     /// Durations above a year count as a year.
-    pub fn hook_config(mut self, config: HookConfig) -> Self {
-        self.settings.hooks = HookConfig {
-            prepare_deadline: config.prepare_deadline.min(TIMEOUT_MAX),
-            catch_up_deadline: config.catch_up_deadline.min(TIMEOUT_MAX),
-            seal_deadline: config.seal_deadline.min(TIMEOUT_MAX),
-            activate_deadline: config.activate_deadline.min(TIMEOUT_MAX),
-            release_deadline: config.release_deadline.min(TIMEOUT_MAX),
-            cancel_grace: config.cancel_grace.min(TIMEOUT_MAX),
-            retry_min: config.retry_min.min(TIMEOUT_MAX),
-            retry_max: config.retry_max.min(TIMEOUT_MAX),
-            ..config
-        };
+    pub fn hook_config(mut self, mut config: HookConfig) -> Self {
+        for duration in [
+            &mut config.prepare_deadline,
+            &mut config.catch_up_deadline,
+            &mut config.seal_deadline,
+            &mut config.activate_deadline,
+            &mut config.release_deadline,
+            &mut config.cancel_grace,
+            &mut config.retry_min,
+            &mut config.retry_max,
+        ] {
+            *duration = TIMEOUT_MAX.min(*duration);
+        }
+        self.settings.hooks = config;
         self
     }
 

@@ -104,6 +104,9 @@ pub enum StartError {
         /// The error of the operating system.
         source: Arc<io::Error>,
     },
+    /// [`Recovery::start_new_cluster`](crate::recovery::Recovery::start_new_cluster) was interrupted. Repeat it.
+    #[error("the recovery of this data directory was interrupted; repeat `clusterkit recover`")]
+    RecoveryInterrupted,
     /// The cluster rejected this node. The reason says which setting to change before starting the node
     /// again.
     #[error("cannot join the cluster: {0}")]

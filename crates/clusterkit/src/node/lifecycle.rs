@@ -322,7 +322,7 @@ async fn observe(shared: Arc<Shared>) {
         match next {
             Ok(ClusterEvent { event, .. }) => {
                 let handled = async {
-                    shared.settings.handler.handle_event(ClusterKit::for_handler(&shared), event).await
+                    shared.settings.handler.handle_event(ClusterKit::for_handler(&shared), event).await;
                 };
                 if AssertUnwindSafe(handled).catch_unwind().await.is_err() {
                     tracing::error!(target: "clusterkit::hooks", "the handler of events panicked; it still gets the next events");
@@ -383,7 +383,10 @@ async fn start_raft(
     let files = data_dir.open_raft()?;
     shared.logged_access.get_or_init(|| Arc::clone(&files.state().access));
     let last_known = files.state().topology.clone();
-    if last_known.cluster.is_some() {
+    if let Some(cluster) = &last_known.cluster {
+        if cluster.id != membership.cluster {
+            return Err(StartError::RecoveryInterrupted);
+        }
         shared.last_known.get_or_init(|| (Arc::new(last_known), shared.now()));
     }
     let raft = RaftGroup::start(shared, &membership.cluster_name, files, data_dir.lock()).await?;

@@ -1,12 +1,15 @@
 //! Tests that nodes find their cluster again after they lost their disk or changed their address.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit::core::forming::SearchProblem;
 use clusterkit::core::id::ClusterId;
+use clusterkit::recovery::Recovery;
 use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{Builder, ClusterKit, FormingProblem, StartError};
+use clusterkit_storage::checked::{read_checked, write_checked};
 
 use crate::harness::{healthy, healthy_with, id};
 
@@ -234,4 +237,28 @@ async fn members_that_moved_together_find_each_other_through_one_that_did_not() 
     for number in 1..=3 {
         ready(&cluster, number).await;
     }
+}
+
+/// The node would be the only voter of a cluster with the old id.
+#[tokio::test(start_paused = true)]
+async fn a_node_does_not_start_after_an_interrupted_recovery() {
+    let mut cluster = Cluster::start(3).await;
+    for number in 1..=3 {
+        cluster.kill(number).await;
+    }
+    let (disk, identity) = (cluster.disk(1).clone(), Path::new("/data/identity"));
+    let recover = || {
+        Recovery::open_on(Arc::new(disk.clone()), Path::new("/data")).unwrap().start_new_cluster().unwrap()
+    };
+    // The identity is written last.
+    let old = read_checked(&disk, identity).unwrap().unwrap();
+    recover();
+    write_checked(&disk, identity, &old).unwrap();
+    cluster.launch([1], alone).await;
+    assert!(cluster.ready(1).await.unwrap_err().to_string().contains("repeat `clusterkit recover`"));
+    cluster.kill(1).await;
+    let new = recover();
+    cluster.launch([1], alone).await;
+    ready(&cluster, 1).await;
+    assert_eq!(cluster_id(cluster.node(1)), new);
 }
