@@ -337,8 +337,7 @@ impl Router<'_> {
             }
             // The replicas of the previous run answer: see `offline`.
             let timeout = duration(millis(options.deadline));
-            let result =
-                self.query_once(partition, query.clone(), options.read, timeout, timeout).await.into_result();
+            let result = self.query_once(partition, query.clone(), options.read, timeout).await.into_result();
             if result.is_ok() || self.is_offline() {
                 return result;
             }
@@ -381,14 +380,16 @@ impl Router<'_> {
                 target => self.next_hop(node, &seen, partition, target.as_ref(), tries),
             };
             let attempt = match hop {
+                Some(hop)
+                    if hop.is_here(node)
+                        && avoids_lag
+                        && self.lags(partition, options.read, timeout).await =>
+                {
+                    Attempt::Retry(QueryError::Unavailable)
+                }
                 Some(hop) if hop.is_here(node) => {
-                    let lag_max = if avoids_lag { timeout.min(SESSION_READ_LAG_MAX) } else { timeout };
-                    match self.query_once(partition, query.clone(), options.read, lag_max, timeout).await {
-                        Attempt::Done(Err(error @ QueryError::Unavailable)) if avoids_lag => {
-                            Attempt::Retry(error)
-                        }
-                        attempt => attempt,
-                    }
+                    let timeout = deadline.since(self.shared.clock.now());
+                    self.query_once(partition, query.clone(), options.read, timeout).await
                 }
                 _ if !options.forward => {
                     let leader = target.filter(|_| !is_here);
@@ -423,21 +424,33 @@ impl Router<'_> {
         is_detour: bool,
     ) -> Result<QueryResponse, QueryError> {
         if !is_detour {
-            let timeout = duration(deadline_ms);
-            return self.query_once(partition, query, read, timeout, timeout).await.into_result();
+            if self.lags(partition, read, duration(deadline_ms)).await {
+                return Err(QueryError::Unavailable);
+            }
+            return self.query_once(partition, query, read, duration(deadline_ms)).await.into_result();
         }
         let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
         let deadline = self.shared.clock.now() + duration(deadline_ms);
         self.route_query(partition, query, &ReadOptions { read, ..ReadOptions::default() }, deadline).await
     }
 
-    /// Queries this node's replica. `lag_max` limits the wait until the replica can begin the query.
+    /// Waits briefly until this node's replica can answer a session read. Returns true if it still can't.
+    async fn lags(&self, partition: PartitionId, read: ReadConsistency, timeout: Duration) -> bool {
+        let ReadConsistency::Session { min_end } = read else { return false };
+        let is_behind =
+            || self.shared.events.position(partition).is_some_and(|applied| applied.offset < min_end);
+        let caught_up = async {
+            let mut applied = self.shared.events.watch(partition);
+            while is_behind() && applied.changed().await.is_ok() {}
+        };
+        is_behind() && self.shared.within(timeout.min(SESSION_READ_LAG_MAX), caught_up).await.is_none()
+    }
+
     async fn query_once(
         &self,
         partition: PartitionId,
         query: Bytes,
         read: ReadConsistency,
-        lag_max: Duration,
         timeout: Duration,
     ) -> Attempt<QueryResponse, QueryError> {
         if read == ReadConsistency::Linearizable
@@ -446,7 +459,7 @@ impl Router<'_> {
             self.shared.counters.reads_by_lease.add(1);
             return Attempt::Done(Ok(response));
         }
-        let deadline = self.shared.clock.now() + lag_max;
+        let deadline = self.shared.clock.now() + timeout;
         let by_leader = needs_leader(read);
         let read = ReadRequest { read, deadline, query };
         let (reply, received) = oneshot::channel();
@@ -579,7 +592,7 @@ impl Router<'_> {
         }
         while !detours.is_silent(clock.now(), peer) {
             self.shared.sleep(PROBE_EVERY).await;
-            if detours.is_probe_due(clock.now(), peer) {
+            if !detours.is_silent(clock.now(), peer) && detours.is_probe_due(clock.now(), peer) {
                 self.probe(node, peer, begun).await;
             }
         }

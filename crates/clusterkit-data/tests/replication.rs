@@ -36,6 +36,9 @@ impl StateMachine for Lists {
     }
 
     fn query(&self, request: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
+        if request.payload == "slow" {
+            std::thread::sleep(Duration::from_secs(1)); // tidy: stands for an expensive query
+        }
         if request.payload == "count" {
             let count = state.get(b"count")?.map_or(0, |count| number(&count));
             return Ok(count.to_be_bytes().to_vec().into());
@@ -639,4 +642,13 @@ async fn the_replicas_stop_if_the_node_cannot_be_launched() {
     data.start(builder.data_dir(dir.path())).await.unwrap_err();
     within(data.stopped()).await.unwrap();
     assert!(within(data.status(PartitionId(0))).await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_session_read_is_not_mistaken_for_a_lagging_replica() {
+    let dir = TempDir::new().unwrap();
+    let node = start(dir.path(), 1, &[]).await;
+    let options = read_options(ReadConsistency::Session { min_end: 0 });
+    node.data.query(PartitionId(0), "slow", &options).await.unwrap();
+    stop(node).await;
 }
