@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit_core::access::{Access, AccessChange, AccessRefusal, FOUNDER, Token, TokenHash, TokenPurpose};
+use clusterkit_core::access::{
+    Access, AccessChange, AccessRefusal, Authority, FOUNDER, Token, TokenHash, TokenPurpose,
+};
 use clusterkit_core::control::{Applied, Command};
 use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::MembershipStage;
@@ -53,6 +55,8 @@ pub(super) struct AccessTask {
     issued_at: u64,
     /// True if the file lacks the adopted version.
     unsaved: bool,
+    /// Version in the file at the start. The adopted version can be lower if it is of another cluster.
+    version_at_start: u64,
 }
 
 impl AccessTask {
@@ -70,7 +74,14 @@ impl AccessTask {
         {
             Arc::make_mut(&mut access).authorities.push(authority.clone());
         }
-        let mut task = Self { shared: Arc::clone(shared), tls, file, issued_at: 0, unsaved: false };
+        let mut task = Self {
+            shared: Arc::clone(shared),
+            tls,
+            file,
+            issued_at: 0,
+            unsaved: false,
+            version_at_start: access.version,
+        };
         task.adopt(access)?;
         Ok(Some(task))
     }
@@ -87,9 +98,11 @@ impl AccessTask {
         let patience = if is_needed { self.shared.settings.join_timeout } else { Duration::ZERO };
         match ask_seeds(&self.shared, &token, patience).await {
             Ok(access) => {
-                // The token may be of another cluster, so a member keeps its file until it has reached its own.
-                self.unsaved = is_member;
-                if !is_member {
+                // Without a common CA, the token may be of another cluster. A member then keeps its file until it is ready.
+                let is_common =
+                    |own: &Authority| access.authorities.iter().any(|it| it.certificate == own.certificate);
+                self.unsaved = is_member && !known.authorities.iter().any(is_common);
+                if !self.unsaved {
                     self.file.save(Arc::clone(&access)).await?;
                 }
                 Ok(self.adopt(access)?)
@@ -163,7 +176,9 @@ impl AccessTask {
         let (own, is_ready) = (self.shared.access(), self.shared.is_ready());
         // Until the CA of a founding token is in the control plane, the nodes need it to reach each other.
         let awaits_founding = access.authorities.is_empty() && !own.authorities.is_empty();
-        awaits_founding || *access == *own || (access.version <= own.version && !is_ready)
+        awaits_founding
+            || *access == *own
+            || (access.version <= own.version.max(self.version_at_start) && !is_ready)
     }
 
     fn adopt(&mut self, access: Arc<Access>) -> Result<(), CertificateError> {
