@@ -258,6 +258,7 @@ impl PartitionReader<'_> {
         start_at: Option<Bytes>,
     ) -> Result<PartResult<Page>> {
         let (mut blocks, mut total, mut behind) = (Vec::new(), 0_u32, start_at.clone());
+        let mut bytes = 0;
         loop {
             let left = match target {
                 // The partition also returns the edges to other nodes.
@@ -275,7 +276,7 @@ impl PartitionReader<'_> {
                 }
                 // The index that was used has been deleted. Start again.
                 GraphPartitionResult::CursorInvalid => {
-                    (blocks, behind) = (Vec::new(), None);
+                    (blocks, bytes, behind) = (Vec::new(), 0, None);
                     continue;
                 }
                 _ => return Err(UNEXPECTED),
@@ -285,13 +286,13 @@ impl PartitionReader<'_> {
                     |(_, block)| matches!(Block::read(block), Some(Block::Edge(edge)) if edge.to == *target),
                 );
             }
+            if limit.is_some() {
+                bytes += more.iter().map(|(_, block)| size::of_block(block)).sum::<usize>();
+            }
             blocks.extend(more);
             total = total.saturating_add(examined);
-            let is_full = limit.is_some_and(|limit| {
-                let bytes: usize =
-                    blocks.iter().map(|(_, block): &(Bytes, Bytes)| size::of_block(block)).sum();
-                blocks.len() >= limit as usize || bytes >= ANSWERED_BYTES_MAX
-            });
+            let is_full =
+                limit.is_some_and(|limit| blocks.len() >= limit as usize || bytes >= ANSWERED_BYTES_MAX);
             if cursor.is_none() || is_full || u64::from(total) > self.budget {
                 return Ok(PartResult { found: Page { blocks, cursor, index }, position, examined: total });
             }
