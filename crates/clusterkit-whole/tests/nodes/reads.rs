@@ -10,6 +10,16 @@ use tokio::time::{sleep, timeout};
 
 use super::{NODES, Node, cluster, launch, leader, put};
 
+/// Returns a cluster in which two nodes have just lost their link, and its leader until then.
+fn with_broken_link(one: u32, other: u32) -> (Cluster<Node>, u32) {
+    let mut cluster = cluster();
+    let first = leader(&cluster).unwrap();
+    put(&mut cluster, first, "old");
+    cluster.block(one, other);
+    cluster.block(other, one);
+    (cluster, first)
+}
+
 /// Returns the value of the key.
 fn get(cluster: &mut Cluster<Node>, at: u32, read: ReadConsistency) -> String {
     let options = RequestOptions { read, ..RequestOptions::default() };
@@ -78,11 +88,7 @@ fn requests_go_around_a_broken_link() {
     let writes = RequestOptions { deadline, ..RequestOptions::default() };
     let reads = RequestOptions { deadline, ..RequestOptions::default() };
     for [one, other] in [[1, 2], [2, 3], [1, 3]] {
-        let mut cluster = cluster();
-        let first = leader(&cluster).unwrap();
-        put(&mut cluster, first, "old");
-        cluster.block(one, other);
-        cluster.block(other, one);
+        let (mut cluster, _) = with_broken_link(one, other);
         // Until a leader that the controller can't reach is replaced.
         cluster.run_for(Duration::from_secs(2));
         for node in [1, 2, 3, 1, 2, 3] {
@@ -166,11 +172,7 @@ fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
 #[test]
 fn watches_and_session_reads_go_around_a_broken_link() {
     for [one, other] in [[1, 2], [2, 3], [1, 3]] {
-        let mut cluster = cluster();
-        let first = leader(&cluster).unwrap();
-        put(&mut cluster, first, "old");
-        cluster.block(one, other);
-        cluster.block(other, one);
+        let (mut cluster, first) = with_broken_link(one, other);
         let read = cluster.run_on(first, |node| async move {
             let mut watch = node.data.watch_from_now(clusterkit::PartitionId(0));
             watch.position().await;

@@ -352,7 +352,8 @@ async fn one_start_with_the_token_of_another_cluster_does_not_lock_a_member_out(
     let own = |builder| secure(builder, Some(&founding)).seeds(["node-4:7000", "node-5:7000"]).expect(2);
     cluster.0.launch(4..=5, own).await;
     cluster.0.ready(5).await.unwrap();
-    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    // The node accepts the token once it has saved its own cluster's CA.
+    assert_eq!(status_with_token(cluster.0.node(5), founding.reveal()).await, StatusCode::OK);
     cluster.0.kill(5).await;
     let foreign = cluster.join_token("join").await;
     assert!(!matches!(timeout(Duration::from_secs(5), cluster.start(5, Some(&foreign))).await, Ok(Ok(()))));
