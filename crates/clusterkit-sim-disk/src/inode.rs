@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use clusterkit_random::Random;
 use clusterkit_storage::limits::{PAGE_BYTES, SECTOR_BYTES};
 
-use clusterkit_random::Random;
+use super::image::Image;
 
 /// One file.
 ///
@@ -16,8 +18,8 @@ use clusterkit_random::Random;
 ///   take no space.
 #[derive(Clone, Debug)]
 pub(super) struct Inode {
-    seen: Vec<u8>,
-    durable: Vec<u8>,
+    seen: Image,
+    durable: Image,
     layers: Vec<Layer>,
     written: BTreeSet<usize>,
 }
@@ -29,14 +31,14 @@ pub(super) struct Inode {
 struct Layer {
     cut: Option<usize>,
     lengths: Vec<usize>,
-    pages: BTreeMap<usize, Vec<Vec<u8>>>,
+    pages: BTreeMap<usize, Vec<Bytes>>,
 }
 
 impl Inode {
     pub(super) fn new() -> Self {
         Inode {
-            seen: Vec::new(),
-            durable: Vec::new(),
+            seen: Image::default(),
+            durable: Image::default(),
             layers: vec![Layer::default()],
             written: BTreeSet::new(),
         }
@@ -63,10 +65,7 @@ impl Inode {
     }
 
     pub(super) fn read(&self, offset: usize, buffer: &mut [u8]) -> usize {
-        let start = offset.min(self.seen.len());
-        let count = buffer.len().min(self.seen.len() - start);
-        buffer[..count].copy_from_slice(&self.seen[start..start + count]);
-        count
+        self.seen.read(offset, buffer)
     }
 
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
@@ -75,18 +74,17 @@ impl Inode {
         }
         let end = offset + bytes.len();
         self.grow(end);
-        self.seen[offset..end].copy_from_slice(bytes);
+        self.seen.write(offset, bytes);
         let layer = self.layers.last_mut().expect("a file always has a layer");
         for page in offset / PAGE_BYTES..=(end - 1) / PAGE_BYTES {
-            let state = page_of(&self.seen, page).to_vec();
-            layer.pages.entry(page).or_default().push(state);
+            layer.pages.entry(page).or_default().push(self.seen.page(page));
             self.written.insert(page);
         }
     }
 
     pub(super) fn set_length(&mut self, length: usize) {
         if length < self.seen.len() {
-            self.seen.truncate(length);
+            self.seen.resize(length);
             self.written.retain(|page| *page < length.div_ceil(PAGE_BYTES));
             self.layers.push(Layer { cut: Some(length), ..Layer::default() });
         } else {
@@ -96,12 +94,10 @@ impl Inode {
 
     pub(super) fn sync(&mut self) {
         let cuts = self.layers.iter().filter_map(|layer| layer.cut);
-        self.durable.truncate(cuts.min().unwrap_or(usize::MAX));
-        self.durable.resize(self.seen.len(), 0);
-        let pages: BTreeSet<usize> =
-            self.layers.iter().flat_map(|layer| layer.pages.keys().copied()).collect();
-        for page in pages {
-            place(&mut self.durable, page, page_of(&self.seen, page));
+        self.durable.resize(cuts.fold(self.durable.len(), usize::min));
+        self.durable.resize(self.seen.len());
+        for &page in self.layers.iter().flat_map(|layer| layer.pages.keys()) {
+            self.durable.place(page, self.seen.page(page));
         }
         self.layers = vec![Layer::default()];
     }
@@ -122,30 +118,30 @@ impl Inode {
         self.seen = self.durable.clone();
         self.layers = vec![Layer::default()];
         // A lost truncation brings pages back.
-        let pages = self.seen.chunks(PAGE_BYTES).enumerate();
-        let written = &self.written;
-        let used =
-            pages.filter(|(page, bytes)| written.contains(page) || bytes.iter().any(|byte| *byte != 0));
-        self.written = used.map(|(page, _)| page).collect();
+        let pages = 0..self.seen.len().div_ceil(PAGE_BYTES);
+        self.written =
+            pages.filter(|page| self.written.contains(page) || !self.seen.is_zero(*page)).collect();
     }
 
     /// Changes a byte on the disk and in the cache.
     pub(super) fn damage(&mut self, offset: usize, change: impl Fn(&mut u8)) {
         let (page, within) = (offset / PAGE_BYTES, offset % PAGE_BYTES);
         let states = self.layers.iter_mut().filter_map(|layer| layer.pages.get_mut(&page)).flatten();
-        states.filter_map(|state| state.get_mut(within)).for_each(&change);
-        self.seen.get_mut(offset).into_iter().for_each(&change);
-        self.durable.get_mut(offset).into_iter().for_each(&change);
+        for state in states.chain(self.seen.page_mut(page)).chain(self.durable.page_mut(page)) {
+            let mut bytes = state.to_vec();
+            bytes.get_mut(within).into_iter().for_each(&change);
+            *state = bytes.into();
+        }
     }
 
     fn grow(&mut self, length: usize) {
         if length > self.seen.len() {
-            self.seen.resize(length, 0);
+            self.seen.resize(length);
             self.layers.last_mut().expect("a file always has a layer").lengths.push(length);
         }
     }
 
-    fn survivor(&self, random: &mut Random) -> Vec<u8> {
+    fn survivor(&self, random: &mut Random) -> Image {
         let mut image = self.durable.clone();
         let kept = 1 + random.index(self.layers.len());
         for layer in &self.layers[..kept] {
@@ -156,37 +152,36 @@ impl Inode {
 }
 
 impl Layer {
-    fn survive(&self, image: &mut Vec<u8>, random: &mut Random) {
+    fn survive(&self, image: &mut Image, random: &mut Random) {
         if let Some(cut) = self.cut {
-            image.resize(cut, 0);
+            image.resize(cut);
         }
         if let Some(grown) = random.index(self.lengths.len() + 1).checked_sub(1) {
-            image.resize(self.lengths[grown].max(image.len()), 0);
+            image.resize(self.lengths[grown].max(image.len()));
         }
         for (page, states) in &self.pages {
-            let state = survivor_of(states, page_of(image, *page), random);
-            place(image, *page, &state);
+            image.place(*page, survivor_of(states, &image.page(*page), random));
         }
     }
 }
 
 /// Returns one of the page's states. One time in four, the page is torn between two states at a sector
 /// boundary.
-fn survivor_of(states: &[Vec<u8>], before: &[u8], random: &mut Random) -> Vec<u8> {
+fn survivor_of(states: &[Bytes], before: &Bytes, random: &mut Random) -> Bytes {
     let pick = |random: &mut Random| match random.index(states.len() + 1).checked_sub(1) {
         Some(index) => states[index].clone(),
-        None => before.to_vec(),
+        None => before.clone(),
     };
-    let mut state = pick(random);
-    if random.one_in(4) {
-        let other = pick(random);
-        let edge = (random.index(PAGE_BYTES / SECTOR_BYTES) * SECTOR_BYTES).min(state.len());
-        let length = state.len().max(other.len());
-        state.resize(length, 0);
-        let tail = edge.min(other.len())..other.len();
-        state[tail.clone()].copy_from_slice(&other[tail]);
+    let state = pick(random);
+    if !random.one_in(4) {
+        return state;
     }
-    state
+    let (mut torn, other) = (state.to_vec(), pick(random));
+    let edge = (random.index(PAGE_BYTES / SECTOR_BYTES) * SECTOR_BYTES).min(state.len());
+    torn.resize(state.len().max(other.len()), 0);
+    let tail = edge.min(other.len())..other.len();
+    torn[tail.clone()].copy_from_slice(&other[tail]);
+    torn.into()
 }
 
 /// Returns the size of this many pages, in bytes, without the part of the last page that lies beyond the end
@@ -194,18 +189,6 @@ fn survivor_of(states: &[Vec<u8>], before: &[u8], random: &mut Random) -> Vec<u8
 fn used(pages: usize, last: Option<usize>, length: usize) -> usize {
     let beyond_end = last.map_or(0, |last| ((last + 1) * PAGE_BYTES).saturating_sub(length));
     pages * PAGE_BYTES - beyond_end
-}
-
-fn page_of(bytes: &[u8], page: usize) -> &[u8] {
-    let start = (page * PAGE_BYTES).min(bytes.len());
-    &bytes[start..bytes.len().min(start + PAGE_BYTES)]
-}
-
-/// Copies a page into a file, up to the file's length.
-fn place(bytes: &mut [u8], page: usize, state: &[u8]) {
-    let start = (page * PAGE_BYTES).min(bytes.len());
-    let count = state.len().min(bytes.len() - start);
-    bytes[start..start + count].copy_from_slice(&state[..count]);
 }
 
 #[cfg(test)]
@@ -217,7 +200,7 @@ mod tests {
             .map(|seed| {
                 let mut inode = inode.clone();
                 inode.crash(&mut Random::new(seed));
-                inode.seen
+                inode.seen.to_vec()
             })
             .collect()
     }
@@ -274,7 +257,7 @@ mod tests {
             inode.sync_fails(&mut Random::new(*seed));
             inode.sync();
             inode.crash_clean();
-            inode.seen != b"one"
+            inode.seen.to_vec() != b"one"
         });
         assert!(lost.count() > 10);
     }

@@ -1,6 +1,7 @@
 //! A disk in memory that fails like a real disk, for tests of programs that use [`Disk`]. The same seed always
 //! gives the same failure.
 
+mod image;
 mod inode;
 mod state;
 
