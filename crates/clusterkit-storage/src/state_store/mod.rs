@@ -131,8 +131,8 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// Requests to the replicas of the file wait while it is compacted, about as long as reading and writing
     /// the whole file takes. So, unless `is_disk_short`, a file is compacted only if the space has been free
     /// for several checkpoints, since new entries might reuse it soon. Files above
-    /// [`STATE_COMPACT_BYTES_MAX`](crate::limits::STATE_COMPACT_BYTES_MAX) and space that was freed before
-    /// the store was opened are also left alone. The next [`StateStore::checkpoint`] shortens the file.
+    /// [`STATE_COMPACT_BYTES_MAX`](crate::limits::STATE_COMPACT_BYTES_MAX) are also left alone.
+    /// The next [`StateStore::checkpoint`] shortens the file.
     fn compact(&self, is_disk_short: bool) -> Result<bool, StateError>;
 
     /// Removes damaged data, so that other nodes can send it again. Afterwards, the damaged replica is

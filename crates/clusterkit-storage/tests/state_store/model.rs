@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::state_store::{
-    Change, Digest, OpenError, Options, Order, Query, RedbStore, ReplicaKey, Replicas, StateStore,
+    Change, Digest, OpenError, Options, Order, Query, RedbStore, ReplicaKey, Replicas, StateError, StateStore,
 };
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -169,12 +169,12 @@ pub(crate) fn take(store: &dyn StateStore, model: &Model, step: &Step) -> bool {
     }
 }
 
-/// Compares ranges in both orders with the model. Ignores errors of the disk.
-fn check_ranges(store: &dyn StateStore, replica: ReplicaKey, held: &Held) {
+/// Compares ranges in both orders with the model.
+fn check_ranges(store: &dyn StateStore, replica: ReplicaKey, held: &Held) -> Result<(), StateError> {
     let all: Vec<_> = held.entries.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
     for order in [Order::Ascending, Order::Descending] {
         let query = Query { order, start: Bound::Excluded(b"a"), entries_max: 3, ..Query::default() };
-        let Ok(found) = store.range(replica, &query) else { return };
+        let found = store.range(replica, &query)?;
         let mut expect: Vec<_> = all.iter().filter(|(key, _)| key > "a").cloned().collect();
         if order == Order::Descending {
             expect.reverse();
@@ -183,10 +183,11 @@ fn check_ranges(store: &dyn StateStore, replica: ReplicaKey, held: &Held) {
         expect.truncate(3);
         assert_eq!(found.entries, expect, "{order:?}");
     }
+    Ok(())
 }
 
 /// Compares values in memory with the model, and then reads some of the others, which brings them into memory.
-fn check_values(store: &dyn StateStore, replica: ReplicaKey, held: &Held) {
+fn check_values(store: &dyn StateStore, replica: ReplicaKey, held: &Held) -> Result<(), StateError> {
     for first in "abcd".chars() {
         for second in "abcd".chars() {
             let (key, mut found) = (format!("{first}{second}"), None);
@@ -194,14 +195,15 @@ fn check_values(store: &dyn StateStore, replica: ReplicaKey, held: &Held) {
                 assert_eq!(view.applied_offset(), held.applied);
                 found = view.get(key.as_bytes()).ok();
             });
-            if first == second {
-                found = found.or_else(|| store.get(replica, key.as_bytes()).ok());
+            if first == second && found.is_none() {
+                found = Some(store.get(replica, key.as_bytes())?);
             }
             if let Some(value) = found {
                 assert_eq!(value.as_ref(), held.entries.get(key.as_bytes()), "{key}");
             }
         }
     }
+    Ok(())
 }
 
 fn install(
@@ -234,9 +236,14 @@ pub(crate) fn run(disk: &SimDisk, script: &[Step]) -> Result<SimDisk, Model> {
         } else if !take(&store, &before, step) {
             return Err(either(before, &model));
         }
-        for (replica, held) in &model.held {
-            check_ranges(&store, *replica, held);
-            check_values(&store, *replica, held);
+        // A read can make room in the cache by writing a changed page, so the fault can also happen here.
+        let checked = model.held.iter().try_for_each(|(replica, held)| {
+            check_ranges(&store, *replica, held)?;
+            check_values(&store, *replica, held)
+        });
+        if checked.is_err() {
+            model.remember();
+            return Err(model);
         }
     }
     // Copied first, because reading the contents may write changed pages.

@@ -144,10 +144,22 @@ fn space_freed_by_an_earlier_process_is_compacted_if_the_disk_is_short() {
     let disk = small_disk();
     drop(emptied(&disk));
     let (store, before) = (open(&disk), used_bytes(&disk));
-    assert!(!store.compact(false).unwrap(), "the amount of free space is unknown");
+    assert!(!store.compact(false).unwrap(), "new entries might reuse the space soon");
     assert!(store.compact(true).unwrap());
     store.checkpoint().unwrap();
     assert!(used_bytes(&disk) < before / 4, "{before} bytes became {}", used_bytes(&disk));
+}
+
+#[test]
+fn space_freed_before_a_restart_is_returned_once() {
+    let disk = small_disk();
+    drop(emptied(&disk));
+    for expect in [true, false] {
+        let store = open(&disk);
+        (0..6).for_each(|_| drop(store.checkpoint().unwrap()));
+        assert_eq!(store.compact(false).unwrap(), expect);
+        store.checkpoint().unwrap();
+    }
 }
 
 #[test]

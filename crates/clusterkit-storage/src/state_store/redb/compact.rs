@@ -88,12 +88,16 @@ pub(super) struct ReclaimableSpace {
     lasting: AtomicU64,
     checkpoints: AtomicU64,
     /// True once the file was compacted after it was opened. Before that, space that an earlier process freed
-    /// is not included.
+    /// after its last checkpoint is not included.
     is_known: AtomicBool,
 }
 
 impl ReclaimableSpace {
-    fn now(&self) -> u64 {
+    pub(super) fn restore(&self, bytes: u64) {
+        self.bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn now(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 

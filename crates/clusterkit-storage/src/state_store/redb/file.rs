@@ -9,7 +9,7 @@ use std::{iter, mem};
 
 use ::redb::{
     Builder, Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, Table, TableDefinition,
-    WriteTransaction,
+    TableError, WriteTransaction,
 };
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -33,6 +33,8 @@ const ENTRIES: TableDefinition<'static, RawBytes, RawBytes> = TableDefinition::n
 const GARBAGE: TableDefinition<'static, u64, ()> = TableDefinition::new("garbage");
 /// One row for each replica.
 const ROWS: TableDefinition<'static, u64, RawBytes> = TableDefinition::new("rows");
+/// The estimate of reclaimable bytes at the last checkpoint. A checkpoint creates this table.
+const RECLAIMABLE: TableDefinition<'static, (), u64> = TableDefinition::new("reclaimable");
 
 /// One file.
 ///
@@ -98,7 +100,7 @@ impl StateFile {
             durable: Mutex::default(),
         };
         let created = if is_new { file.run(create_tables) } else { Ok(()) };
-        match created.and_then(|()| file.run(recover)) {
+        match created.and_then(|()| file.run(|database| recover(database, &file.slack))) {
             Ok((next, durable)) => {
                 *file.generation_next.get_mut() = next;
                 *file.durable.lock() = durable;
@@ -442,6 +444,7 @@ impl StateFile {
             // not scan the file.
             transaction.set_quick_repair(true);
             let durable = applied_of(&transaction.open_table(ROWS)?)?;
+            transaction.open_table(RECLAIMABLE)?.insert((), self.slack.now())?;
             self.changed.store(false, Ordering::Release);
             transaction.commit()?;
             Ok(durable)
@@ -597,9 +600,13 @@ fn create_tables(database: &Database) -> Result<(), EngineError> {
     Ok(transaction.commit()?)
 }
 
-/// Returns the next unused generation and the applied offset of each replica.
-fn recover(database: &Database) -> Result<(u64, Replicas), EngineError> {
+/// Returns the next unused generation and the applied offset of each replica, and restores `slack`.
+fn recover(database: &Database, slack: &ReclaimableSpace) -> Result<(u64, Replicas), EngineError> {
     let view = database.begin_read()?;
+    match view.open_table(RECLAIMABLE) {
+        Err(TableError::TableDoesNotExist(_)) => {}
+        table => slack.restore(table?.get(())?.map_or(0, |bytes| bytes.value())),
+    }
     view.open_table(ENTRIES)?;
     let garbage = view.open_table(GARBAGE)?;
     let rows = view.open_table(ROWS)?;
@@ -632,7 +639,8 @@ fn applied_of(rows: &impl ReadableTable<u64, RawBytes>) -> Result<Replicas, Engi
 
 /// Checks that no row is missing: the table stores the number of its rows.
 fn check_rows(rows: &impl ReadableTable<u64, RawBytes>) -> Result<(), EngineError> {
-    let is_whole = rows.iter()?.count() as u64 == rows.len()?;
+    // After a disk error, the iterator returns errors forever.
+    let is_whole = rows.iter()?.try_fold(0, |count, row| row.map(|_| count + 1))? == rows.len()?;
     if is_whole { Ok(()) } else { Err(Damage::new(DamageKind::Structure).into()) }
 }
 
