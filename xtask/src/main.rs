@@ -81,7 +81,7 @@ const BUILD_SERVER: &str = "build --release --bin clusterkit";
 const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples";
 
 /// Runs the tests; filters follow.
-const TESTS: &str = "test --workspace --all-features --tests --examples --";
+const TESTS: &str = "test --workspace --all-features --tests --";
 
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =
@@ -180,11 +180,14 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     let cargo_step = |name, line: &str| Step::command(name, single_build(root, line));
     let mut doc = single_build(root, "doc --workspace --no-deps --all-features");
     doc.env("RUSTDOCFLAGS", "-D warnings");
+    // With the variables that `cargo clippy` sets, the crates that it has checked are not checked again.
+    doc.env("RUSTC_WORKSPACE_WRAPPER", Path::new(cargo().get_program()).with_file_name("clippy-driver"));
+    doc.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
     let mut clippy = single_build(root, "clippy --workspace --all-targets --all-features --");
     clippy.args(["-D", "warnings"]);
     // Steps with real nodes leave a third of the CPU time unused, while they wait for timeouts and disks. Builds and
     // checks run in the background meanwhile.
-    let test_programs = single_build(root, "test --workspace --all-features --tests --examples --no-run");
+    let test_programs = single_build(root, "test --workspace --all-features --tests --no-run");
     let (start_build, build) = Step::background("build", vec![("test programs", test_programs)]);
     // The check of the format comes first because it doesn't lock the build directory, which `cargo test` needs for
     // a moment.
@@ -274,6 +277,10 @@ fn single_build(root: &Path, line: &str) -> Command {
     let mut command = cargo_command(root, line);
     if std::env::var_os("CARGO_INCREMENTAL").is_none() {
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
+    }
+    if cfg!(target_os = "linux") {
+        // Huge pages in the compiler's allocator, jemalloc, save most of its page faults.
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     }
     command
 }

@@ -27,10 +27,12 @@ pub fn check(root: &Path, target: &Path) -> Result<(), NoStdError> {
     probe(CORE_IN_CODE, &library, &target.join("no-std"))
 }
 
-/// Builds core and returns the path of its library.
+/// Checks core without generating code, and returns the path of the library's metadata.
 fn build(root: &Path) -> Result<PathBuf, NoStdError> {
     let output = cargo()
-        .args(["build", "--package", CORE, "--no-default-features"])
+        .args(["check", "--package", CORE, "--no-default-features"])
+        .env("CARGO_INCREMENTAL", "0")
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .arg("--message-format=json-render-diagnostics")
         .current_dir(root)
         .stderr(Stdio::inherit())
@@ -47,11 +49,11 @@ fn build(root: &Path) -> Result<PathBuf, NoStdError> {
 fn library(message: &str) -> Option<PathBuf> {
     let message: Message = serde_json::from_str(message).ok()?;
     let is_core = message.target.is_some_and(|target| target.name == CORE_IN_CODE);
-    let file = message.filenames.into_iter().find(|file| file.extension().is_some_and(|end| end == "rlib"));
+    let file = message.filenames.into_iter().find(|file| file.extension().is_some_and(|end| end == "rmeta"));
     file.filter(|_| is_core)
 }
 
-/// A JSON message of `cargo build`, limited to the fields used here.
+/// A JSON message of `cargo check`, limited to the fields used here.
 #[derive(Deserialize)]
 struct Message {
     target: Option<Target>,
@@ -65,12 +67,12 @@ struct Target {
 }
 
 /// Compiles the probe against the crate `name`, whose library is the file `library`. Its dependencies are in
-/// the directory `deps` next to it. `folder` receives the output.
+/// the same directory. `folder` receives the output.
 fn probe(name: &str, library: &Path, folder: &Path) -> Result<(), NoStdError> {
     fs::create_dir_all(folder).map_err(NoStdError::Probe)?;
     let source = folder.join("probe.rs");
     fs::write(&source, text(name)).map_err(NoStdError::Probe)?;
-    let libraries = library.with_file_name("deps");
+    let libraries = library.with_file_name("");
     let output = Command::new(rustc())
         .args(["--edition=2024", "--crate-type=lib", "--emit=metadata"])
         .args([
@@ -125,7 +127,7 @@ pub enum NoStdError {
         stderr: String,
     },
     /// Cargo built core, but its output names no library.
-    #[error("the output of `cargo build` names no library of {CORE}")]
+    #[error("the output of `cargo check` names no library of {CORE}")]
     NoLibrary,
     /// The source of the probe could not be written.
     #[error("could not write the probe: {0}")]
@@ -146,10 +148,10 @@ mod tests {
         };
         check(
             r#"{"target":{"name":"clusterkit_core"},"filenames":["t/libclusterkit_core.rlib","t/deps/a.rmeta"]}"#,
-            Some("t/libclusterkit_core.rlib"),
+            Some("t/deps/a.rmeta"),
         );
-        check(r#"{"target":{"name":"serde"},"filenames":["t/libserde.rlib"]}"#, None);
-        check(r#"{"target":{"name":"clusterkit_core"},"filenames":["t/deps/a.rmeta"]}"#, None);
+        check(r#"{"target":{"name":"serde"},"filenames":["t/libserde.rmeta"]}"#, None);
+        check(r#"{"target":{"name":"clusterkit_core"},"filenames":["t/deps/a.d"]}"#, None);
         check(r#"{"reason":"build-finished","success":true}"#, None);
         check("no json", None);
     }

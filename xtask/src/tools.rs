@@ -84,10 +84,13 @@ pub fn check_deployment(workspace: &Workspace, is_distribution: bool) -> Result<
     let (deploy, environment) = (workspace.root.join("deploy"), workspace.target.join("tools/python"));
     let python = environment.join("bin/python");
     if !python.exists() {
-        run_command(Command::new("python3").args(["-m", "venv"]).arg(&environment))?;
+        run_command(Command::new("python3").args(["-m", "venv", "--without-pip"]).arg(&environment))?;
     }
-    let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--requirement"];
-    run_command(Command::new(&python).args(install).arg(deploy.join("requirements.txt")))?;
+    // Uses the pip of the machine (22.3 or later), because installing another one takes several seconds.
+    let mut pip = Command::new("python3");
+    pip.args(["-m", "pip", "--python"]).arg(&python);
+    let install = ["install", "--quiet", "--no-compile", "--disable-pip-version-check", "--requirement"];
+    run_command(pip.args(install).arg(deploy.join("requirements.txt")))?;
     let mut check = Command::new(python);
     check.arg(deploy.join("check.py"));
     if is_distribution {

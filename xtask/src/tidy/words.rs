@@ -22,7 +22,10 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
 fn check_file(source: &Source) -> Vec<Violation> {
     let tokens = without_turbofish(&source.tokens);
     let mut violations = Vec::new();
-    for (at, token) in tokens.iter().enumerate() {
+    // No pattern starts with punctuation other than `#`.
+    for (at, token) in
+        tokens.iter().enumerate().filter(|(_, token)| token.text.len() > 1 || token.text == "#")
+    {
         let place = Place { source, before: &tokens[..at], after: &tokens[at..] };
         let found = [place.unbounded_queue(), place.unfinished(), place.ignored(), place.sleeping()];
         let messages = found.into_iter().flatten();

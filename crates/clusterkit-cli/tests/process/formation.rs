@@ -23,7 +23,7 @@ fn order(seed: u64, nodes: usize) -> Vec<usize> {
 /// Starts `nodes` nodes, and returns the ids of the clusters that they form.
 fn form(seed: u64, nodes: usize) -> BTreeSet<String> {
     let home = tempfile::tempdir().expect("a directory");
-    let plans = plans(&home, nodes, &["--log-format", "text"]);
+    let plans = plans(&home, nodes, &["--log-format", "text", "--partitions", "8"]);
     let mut running: Vec<Running> =
         order(seed, nodes).into_iter().map(|index| plans[index].start()).collect();
     for node in &mut running {
