@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clusterkit_client::cluster::{self, HashConfig, Partition, Replica, Topology};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, Collected, Full, StreamBody};
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::service::service_fn;
 use hyper::{Request, Response, body::Incoming};
@@ -212,7 +212,7 @@ impl Node {
         if request.uri().path() == "/v1/topology" {
             return Ok(self.topology(&request).await);
         }
-        let seen = self.see(request, port).await;
+        let seen = self.see(request, port).await?;
         let (act, opened) = {
             let mut all = self.seen.lock().expect("no thread panics while it holds the lock");
             let opened = all.iter().filter(|seen| is_opening(seen)).count() + 1;
@@ -269,9 +269,10 @@ impl Node {
             .expect("an answer")
     }
 
-    async fn see(&self, request: Request<Incoming>, port: u16) -> Seen {
+    /// Fails if the client gives up before it has sent the body, so that scripts see only complete requests.
+    async fn see(&self, request: Request<Incoming>, port: u16) -> Result<Seen, Reaction> {
         let (head, body) = request.into_parts();
-        let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
+        let body = body.collect().await.map_err(|_| Reaction::Cut)?.to_bytes();
         let mut query: Vec<_> = head.uri.query().unwrap_or_default().split('&').collect();
         query.retain(|part| !part.starts_with("timeout=") && !["", "ns=default"].contains(part));
         query.sort_unstable();
@@ -283,7 +284,7 @@ impl Node {
         }
         let (body, request_id) =
             (String::from_utf8_lossy(&body).into(), header(&head.headers, "x-request-id").into());
-        Seen { node: self.name, line, body, request_id, port }
+        Ok(Seen { node: self.name, line, body, request_id, port })
     }
 }
 
