@@ -158,7 +158,6 @@ fn space_freed_before_a_restart_is_returned_once() {
         let store = open(&disk);
         (0..6).for_each(|_| drop(store.checkpoint().unwrap()));
         assert_eq!(store.compact(false).unwrap(), expect);
-        store.checkpoint().unwrap();
     }
 }
 

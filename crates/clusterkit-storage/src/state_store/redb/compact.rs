@@ -88,7 +88,7 @@ pub(super) struct ReclaimableSpace {
     lasting: AtomicU64,
     checkpoints: AtomicU64,
     /// True once the file was compacted after it was opened. Before that, space that an earlier process freed
-    /// after its last checkpoint is not included.
+    /// may be missing from the estimate.
     is_known: AtomicBool,
 }
 

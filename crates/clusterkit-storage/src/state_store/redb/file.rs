@@ -33,7 +33,7 @@ const ENTRIES: TableDefinition<'static, RawBytes, RawBytes> = TableDefinition::n
 const GARBAGE: TableDefinition<'static, u64, ()> = TableDefinition::new("garbage");
 /// One row for each replica.
 const ROWS: TableDefinition<'static, u64, RawBytes> = TableDefinition::new("rows");
-/// The estimate of reclaimable bytes at the last checkpoint. A checkpoint creates this table.
+/// The estimate of reclaimable bytes, stored at each checkpoint and when the file is dropped. Older files lack the table.
 const RECLAIMABLE: TableDefinition<'static, (), u64> = TableDefinition::new("reclaimable");
 
 /// One file.
@@ -444,7 +444,7 @@ impl StateFile {
             // not scan the file.
             transaction.set_quick_repair(true);
             let durable = applied_of(&transaction.open_table(ROWS)?)?;
-            transaction.open_table(RECLAIMABLE)?.insert((), self.slack.now())?;
+            self.store_slack(&transaction)?;
             self.changed.store(false, Ordering::Release);
             transaction.commit()?;
             Ok(durable)
@@ -457,6 +457,11 @@ impl StateFile {
         durable.damages.dedup();
         *self.durable.lock() = durable;
         Ok(true)
+    }
+
+    fn store_slack(&self, transaction: &WriteTransaction) -> Result<(), EngineError> {
+        transaction.open_table(RECLAIMABLE)?.insert((), self.slack.now())?;
+        Ok(())
     }
 
     /// Checks entries replica by replica, starting at the cursor.
@@ -542,7 +547,9 @@ impl StateFile {
 /// failed read or write, redb itself refuses to write.
 impl Drop for StateFile {
     fn drop(&mut self) {
-        drop(self.flush());
+        if self.flush().is_ok() && *self.changed.get_mut() {
+            drop(self.write(|transaction| self.store_slack(transaction)));
+        }
         if self.pages.is_inconsistent() {
             self.abandon();
         }
