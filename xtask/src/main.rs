@@ -181,7 +181,8 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     let mut doc = single_build(root, "doc --workspace --no-deps --all-features");
     doc.env("RUSTDOCFLAGS", "-D warnings");
     // With the variables that `cargo clippy` sets, the crates that it has checked are not checked again.
-    doc.env("RUSTC_WORKSPACE_WRAPPER", Path::new(cargo().get_program()).with_file_name("clippy-driver"));
+    let driver = Path::new(cargo().get_program()).with_file_name("clippy-driver");
+    doc.envs(driver.exists().then_some(("RUSTC_WORKSPACE_WRAPPER", driver)));
     doc.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
     let mut clippy = single_build(root, "clippy --workspace --all-targets --all-features --");
     clippy.args(["-D", "warnings"]);
@@ -278,7 +279,7 @@ fn single_build(root: &Path, line: &str) -> Command {
     if std::env::var_os("CARGO_INCREMENTAL").is_none() {
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
     }
-    if cfg!(target_os = "linux") {
+    if cfg!(target_os = "linux") && std::env::var_os("MALLOC_CONF").is_none() {
         // Huge pages in the compiler's allocator, jemalloc, save most of its page faults.
         command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     }
