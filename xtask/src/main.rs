@@ -81,7 +81,7 @@ const BUILD_SERVER: &str = "build --release --bin clusterkit";
 const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples";
 
 /// Runs the tests; filters follow.
-const TESTS: &str = "test --workspace --all-features --tests --";
+const TESTS: &str = "test --workspace --all-features --tests --examples --";
 
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =
@@ -188,7 +188,7 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     clippy.args(["-D", "warnings"]);
     // Steps with real nodes leave a third of the CPU time unused, while they wait for timeouts and disks. Builds and
     // checks run in the background meanwhile.
-    let test_programs = single_build(root, "test --workspace --all-features --tests --no-run");
+    let test_programs = single_build(root, "test --workspace --all-features --tests --examples --no-run");
     let (start_build, build) = Step::background("build", vec![("test programs", test_programs)]);
     // The check of the format comes first because it doesn't lock the build directory, which `cargo test` needs for
     // a moment.

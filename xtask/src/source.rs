@@ -207,7 +207,7 @@ impl Walker {
 
     fn note_function(&mut self, signature: &syn::Signature, body: &syn::Block) {
         let line = signature.span().start().line;
-        let line_count = body.brace_token.span.close().end().line - line + 1;
+        let line_count = body.span().end().line - line + 1;
         self.functions.push(Function { name: signature.ident.to_string(), line, line_count });
     }
 }

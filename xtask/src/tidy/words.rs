@@ -22,10 +22,7 @@ pub fn check(sources: &[Source]) -> Vec<Violation> {
 fn check_file(source: &Source) -> Vec<Violation> {
     let tokens = without_turbofish(&source.tokens);
     let mut violations = Vec::new();
-    // No pattern starts with punctuation other than `#`.
-    for (at, token) in
-        tokens.iter().enumerate().filter(|(_, token)| token.text.len() > 1 || token.text == "#")
-    {
+    for (at, token) in tokens.iter().enumerate() {
         let place = Place { source, before: &tokens[..at], after: &tokens[at..] };
         let found = [place.unbounded_queue(), place.unfinished(), place.ignored(), place.sleeping()];
         let messages = found.into_iter().flatten();
