@@ -18,7 +18,7 @@ const SHOW_EVERY: Duration = Duration::from_millis(250);
 ///
 /// `kind` returns the index in `kinds` of the request with a number, and `request` sends it with the state `load` that all
 /// clients share. `request` returns the number of keys, jobs or graph elements; 0 if something was missing, and `None` if
-/// no work is left.
+/// no work is left. A client stops when one of its requests is denied.
 pub(super) async fn run<L, F>(
     load: &Arc<L>,
     clients: u32,
@@ -50,7 +50,11 @@ where
                     tokio::time::sleep_until(due.into()).await;
                 }
                 let Some(result) = request(Arc::clone(&load), number).await else { return };
+                let is_denied = matches!(result, Err(Error::Denied { .. }));
                 reports.lock()[kind(number)].note(due.elapsed(), result);
+                if is_denied {
+                    return;
+                }
             }
         });
     }

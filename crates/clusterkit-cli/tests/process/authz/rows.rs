@@ -322,6 +322,7 @@ pub(super) const COMMANDS: &[(Needs, &str)] = &[
     (graph(Admin), "graph index create p, graph index delete p"),
     (
         Needs::Permission("bench", Write),
-        "bench all --seconds 1, bench kv --seconds 1, bench queue --seconds 1, bench graph --seconds 1",
+        // The long benchmark ends in time only if it stops at the denial.
+        "bench all --seconds 1, bench kv --seconds 1, bench queue --seconds 300, bench graph --seconds 1",
     ),
 ];
