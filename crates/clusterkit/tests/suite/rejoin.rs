@@ -66,7 +66,9 @@ async fn a_founder_that_lost_its_disk_joins_the_cluster_that_it_formed() {
 async fn a_founder_that_is_no_longer_a_voter_can_rejoin() {
     let (mut cluster, formed) = founded_by_one([2, 3, 4, 5, 6]).await;
     cluster.kill(1).await;
-    tokio::time::sleep(Duration::from_secs(300)).await; // tidy: the clock is paused
+    // The node loses its vote after 30 s, and idle links are closed a minute later.
+    tokio::time::sleep(Duration::from_secs(120)).await; // tidy: the clock is paused
+    assert!(!cluster.node(2).status().control_plane.voters.contains(&id(1)));
     cluster.wipe(1);
     cluster.launch([1], alone).await;
     ready(&cluster, 1).await;
