@@ -13,7 +13,7 @@ use serde::ser::Serialize;
 /// If the value has a sequence or a map of unknown length. No type of this crate has one.
 #[must_use]
 pub fn write<T: Serialize>(value: &T, into: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, into).expect("every value here knows its lengths")
+    postcard::to_io(value, into).expect("every value here knows its lengths")
 }
 
 /// Decodes a value; none if the bytes are malformed or continue after the value.

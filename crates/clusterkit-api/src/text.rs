@@ -34,8 +34,7 @@ pub fn to_base64_url(bytes: &[u8]) -> String {
 /// Decodes base64 of either alphabet, with or without padding; none if the text is not base64.
 #[must_use]
 pub fn from_base64(text: &str) -> Option<Bytes> {
-    let engine = if text.contains(['-', '_']) { FOR_URLS } else { PADDED };
-    engine.decode(text).ok().map(Bytes::from)
+    PADDED.decode(text).or_else(|_| FOR_URLS.decode(text)).ok().map(Bytes::from)
 }
 
 /// Encodes bytes as lowercase hexadecimal digits.

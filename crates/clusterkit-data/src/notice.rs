@@ -89,7 +89,7 @@ fn put_head(kind: u8, message: &ReplicaMessage, bytes: &mut BytesMut) {
 
 fn put_other(message: &Message, bytes: &mut BytesMut) {
     bytes.put_u8(KIND_OTHER);
-    let encoded = postcard::to_extend(message, Vec::new()).expect("encoding into memory cannot fail");
+    let encoded = postcard::to_io(message, Vec::new()).expect("encoding into memory cannot fail");
     bytes.put_slice(&encoded);
 }
 

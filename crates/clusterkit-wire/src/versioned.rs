@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 /// Panics if a sequence or map in `value` doesn't know its length, or if its `Serialize` implementation
 /// fails. Both are bugs of the type, which its first test finds.
 pub fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Vec<u8> {
-    postcard::to_extend(value, vec![version]).expect("all sequences of a record know their lengths")
+    postcard::to_io(value, vec![version]).expect("all sequences of a record know their lengths")
 }
 
 /// Decodes a record. Its version must be in `supported`, and the record must fill `bytes` completely.

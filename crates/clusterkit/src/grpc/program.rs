@@ -7,6 +7,7 @@ use axum::response::IntoResponse;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic::service::Routes;
+use tonic_reflection::server::Builder;
 
 use crate::http::Requirement;
 
@@ -58,11 +59,13 @@ impl Service {
 ///
 /// Panics if the schema of a service is invalid.
 pub(super) fn reflection(services: &[Service]) -> axum::Router {
+    // Most services share one schema, which is slow to decode.
+    let mut schemas: Vec<_> = services.iter().map(|service| service.schema).collect();
+    schemas.dedup();
     let builder = || {
-        let builder = tonic_reflection::server::Builder::configure();
-        services.iter().fold(builder, |builder, service| {
-            builder.register_encoded_file_descriptor_set(service.schema).with_service_name(service.name)
-        })
+        let builder =
+            schemas.iter().copied().fold(Builder::configure(), Builder::register_encoded_file_descriptor_set);
+        services.iter().map(|service| service.name).fold(builder, Builder::with_service_name)
     };
     let current = builder().build_v1().expect("valid compiled schemas");
     let before = builder().build_v1alpha().expect("valid compiled schemas");

@@ -224,8 +224,8 @@ impl RaftGroup {
             kind::RAFT_VOTE => message::encode(&self.raft().vote(self.decode(body)?).await?),
             kind::RAFT_PRE_VOTE => message::encode(&self.raft().pre_vote(self.decode(body)?).await?),
             kind::RAFT_SNAPSHOT => {
-                let (vote, meta, bytes): (Vote, SnapshotMeta, Vec<u8>) = self.decode(body)?;
-                let snapshot = Snapshot { meta, snapshot: Bytes::from(bytes) };
+                let (vote, meta, snapshot): (Vote, SnapshotMeta, Bytes) = self.decode(body)?;
+                let snapshot = Snapshot { meta, snapshot };
                 let answer = self.raft().install_full_snapshot(vote, snapshot).await;
                 message::encode(&answer.map_err(RaftError::from)?)
             }

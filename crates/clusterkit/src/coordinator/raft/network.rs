@@ -209,7 +209,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         self.common.quorum_check.check().map_err(|silent| Unreachable::new(&silent))?;
-        let body = self.encode(&(vote, snapshot.meta, &snapshot.snapshot[..]));
+        let body = self.encode(&(vote, snapshot.meta, snapshot.snapshot));
         let call = self.call(kind::RAFT_SNAPSHOT, body, option.soft_ttl());
         tokio::select! {
             closed = cancel => Err(closed.into()),

@@ -202,7 +202,7 @@ fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
 pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
     drop((decode_snapshot(bytes), super::log_store::decode::<Entry>(bytes)));
     drop(message::decode::<(StoreId, openraft::raft::AppendEntriesRequest<TypeConfig>)>(bytes));
-    drop(message::decode::<(StoreId, (Vote, SnapshotMeta, Vec<u8>))>(bytes));
+    drop(message::decode::<(StoreId, (Vote, SnapshotMeta, Bytes))>(bytes));
 }
 
 /// The snapshot is unusable. Nothing changed, and a retry with the same bytes fails again.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use clusterkit_core::control::{Applied, Command, Rejected};
 use clusterkit_core::limits::ENTRY_BYTES_MAX;
 use clusterkit_core::topology::Node;
@@ -50,7 +51,7 @@ const BATCH_VERSION: u8 = 1;
 /// Commands that are applied together, in encoded form. So every release can read the log entry itself, and
 /// can refuse commands of a newer version.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CommandBatch(Vec<u8>);
+pub(crate) struct CommandBatch(Bytes);
 
 impl CommandBatch {
     /// Encodes `commands`. Fails if they are too large for one log entry.
@@ -59,7 +60,7 @@ impl CommandBatch {
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(BatchTooLarge { bytes: bytes.len() });
         }
-        Ok(Self(bytes))
+        Ok(Self(bytes.into()))
     }
 
     pub(crate) fn commands(&self) -> Result<Vec<Command>, clusterkit_wire::versioned::DecodeError> {

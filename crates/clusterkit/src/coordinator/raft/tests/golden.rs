@@ -102,7 +102,7 @@ fn raft_message_encoding_is_stable() {
         ("append-answer", body(&AppendAnswer::HigherVote(higher))),
         ("vote", body(&(store, ask))),
         ("vote-answer", body(&answer)),
-        ("snapshot", body(&(store, (vote, meta, b"snapshot".to_vec())))),
+        ("snapshot", body(&(store, (vote, meta, Bytes::from("snapshot"))))),
         ("snapshot-answer", body(&SnapshotResponse::<TypeConfig>::new(vote))),
         ("transfer", body(&(store, transfer))),
     ];
