@@ -80,8 +80,12 @@ const BUILD_SERVER: &str = "build --release --bin clusterkit";
 /// Builds the programs that tests run.
 const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples";
 
-/// Runs the tests; filters follow.
-const TESTS: &str = "test --workspace --all-features --tests --examples --";
+/// Runs tests; targets and filters follow.
+const TEST: &str = "test --workspace --all-features";
+
+/// Integration tests without a deadline in real time, which can therefore run at the lowest priority.
+const UNTIMED_TESTS: [&str; 10] =
+    ["forming", "handoff", "lints", "member", "model", "nodes", "sim", "simulated", "tidy", "whole"];
 
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =
@@ -172,38 +176,32 @@ fn test(root: &Path) -> Outcome {
 
 fn run_long_tests(root: &Path) -> Outcome {
     let built = single_build(root, BUILD_PROGRAMS).status()?;
-    Ok(built.success() && single_build(root, TESTS).args(LONG_TESTS).status()?.success())
+    Ok(built.success()
+        && single_build(root, TEST)
+            .args(["--tests", "--examples", "--"])
+            .args(LONG_TESTS)
+            .status()?
+            .success())
 }
 
 fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<'a>> {
     let root = workspace.root.as_path();
     let cargo_step = |name, line: &str| Step::command(name, single_build(root, line));
-    let mut doc = single_build(root, "doc --workspace --no-deps --all-features");
-    doc.env("RUSTDOCFLAGS", "-D warnings");
-    // With the variables that `cargo clippy` sets, the crates that it has checked are not checked again.
-    let driver = Path::new(cargo().get_program()).with_file_name("clippy-driver");
-    doc.envs(driver.exists().then_some(("RUSTC_WORKSPACE_WRAPPER", driver)));
-    doc.env("CLIPPY_ARGS", "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__");
-    let mut clippy = single_build(root, "clippy --workspace --all-targets --all-features --");
-    clippy.args(["-D", "warnings"]);
-    // Steps with real nodes leave a third of the CPU time unused, while they wait for timeouts and disks. Builds and
-    // checks run in the background meanwhile.
-    let test_programs = single_build(root, "test --workspace --all-features --tests --examples --no-run");
-    let (start_build, build) = Step::background("build", vec![("test programs", test_programs)]);
-    // The check of the format comes first because it doesn't lock the build directory, which `cargo test` needs for
-    // a moment.
-    let checks = vec![
-        ("format", single_build(root, "fmt --all --check")),
-        ("lints", clippy),
-        ("documentation", doc),
-        ("doc tests", single_build(root, "test --workspace --all-features --doc")),
-    ];
-    let (start_checks, checks) = Step::background("checks", checks);
+    // Steps with real nodes leave a third of the CPU time unused, while they wait for timeouts and disks.
+    let (start_background, mut background) = Step::background(
+        "background",
+        vec![
+            ("test programs", single_build(root, &format!("{TEST} --all-targets --no-run"))),
+            ("format", single_build(root, "fmt --all --check")),
+            ("untimed tests", single_build(root, &short_tests("", UNTIMED_TESTS))),
+            ("doc tests", single_build(root, &format!("{TEST} --doc"))),
+        ],
+    );
     let mut steps = vec![
         Step::new("servers", SERVERS, move || servers::install(root).map_err(StepError::Spawn)),
         // Tests run these programs, but do not build them.
         cargo_step("programs", BUILD_PROGRAMS),
-        start_build,
+        start_background,
         Step::command("faults", short_faults(root, metadata)),
         Step::command("clients", conformance(root, metadata, &["all", "--short"])),
         Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])),
@@ -212,16 +210,16 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         Step::new("site", "build the documentation site, and run its commands", || site::run(workspace)),
         Step::new("deployment", "check the files in deploy/", || tools::check_deployment(workspace, false)),
     ];
-    steps.extend(build);
-    steps.push(start_checks);
-    let skipped = LONG_TESTS.join(" --skip ");
-    steps.push(cargo_step("tests", &format!("{TESTS} --skip in_chromium --skip {skipped}")));
-    steps.extend(checks);
+    // The tests wait for their programs and for the check of the format.
+    steps.extend(background.drain(..2));
+    let others = metadata.integration_tests().filter(|name| !UNTIMED_TESTS.contains(name));
+    steps.push(cargo_step("tests", &short_tests(" --lib --bins --examples", others)));
+    steps.extend(background);
     steps.push(Step::new("browser", "attack a node from a page in Chromium", move || {
         if !servers::has_browser() {
             return Err(StepError::Skipped("Chromium is not installed".to_owned()));
         }
-        steps::run_command(&mut single_build(root, &format!("{TESTS} in_chromium")))
+        steps::run_command(&mut single_build(root, &format!("{TEST} --tests -- in_chromium")))
     }));
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
@@ -229,6 +227,12 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));
     }
     steps
+}
+
+/// Returns the arguments of cargo that run `targets` and some integration tests, without the tests that are slow or need a browser.
+fn short_tests<'a>(targets: &str, integration_tests: impl IntoIterator<Item = &'a str>) -> String {
+    let tests: String = integration_tests.into_iter().map(|name| format!(" --test {name}")).collect();
+    format!("{TEST}{targets}{tests} -- --skip in_chromium --skip {}", LONG_TESTS.join(" --skip "))
 }
 
 /// Returns the command for a short run of the fault tests, with the programs that were built for the tests.
@@ -272,10 +276,11 @@ fn check_clients(root: &Path, options: &[&str]) -> Outcome {
     Ok(built.success() && conformance(root, &metadata, options).status()?.success())
 }
 
-/// Returns a command that compiles without incremental state and line tables: both slow down a build that isn't
-/// repeated. If `CARGO_INCREMENTAL` is set, the settings stay those of `cargo test`, whose builds are then reused.
+/// Returns a command that compiles with all lints. Unless `CARGO_INCREMENTAL` is set, it leaves out incremental state and line
+/// tables: both slow down a build that isn't repeated.
 fn single_build(root: &Path, line: &str) -> Command {
     let mut command = cargo_command(root, line);
+    command.env("RUSTC_WORKSPACE_WRAPPER", root.join("tools/rustc-with-lints.sh"));
     if std::env::var_os("CARGO_INCREMENTAL").is_none() {
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
     }
@@ -336,7 +341,7 @@ fn run_fault_program(root: &Path, name: &str, options: &[&str]) -> ProgramStatus
 }
 
 fn check_permissions(root: &Path) -> Outcome {
-    let mut command = single_build(root, &format!("{TESTS} authz:: --nocapture"));
+    let mut command = single_build(root, &format!("{TEST} --tests -- authz:: --nocapture"));
     Ok(command.env("CLUSTERKIT_AUTHZ_ALL", "1").status()?.success())
 }
 

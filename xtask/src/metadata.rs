@@ -26,6 +26,12 @@ impl Metadata {
         Self::ask(root, &["--all-features"])
     }
 
+    /// Returns the names of the integration tests of all packages.
+    pub fn integration_tests(&self) -> impl Iterator<Item = &str> {
+        let targets = self.packages.iter().flat_map(|package| &package.targets);
+        targets.filter(|target| target.kind == ["test"]).map(|target| target.name.as_str())
+    }
+
     fn ask(root: &Path, options: &[&str]) -> Result<Self, MetadataError> {
         let output = cargo()
             .args(["metadata", "--format-version", "1"])
@@ -54,6 +60,8 @@ pub struct Package {
     pub manifest_path: PathBuf,
     /// The dependencies listed in the manifest.
     pub dependencies: Vec<Dependency>,
+    /// The library, programs, tests and benchmarks of the package.
+    pub targets: Vec<Target>,
 }
 
 impl Package {
@@ -69,6 +77,15 @@ impl Package {
         let file = self.manifest_path.with_file_name("src").join("lib.rs");
         file.is_file().then_some(file)
     }
+}
+
+/// A crate of a package.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Target {
+    /// Name for options of cargo such as `--test`.
+    pub name: String,
+    /// For example `lib`, `bin` or `test`.
+    pub kind: Vec<String>,
 }
 
 /// A dependency listed in a manifest.

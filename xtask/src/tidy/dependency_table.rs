@@ -33,6 +33,7 @@ mod tests {
     fn member(name: &str, kind: DependencyKind, path: Option<&str>) -> Package {
         let dependency = Dependency { name: name.to_owned(), kind, path: path.map(Into::into) };
         Package {
+            targets: Vec::new(),
             name: "member".to_owned(),
             version: "1.0.0".to_owned(),
             license: None,

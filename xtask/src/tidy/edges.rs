@@ -82,6 +82,7 @@ mod tests {
             path: None,
         };
         Package {
+            targets: Vec::new(),
             name: name.to_owned(),
             version: "1.0.0".to_owned(),
             license: None,

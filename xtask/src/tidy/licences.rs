@@ -97,6 +97,7 @@ mod tests {
 
     fn package(name: &str, license: Option<&str>) -> Package {
         Package {
+            targets: Vec::new(),
             name: name.to_owned(),
             version: "1.0.0".to_owned(),
             license: license.map(str::to_owned),

@@ -1,0 +1,36 @@
+#!/bin/sh
+# Usage: rustc-with-lints.sh RUSTC ARGUMENTS...
+# The RUSTC_WORKSPACE_WRAPPER of `cargo xtask test`. Compiles a target, and fails if rustc, Clippy or rustdoc has a warning.
+# `cargo clippy` and `cargo doc` find the same mistakes, but have to analyze all crates and their dependencies once more.
+set -eu
+rustc=$1
+shift
+
+# Runs rustdoc with those arguments of rustc that it understands, and discards the pages.
+check_documentation() {
+    previous=
+    for argument; do
+        shift
+        case $previous,$argument in
+        *,--emit=* | *,--json=* | *,--out-dir | --out-dir,* | *,-C | -C,*) ;;
+        *) set -- "$@" "$argument" ;;
+        esac
+        previous=$argument
+    done
+    pages=$(mktemp -d)
+    trap 'rm -r "$pages"' EXIT
+    "${rustc%rustc}rustdoc" "$@" --out-dir "$pages" -D warnings
+}
+
+# Libraries are compiled by rustc itself, because Clippy generates slower code. Clippy sees them with their unit tests.
+# Other targets aren't optimized, which would take longer than they run.
+case " $* " in
+*" --crate-type lib --emit="*) "$rustc" "$@" -D warnings ;;
+*" --emit="*) "${rustc%rustc}clippy-driver" "$rustc" "$@" -D warnings -C opt-level=0 ;;
+*) exec "$rustc" "$@" ;;
+esac
+
+case " $* " in
+*" --crate-type lib "*) check_documentation "$@" ;;
+*" --crate-type bin "*) check_documentation "$@" --document-private-items -A rustdoc::private-intra-doc-links ;;
+esac
