@@ -28,6 +28,8 @@ pub(super) struct Report {
     /// Number of requests that failed for at least one of their keys.
     errors: u64,
     first_error: Option<Error>,
+    /// The denial that has stopped a client.
+    denial: Option<Error>,
     /// Number of scheduled requests that were never sent, because no client was free until the end.
     missed: u64,
     /// Latencies in microseconds, of all requests.
@@ -58,6 +60,7 @@ impl Report {
             keys: 0,
             errors: 0,
             first_error: None,
+            denial: None,
             missed: 0,
             latencies: latencies.expect("one hour in microseconds with three digits is supported"),
             jobs: None,
@@ -74,7 +77,12 @@ impl Report {
             Ok(count) => self.keys += u64::from(count),
             Err(error) => {
                 self.errors += 1;
-                self.first_error.get_or_insert(error);
+                let first = if matches!(error, Error::Denied { .. }) {
+                    &mut self.denial
+                } else {
+                    &mut self.first_error
+                };
+                first.get_or_insert(error);
             }
         }
     }
@@ -91,6 +99,7 @@ impl Report {
         self.keys += other.keys;
         self.errors += other.errors;
         self.first_error = self.first_error.take().or_else(|| other.first_error.clone());
+        self.denial = self.denial.take().or_else(|| other.denial.clone());
         self.missed += other.missed;
         self.latencies += &other.latencies;
     }
@@ -165,7 +174,7 @@ const HEAD_OF_JOBS: [&str; 9] =
 
 /// Prints the results.
 ///
-/// Fails if no request succeeded.
+/// Fails if no request succeeded, or if one was denied.
 pub(super) fn print(reports: &[Report], output: Output) -> Result {
     terminal::print(&match output {
         Output::Json => reports.iter().map(Report::json).collect::<Vec<_>>().join("\n"),
@@ -179,6 +188,9 @@ pub(super) fn print(reports: &[Report], output: Output) -> Result {
             table + &reports.iter().filter_map(share).collect::<String>()
         }
     })?;
+    if let Some(denial) = reports.iter().find_map(|report| report.denial.clone()) {
+        return Err(Failure::Load(denial));
+    }
     if reports.iter().any(|report| report.keys > 0) {
         return Ok(());
     }
