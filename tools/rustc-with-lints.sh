@@ -1,7 +1,8 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Usage: rustc-with-lints.sh RUSTC ARGUMENTS...
-# The RUSTC_WORKSPACE_WRAPPER of `cargo xtask test`. Compiles a target, and fails if rustc, Clippy or rustdoc has a warning.
+# The RUSTC_WORKSPACE_WRAPPER of the debug builds of xtask. Compiles a target, and fails if rustc, Clippy or rustdoc has a warning.
 # `cargo clippy` and `cargo doc` find the same mistakes, but have to analyze all crates and their dependencies once more.
+# It needs bash, because dash drops variables such as CARGO_BIN_EXE_clusterkit-faults.
 set -eu
 rustc=$1
 shift
@@ -24,8 +25,9 @@ check_documentation() {
 
 # Libraries are compiled by rustc itself, because Clippy generates slower code. Clippy sees them with their unit tests.
 # Other targets aren't optimized, which would take longer than they run.
+# `lto = "off"` in the profile would make cargo build most crates again for the tests.
 case " $* " in
-*" --crate-type lib --emit="*) "$rustc" "$@" -D warnings ;;
+*" --crate-type lib --emit="*) "$rustc" "$@" -D warnings -C lto=off ;;
 *" --emit="*) "${rustc%rustc}clippy-driver" "$rustc" "$@" -D warnings -C opt-level=0 ;;
 *) exec "$rustc" "$@" ;;
 esac

@@ -83,9 +83,9 @@ const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples
 /// Runs tests; targets and filters follow.
 const TEST: &str = "test --workspace --all-features";
 
-/// Integration tests without a deadline in real time, which can therefore run at the lowest priority.
-const UNTIMED_TESTS: [&str; 10] =
-    ["forming", "handoff", "lints", "member", "model", "nodes", "sim", "simulated", "tidy", "whole"];
+/// Integration tests with no deadline below an hour of real time, which can therefore run at the lowest priority.
+const UNTIMED_TESTS: [&str; 9] =
+    ["forming", "handoff", "lints", "member", "nodes", "sim", "simulated", "tidy", "whole"];
 
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =

@@ -33,8 +33,8 @@ Usage: whole --seeds <N | A..B> [--minutes <M>] [--threads <T>] [--faults <NAME,
   --logs      Also print the log lines of the nodes that match a filter, such as clusterkit=debug
 ";
 
-/// Additional real time that a run may take beyond its simulated time. It needs only a fraction of it.
-const START_TIME_MAX: Duration = Duration::from_mins(10);
+/// Additional real time that a run may take beyond its simulated time. Tests run at the lowest priority, so they can wait long.
+const START_TIME_MAX: Duration = Duration::from_hours(1);
 /// Number of seeds for each mistake, if the command line names no seeds.
 const MUTANT_SEEDS: u64 = 100;
 
