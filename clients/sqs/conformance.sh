@@ -4,15 +4,15 @@ set -eu
 
 python="${BUILD_DIR:?set BUILD_DIR to an existing absolute directory}/venv/bin/python"
 export PIP_DISABLE_PIP_VERSION_CHECK=1 AWS_REGION=local AWS_DEFAULT_REGION=local
-export PYTHONPYCACHEPREFIX="$BUILD_DIR/pycache"
 unset PYTHONDONTWRITEBYTECODE AWS_PROFILE AWS_SESSION_TOKEN
 
 case "${1:-}" in
 boto3 | celery)
-    if ! cmp -s requirements.txt "$BUILD_DIR/requirements.txt"; then
+    requirements=requirements-$1.txt
+    if ! cmp -s "$requirements" "$BUILD_DIR/$requirements"; then
         python3 -m venv --without-pip "$BUILD_DIR/venv"
-        python3 -m pip --python "$python" install --quiet --no-compile --requirement requirements.txt
-        cp requirements.txt "$BUILD_DIR"
+        python3 -m pip --python "$python" install --quiet --no-compile --requirement "$requirements"
+        cp "$requirements" "$BUILD_DIR"
     fi
     exec "$python" "with_$1.py"
     ;;
