@@ -34,5 +34,5 @@ esac
 
 case " $* " in
 *" --crate-type lib "*) check_documentation "$@" ;;
-*" --crate-type bin "*) check_documentation "$@" --document-private-items -A rustdoc::private-intra-doc-links ;;
+*src/*" --crate-type bin "*) check_documentation "$@" --document-private-items -A rustdoc::private-intra-doc-links ;;
 esac

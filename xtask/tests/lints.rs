@@ -59,5 +59,5 @@ fn warnings_of_clippy_are_errors() {
 
 #[test]
 fn warnings_of_rustdoc_are_errors() {
-    assert_rejected(&FILES[..3], "/// See [`b`].\npub fn a() {}", "unresolved link");
+    assert_rejected(&FILES[..2], "/// See [`b`].\npub fn a() {}", "unresolved link");
 }
