@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Finished, clusterkit, finish_within, run};
+use crate::harness::{Finished, clusterkit, eventually, finish_within, run};
 use crate::http::single;
+use crate::secure::SecureCluster;
 
 /// Time limit for starting a cluster on a busy machine and running a short load.
 const PATIENCE: Duration = Duration::from_secs(240);
@@ -73,6 +74,22 @@ fn a_queue_benchmark_measures_and_removes_its_queues() {
     assert_eq!(ops, [each(8), each(1)].concat());
     let left = node.ask(&["queue", "list", "--ns", "bench", "-o", "json"]);
     assert_eq!(left.json()["queues"], serde_json::json!([]), "no queue remains");
+}
+
+#[test]
+fn a_benchmark_fails_when_it_loses_its_permission_to_write() {
+    let cluster = SecureCluster::start(1);
+    let ann = cluster.user("ann", "*:*:write");
+    let load = ["bench", "kv", "--keys", "1", "--read-share", "0.5", "--rate", "50", "--seconds", "600"];
+    std::thread::scope(|scope| {
+        let bench = scope.spawn(|| cluster.command(0, &ann, &[&load[..], &["--clients", "8"]].concat()));
+        eventually("the first key", || {
+            cluster.admin(&["kv", "scan", "--ns", "bench", "-o", "json"]).json()["items"].get(0).map(drop)
+        });
+        cluster.admin(&["role", "set", "of-ann", "--allow", "*:*:read"]);
+        let bench = bench.join().expect("no panic");
+        assert!(bench.code == Some(1) && bench.stderr.contains("lacks the permission"), "{bench:?}");
+    });
 }
 
 #[test]

@@ -72,6 +72,31 @@ fn a_failed_write_or_sync_of_a_checkpoint_poisons_the_store() {
     }
 }
 
+/// The rows of the replicas fill several pages, which a large write displaces from the cache.
+#[test]
+fn a_checkpoint_ends_after_a_failure_of_any_read() {
+    let filled = SimDisk::new();
+    let store = reopen(&filled);
+    for replica in 0..400 {
+        store.apply(ReplicaKey(replica), &[], 1).unwrap();
+    }
+    drop(store);
+    let large: Vec<_> = (0..300).map(|key| put(key, 3_000)).collect();
+    let reaches_failure = |before: &u64| {
+        let disk = filled.fork();
+        let store = reopen(&disk);
+        store.apply(ONE, &large, 2).unwrap();
+        for key in 0..300 {
+            store.get(ONE, key.to_string().as_bytes()).unwrap();
+        }
+        disk.fail(Operation::Read, *before);
+        let is_durable = store.checkpoint().is_ok_and(|checkpoint| checkpoint.damages.is_empty());
+        assert_eq!(is_durable, disk.will_fail(Operation::Read), "read {before}");
+        !is_durable
+    };
+    assert!((0..20).take_while(reaches_failure).count() > 1);
+}
+
 #[test]
 fn a_fault_at_any_operation_leaves_the_last_checkpoint_or_a_later_state() {
     let script: Vec<Step> =

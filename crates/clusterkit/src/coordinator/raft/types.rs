@@ -250,8 +250,7 @@ mod tests {
 
     #[test]
     fn batches_of_a_newer_version_are_refused() {
-        let mut batch = CommandBatch::new(&every_command()).unwrap();
-        batch.0[0] = 2;
+        let batch = CommandBatch(clusterkit_wire::versioned::encode(2, &every_command()).into());
         let error = batch.commands().unwrap_err();
         assert_eq!(error.to_string(), "unsupported record version 2 (supported: 1 to 1)");
     }
