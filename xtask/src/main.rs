@@ -84,8 +84,20 @@ const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples
 const TEST: &str = "test --workspace --all-features";
 
 /// Integration tests with no deadline below an hour of real time, which can therefore run at the lowest priority.
-const UNTIMED_TESTS: [&str; 9] =
-    ["forming", "handoff", "lints", "member", "nodes", "sim", "simulated", "tidy", "whole"];
+const UNTIMED_TESTS: [&str; 12] = [
+    "forming",
+    "handoff",
+    "lints",
+    "member",
+    "nodes",
+    "shared_log",
+    "sim",
+    "simulated",
+    "state_store",
+    "suite",
+    "tidy",
+    "whole",
+];
 
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =

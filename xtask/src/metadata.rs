@@ -167,7 +167,7 @@ mod tests {
     fn only_packages_in_crates_are_found() {
         let check = |manifest: &str, expect| {
             let json = format!(
-                r#"{{"name":"a","version":"1.0.0","license":null,"manifest_path":"{manifest}","dependencies":[]}}"#
+                r#"{{"name":"a","version":"1.0.0","license":null,"manifest_path":"{manifest}","dependencies":[],"targets":[]}}"#
             );
             let package: Package = serde_json::from_str(&json).expect("a package");
             assert_eq!(package.is_in_crates(Path::new("/r")), expect);

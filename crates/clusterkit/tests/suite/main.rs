@@ -1,16 +1,13 @@
-//! Integration tests, all in one program: linking a program takes longer than running most of these tests.
+//! Integration tests in virtual time. They run at the lowest priority, so tests in real time belong to `interfaces`.
 
 mod clocks;
 mod cluster;
 mod data_dir;
 mod departure;
-mod grpc;
 mod harness;
 mod hooks;
-mod http;
 mod identity;
 mod messages;
-mod migration;
 mod rejoin;
 mod security;
 mod slow_disk;
