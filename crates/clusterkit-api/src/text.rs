@@ -34,7 +34,9 @@ pub fn to_base64_url(bytes: &[u8]) -> String {
 /// Decodes base64 of either alphabet, with or without padding; none if the text is not base64.
 #[must_use]
 pub fn from_base64(text: &str) -> Option<Bytes> {
-    PADDED.decode(text).or_else(|_| FOR_URLS.decode(text)).ok().map(Bytes::from)
+    // A search for one character uses memchr; a search for a set looks at each character.
+    let engine = if text.contains('-') || text.contains('_') { FOR_URLS } else { PADDED };
+    engine.decode(text).ok().map(Bytes::from)
 }
 
 /// Encodes bytes as lowercase hexadecimal digits.
