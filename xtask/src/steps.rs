@@ -217,7 +217,21 @@ mod tests {
         let mut out = Vec::new();
         let summary = run(steps.collect(), &mut out).expect("writing to memory");
         let text = String::from_utf8(out).expect("text");
-        (ran.into_inner(), text.replace("0.0 s", "T"), summary)
+        (ran.into_inner(), without_durations(&text), summary)
+    }
+
+    /// Replaces each duration, such as `12.3 s`, with `T`.
+    fn without_durations(text: &str) -> String {
+        let replace = |part: &str| match part.strip_suffix(" s").and_then(|rest| rest.rsplit_once(' ')) {
+            Some((before, seconds)) if seconds.parse::<f64>().is_ok() => format!("{before} T"),
+            _ => part.to_owned(),
+        };
+        text.split_inclusive(" s").map(replace).collect()
+    }
+
+    #[test]
+    fn transcripts_do_not_depend_on_durations() {
+        assert_eq!(without_durations("in 0.0 s\nafter 12.3 s: no space"), "in T\nafter T: no space");
     }
 
     #[test]
