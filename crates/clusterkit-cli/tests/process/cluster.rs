@@ -62,7 +62,8 @@ fn the_last_of_three_nodes_reports_why_there_is_no_leader() {
             .then_some(())
     });
     let table = plans[0].ask(&["status"]).stdout;
-    assert_eq!(table.matches("was alive").count(), 2, "{table}");
+    // Between the two kills, node-1 and node-3 may have declared node-2 dead.
+    assert!(table.contains("node-2  was ") && table.contains("node-3  was alive"), "{table}");
     // With this many keys, some are in partitions that the killed nodes have led.
     let put = |number: u32| {
         let target = format!("/v1/kv/k{number}?timeout=1s");
