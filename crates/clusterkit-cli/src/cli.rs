@@ -521,6 +521,8 @@ mod tests {
     #[test]
     fn command_definitions_are_valid() {
         Cli::command().debug_assert();
+        let check_duplicate = || Cli::command().subcommand(clap::Command::new("serve")).debug_assert();
+        assert!(std::panic::catch_unwind(check_duplicate).is_err(), "clap_builder needs debug assertions");
     }
 
     #[test]
