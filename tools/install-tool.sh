@@ -1,7 +1,7 @@
 #!/bin/sh
 # Usage: install-tool.sh NAME DIR
-# Prints the path of a tool that the checks of the documentation and of the deployment files need. If the tool isn't on the
-# PATH, installs it below DIR first, which needs no root. Fails if this machine has no way to install it.
+# Prints the path of a tool that a check needs. If the tool isn't on the PATH, installs it below DIR first, which needs no
+# root. Fails if this machine has no way to install it.
 set -eu
 name=$1
 prefix=$2/$name
@@ -33,6 +33,7 @@ if [ ! -x "$tool" ]; then
     helm) from_conda kubernetes-helm || GOBIN=$prefix/bin go install helm.sh/helm/v4/cmd/helm@latest ;;
     mdbook) from_conda mdbook || cargo install --locked --debug --root "$prefix" mdbook ;;
     promtool) from_debian promtool || from_debian prometheus ;;
+    uv) python3 -m pip install --quiet --disable-pip-version-check --root-user-action ignore --only-binary uv --target "$prefix" uv ;;
     esac
 fi >&2
 [ -x "$tool" ] && echo "$tool"

@@ -17,16 +17,15 @@ once() {
     fi
 }
 
-# Uses the pip of the machine (22.3 or later), because installing another one takes several seconds.
 install() {
-    python3 -m pip --python "$python" install --quiet --no-compile "$@"
+    sh ../../tools/install-python-packages.sh "$venv" "$1"
 }
 
 case "${1:-}" in
 build)
-    [ -x "$python" ] || python3 -m venv --without-pip "$venv"
-    once tools "$(cksum <conformance/requirements.txt)" install --requirement conformance/requirements.txt
-    once package "$(cksum pyproject.toml src/clusterkit/*.py | cksum)" install .
+    once tools "$(cksum <conformance/requirements.txt)" install conformance/requirements.txt
+    # With pip, as the README says.
+    once package "$(cksum pyproject.toml src/clusterkit/*.py | cksum)" python3 -m pip --python "$python" install --quiet .
     # Compiles the modules that a client loads, so that the driver starts fast.
     "$python" -c 'import anyio._backends._asyncio, clusterkit, httpcore'
     ;;
@@ -41,7 +40,7 @@ samples)
     ;;
 sidecar)
     example=../../examples/session-cache
-    once sidecar "$(cksum <$example/requirements.txt)" install --requirement $example/requirements.txt
+    once sidecar "$(cksum <$example/requirements.txt)" install $example/requirements.txt
     # With --parent-pipe, a sidecar stops when the test closes its standard input.
     "$(dirname "$CLUSTERKIT")/examples/session-cache" "$python" $example/session_cache.py --parent-pipe
     ;;

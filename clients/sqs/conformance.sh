@@ -3,15 +3,14 @@
 set -eu
 
 python="${BUILD_DIR:?set BUILD_DIR to an existing absolute directory}/venv/bin/python"
-export PIP_DISABLE_PIP_VERSION_CHECK=1 AWS_REGION=local AWS_DEFAULT_REGION=local
+export AWS_REGION=local AWS_DEFAULT_REGION=local
 unset PYTHONDONTWRITEBYTECODE AWS_PROFILE AWS_SESSION_TOKEN
 
 case "${1:-}" in
 boto3 | celery)
     requirements=requirements-$1.txt
     if ! cmp -s "$requirements" "$BUILD_DIR/$requirements"; then
-        python3 -m venv --without-pip "$BUILD_DIR/venv"
-        python3 -m pip --python "$python" install --quiet --no-compile --requirement "$requirements"
+        sh ../../tools/install-python-packages.sh "$BUILD_DIR/venv" "$requirements"
         cp "$requirements" "$BUILD_DIR"
     fi
     exec "$python" "with_$1.py"

@@ -82,16 +82,9 @@ pub fn test_page(workspace: &Workspace, is_timed: bool) -> Result<(), StepError>
 pub fn check_deployment(workspace: &Workspace, is_distribution: bool) -> Result<(), StepError> {
     require("python3")?;
     let (deploy, environment) = (workspace.root.join("deploy"), workspace.target.join("tools/python"));
-    let python = environment.join("bin/python");
-    if !python.exists() {
-        run_command(Command::new("python3").args(["-m", "venv", "--without-pip"]).arg(&environment))?;
-    }
-    // Uses the pip of the machine (22.3 or later), because installing another one takes several seconds.
-    let mut pip = Command::new("python3");
-    pip.args(["-m", "pip", "--python"]).arg(&python);
-    let install = ["install", "--quiet", "--no-compile", "--disable-pip-version-check", "--requirement"];
-    run_command(pip.args(install).arg(deploy.join("requirements.txt")))?;
-    let mut check = Command::new(python);
+    let mut install = Command::new(workspace.root.join("tools/install-python-packages.sh"));
+    run_command(install.arg(&environment).arg(deploy.join("requirements.txt")))?;
+    let mut check = Command::new(environment.join("bin/python"));
     check.arg(deploy.join("check.py"));
     if is_distribution {
         let built = Command::new(deploy.join("build-static.sh")).stderr(Stdio::inherit()).output()?;
