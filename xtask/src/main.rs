@@ -6,6 +6,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 use std::process::{Command, ExitCode, ExitStatus};
+use std::thread;
 
 use xtask::abuse;
 use xtask::advisories;
@@ -70,9 +71,6 @@ Commands:
   public-api --bless    Update the listings in docs/api
   help                  Show this help
 ";
-
-/// Description of the step that installs servers.
-const SERVERS: &str = "install the servers and the browser that some tests use, if possible";
 
 /// Builds the release binary as `cargo run --release` does, so that both share their results.
 const BUILD_SERVER: &str = "build --release --bin clusterkit";
@@ -198,21 +196,18 @@ fn run_long_tests(root: &Path) -> Outcome {
 
 fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<'a>> {
     let root = workspace.root.as_path();
-    let cargo_step = |name, line: &str| Step::command(name, single_build(root, line));
     // Steps with real nodes leave a third of the CPU time unused, while they wait for timeouts and disks.
     let (start_background, mut background) = Step::background(
         "background",
         vec![
-            ("test programs", single_build(root, &format!("{TEST} --all-targets --no-run"))),
             ("format", single_build(root, "fmt --all --check")),
+            ("test programs", single_build(root, &format!("{TEST} --all-targets --no-run"))),
             ("untimed tests", single_build(root, &short_tests("", UNTIMED_TESTS))),
             ("doc tests", single_build(root, &format!("{TEST} --doc"))),
         ],
     );
     let mut steps = vec![
-        Step::new("servers", SERVERS, move || servers::install(root).map_err(StepError::Spawn)),
-        // Tests run these programs, but do not build them.
-        cargo_step("programs", BUILD_PROGRAMS),
+        Step::new("programs", "build or install the programs that tests run", || prepare_programs(root)),
         start_background,
         Step::command("faults", short_faults(root, metadata)),
         Step::command("clients", conformance(root, metadata, &["all", "--short"])),
@@ -225,7 +220,17 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     // The tests wait for their programs and for the check of the format.
     steps.extend(background.drain(..2));
     let others = metadata.integration_tests().filter(|name| !UNTIMED_TESTS.contains(name));
-    steps.push(cargo_step("tests", &short_tests(" --lib --bins --examples", others)));
+    let mut tests = single_build(root, &short_tests(" --lib --bins --examples", others));
+    if std::env::var_os("RUST_TEST_THREADS").is_none() {
+        // These tests wait for half of their time, so there is room for one more test than cores.
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        tests.env("RUST_TEST_THREADS", (cores + 1).to_string());
+    }
+    steps.push(Step::command("tests", tests));
+    if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
+        let description = format!("check that {} does not link std", no_std::CORE);
+        steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));
+    }
     steps.extend(background);
     steps.push(Step::new("browser", "attack a node from a page in Chromium", move || {
         if !servers::has_browser() {
@@ -234,11 +239,16 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         steps::run_command(&mut single_build(root, &format!("{TEST} --tests -- in_chromium")))
     }));
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
-    if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
-        let description = format!("check that {} does not link std", no_std::CORE);
-        steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));
-    }
     steps
+}
+
+/// Builds the programs of the workspace, and installs the servers and the browser at the same time.
+fn prepare_programs(root: &Path) -> Result<(), StepError> {
+    thread::scope(|scope| {
+        let installation = scope.spawn(|| servers::install(root));
+        steps::run_command(&mut single_build(root, BUILD_PROGRAMS))?;
+        installation.join().expect("the installation doesn't panic").map_err(StepError::Spawn)
+    })
 }
 
 /// Returns the arguments of cargo that run `targets` and some integration tests, without the tests that are slow or need a browser.
