@@ -97,6 +97,9 @@ const UNTIMED_TESTS: [&str; 12] = [
     "whole",
 ];
 
+/// The integration test that starts clusters of server processes.
+const PROCESS_TESTS: &str = "process";
+
 /// Parts of the names of slow tests that check the tools rather than the product. `test --long` runs them instead of CI.
 const LONG_TESTS: [&str; 3] =
     ["planted_mistakes_are_detected", "strategies_", "all_benchmarks_run_in_one_command"];
@@ -219,10 +222,12 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     ];
     // The tests wait for their programs and for the check of the format.
     steps.extend(background.drain(..2));
-    let others = metadata.integration_tests().filter(|name| !UNTIMED_TESTS.contains(name));
+    steps.push(Step::command("process tests", single_build(root, &short_tests("", [PROCESS_TESTS]))));
+    let others =
+        metadata.integration_tests().filter(|name| *name != PROCESS_TESTS && !UNTIMED_TESTS.contains(name));
     let mut tests = single_build(root, &short_tests(" --lib --bins --examples", others));
     if std::env::var_os("RUST_TEST_THREADS").is_none() {
-        // These tests wait for half of their time, so there is room for one more test than cores.
+        // Many of these tests wait for timers, so there is room for one more test than cores.
         let cores = thread::available_parallelism().map_or(1, usize::from);
         tests.env("RUST_TEST_THREADS", (cores + 1).to_string());
     }
