@@ -519,6 +519,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(debug_assertions), ignore = "clap checks definitions only in debug builds")]
     fn command_definitions_are_valid() {
         Cli::command().debug_assert();
         let check_duplicate = || Cli::command().subcommand(clap::Command::new("serve")).debug_assert();
