@@ -21,6 +21,8 @@ pub struct VoterSet {
     pub learners: BTreeSet<StoreId>,
     /// Learners that have the whole log except for the last entries.
     pub caught_up: BTreeSet<StoreId>,
+    /// Members that haven't answered the leader's last heartbeats. The topology shows a failure only later.
+    pub silent: BTreeSet<StoreId>,
 }
 
 /// A change of the Raft group by one member.
@@ -96,7 +98,10 @@ impl<'a> Voters<'a> {
             return None;
         }
         let is_fit = |store: &&StoreId| {
-            self.set.caught_up.contains(store) && self.is_good(store) && self.is_live(store)
+            self.set.caught_up.contains(store)
+                && self.is_good(store)
+                && self.is_live(store)
+                && !self.set.silent.contains(store)
         };
         let fit = self.set.learners.iter().filter(is_fit);
         fit.min_by_key(|store| (self.crowd(store), **store)).copied().map(VoterStep::Promote)
@@ -125,7 +130,8 @@ impl<'a> Voters<'a> {
     fn can_spare(&self, voter: &StoreId) -> bool {
         // A node that has left still votes while it runs.
         let votes = |store: &StoreId| self.is_live(store) || self.leaving.contains(store);
-        let others = self.set.voters.iter().filter(|other| *other != voter);
+        let others =
+            self.set.voters.iter().filter(|other| *other != voter && !self.set.silent.contains(other));
         !votes(voter) || 2 * others.filter(|other| votes(other)).count() > self.set.voters.len() - 1
     }
 
@@ -207,7 +213,12 @@ mod tests {
 
     fn set(voters: &[u64], learners: &[u64]) -> VoterSet {
         let stores = |numbers: &[u64]| numbers.iter().copied().map(StoreId).collect::<BTreeSet<_>>();
-        VoterSet { voters: stores(voters), learners: stores(learners), caught_up: stores(learners) }
+        VoterSet {
+            voters: stores(voters),
+            learners: stores(learners),
+            caught_up: stores(learners),
+            silent: BTreeSet::new(),
+        }
     }
 
     /// Applies steps until there are none left, and returns the voters and the learners.
@@ -353,6 +364,16 @@ mod tests {
         let topology = topology([leaving, learner, node(3), node(4), node(5)]);
         let (voters, _) = settle(&topology, set(&[1, 3, 4], &[2, 5]), &BTreeSet::new());
         assert_eq!(voters, [3, 4, 5]);
+    }
+
+    #[test]
+    fn no_step_makes_the_majority_depend_on_a_silent_member() {
+        let step = |topology, set| {
+            next_voter_step(&topology, &VoterSet { silent: [StoreId(2)].into(), ..set }, &BTreeSet::new())
+        };
+        let left = Node { stage: MembershipStage::Left, ..node(3) };
+        assert_eq!(step(topology([node(1), node(2), left]), set(&[1, 2, 3], &[])), None);
+        assert_eq!(step(topology([node(1), node(2)]), set(&[1], &[2])), None);
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl Agent {
         topology.mark_changed();
         let raft = shared.raft.get().expect("the Raft group starts before the agent");
         let interval = self.shared.settings.controller.detector.heartbeat;
-        let mut schedule = HeartbeatSchedule::new(interval, raft.heartbeat_times());
+        let mut schedule = HeartbeatSchedule::new(interval, raft.heartbeats());
         let mut inputs = Vec::with_capacity(INPUTS_PER_STEP);
         loop {
             let due = self.runner.stages.poll_timeout();

@@ -445,8 +445,7 @@ impl ControllerTerm<'_> {
     fn successor(&self, topology: &Topology) -> Option<StoreId> {
         let is_member = |node: &Arc<Node>| node.stage == MembershipStage::Member;
         let stays = |node: &Arc<Node>| is_member(node) && node.is_live() && !node.is_stopping();
-        let mut others = self.raft.voter_set().voters.into_iter().filter(|store| *store != self.shared.store);
-        others.find(|store| node_of_store(topology, *store).is_some_and(stays))
+        self.raft.successor(|store| node_of_store(topology, store).is_some_and(stays))
     }
 }
 

@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep_until};
 pub(super) struct HeartbeatSchedule {
     every: Duration,
     last: Option<Instant>,
-    raft_heartbeats: watch::Receiver<Option<Instant>>,
+    raft_heartbeats: watch::Receiver<()>,
 }
 
 impl HeartbeatSchedule {
     /// Creates a schedule that starts immediately and repeats after about `every`: 25 % earlier at most, or
     /// 20 % later.
-    pub(super) fn new(every: Duration, raft_heartbeats: watch::Receiver<Option<Instant>>) -> Self {
+    pub(super) fn new(every: Duration, raft_heartbeats: watch::Receiver<()>) -> Self {
         Self { every, last: None, raft_heartbeats }
     }
 
@@ -42,7 +42,7 @@ mod tests {
 
     const EVERY: Duration = Duration::from_millis(200);
 
-    async fn beats_of(count: usize, raft_heartbeats: watch::Receiver<Option<Instant>>) -> Vec<u128> {
+    async fn beats_of(count: usize, raft_heartbeats: watch::Receiver<()>) -> Vec<u128> {
         let (start, mut beats) = (Instant::now(), HeartbeatSchedule::new(EVERY, raft_heartbeats));
         let mut at = Vec::new();
         for _ in 0..count {
@@ -54,12 +54,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn heartbeats_follow_those_of_raft() {
-        let raft_heartbeats = watch::Sender::new(None);
+        let raft_heartbeats = watch::Sender::new(());
         let heard = raft_heartbeats.subscribe();
         tokio::spawn(async move {
             for _ in 0..5 {
                 tokio::time::sleep(EVERY / 2).await; // tidy: the clock is paused
-                raft_heartbeats.send_replace(Some(Instant::now()));
+                raft_heartbeats.send_replace(());
             }
             std::future::pending::<()>().await;
         });
@@ -68,7 +68,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn heartbeats_continue_without_those_of_raft() {
-        let heard = watch::Sender::new(None).subscribe();
+        let heard = watch::Sender::new(()).subscribe();
         assert_eq!(beats_of(3, heard).await, [0, 240, 480]);
     }
 }

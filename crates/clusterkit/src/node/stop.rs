@@ -131,25 +131,32 @@ async fn close_ports(shared: &Shared) {
 /// Hands the control plane over to another node before this one stops, so that no election timeout is
 /// needed.
 async fn hand_over_control(shared: &Shared, raft: &RaftGroup) {
-    let leadership = raft.leadership();
-    if !leadership.is_me {
+    if !raft.leadership().is_me {
         return;
     }
-    let topology = shared.topology();
     // A node that has just stopped remains live in the topology until the controller records it, so also
     // check the connection.
     let stays = |store: StoreId| {
-        let node = node_of_store(&topology, store);
-        shared.transport().has_connection_from(store)
-            && node.is_some_and(|node| node.is_live() && !node.is_stopping())
+        store != shared.store
+            && shared.transport().has_connection_from(store)
+            && node_of_store(&shared.topology(), store)
+                .is_some_and(|node| node.is_live() && !node.is_stopping())
     };
-    let successor = raft.view().voters.iter().copied().find(|store| *store != shared.store && stays(*store));
-    let Some(successor) = successor else { return };
-    let passed = async {
-        raft.transfer_leadership(successor).await.ok()?;
-        raft.leadership_changed(leadership).await.then_some(())
+    let handed_over = async {
+        let mut asked_in_term = None;
+        while raft.view().voters.iter().copied().any(stays) && raft.votes_for_itself().await {
+            let leadership = raft.leadership();
+            // Two successors in one term would split the vote.
+            if let Some(successor) = raft.successor(stays).filter(|_| asked_in_term != Some(leadership.term))
+            {
+                asked_in_term = Some(leadership.term);
+                // Fails only if the group has stopped, which ends the loop.
+                drop(raft.transfer_leadership(successor).await);
+            }
+            drop(timeout(REPEAT_PAUSE, raft.leadership_changed(leadership)).await);
+        }
     };
-    if !matches!(timeout(HAND_OVER_TIMEOUT, passed).await, Ok(Some(()))) {
+    if timeout(HAND_OVER_TIMEOUT, handed_over).await.is_err() {
         warn!(
             target: LOG,
             "handover of the control plane timed out; the other nodes will elect a controller"

@@ -19,7 +19,7 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Returns the number of the controller and that of another node.
-fn controller_and_another(cluster: &Cluster) -> (u32, u32) {
+pub(crate) fn controller_and_another(cluster: &Cluster) -> (u32, u32) {
     let running = cluster.running();
     let controller = cluster.node(running[0]).status().control_plane.controller.expect("a controller");
     let of = |wanted: bool| running.iter().copied().find(|number| (id(*number) == controller) == wanted);
@@ -87,6 +87,43 @@ async fn one_of_two_voters_leaves_only_after_the_other_is_the_only_voter() {
         drained_and_ended(&cluster, 1, 2).await;
         decides(&cluster, 1).await;
         assert_eq!(cluster.node(1).protocol().control_plane().voters, [id(1)].into());
+    }
+}
+
+/// Starts three nodes, and cuts off the `index`th of the two followers. Returns the controller and the other voter.
+async fn with_a_silent_voter(index: usize) -> (Cluster, u32, u32) {
+    let mut cluster = Cluster::new();
+    cluster.launch(1..=3, |builder| builder.expect(3).partitions(2).replication_factor(1)).await;
+    cluster.until(1, "healthy", healthy).await;
+    settle().await;
+    let (controller, _) = controller_and_another(&cluster);
+    let followers: Vec<_> = (1..=3).filter(|number| *number != controller).collect();
+    let (silent, other) = (format!("node-{}", followers[index]), followers[1 - index]);
+    cluster.net().partition(&[&[&silent], &[id(controller).as_str(), id(other).as_str()]]);
+    (cluster, controller, other)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drained_controller_does_not_hand_over_to_a_silent_voter() {
+    for index in 0..2 {
+        let (cluster, controller, other) = with_a_silent_voter(index).await;
+        cluster.node(controller).admin().drain(&id(controller)).await.unwrap();
+        cluster
+            .until(other, "the silent voter is dead", |topology| {
+                topology.nodes.values().any(|node| node.liveness.is_down())
+            })
+            .await;
+        settle().await;
+        assert_eq!(cluster.node(other).status().control_plane.controller, Some(id(other)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_controller_does_not_hand_over_to_a_silent_voter() {
+    for index in 0..2 {
+        let (mut cluster, controller, other) = with_a_silent_voter(index).await;
+        cluster.stop(controller).await;
+        assert_eq!(cluster.node(other).status().control_plane.controller, Some(id(other)));
     }
 }
 

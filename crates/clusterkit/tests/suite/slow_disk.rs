@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use clusterkit::testing::Cluster;
-use clusterkit::{Builder, DataDirError, HealthReason, StartError};
+use clusterkit::{Builder, DataDirError, HealthReason, NodeStatus, StartError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::departure::controller_and_another;
+use crate::harness::{healthy, status};
 
 /// Upper limit for every wait, so that a hanging node is noticed.
 const DEADLINE: Duration = Duration::from_secs(600);
@@ -57,6 +60,55 @@ async fn a_cluster_forms_even_if_a_vote_takes_almost_an_election_timeout() {
     for number in 1..=3 {
         timeout(DEADLINE, cluster.ready(number)).await.expect("finished in time").unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_is_unhealthy_while_its_disks_hang() {
+    let (cluster, slow) = three_nodes().await;
+    slow.send_replace(Duration::from_secs(20));
+    cluster.node(1).admin().set_replication_factor(2).await.unwrap_err();
+    sleep(Duration::from_secs(2)).await; // tidy: the clock is paused
+    let has_no_controller =
+        |number| cluster.node(number).health().reasons.contains(&HealthReason::NoController);
+    assert!((1..=3).all(has_no_controller));
+    slow.send_replace(Duration::ZERO);
+    sleep(Duration::from_secs(30)).await; // tidy: the clock is paused
+    assert!(!(1..=3).any(has_no_controller));
+}
+
+/// Starts a cluster, and returns it with the setting for the time of its syncs.
+async fn three_nodes() -> (Cluster, watch::Sender<Duration>) {
+    let mut cluster = Cluster::new();
+    let (slow, sync_time) = watch::channel(Duration::ZERO);
+    cluster.launch(1..=3, |builder| builder.expect(3).partitions(2).sync_time(sync_time.clone())).await;
+    for number in 1..=3 {
+        cluster.until(number, "healthy", healthy).await;
+    }
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    (cluster, slow)
+}
+
+/// Kills the controller while syncs take `sync_millis`. Returns the number of terms until its successor has made a change.
+async fn elections_after_a_kill(sync_millis: u64) -> u64 {
+    let (mut cluster, slow) = three_nodes().await;
+    let (controller, witness) = controller_and_another(&cluster);
+    let before = cluster.node(witness).status().control_plane.term;
+    slow.send_replace(Duration::from_millis(sync_millis));
+    cluster.kill(controller).await;
+    cluster.until(witness, "the controller is dead", status(controller, NodeStatus::Dead)).await;
+    cluster.node(witness).status().control_plane.term - before
+}
+
+/// The second connection breaks, and the second voter's turn comes, while a vote is being synced.
+#[tokio::test(start_paused = true)]
+async fn a_killed_controller_causes_only_one_election() {
+    assert_eq!(elections_after_a_kill(5).await, 1);
+    assert_eq!(elections_after_a_kill(30).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_controller_is_elected_even_if_a_sync_takes_an_election_timeout() {
+    assert!(elections_after_a_kill(300).await >= 1);
 }
 
 /// Starts a single node whose writes take `sync_time`.

@@ -5,7 +5,7 @@
 //!   declared leaderless at 1 s. Pre-vote keeps nodes that can't win from disturbing the group.
 //! - Append: 1 s. A follower answers after its sync. With a shorter timeout, a follower with a slow disk would
 //!   get the same entries again and again, each time together with more new ones.
-//! - Vote: 300 ms, the shortest election timeout. Openraft ignores later responses, and a vote takes two syncs.
+//! - Vote: 1 s, because a vote takes two syncs. A response counts until the candidate starts its next election.
 //! - Failure detector: heartbeats every 200 ms, suspect after 600 ms, dead after 1 s. See
 //!   `clusterkit_core::member::Config`.
 
@@ -20,6 +20,8 @@ use crate::net::millis;
 
 /// Interval of the leader's heartbeats.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
+/// How long the leader waits for the response to a heartbeat. Meanwhile, the follower gets no other heartbeat.
+pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Shortest time without contact to the leader after which a follower starts an election.
 pub(crate) const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 /// Longest time without contact to the leader after which a follower starts an election. For the same time
@@ -29,6 +31,8 @@ pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(450);
 /// How long a follower may take to store entries and respond. If a response is lost, new entries wait for
 /// this time; heartbeats continue in parallel, and a broken connection ends the wait immediately.
 pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a voter may take to store its vote and respond.
+pub(super) const VOTE_TIMEOUT: Duration = APPEND_TIMEOUT;
 
 /// Number of entries between two snapshots. Small, because snapshots of the control plane are small and the
 /// log must not grow.
@@ -49,6 +53,7 @@ const APPEND_BYTES_PER_SECOND: u64 = 4 * 1024 * 1024;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const _: () = assert!(HEARTBEAT.as_millis() * 3 <= ELECTION_TIMEOUT_MIN.as_millis());
+const _: () = assert!(HEARTBEAT_TIMEOUT.as_millis() < ELECTION_TIMEOUT_MIN.as_millis());
 const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() < ELECTION_TIMEOUT_MAX.as_millis());
 // A follower may need two syncs, because entries can arrive during the first. It must not run into the
 // timeout before another node would start an election.
@@ -81,11 +86,10 @@ pub(super) fn raft_config(cluster_name: &str) -> Config {
         // Three equal values make the pause constant. By default, openraft doubles the pause up to a
         // second, in which a returning node would get no messages. The transport has its own pauses, and
         // ends them when the other node connects.
-        backoff: vec![format!("{}ms", HEARTBEAT.as_millis()); 3].join(" "),
+        backoff: Some(vec![format!("{}ms", HEARTBEAT.as_millis()); 3].join(" ")),
         install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
-        // A leader sends entries before it has synced them. If its machine loses power, followers may have
-        // entries that the leader has lost. If it continued in the same term, it could write different
-        // entries with the same ids, and nobody would notice.
+        // Otherwise a former leader starts an election without a pre-vote when it restarts, which can depose its
+        // successor.
         enable_leader_restore: Some(false),
         // If the disk of a voter loses data that it reported as flushed, the leader sends the lost entries
         // again. Otherwise the leader would never find a matching entry.

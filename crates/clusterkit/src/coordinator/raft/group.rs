@@ -15,16 +15,16 @@ use clusterkit_storage::disk::DiskLock;
 use clusterkit_wire::versioned::DecodeError;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
 use openraft::storage::Snapshot;
-use openraft::{ChangeMembers, Membership, ReadPolicy, ServerState};
+use openraft::vote::RaftLeaderId as _;
+use openraft::{ChangeMembers, Instant as _, Membership, ReadPolicy, ServerState};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-use super::config::raft_config;
+use super::config::{HEARTBEAT, HEARTBEAT_TIMEOUT, raft_config};
 use super::files::RaftFiles;
-use super::heartbeat_timer::HeartbeatTimer;
 use super::log_store::LogStore;
 use super::log_worker::{LogFailure, LogWorkerHandle};
 use super::network::NetworkFactory;
@@ -32,7 +32,8 @@ use super::quorum::QuorumAge;
 use super::quorum_check::QuorumCheck;
 use super::state_machine::StateMachine;
 use super::types::{
-    BatchOutcome, BatchTooLarge, CommandBatch, Raft, RaftNode, SnapshotMeta, TypeConfig, Vote,
+    AppendResponse, BatchOutcome, BatchTooLarge, CommandBatch, Raft, RaftNode, SnapshotMeta, TypeConfig,
+    Vote, VoteMessage, VoteRequest, last_log_id,
 };
 use crate::error::{ControlPlaneError, StartError};
 use crate::node::message::{self, kind};
@@ -59,7 +60,7 @@ pub(crate) struct RaftGroup {
     /// The applied state. Only the latest one is kept.
     pub(crate) views: watch::Receiver<Arc<View>>,
     quorum: Arc<QuorumAge>,
-    heartbeat_timer: HeartbeatTimer,
+    heartbeats: watch::Sender<()>,
     worker: LogWorkerHandle,
 }
 
@@ -107,11 +108,13 @@ impl RaftGroup {
         let config = Arc::new(raft_config(cluster_name).validate().expect("valid configuration constants"));
         let forced_term = Arc::new(AtomicU64::new(0));
         let quorum_check = Arc::new(QuorumCheck::default());
+        let heartbeats = watch::Sender::new(());
         let network = NetworkFactory {
             transport: shared.transport().clone(),
             book: shared.book.clone(),
             forced_term: Arc::clone(&forced_term),
             quorum_check: Arc::clone(&quorum_check),
+            heartbeats: heartbeats.clone(),
         };
         let quorum = Arc::new(QuorumAge::new(Arc::clone(&shared.settings.clock)));
         let starting = async {
@@ -120,7 +123,10 @@ impl RaftGroup {
                 .map_err(|error| error.in_file(&snapshot_path))?;
             let log = LogStore::new(worker.clone(), recovered);
             let raft = Raft::new(shared.store.0, config, network, log, machine).await;
-            raft.map_err(|fatal| StartError::from(failure_of(&worker.failure, fatal)))
+            raft.map_err(|error| {
+                let fatal = error.into_fatal().expect("valid configuration constants");
+                StartError::from(failure_of(&worker.failure, fatal))
+            })
         };
         let started = starting.await;
         if started.is_err() {
@@ -128,10 +134,8 @@ impl RaftGroup {
         }
         let raft = started?;
         quorum_check.listen(raft.metrics());
-        let heartbeat_timer = HeartbeatTimer::default();
-        tokio::spawn(heartbeat_timer.clone().run(raft.clone()));
         let raft = Arc::new(raft);
-        Ok(Self { raft, store: shared.store, forced_term, views, quorum, heartbeat_timer, worker })
+        Ok(Self { raft, store: shared.store, forced_term, views, quorum, heartbeats, worker })
     }
 
     fn raft(&self) -> &Raft {
@@ -196,8 +200,8 @@ impl RaftGroup {
 
     /// Waits until the group fails permanently, because of a broken disk or an internal panic.
     pub(crate) async fn failed(&self) -> ControlPlaneError {
-        // The metrics that contain the reason change with every heartbeat and would wake this task each
-        // time. So wait for the server metrics, which change rarely and end with the group, too.
+        // The metrics that contain the reason change with every message and would wake this task each
+        // time. So wait for the server metrics, which change less often and end with the group, too.
         let (state, mut server_metrics) = (self.raft().metrics(), self.raft().server_metrics());
         loop {
             let has_ended = server_metrics.changed().await.is_err();
@@ -213,16 +217,11 @@ impl RaftGroup {
     /// Handles a Raft message of another member.
     pub(crate) async fn handle(&self, message_kind: u8, body: &[u8]) -> Result<Bytes, RaftMessageError> {
         Ok(match message_kind {
-            kind::RAFT_APPEND => {
-                let heard_at = Instant::now();
-                let answer = self.raft().append_entries(self.decode(body)?).await?;
-                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                    self.heartbeat_timer.note(heard_at);
-                }
-                message::encode(&answer)
+            kind::RAFT_APPEND => message::encode(&self.append(body).await?),
+            kind::RAFT_VOTE => message::encode(&self.raft().vote(self.vote_request(body).await?).await?),
+            kind::RAFT_PRE_VOTE => {
+                message::encode(&self.raft().pre_vote(self.vote_request(body).await?).await?)
             }
-            kind::RAFT_VOTE => message::encode(&self.raft().vote(self.decode(body)?).await?),
-            kind::RAFT_PRE_VOTE => message::encode(&self.raft().pre_vote(self.decode(body)?).await?),
             kind::RAFT_SNAPSHOT => {
                 let (vote, meta, snapshot): (Vote, SnapshotMeta, Bytes) = self.decode(body)?;
                 let snapshot = Snapshot { meta, snapshot };
@@ -235,6 +234,36 @@ impl RaftGroup {
             }
             other => return Err(RaftMessageError::Kind(other)),
         })
+    }
+
+    async fn append(&self, body: &[u8]) -> Result<AppendResponse, RaftMessageError> {
+        let request = self.decode(body)?;
+        let last = last_log_id(&request);
+        let result = self.raft().append_entries(request).await?;
+        self.heartbeats.send_replace(());
+        Ok(match result {
+            // Heartbeats don't wait for the disk. A controller that can't commit must not appear healthy.
+            Ok(_) if self.worker.hangs() => return Err(RaftMessageError::DiskHangs),
+            Ok(stored) if stored == last => AppendResponse::Success,
+            Ok(stored) => AppendResponse::PartialSuccess(stored),
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        })
+    }
+
+    /// Decodes the request for a vote. Openraft ignores a lease only if the request names the leader that holds it.
+    async fn vote_request(&self, body: &[u8]) -> Result<VoteRequest, RaftMessageError> {
+        let VoteMessage { vote, last_log_id, overrides_lease } = self.decode(body)?;
+        let mut request = VoteRequest::new(vote, last_log_id);
+        if overrides_lease {
+            request.leadership_transfer_from = Some(self.current_vote().await?);
+        }
+        Ok(request)
+    }
+
+    /// Returns this node's vote. The metrics still show the previous vote while a new one is being synced.
+    async fn current_vote(&self) -> Result<Vote, RaftError<TypeConfig>> {
+        Ok(self.raft().with_raft_state(|state| *state.vote_ref()).await?)
     }
 
     /// Decodes a message. Fails if it is addressed to another data directory.
@@ -253,15 +282,21 @@ impl RaftGroup {
         let progress = metrics.replication.iter().flatten();
         let caught_up =
             progress.filter(|(_, matched)| matched.as_ref().is_some_and(|log_id| near(log_id.index)));
+        let silent = metrics.heartbeat.iter().flatten().filter(|(store, answered)| {
+            **store != self.store.0
+                && answered.is_none_or(|sent| sent.elapsed() > HEARTBEAT + HEARTBEAT_TIMEOUT)
+        });
         VoterSet {
             voters: membership.voter_ids().map(StoreId).collect(),
-            learners: membership.learner_ids().map(StoreId).collect(),
+            learners: membership.non_write_voter_ids().map(StoreId).collect(),
             caught_up: caught_up.map(|(store, _)| StoreId(*store)).collect(),
+            silent: silent.map(|(store, _)| StoreId(*store)).collect(),
         }
     }
 
     /// Returns true if a change of the voters is incomplete. Until it is completed, every decision needs a
-    /// majority of both the old and the new voters.
+    /// majority of both the old and the new voters. Only logs of earlier builds have such changes: a change by one
+    /// voter now takes a single entry.
     pub(crate) fn is_changing(&self) -> bool {
         self.raft().metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
@@ -291,25 +326,51 @@ impl RaftGroup {
         in_time(self.raft().change_membership(members, retain)).await
     }
 
-    /// Asks another voter to become the leader. Returns before the voter has done so.
+    /// Returns the voter that should lead after this node: the one with the longest log, of those for which `stays` is true.
+    ///
+    /// A failed transfer begins a new term, in which failure detection starts again. So a voter must have stored an entry of
+    /// this term; otherwise a silent one could be chosen forever.
+    pub(crate) fn successor(&self, stays: impl Fn(StoreId) -> bool) -> Option<StoreId> {
+        let metrics = self.raft().metrics().borrow_watched().clone();
+        let progress = metrics.replication?;
+        let voters = metrics.membership_config.membership().voter_ids().map(StoreId);
+        let (_, successor) = voters
+            .filter(|store| *store != self.store && stays(*store))
+            .filter_map(|store| Some(((*progress.get(&store.0)?)?, store)))
+            .filter(|(stored, _)| stored.leader_id.term == metrics.current_term)
+            .max()?;
+        Some(successor)
+    }
+
+    /// Returns true if this node is the leader or a candidate.
+    pub(crate) async fn votes_for_itself(&self) -> bool {
+        self.current_vote().await.is_ok_and(|vote| *vote.leader_id.node_id() == self.store.0)
+    }
+
+    /// Asks another voter to become the leader. Returns before the voter has done so. If it doesn't within an election
+    /// timeout, this node stands for election again.
     pub(crate) async fn transfer_leadership(&self, to: StoreId) -> Result<(), ProposeError> {
         Ok(self.raft().trigger().transfer_leader(to.0).await?)
     }
 
     /// Starts an election for the term after `term`, whose leader is known to be dead. Tells the other
     /// voters that they don't have to wait for the end of the leader's lease. That is safe because nothing
-    /// in this program reads under this lease.
+    /// in this program reads under this lease. Does nothing if this node is in a later term.
     pub(crate) async fn campaign(&self, term: u64) {
+        // A second election would make the votes of the first one useless.
+        if !self.current_vote().await.is_ok_and(|vote| vote.leader_id.term == term) {
+            return;
+        }
         self.forced_term.store(term + 1, Ordering::Relaxed);
         if let Err(error) = self.raft().trigger().elect(false).await {
             tracing::warn!(target: "clusterkit::raft", %error, "cannot start an election");
         }
     }
 
-    /// Returns a watch on the time of the last message from the leader, or of the last heartbeat if this
-    /// node is the leader.
-    pub(crate) fn heartbeat_times(&self) -> watch::Receiver<Option<Instant>> {
-        self.heartbeat_timer.subscribe()
+    /// Returns a watch that changes with each message from the leader, and with each heartbeat if this node is the
+    /// leader. Other periodic messages are sent at the same time, so that the node wakes up only once.
+    pub(crate) fn heartbeats(&self) -> watch::Receiver<()> {
+        self.heartbeats.subscribe()
     }
 
     /// Returns the status for status pages and metrics. `topology` has the names of the members.
@@ -326,7 +387,7 @@ impl RaftGroup {
             controller: metrics.current_leader.and_then(name),
             controller_store: metrics.current_leader.map(StoreId),
             voters: membership.voter_ids().filter_map(name).collect(),
-            learners: membership.learner_ids().filter_map(name).collect(),
+            learners: membership.non_write_voter_ids().filter_map(name).collect(),
             log_index_last: metrics.last_log_index.unwrap_or(0),
             log_term_last,
             index_committed: metrics.local_committed.map_or(0, |log_id| log_id.index),
@@ -352,7 +413,7 @@ impl RaftGroup {
     /// Stops the group. Everything that was promised stays on disk. Returns even if the disk hangs; the
     /// group then only waits for the disk.
     pub(crate) async fn shutdown(&self) {
-        match timeout(STOP_TIMEOUT, self.raft().shutdown()).await {
+        match timeout(STOP_TIMEOUT, self.raft().try_shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(target: "clusterkit::raft", %error, "error while stopping the Raft group");
@@ -445,6 +506,9 @@ pub(crate) enum RaftMessageError {
     /// The body can't be decoded.
     #[error("cannot decode the Raft message")]
     Decode(#[from] DecodeError),
+    /// An earlier entry has been waiting too long for the disk.
+    #[error("the disk of this node does not respond")]
+    DiskHangs,
     /// The kind of the message is unknown.
     #[error("unknown Raft message kind {0}")]
     Kind(u8),

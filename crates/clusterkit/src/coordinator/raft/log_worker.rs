@@ -4,6 +4,7 @@
 //! the order of the requests. Adjacent changes of the log share a sync. After the first failed write or sync,
 //! the worker answers every request with an error and the node stops; [`LogFailure`] keeps the reason.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -14,13 +15,16 @@ use clusterkit_storage::checked::{read_checked, write_checked};
 use clusterkit_storage::disk::{Disk, DiskLock};
 use clusterkit_storage::shared_log::{ChangeError, SharedLog};
 use clusterkit_storage::worker::IoMode;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::error::BoxError;
 
 /// Timeout for completing pending writes when the worker is ended.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for a change after which the disk is considered to hang.
+const HANG_TIME: Duration = Duration::from_secs(2);
 /// Maximum number of queued requests. Callers wait if the queue is full.
 const QUEUE_MAX: usize = 256;
 /// Maximum number of requests that are processed together, and thus of changes that share a sync.
@@ -32,6 +36,8 @@ pub(crate) struct LogWorkerHandle {
     requests: mpsc::Sender<Request>,
     pub(super) failure: LogFailure,
     ended: watch::Receiver<()>,
+    /// Times of the calls of [`begin_change`](Self::begin_change) that have no reply yet, the oldest first.
+    pending: Arc<Mutex<VecDeque<Instant>>>,
 }
 
 /// First error of the worker, if any. Still available after the worker has ended.
@@ -56,7 +62,7 @@ impl LogWorkerHandle {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let (failure, ended) = (Arc::clone(&worker.failure), worker.ended.subscribe());
         mode.spawn("raft-log", worker.run(queue, mode.clone()))?;
-        Ok(Self { requests, failure, ended })
+        Ok(Self { requests, failure, ended, pending: Arc::default() })
     }
 
     /// Changes the log, and returns once the change is durable.
@@ -66,7 +72,18 @@ impl LogWorkerHandle {
 
     /// Queues a change of the log. `reply` is called once the change is durable, in the order of the calls.
     pub(super) async fn begin_change(&self, change: LogChange, reply: Reply<()>) -> io::Result<()> {
+        let pending = Arc::clone(&self.pending);
+        pending.lock().push_back(Instant::now());
+        let reply = Box::new(move |outcome| {
+            pending.lock().pop_front();
+            reply(outcome);
+        });
         self.send(Request::Change(change, reply)).await
+    }
+
+    /// Returns true if a queued change has been waiting for longer than [`HANG_TIME`].
+    pub(super) fn hangs(&self) -> bool {
+        self.pending.lock().front().is_some_and(|begun| begun.elapsed() > HANG_TIME)
     }
 
     pub(super) async fn save_snapshot(&self, bytes: Bytes) -> io::Result<()> {

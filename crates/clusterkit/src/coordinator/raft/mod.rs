@@ -3,7 +3,6 @@
 mod config;
 mod files;
 mod group;
-mod heartbeat_timer;
 mod log_store;
 mod log_worker;
 mod network;

@@ -13,16 +13,19 @@ use clusterkit_wire::hello::TrafficClass;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse,
+    AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
 };
 use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 
-use super::config::{APPEND_TIMEOUT, append_timeout};
+use super::config::{APPEND_TIMEOUT, HEARTBEAT_TIMEOUT, VOTE_TIMEOUT, append_timeout};
 use super::quorum_check::QuorumCheck;
-use super::types::{RaftNode, TypeConfig, Vote, VoteRequest, VoteResponse};
+use super::types::{
+    AppendRequest, AppendResponse, RaftNode, TypeConfig, Vote, VoteMessage, VoteRequest, VoteResponse,
+    last_log_id,
+};
 use crate::node::message::{self, kind};
 use crate::transport::{CallError, NotSent, Target, Transport};
 
@@ -141,13 +144,18 @@ pub(super) struct NetworkFactory {
     pub(super) book: AddressBook,
     pub(super) forced_term: Arc<AtomicU64>,
     pub(super) quorum_check: Arc<QuorumCheck>,
+    pub(super) heartbeats: watch::Sender<()>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, node: &RaftNode) -> Network {
-        Network { common: self.clone(), store: StoreId(target), node: node.clone() }
+        Network { common: self.clone(), store: StoreId(target), node: node.clone(), sends_heartbeats: false }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &RaftNode) -> Network {
+        Network { sends_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -157,6 +165,7 @@ pub(super) struct Network {
     common: NetworkFactory,
     store: StoreId,
     node: RaftNode,
+    sends_heartbeats: bool,
 }
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -180,25 +189,39 @@ impl RaftNetworkV2<TypeConfig> for Network {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: AppendRequest,
         _option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         self.common.quorum_check.check().map_err(|silent| Unreachable::new(&silent))?;
-        // Ignores the timeout of openraft, which is shorter than a heartbeat interval: no disk is always
-        // that fast. Openraft itself limits the duration of heartbeats.
         let body = self.encode(&rpc);
-        let ttl = append_timeout(APPEND_TIMEOUT, body.len());
-        self.call(kind::RAFT_APPEND, body, ttl).await
+        // Ignores the timeout of openraft, which is shorter than a heartbeat interval: no disk is always
+        // that fast.
+        let ttl = if self.sends_heartbeats {
+            self.common.heartbeats.send_replace(());
+            HEARTBEAT_TIMEOUT
+        } else {
+            append_timeout(APPEND_TIMEOUT, body.len())
+        };
+        Ok(match self.call(kind::RAFT_APPEND, body, ttl).await? {
+            AppendResponse::Success => Ok(last_log_id(&rpc)),
+            AppendResponse::PartialSuccess(stored) => Ok(stored),
+            AppendResponse::Conflict => {
+                let invalid =
+                    || NetworkError::from_string("the follower reports a conflict before the first entry");
+                Err(AppendError::Conflict { log_id: rpc.prev_log_id.ok_or_else(invalid)?, hint: None })
+            }
+            AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
     }
 
-    async fn vote(&mut self, mut rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
-        rpc.leadership_transfer |= rpc.vote.leader_id.term == self.common.forced_term.load(Ordering::Relaxed);
-        // Uses all the time for which openraft accepts the response, because the voter needs two syncs.
-        self.call(kind::RAFT_VOTE, self.encode(&rpc), option.hard_ttl()).await
+    async fn vote(&mut self, rpc: VoteRequest, _option: RPCOption) -> RpcResult<VoteResponse> {
+        let mut rpc = VoteMessage::from(rpc);
+        rpc.overrides_lease |= rpc.vote.leader_id.term == self.common.forced_term.load(Ordering::Relaxed);
+        self.call(kind::RAFT_VOTE, self.encode(&rpc), VOTE_TIMEOUT).await
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
-        self.call(kind::RAFT_PRE_VOTE, self.encode(&rpc), option.soft_ttl()).await
+        self.call(kind::RAFT_PRE_VOTE, self.encode(&VoteMessage::from(rpc)), option.soft_ttl()).await
     }
 
     async fn full_snapshot(

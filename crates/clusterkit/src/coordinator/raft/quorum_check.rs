@@ -5,9 +5,8 @@
 //! majority answers stops sending. It resumes for a short time at regular intervals, because the other
 //! nodes may be unable to elect a leader without its vote.
 //!
-//! Openraft has a similar option, `quorum_loss_probe_interval`. But it only stops heartbeats and not
-//! entries, which have the same effect, and it includes the time during which the leader itself was paused:
-//! a leader that was frozen for a moment would be replaced.
+//! Openraft has a similar option, `quorum_loss_probe_interval`. But it includes the time during which the
+//! leader itself was paused: a leader that was frozen for a moment would be replaced.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use openraft::{Instant as _, RaftMetrics};
 use openraft_rt_tokio::TokioInstant;
 use parking_lot::Mutex;
 
-use super::config::{ELECTION_TIMEOUT_MAX, HEARTBEAT};
+use super::config::{ELECTION_TIMEOUT_MAX, HEARTBEAT, HEARTBEAT_TIMEOUT};
 use super::types::TypeConfig;
 
 /// How long a leader continues to send without responses from a majority.
@@ -80,12 +79,12 @@ impl QuorumCheck {
         if unanswered < UNANSWERED_MAX || is_probing { Ok(()) } else { Err(QuorumLost) }
     }
 
-    /// Updates and returns the time without responses. Each call adds at most two heartbeat intervals, so
+    /// Updates and returns the time without responses. Each call adds at most the timeout of a heartbeat, so
     /// that the time during which this node was paused doesn't count.
     fn unanswered(&self, last: (u64, Option<TokioInstant>), now: TokioInstant) -> Duration {
         let mut unanswered = self.unanswered.lock();
         let before = unanswered.filter(|before| before.last == last);
-        let time = before.map_or(Duration::ZERO, |it| it.time + (now - it.asked_at).min(2 * HEARTBEAT));
+        let time = before.map_or(Duration::ZERO, |it| it.time + (now - it.asked_at).min(HEARTBEAT_TIMEOUT));
         *unanswered = Some(Unanswered { last, time, asked_at: now });
         time
     }

@@ -201,7 +201,7 @@ fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
 /// Decodes `bytes` as a snapshot, as a log entry, and as the Raft messages that carry them.
 pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
     drop((decode_snapshot(bytes), super::log_store::decode::<Entry>(bytes)));
-    drop(message::decode::<(StoreId, openraft::raft::AppendEntriesRequest<TypeConfig>)>(bytes));
+    drop(message::decode::<(StoreId, super::types::AppendRequest)>(bytes));
     drop(message::decode::<(StoreId, (Vote, SnapshotMeta, Bytes))>(bytes));
 }
 

@@ -24,6 +24,7 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, super::state_machine::StateMac
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
+pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
@@ -43,6 +44,39 @@ impl From<&Node> for RaftNode {
     fn from(node: &Node) -> Self {
         Self { node: node.id.to_string(), addr: node.node_addr.clone() }
     }
+}
+
+/// Request for a vote or a pre-vote, as it is sent between nodes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct VoteMessage {
+    pub(super) vote: Vote,
+    pub(super) last_log_id: Option<LogId>,
+    /// True if the leader has handed over or is dead, so that the voter needn't wait for the end of its lease.
+    pub(super) overrides_lease: bool,
+}
+
+impl From<VoteRequest> for VoteMessage {
+    fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest) -> Self {
+        Self { vote, last_log_id, overrides_lease: leadership_transfer_from.is_some() }
+    }
+}
+
+/// Response to an append message, as it is sent between nodes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum AppendResponse {
+    /// All entries of the message are durable.
+    Success,
+    /// The entries up to this one are durable.
+    PartialSuccess(Option<LogId>),
+    /// The follower lacks the entry that precedes those of the message.
+    Conflict,
+    /// The follower has this vote, which is higher than the sender's.
+    HigherVote(Vote),
+}
+
+/// Returns the id of the last entry that a follower has once it has stored all of `request`.
+pub(super) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
 /// Format version of [`CommandBatch`].

@@ -10,10 +10,7 @@ use clusterkit_core::id::{BootId, ClusterId, NodeId, StoreId};
 use clusterkit_core::topology::{Cluster, ClusterConfig};
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_wire::versioned;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteResponse};
 use openraft::storage::RaftStateMachine as _;
 use openraft::{EntryPayload, Membership, RaftSnapshotBuilder as _};
 use serde::Serialize;
@@ -24,7 +21,8 @@ use super::super::group::View;
 use super::super::log_worker::LogWorkerHandle;
 use super::super::state_machine::StateMachine;
 use super::super::types::{
-    CommandBatch, Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    AppendResponse, CommandBatch, Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    VoteMessage,
 };
 use crate::events::EventLog;
 use crate::golden;
@@ -88,18 +86,16 @@ fn raft_message_encoding_is_stable() {
         leader_commit: Some(log_id(2)),
     };
     let higher = Vote::new(4, 2);
-    let ask =
-        VoteRequest::<TypeConfig> { vote: higher, last_log_id: Some(log_id(6)), leadership_transfer: true };
+    let ask = VoteMessage { vote: higher, last_log_id: Some(log_id(6)), overrides_lease: true };
     let answer = VoteResponse::<TypeConfig> { vote: higher, vote_granted: true, last_log_id: None };
     let meta = SnapshotMeta { last_log_id: Some(log_id(6)), last_membership: stored() };
     let transfer = TransferLeaderRequest::<TypeConfig>::new(vote, 2, Some(log_id(6)));
-    type AppendAnswer = AppendEntriesResponse<TypeConfig>;
     let records = [
         ("append", body(&(store, append))),
-        ("append-answer", body(&AppendAnswer::Success)),
-        ("append-answer", body(&AppendAnswer::PartialSuccess(Some(log_id(5))))),
-        ("append-answer", body(&AppendAnswer::Conflict)),
-        ("append-answer", body(&AppendAnswer::HigherVote(higher))),
+        ("append-answer", body(&AppendResponse::Success)),
+        ("append-answer", body(&AppendResponse::PartialSuccess(Some(log_id(5))))),
+        ("append-answer", body(&AppendResponse::Conflict)),
+        ("append-answer", body(&AppendResponse::HigherVote(higher))),
         ("vote", body(&(store, ask))),
         ("vote-answer", body(&answer)),
         ("snapshot", body(&(store, (vote, meta, Bytes::from("snapshot"))))),
