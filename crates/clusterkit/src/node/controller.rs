@@ -416,7 +416,7 @@ impl ControllerTerm<'_> {
         let loses_vote = step == Some(VoterStep::Demote(store)) || step == Some(VoterStep::Remove(store));
         let me = topology.node(&self.shared.node);
         let is_draining = me.is_some_and(|me| me.stage != MembershipStage::Member);
-        // Before any other change, a controller that is drained or is to lose its vote hands over.
+        // A controller that is drained or is to lose its vote hands over as soon as it has a successor.
         if let Some(successor) = self.successor(topology).filter(|_| is_draining || loses_vote) {
             info!(target: LOG, %successor, "handing over the control plane");
             let transfer = async move { raft.transfer_leadership(successor).await };

@@ -143,13 +143,9 @@ async fn hand_over_control(shared: &Shared, raft: &RaftGroup) {
                 .is_some_and(|node| node.is_live() && !node.is_stopping())
     };
     let handed_over = async {
-        let mut asked_in_term = None;
         while raft.view().voters.iter().copied().any(stays) && raft.votes_for_itself().await {
             let leadership = raft.leadership();
-            // Two successors in one term would split the vote.
-            if let Some(successor) = raft.successor(stays).filter(|_| asked_in_term != Some(leadership.term))
-            {
-                asked_in_term = Some(leadership.term);
+            if let Some(successor) = raft.successor(stays) {
                 // Fails only if the group has stopped, which ends the loop.
                 drop(raft.transfer_leadership(successor).await);
             }
@@ -187,5 +183,26 @@ async fn announce_stopped(shared: &Shared) {
             target: LOG,
             "the control plane did not record in time that this node stops; other nodes will detect it"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Cluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_handover_is_repeated_with_another_voter() {
+        let cluster = Cluster::start(3).await;
+        tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+        let nodes = [1, 2, 3].map(|number| cluster.node(number).shared());
+        let leader = nodes.iter().find(|node| node.is_active_controller()).unwrap();
+        let raft = leader.raft.get().unwrap();
+        let first = nodes.iter().find(|node| Some(node.store) == raft.successor(|_| true)).unwrap();
+        let second = nodes.iter().find(|node| ![leader.store, first.store].contains(&node.store)).unwrap();
+        cluster.net().partition(&[&[first.node.as_str()], &[leader.node.as_str(), second.node.as_str()]]);
+        hand_over_control(leader, raft).await;
+        tokio::time::sleep(REPEAT_PAUSE).await; // tidy: the clock is paused
+        assert!(second.is_active_controller());
     }
 }

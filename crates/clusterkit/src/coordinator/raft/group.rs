@@ -57,6 +57,8 @@ pub(crate) struct RaftGroup {
     /// Term for which this node starts an election even though other voters have recently heard from the
     /// leader.
     forced_term: Arc<AtomicU64>,
+    /// Last term in which this node has asked another voter to become the leader.
+    transfer_term: Arc<AtomicU64>,
     /// The applied state. Only the latest one is kept.
     pub(crate) views: watch::Receiver<Arc<View>>,
     quorum: Arc<QuorumAge>,
@@ -135,7 +137,16 @@ impl RaftGroup {
         let raft = started?;
         quorum_check.listen(raft.metrics());
         let raft = Arc::new(raft);
-        Ok(Self { raft, store: shared.store, forced_term, views, quorum, heartbeats, worker })
+        Ok(Self {
+            raft,
+            store: shared.store,
+            forced_term,
+            transfer_term: Arc::default(),
+            views,
+            quorum,
+            heartbeats,
+            worker,
+        })
     }
 
     fn raft(&self) -> &Raft {
@@ -326,19 +337,20 @@ impl RaftGroup {
         in_time(self.raft().change_membership(members, retain)).await
     }
 
-    /// Returns the voter that should lead after this node: the one with the longest log, of those for which `stays` is true.
+    /// Returns the voter that should lead after this node: of those for which `stays` is true, a voter that responds and
+    /// has the longest log.
     ///
     /// A failed transfer begins a new term, in which failure detection starts again. So a voter must have stored an entry of
     /// this term; otherwise a silent one could be chosen forever.
     pub(crate) fn successor(&self, stays: impl Fn(StoreId) -> bool) -> Option<StoreId> {
         let metrics = self.raft().metrics().borrow_watched().clone();
-        let progress = metrics.replication?;
+        let (progress, silent) = (metrics.replication?, self.voter_set().silent);
         let voters = metrics.membership_config.membership().voter_ids().map(StoreId);
         let (_, successor) = voters
             .filter(|store| *store != self.store && stays(*store))
             .filter_map(|store| Some(((*progress.get(&store.0)?)?, store)))
             .filter(|(stored, _)| stored.leader_id.term == metrics.current_term)
-            .max()?;
+            .max_by_key(|(stored, store)| (!silent.contains(store), *stored))?;
         Some(successor)
     }
 
@@ -348,9 +360,14 @@ impl RaftGroup {
     }
 
     /// Asks another voter to become the leader. Returns before the voter has done so. If it doesn't within an election
-    /// timeout, this node stands for election again.
+    /// timeout, this node stands for election again. Only the first call in a term has an effect, because two successors
+    /// would split the vote.
     pub(crate) async fn transfer_leadership(&self, to: StoreId) -> Result<(), ProposeError> {
-        Ok(self.raft().trigger().transfer_leader(to.0).await?)
+        let term = self.leadership().term;
+        if self.transfer_term.fetch_max(term, Ordering::Relaxed) < term {
+            self.raft().trigger().transfer_leader(to.0).await?;
+        }
+        Ok(())
     }
 
     /// Starts an election for the term after `term`, whose leader is known to be dead. Tells the other
@@ -576,6 +593,26 @@ mod tests {
         cluster.ready(1).await.expect("node 1 is ready");
         let after = group(&cluster, 1).leadership();
         assert!(before.is_me && after.is_me && after.term > before.term, "{before:?} {after:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_voter_is_no_successor_after_a_failed_transfer() {
+        let cluster = Cluster::start(3).await;
+        let leader = controller(&cluster);
+        let (silent, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let [raft, silent_raft, other_raft] = [leader, silent, other].map(|number| group(&cluster, number));
+        let hosts = [leader, silent, other].map(|number| format!("node-{number}"));
+        cluster.net().partition(&[&[&hosts[1]], &[&hosts[0], &hosts[2]]]);
+        let term = raft.leadership().term;
+        raft.transfer_leadership(silent_raft.store).await.unwrap();
+        raft.transfer_leadership(other_raft.store).await.unwrap();
+        tokio::time::sleep(HEARTBEAT).await; // tidy: the clock is paused
+        assert_eq!(other_raft.leadership().term, term, "the second transfer has no effect");
+        tokio::time::sleep(Duration::from_secs(5)).await; // tidy: the clock is paused
+        let raft = group(&cluster, controller(&cluster));
+        assert!(raft.leadership().term > term);
+        assert_eq!(raft.successor(|store| store == silent_raft.store), None);
+        assert!(raft.successor(|_| true).is_some());
     }
 
     /// The missed entries don't fit into one frame, and the network is slow.
