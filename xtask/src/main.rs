@@ -206,7 +206,6 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
             ("format", single_build(root, "fmt --all --check")),
             ("test programs", single_build(root, &format!("{TEST} --all-targets --no-run"))),
             ("untimed tests", single_build(root, &short_tests("", UNTIMED_TESTS))),
-            ("doc tests", single_build(root, &format!("{TEST} --doc"))),
         ],
     );
     let mut steps = vec![
@@ -236,13 +235,14 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         let description = format!("check that {} does not link std", no_std::CORE);
         steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));
     }
-    steps.extend(background);
+    steps.push(Step::command("doc tests", single_build(root, &format!("{TEST} --doc"))));
     steps.push(Step::new("browser", "attack a node from a page in Chromium", move || {
         if !servers::has_browser() {
             return Err(StepError::Skipped("Chromium is not installed".to_owned()));
         }
         steps::run_command(&mut single_build(root, &format!("{TEST} --tests -- in_chromium")))
     }));
+    steps.extend(background);
     steps.push(Step::new("advisories", "cargo deny check advisories", || advisories::run(root)));
     steps
 }

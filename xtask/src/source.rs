@@ -3,7 +3,7 @@
 //! Rules about code check tokens, not text. So a forbidden word in a comment or a string is no violation, and
 //! a call that spans several lines is found.
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use proc_macro2::{Delimiter, LineColumn, TokenStream, TokenTree};
@@ -22,7 +22,7 @@ pub struct Source {
     pub text: String,
     /// The file's text with all code replaced by spaces. Only comments are left, on their original lines.
     pub comments: String,
-    /// The tokens in order, including the delimiters of groups.
+    /// The tokens in order, with the delimiters of groups and without doc comments.
     pub tokens: Vec<SourceToken>,
     /// The functions and methods with a body, without tests and functions inside other functions.
     pub functions: Vec<Function>,
@@ -43,11 +43,13 @@ impl Source {
             .map_err(|error| SourceError::new(path, error.span().start(), error.to_string()))?;
         let mut walker = Walker::default();
         walker.visit_file(&file);
+        let mut scanner = Scanner::new(text);
+        scanner.scan(tokens);
         Ok(Self {
             path: path.to_owned(),
             text: text.to_owned(),
-            comments: without_code(text, tokens.clone()),
-            tokens: flatten(tokens),
+            comments: String::from_utf8(scanner.comments).expect("tokens begin and end at characters"),
+            tokens: scanner.tokens,
             functions: walker.functions,
             test_lines: walker.test_lines,
             test_modules: walker.test_modules,
@@ -242,54 +244,55 @@ impl<'ast> Visit<'ast> for Walker {
     }
 }
 
-/// Returns `text` with everything but comments replaced by spaces.
-fn without_code(text: &str, tokens: TokenStream) -> String {
-    let mut code = Vec::new();
-    collect_code(text, tokens, &mut code);
-    let mut comments = text.as_bytes().to_vec();
-    for byte in code.into_iter().flatten() {
-        if comments[byte] != b'\n' {
-            comments[byte] = b' ';
+/// Separates the tokens of a file from its comments.
+struct Scanner<'a> {
+    text: &'a str,
+    /// Byte offset of each line. `Span::byte_range` is slow, because it keeps each offset in a tree.
+    line_starts: Vec<usize>,
+    tokens: Vec<SourceToken>,
+    comments: Vec<u8>,
+}
+
+impl<'a> Scanner<'a> {
+    fn new(text: &'a str) -> Self {
+        let line_starts = [0].into_iter().chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
+        Self { text, line_starts, tokens: Vec::new(), comments: text.into() }
+    }
+
+    fn scan(&mut self, stream: TokenStream) {
+        for tree in stream {
+            let start = tree.span().start();
+            // A doc comment consists of tokens too, but isn't code.
+            if matches!(self.text.as_bytes()[self.offset(start)..], [b'/', b'/' | b'*', ..]) {
+                continue;
+            }
+            match tree {
+                TokenTree::Group(group) => {
+                    let (open, close) = signs(group.delimiter());
+                    self.push(open.to_owned(), start);
+                    self.scan(group.stream());
+                    self.push(close.to_owned(), group.span_close().start());
+                }
+                leaf => self.push(leaf.to_string(), start),
+            }
         }
     }
-    String::from_utf8(comments).expect("tokens begin and end at characters")
-}
 
-/// Collects the byte ranges of all tokens. A doc comment is a token too, but not code.
-fn collect_code(text: &str, tokens: TokenStream, code: &mut Vec<Range<usize>>) {
-    for tree in tokens {
-        let range = tree.span().byte_range();
-        let is_comment = ["//", "/*"].iter().any(|start| text[range.clone()].starts_with(start));
-        match tree {
-            _ if is_comment => {}
-            TokenTree::Group(group) => {
-                code.extend([group.span_open().byte_range(), group.span_close().byte_range()]);
-                collect_code(text, group.stream(), code);
+    fn push(&mut self, text: String, start: LineColumn) {
+        let offset = self.offset(start);
+        for byte in &mut self.comments[offset..offset + text.len()] {
+            if *byte != b'\n' {
+                *byte = b' ';
             }
-            _ => code.push(range),
         }
+        self.tokens.push(SourceToken { text, line: start.line });
     }
-}
 
-fn flatten(stream: TokenStream) -> Vec<SourceToken> {
-    let mut tokens = Vec::new();
-    flatten_into(stream, &mut tokens);
-    tokens
-}
-
-fn flatten_into(stream: TokenStream, tokens: &mut Vec<SourceToken>) {
-    for tree in stream {
-        let line = tree.span().start().line;
-        match tree {
-            TokenTree::Group(group) => {
-                let (open, close) = signs(group.delimiter());
-                tokens.push(SourceToken { text: open.to_owned(), line });
-                flatten_into(group.stream(), tokens);
-                let line = group.span_close().start().line;
-                tokens.push(SourceToken { text: close.to_owned(), line });
-            }
-            leaf => tokens.push(SourceToken { text: leaf.to_string(), line }),
-        }
+    fn offset(&self, at: LineColumn) -> usize {
+        let line_start = self.line_starts[at.line - 1];
+        let line = &self.text[line_start..];
+        let is_ascii = line.as_bytes()[..at.column].is_ascii();
+        line_start + if is_ascii { at.column } else { line.chars().take(at.column).map(char::len_utf8).sum() }
     }
 }
 
