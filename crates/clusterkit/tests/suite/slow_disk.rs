@@ -14,6 +14,14 @@ use crate::harness::{healthy, status};
 /// Upper limit for every wait, so that a hanging node is noticed.
 const DEADLINE: Duration = Duration::from_secs(600);
 
+/// Polls a condition that changes without a new topology.
+async fn until(condition: impl Fn() -> bool) {
+    let (end, mut ticks) = (Instant::now() + DEADLINE, tokio::time::interval(Duration::from_millis(50)));
+    while !condition() {
+        assert!(ticks.tick().await < end, "the condition was not met in time");
+    }
+}
+
 /// Requests changes faster than they can be stored.
 async fn change_every_20_ms(cluster: &Cluster, seconds: u64) {
     let (end, mut changes) = (Instant::now() + Duration::from_secs(seconds), JoinSet::new());
@@ -67,13 +75,11 @@ async fn a_cluster_is_unhealthy_while_its_disks_hang() {
     let (cluster, slow) = three_nodes().await;
     slow.send_replace(Duration::from_secs(20));
     cluster.node(1).admin().set_replication_factor(2).await.unwrap_err();
-    sleep(Duration::from_secs(2)).await; // tidy: the clock is paused
     let has_no_controller =
         |number| cluster.node(number).health().reasons.contains(&HealthReason::NoController);
-    assert!((1..=3).all(has_no_controller));
+    until(|| (1..=3).all(has_no_controller)).await;
     slow.send_replace(Duration::ZERO);
-    sleep(Duration::from_secs(30)).await; // tidy: the clock is paused
-    assert!(!(1..=3).any(has_no_controller));
+    until(|| !(1..=3).any(has_no_controller)).await;
 }
 
 /// Starts a cluster, and returns it with the setting for the time of its syncs.
@@ -84,7 +90,14 @@ async fn three_nodes() -> (Cluster, watch::Sender<Duration>) {
     for number in 1..=3 {
         cluster.until(number, "healthy", healthy).await;
     }
-    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    let raft = |number| cluster.node(number).protocol().control_plane();
+    until(|| {
+        (1..=3).all(|number| {
+            cluster.node(number).health().is_healthy()
+                && raft(number).index_applied == raft(number % 3 + 1).log_index_last
+        })
+    })
+    .await;
     (cluster, slow)
 }
 
