@@ -417,7 +417,9 @@ impl ControllerTerm<'_> {
         let me = topology.node(&self.shared.node);
         let is_draining = me.is_some_and(|me| me.stage != MembershipStage::Member);
         // A controller that is drained or is to lose its vote hands over as soon as it has a successor.
-        if let Some(successor) = self.successor(topology).filter(|_| is_draining || loses_vote) {
+        if (is_draining || loses_vote)
+            && let Some(successor) = self.successor(topology)
+        {
             info!(target: LOG, %successor, "handing over the control plane");
             let transfer = async move { raft.transfer_leadership(successor).await };
             self.change_voters("hand over the control plane", transfer);
