@@ -22,6 +22,18 @@ fn entries(addr: &str) -> Value {
 }
 
 #[test]
+fn a_session_of_another_cluster_is_refused() {
+    let homes = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let [(old, _old_node), (new, _new_node)] = homes.each_ref().map(single);
+    let [stale, current] = [&old, &new].map(|plan| {
+        let opened = ask(&plan.http, "POST", "/v1/kv/sessions?key=k", &[], "").json();
+        format!("ck-request: {}.1", opened["session"].as_str().expect("a session"))
+    });
+    assert_eq!(ask(&new.http, "PUT", "/v1/kv/k", &[&current], "first").status(), 200);
+    assert_eq!(ask(&new.http, "PUT", "/v1/kv/k", &[&stale], "second").status(), 410);
+}
+
+#[test]
 fn invalid_requests_get_the_right_error_code_and_change_nothing() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

@@ -5,7 +5,7 @@ use clusterkit_core::replica::SequenceNumbers;
 
 use crate::limits::SESSIONS_PER_PARTITION_MAX;
 
-/// The name of a session: two numbers, as in `1.10`, and for a user a third one that the node checks.
+/// The name of a session: two numbers, as in `1.10`, and usually a third one, by which the node checks the user or cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SessionId {
     epoch: u64,

@@ -191,7 +191,10 @@ async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_
 async fn open_session(key: &[u8], call: Call<'_>) -> Result<Reply<String>> {
     call.server.session_openings.count(call.client, call.server.kv.partition(key)?)?;
     let (session, position) = call.server.kv.open_session(key, call.options).await?;
-    Ok(Reply::new(session_name(call.principal, position.partition, session), position))
+    Ok(Reply::new(
+        session_name(call.principal, call.server.cluster_id(), position.partition, session),
+        position,
+    ))
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub(crate) struct CallOptions {
 pub(crate) struct SessionName {
     pub(crate) partition: PartitionId,
     pub(crate) id: SessionId,
-    /// Proves which user has opened the session.
+    /// Proves which user has opened the session. Without a user, the id of the cluster.
     pub(crate) signature: Option<u64>,
 }
 
@@ -286,13 +286,18 @@ impl Caller {
         authorized.map_err(|denied| CallError::new(code::PERMISSION_DENIED, denied.to_string()))?;
         // Otherwise a user could read the kept responses of another user's session, or use up its numbers.
         let is_foreign = |session: SessionName| {
-            session_signature(&self.principal, session.partition, session.id)
-                .is_some_and(|own| session.signature != Some(own))
+            match session_signature(&self.principal, session.partition, session.id) {
+                Some(own) => session.signature != Some(own),
+                // Earlier builds gave out names without the id of the cluster.
+                None => {
+                    session.signature.zip(self.server.cluster_id()).is_some_and(|(named, own)| named != own.0)
+                }
+            }
         };
         if options.session.is_some_and(is_foreign) {
             return Err(CallError::new(
                 code::SESSION_EXPIRED,
-                "this user has no such session; open a new one",
+                "the session belongs to another user or cluster; open a new one",
             ));
         }
         Ok(())

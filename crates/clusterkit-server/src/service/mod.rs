@@ -12,6 +12,7 @@ mod position;
 use std::sync::Arc;
 
 use clusterkit::ClusterKit;
+use clusterkit::core::id::ClusterId;
 use clusterkit::http::FairShares;
 use clusterkit_data::Data;
 use clusterkit_services::graph::GraphStore;
@@ -77,5 +78,9 @@ impl Services {
             graph_turns: ReadTurns::default(),
             session_openings: SessionOpenings::default(),
         })
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.ck.topology().cluster.as_ref().map(|cluster| cluster.id)
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clusterkit::core::hash::SLOT_COUNT;
+use clusterkit::core::id::ClusterId;
 use clusterkit::security::Principal;
 use clusterkit::{Epoch, PartitionId};
 use clusterkit_api::Namespace;
@@ -76,10 +77,16 @@ pub(crate) fn namespace(name: Option<&str>) -> Result<Namespace> {
 }
 
 /// Returns the name of a session for clients. It contains the partition, so that a session can't be used with another one,
-/// and for a user a signature, so that no other user can use it.
-pub(crate) fn session_name(principal: &Principal, partition: PartitionId, session: SessionId) -> String {
+/// and for a user a signature, so that no other user can use it. Without a user, the id of the cluster takes the place of
+/// the signature, because a new cluster at the same addresses gives out the same session ids again.
+pub(crate) fn session_name(
+    principal: &Principal,
+    cluster: Option<ClusterId>,
+    partition: PartitionId,
+    session: SessionId,
+) -> String {
     let name = format!("{}.{}", session.epoch.0 * PARTITIONS + u64::from(partition.0), session.offset);
-    match session_signature(principal, partition, session) {
+    match session_signature(principal, partition, session).or(cluster.map(|cluster| cluster.0)) {
         Some(signature) => format!("{name}.{signature}"),
         None => name,
     }
@@ -216,7 +223,7 @@ mod tests {
     #[test]
     fn a_request_of_a_session_names_the_session_and_a_number() {
         let session = SessionId { epoch: Epoch(3), offset: 17 };
-        let name = session_name(&Principal::default(), PartitionId(5), session);
+        let name = session_name(&Principal::default(), None, PartitionId(5), session);
         let expect = (
             SessionName { partition: PartitionId(5), id: session, signature: None },
             SessionRequest { session, sequence: 1 },
