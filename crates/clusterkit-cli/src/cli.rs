@@ -372,9 +372,9 @@ Exit code: 0 the node can be stopped, 1 it should not be stopped now.
 
 Examples:
   clusterkit node stop-check node-2 && ssh node-2 reboot
-  clusterkit node stop-check --wait 5m && systemctl restart clusterkit")]
+  clusterkit node stop-check node-2 --wait 5m && ssh node-2 systemctl restart clusterkit")]
     StopCheck {
-        /// Node id [default: the node at --url]
+        /// Node id [default: the node at --url, CK_URL or the current context]
         node: Option<String>,
         /// Wait at most this long until the node can be stopped, as in 30s or 5m
         #[arg(long, value_name = "TIME")]

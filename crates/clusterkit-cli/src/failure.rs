@@ -152,8 +152,8 @@ pub(crate) enum Failure {
     /// No request of a benchmark succeeded.
     #[error("no request succeeded; check the cluster with clusterkit status")]
     NothingMeasured,
-    /// The interrupted export in the file has another prefix or namespace. The file is unchanged.
-    #[error("the interrupted export to {} has another prefix or namespace; omit --resume to start again", file.display())]
+    /// The interrupted export in the file is of another cluster, prefix or namespace. The file is unchanged.
+    #[error("the interrupted export to {} is of another cluster, prefix or namespace; use the same options, or omit --resume to start again", file.display())]
     OtherExport { file: PathBuf },
     /// Standard output cannot be written. All other IO errors have their own variants.
     #[error("cannot write to standard output: {0}; check the pipe or file that receives it")]

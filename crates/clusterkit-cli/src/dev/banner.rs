@@ -5,7 +5,6 @@ use std::time::Duration;
 use clusterkit_api::cluster::Topology;
 
 use super::layout::{Home, NodePlan};
-use crate::cli::URL_DEFAULT;
 use crate::local_cluster::count_led;
 use crate::terminal::counted;
 
@@ -46,9 +45,8 @@ pub(super) fn addresses(home: &Home, nodes: &[NodeWithPid<'_>], formed: &Formed)
 pub(super) fn next_steps(nodes: &[NodeWithPid<'_>]) -> String {
     let (url, last_url) = (nodes[0].0.url(), nodes[nodes.len() - 1].0.url());
     let mut text = "\n Next, in another terminal:\n".to_owned();
-    if url != URL_DEFAULT {
-        text += &format!("   export CK_URL={url}\n");
-    }
+    // Also for the default URL, because the current context may name a production cluster.
+    text += &format!("   export CK_URL={url}\n");
     // The key is read through another node, to show that every node serves all keys.
     text += &format!("   curl -X PUT -d hello {url}/v1/kv/greeting\n");
     text += &format!("   curl {last_url}/v1/kv/greeting\n");
@@ -116,16 +114,11 @@ mod tests {
             "   HTTP      http://127.0.0.1:8080 ",
             "   curl -X PUT -d hello http://127.0.0.1:8080/v1/kv/greeting\n",
             "   curl http://127.0.0.1:9002/v1/kv/greeting\n",
+            "   export CK_URL=http://127.0.0.1:8080\n",
             "   kill -9 42    (node-3: ",
         ] {
             assert!(text.contains(part), "{part:?} in\n{text}");
         }
-        assert!(!text.contains("CK_URL"), "the default needs no export");
-    }
-
-    #[test]
-    fn a_port_other_than_the_default_needs_an_export() {
-        assert!(banner(&[node(1, 9000)]).contains("   export CK_URL=http://127.0.0.1:9000\n"));
     }
 
     #[test]

@@ -176,7 +176,11 @@ fn an_export_to_a_file_continues_after_its_process_was_killed() {
     let between = WithholdingProxy::new(&plan.http, "GET /v1/kv?", 2);
     break_off(&between, &args, home.path(), Signal::KILL);
     assert!(!file.exists(), "the export is not complete");
-    assert_eq!(plan.ask(&[&args[..], &["--resume"]].concat()).code, Some(0));
+    let resume = [&args[..], &["--resume"]].concat();
+    let other_home = tempfile::tempdir().expect("a directory");
+    let (other, _other_node) = single(&other_home);
+    other.ask(&resume).assert_refused(1, "is of another cluster");
+    assert_eq!(plan.ask(&resume).code, Some(0));
     assert_eq!(std::fs::read_to_string(&file).expect("the export is complete"), all);
 }
 

@@ -35,11 +35,11 @@ struct Sink {
 }
 
 impl Sink {
-    fn open(options: &KvExport, to: &KvRemote) -> Result<Self> {
+    fn open(options: &KvExport, to: &KvRemote, cluster: Option<String>) -> Result<Self> {
         let Some(file) = &options.file else {
             return Ok(Self { cursor: options.cursor.clone(), ..Self::default() });
         };
-        let subject = Subject { ns: to.ns.clone(), prefix: options.prefix.to_string() };
+        let subject = Subject { cluster, ns: to.ns.clone(), prefix: options.prefix.to_string() };
         let file = PartialFile::open(file, subject, options.resume)?;
         Ok(Self { cursor: file.cursor().map(str::to_owned), file: Some(file), ..Self::default() })
     }
@@ -88,9 +88,10 @@ impl Sink {
 
 pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
-    let mut sink = Sink::open(options, to)?;
-    // The status is only needed for the progress. Without it, the export still works.
-    let total = target.admin.status().await.ok().map(|status| status.partitions.total.into());
+    // Without the status, the export still works.
+    let status = target.admin.status().await.ok();
+    let total = status.as_ref().map(|status| status.partitions.total.into());
+    let mut sink = Sink::open(options, to, status.and_then(|status| Some(status.cluster?.id)))?;
     let done = partitions_done(sink.cursor.as_deref());
     let plan = Plan { verb: "exported", steps: Steps::Partitions, done, total };
     let mut progress = Progress::new(plan, to.remote.output());

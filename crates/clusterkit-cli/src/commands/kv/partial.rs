@@ -10,11 +10,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Result};
 
-/// The namespace and prefix of an export. Only an export with the same subject can continue it.
+/// The cluster, namespace and prefix of an export. Only an export with the same subject can continue it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Subject {
+    /// The id of the cluster. `None` if the status of the node can't be read, or doesn't have it.
+    pub(super) cluster: Option<String>,
     pub(super) ns: Option<String>,
     pub(super) prefix: String,
+}
+
+impl Subject {
+    fn differs_from(&self, other: &Self) -> bool {
+        self.ns != other.ns
+            || self.prefix != other.prefix
+            || self.cluster.as_ref().zip(other.cluster.as_ref()).is_some_and(|(own, other)| own != other)
+    }
 }
 
 /// The progress of an incomplete file: the number of valid bytes, and the cursor of the next page.
@@ -60,7 +70,7 @@ impl PartialFile {
             part.set_permissions(Permissions::from_mode(current & mode)).map_err(wrong)?;
         }
         let left = if resume { read_state(file)? } else { None };
-        if left.as_ref().is_some_and(|left| left.subject != subject) {
+        if left.as_ref().is_some_and(|left| left.subject.differs_from(&subject)) {
             return Err(Failure::OtherExport { file: file.to_owned() });
         }
         // After a power loss, the file can be shorter than its state says.
@@ -139,7 +149,7 @@ mod tests {
     use super::*;
 
     fn subject(prefix: &str) -> Subject {
-        Subject { ns: None, prefix: prefix.to_owned() }
+        Subject { cluster: None, ns: None, prefix: prefix.to_owned() }
     }
 
     fn names(dir: &Path) -> Vec<String> {

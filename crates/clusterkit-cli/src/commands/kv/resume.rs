@@ -1,6 +1,6 @@
 //! Commands that continue interrupted exports, imports and watches.
 
-use crate::cli::{Endpoint, KvRemote, URL_DEFAULT};
+use crate::cli::{Endpoint, KvRemote};
 use crate::failure::Failure;
 use crate::terminal::typed;
 
@@ -18,7 +18,7 @@ pub(super) fn command(verb: &str, what: &str, options: &[&str], to: &KvRemote) -
     let Endpoint { url, context, ca, token_file } = &to.remote.endpoint;
     let named = [
         ("--ns", to.ns.as_deref()),
-        ("--url", url.as_deref().filter(|url| *url != URL_DEFAULT || context.is_some())),
+        ("--url", url.as_deref()),
         ("--context", context.as_deref()),
         ("--ca", ca.as_deref()),
         ("--token-file", token_file.as_deref().and_then(std::path::Path::to_str)),
@@ -36,7 +36,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command, Sent};
+    use crate::cli::{Cli, Command, Sent, URL_DEFAULT};
 
     fn to(args: &[&str]) -> KvRemote {
         let cli = Cli::parse_from(["clusterkit", "kv", "scan"].iter().chain(args));
@@ -51,12 +51,18 @@ mod tests {
         let check = |what: &str, options: &[&str], args: &[&str], expect: &str| {
             assert_eq!(command("export", what, options, &to(args)), format!("clusterkit kv export{expect}"));
         };
-        let here = ["--url", URL_DEFAULT];
-        check("", &["--cursor", "AA-_"], &here, " --cursor AA-_");
-        check("{a}.", &[], &here, " '{a}.'");
-        check("it's", &[], &here, r" 'it'\''s'");
-        check("-x", &[], &here, " -- -x");
-        check("-", &["--offset", "7"], &here, " --offset 7 -");
+        check("", &["--cursor", "AA-_"], &[], " --cursor AA-_");
+        check("{a}.", &[], &[], " '{a}.'");
+        check("it's", &[], &[], r" 'it'\''s'");
+        check("-x", &[], &[], " -- -x");
+        check("-", &["--offset", "7"], &[], " --offset 7 -");
         check("a", &[], &["--url", "http://b:1", "--ns", "t1"], " --ns t1 --url http://b:1 a");
+    }
+
+    /// Without the URL, `CK_URL` or the current context would choose the cluster.
+    #[test]
+    fn a_displayed_command_keeps_an_explicit_default_url() {
+        let shown = command("import", "all", &[], &to(&["--url", URL_DEFAULT]));
+        assert_eq!(shown, format!("clusterkit kv import --url {URL_DEFAULT} all"));
     }
 }
