@@ -93,12 +93,15 @@ pub(crate) fn names() -> Vec<String> {
     variables(&command()).flat_map(|(_, names)| names).chain(more).collect()
 }
 
-/// Refuses variables that begin with `CK_` but are not settings, since they are probably misspelled. Empty
-/// variables are ignored.
+/// Refuses variables that begin with `CK_` but are not settings, since they are probably misspelled, and settings that
+/// weren't valid UTF-8. Empty variables are ignored.
 pub(crate) fn check(variables: impl IntoIterator<Item = (String, String)>) -> Result<(), ConfigError> {
     let names = [names(), [CA, CONTEXT, TOKEN, URL].map(str::to_owned).into()].concat();
     let known: Vec<_> = names.iter().filter_map(|name| name.strip_prefix(PREFIX)).collect();
     for (name, text) in variables {
+        if text.contains(char::REPLACEMENT_CHARACTER) && names.contains(&name) {
+            return Err(ConfigError::Encoding { name });
+        }
         let Some(setting) = name.strip_prefix(PREFIX) else { continue };
         if text.is_empty()
             || known.contains(&setting)

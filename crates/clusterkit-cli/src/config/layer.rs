@@ -210,9 +210,11 @@ impl Layer {
     /// Merges two layers. Settings of this layer take precedence over those of `lower`. Metadata entries of
     /// both layers are combined.
     pub(crate) fn over(self, lower: Self) -> Self {
-        // `bootstrap` means `expect: 1`, so a layer that sets one of the two overrides both.
+        // `bootstrap` means `expect: 1`, so a layer that sets one of the two overrides both. But `bootstrap: false`
+        // doesn't contradict a larger `expect`.
         let (expect, bootstrap) = match (self.expect, self.bootstrap) {
             (None, None) => (lower.expect, lower.bootstrap),
+            (None, Some(false)) => (lower.expect.filter(|count| *count != 1), Some(false)),
             stated => stated,
         };
         let seeds = if self.seeds.is_empty() { lower.seeds } else { self.seeds };
@@ -309,6 +311,8 @@ mod tests {
         check((Some(3), None), (None, Some(true)), (Some(3), None));
         check((None, Some(true)), (Some(3), None), (None, Some(true)));
         check((None, Some(false)), (None, Some(true)), (None, Some(false)));
+        check((None, Some(false)), (Some(3), None), (Some(3), Some(false)));
+        check((None, Some(false)), (Some(1), None), (None, Some(false)));
         check((None, None), (None, Some(true)), (None, Some(true)));
         check((None, None), (Some(3), None), (Some(3), None));
     }

@@ -13,9 +13,9 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clusterkit::ControllerConfig;
 use clusterkit::core::member;
-use clusterkit_data::SHARDS_MAX;
+use clusterkit::{ControllerConfig, REQUEST_MEMORY_BYTES_MIN};
+use clusterkit_data::{COPY_RATE_MIN, SHARDS_MAX};
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::file::{parse_toml, parse_yaml};
@@ -109,7 +109,7 @@ impl Config {
     }
 }
 
-/// Checks the addresses, the segment size and the number of shards.
+/// Checks the addresses, the sizes and the number of shards.
 fn check(settings: &Layer) -> Result<(), ConfigError> {
     for (option, addrs) in [
         ("--advertise", settings.advertise.as_slice()),
@@ -125,6 +125,14 @@ fn check(settings: &Layer) -> Result<(), ConfigError> {
     }
     if settings.segment_size.is_some_and(|Size(bytes)| !SEGMENT_BYTES.contains(&bytes.get())) {
         return Err(ConfigError::SegmentSize);
+    }
+    for (option, size, bytes_min) in [
+        ("--copy-rate", settings.copy_rate, COPY_RATE_MIN),
+        ("--request-memory", settings.request_memory, REQUEST_MEMORY_BYTES_MIN as u64),
+    ] {
+        if size.is_some_and(|Size(bytes)| bytes.get() < bytes_min) {
+            return Err(ConfigError::TooSmall { option, bytes_min });
+        }
     }
     match settings.shards {
         Some(shards) if !shards.is_power_of_two() || shards > SHARDS_MAX => {
@@ -179,6 +187,9 @@ pub(crate) enum ConfigError {
         "--bootstrap forms a cluster of one node, but --expect asks for {expect} nodes; use only one of the two"
     )]
     BootstrapOfSeveral { expect: u32 },
+    /// A variable is not text. Its value may be a secret.
+    #[error("{name} is not valid UTF-8; correct the variable")]
+    Encoding { name: String },
     /// The nested form disables the cluster.
     #[error("{}: cluster.enabled: false is not supported; for a single node, set bootstrap: true and no seeds", file.display())]
     ClusterDisabled { file: PathBuf },
@@ -203,6 +214,9 @@ pub(crate) enum ConfigError {
     /// The number of shards is not possible.
     #[error("--shards must be 1, 2, 4, 8 or 16, not {shards}")]
     Shards { shards: usize },
+    /// A size is below its minimum.
+    #[error("{option} is too small; use at least {}MiB", bytes_min >> 20)]
+    TooSmall { option: &'static str, bytes_min: u64 },
     /// The times of the failure detector contradict each other.
     #[error("--heartbeat and --dead-after contradict each other: {0}")]
     Times(#[from] member::InvalidConfig),

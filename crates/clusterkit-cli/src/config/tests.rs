@@ -36,6 +36,25 @@ fn the_segment_size_must_be_between_8_and_64_mib() {
 }
 
 #[test]
+fn a_size_below_its_minimum_is_refused() {
+    let refusal = |memory: &str, rate: &str| {
+        let options =
+            Layer { request_memory: memory.parse().ok(), copy_rate: rate.parse().ok(), ..options("a") };
+        resolve(options, None, nothing).err().map(|error| error.to_string()).unwrap_or_default()
+    };
+    assert_eq!(refusal("192MiB", "8MiB"), "");
+    assert_eq!(refusal("191MiB", "8MiB"), "--request-memory is too small; use at least 192MiB");
+    assert_eq!(refusal("192MiB", "7MiB"), "--copy-rate is too small; use at least 8MiB");
+}
+
+#[test]
+fn a_setting_that_is_not_utf8_is_refused() {
+    let check = |name: &str| environment::check([(name.to_owned(), String::from_utf8_lossy(b"\xff").into())]);
+    assert!(matches!(check("CK_DATA_DIR"), Err(ConfigError::Encoding { .. })));
+    assert!(check("PWD").is_ok());
+}
+
+#[test]
 fn the_number_of_shards_must_be_a_small_power_of_two() {
     let is_accepted = |shards| {
         let options = Layer { node_id: Some("a".to_owned()), shards: Some(shards), ..Layer::default() };
