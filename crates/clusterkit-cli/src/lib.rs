@@ -18,6 +18,7 @@ mod serve;
 mod terminal;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::ExitCode;
 
@@ -43,6 +44,16 @@ pub fn main() -> ExitCode {
         print_error(&failure.to_string());
     }
     ExitCode::from(exit_code)
+}
+
+/// Returns the path of this program, even if an upgrade or a build has replaced the file since the start.
+fn own_program() -> std::io::Result<PathBuf> {
+    std::env::current_exe().map(without_deleted_mark)
+}
+
+/// Removes the mark that Linux appends to the path of a replaced program; see `proc_pid_exe(5)`.
+fn without_deleted_mark(program: PathBuf) -> PathBuf {
+    program.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from).unwrap_or(program)
 }
 
 fn run(command: Command) -> Result {
@@ -103,4 +114,16 @@ fn not_a_command(error: &clap::Error) -> ExitCode {
 fn print_error(text: &str) {
     let lines: Vec<_> = text.lines().map(str::trim).collect();
     eprintln!("error: {}", lines.join(" "));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_program_is_found_at_its_path() {
+        for path in ["bin/clusterkit", "bin/clusterkit (deleted)"] {
+            assert_eq!(without_deleted_mark(path.into()).as_os_str(), "bin/clusterkit");
+        }
+    }
 }

@@ -62,7 +62,7 @@ impl NodeProcess {
     pub(crate) fn start(plan: &NodePlan, options: &ClusterOptions) -> io::Result<Self> {
         // A restarted node appends to its previous log.
         let log = File::options().create(true).append(true).open(&plan.log)?;
-        let (program, arguments) = (std::env::current_exe()?, arguments(plan, options));
+        let (program, arguments) = (crate::own_program()?, arguments(plan, options));
         let again = by_hand(&program, &arguments);
         let mut command = Command::new(program);
         // These options are hidden, since only nodes with a parent process have them.

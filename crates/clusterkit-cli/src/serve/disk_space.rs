@@ -40,7 +40,7 @@ pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &P
         () = wait_for_room(&config.data_dir) => {}
     }
     tracing::info!("the disk has free space again; restarting the node");
-    let program = std::env::current_exe().map_err(Failure::Runtime)?;
+    let program = crate::own_program().map_err(Failure::Runtime)?;
     let mut command = Command::new(program);
     // The token has been read, and the node no longer needs it.
     if config.settings.join_token_file.as_deref() == Some(Path::new("-")) {
