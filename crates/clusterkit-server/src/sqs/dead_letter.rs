@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clusterkit_api::queue::limits::{HEADERS_MAX, JOB_BYTES_MAX, RETRIES_UNLIMITED};
 use clusterkit_api::queue::{
-    Enqueue, GetQueue, Headers, HeldJob, JobCounts, JobHandle, Lease, LeasedJob, NewJob, SettleAction,
-    job_bytes,
+    Enqueue, GetQueue, Headers, HeldJob, JobCounts, JobHandle, Lease, LeasedJob, NewJob, QueueStatus,
+    SettleAction, job_bytes,
 };
 use futures_util::future::join_all;
 use serde::Deserialize;
@@ -57,7 +57,11 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
         return Err(invalid("MaxNumberOfMessagesPerSecond isn't supported; leave it out"));
     }
     let (from, until) = (sqs.queue_of(&input.source_arn)?, Instant::now() + MOVE_TIMEOUT);
-    let counts = count_messages(&from).await?;
+    let QueueStatus { counts, now: begun, .. } = status(&from).await?;
+    if let Some(arn) = &input.destination_arn {
+        // A lease counts as a receive, so a wrong destination has to fail first.
+        destination_of(&from, arn)?.settings().await?;
+    }
     // A message whose lease has just ended still counts as leased.
     let mut left = counts.ready + counts.blocked + counts.leased;
     while left > 0 {
@@ -69,7 +73,7 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
         let leased =
             from.call(Lease { queue, jobs_max, visibility: Some(MOVE_LEASE), wait: Duration::ZERO }).await?;
         if leased.is_empty() {
-            match count_messages(&from).await? {
+            match status(&from).await?.counts {
                 JobCounts { ready: 0, leased: 0, .. } => break,
                 JobCounts { ready: 0, leased, .. } => {
                     let message = format!(
@@ -85,18 +89,33 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
             .iter()
             .map(|(handle, job)| move_one(&from, input.destination_arn.as_deref(), *handle, job));
         join_all(moves).await.into_iter().collect::<Result<()>>()?;
-        left = left.saturating_sub(leased.len() as u64);
+        // A message that has arrived since the start doesn't stand for an older one.
+        left = left.saturating_sub(leased.iter().filter(|(_, job)| job.enqueued_at <= begun).count() as u64);
     }
     Ok(json!({"TaskHandle": "completed"}))
 }
 
-/// Counts the messages of all lanes. Fails if the queue is paused.
-async fn count_messages(queue: &Queue<'_>) -> Result<JobCounts> {
+/// Returns the status of all lanes. Fails if the queue is paused.
+async fn status(queue: &Queue<'_>) -> Result<QueueStatus> {
     let status = queue.call(GetQueue(queue.name.clone())).await?;
     if status.settings.is_paused {
         return Err(invalid("the queue is paused; resume it with `clusterkit queue resume`"));
     }
-    Ok(status.counts)
+    Ok(status)
+}
+
+/// Returns the queue with this ARN, if messages may be moved there.
+fn destination_of<'a>(from: &Queue<'a>, arn: &str) -> Result<Queue<'a>> {
+    match from.sqs.queue_of(arn)? {
+        // A sender could otherwise have an administrator write to a namespace that is closed to the sender.
+        to if to.options.request.namespace != from.options.request.namespace => Err(invalid(
+            "messages can only be moved within their namespace; choose a destination in the same namespace",
+        )),
+        to if to.is_fifo() != from.is_fifo() => {
+            Err(invalid("only one of the two queues is a FIFO queue; choose a destination of the same type"))
+        }
+        to => Ok(to),
+    }
 }
 
 async fn move_one(
@@ -108,14 +127,7 @@ async fn move_one(
     let arn = destination.or(header(&job.headers, SOURCE_ARN));
     let arn =
         arn.ok_or_else(|| invalid("a message doesn't say which queue it came from; pass DestinationArn"));
-    let moved = match arn.and_then(|arn| from.sqs.queue_of(arn)) {
-        // A sender could otherwise have an administrator write to a namespace that is closed to the sender.
-        Ok(to) if to.options.request.namespace != from.options.request.namespace => Err(invalid(
-            "messages can only be moved within their namespace; choose a destination in the same namespace",
-        )),
-        Ok(to) if to.is_fifo() != from.is_fifo() => {
-            Err(invalid("only one of the two queues is a FIFO queue; choose a destination of the same type"))
-        }
+    let moved = match arn.and_then(|arn| destination_of(from, arn)) {
         Ok(to) => transfer(from, &to, handle, job, without_origin(&job.headers)).await,
         Err(error) => Err(error),
     };

@@ -25,6 +25,8 @@ use super::settle::settle_one;
 
 /// Maximum number of leases in one call, while all messages that it finds leave the queue instead of being delivered.
 const ROUNDS_MAX: usize = 32;
+/// Time after the end of the wait during which a call may still begin another lease.
+const OVERTIME_MAX: Duration = Duration::from_secs(2);
 /// Minimum time for the move of a message, however short the leases of other messages are.
 const RETIRE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// Message attribute that says that the body is in base64, because another client has added a job that isn't text.
@@ -52,17 +54,19 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
     let settings = queue.settings().await?;
     let visibility = visibility.or(settings.seconds(&VISIBILITY)).map(|it| it.max(VISIBILITY_MIN));
     let until = Instant::now() + wait.or(settings.seconds(&WAIT)).unwrap_or_default();
-    for _ in 0..ROUNDS_MAX {
+    for _ in (0..ROUNDS_MAX).take_while(|_| until.elapsed() < OVERTIME_MAX) {
         let wait = until.saturating_duration_since(Instant::now());
         let leased = queue.call(Lease { queue: queue.name.clone(), jobs_max, visibility, wait }).await?;
-        if leased.is_empty() {
-            break;
-        }
+        let Some((_, first)) = leased.first() else { break };
+        // The work queue may have a shorter visibility timeout than its attributes say.
+        let lease_left = visibility.unwrap_or_else(|| {
+            Duration::from_millis(first.until.0).saturating_sub(unix_time()).min(VISIBILITY_DEFAULT)
+        });
         let removals: Vec<_> =
             leased.iter().map(|(handle, job)| retire(&queue, &settings, *handle, job)).collect();
         // The leases of the other messages are already running.
         let patience = match removals.iter().any(Option::is_none) {
-            true => (visibility.unwrap_or(VISIBILITY_DEFAULT) / 4).max(RETIRE_TIMEOUT_MIN),
+            true => (lease_left / 4).max(RETIRE_TIMEOUT_MIN),
             false => Duration::MAX,
         };
         let gone = removals.into_iter().map(|removal| async move {
@@ -89,8 +93,7 @@ fn retire(
     handle: JobHandle,
     job: &LeasedJob,
 ) -> Option<impl Future<Output = bool>> {
-    let age =
-        UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(job.enqueued_at.0));
+    let age = unix_time().saturating_sub(Duration::from_millis(job.enqueued_at.0));
     if settings.seconds(&RETENTION).is_some_and(|retention| age > retention) {
         let removal = settle_one(queue, HeldJob { job: handle, lease: job.lease }, SettleAction::Ack);
         return Some(Either::Left(removal.map(|_| true)));
@@ -101,6 +104,10 @@ fn retire(
         // If the dead-letter queue is deleted, delivering the message is the only way not to lose it.
         !moved.is_err_and(|error| error.kind.is_sender_fault())
     }))
+}
+
+fn unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 fn to_message(queue: &Queue<'_>, input: &ReceiveInput, handle: JobHandle, job: &LeasedJob) -> Value {

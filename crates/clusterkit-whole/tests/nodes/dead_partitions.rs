@@ -129,20 +129,71 @@ fn an_sqs_batch_fails_as_a_whole_if_its_queue_is_unavailable() {
     }
 }
 
+/// Returns a queue whose only message is due for a dead-letter queue that is unavailable. Its leases last 2 s.
+fn with_stuck_message(cluster: &mut Cluster<ClusterKit>) -> String {
+    let (mut alive, dead) = names(cluster);
+    sqs(cluster, "CreateQueue", &json!({"QueueName": dead[0]}));
+    let policy = json!({"deadLetterTargetArn": arn(&dead[0]), "maxReceiveCount": 1}).to_string();
+    let attributes = json!({"RedrivePolicy": policy});
+    sqs(cluster, "CreateQueue", &json!({"QueueName": alive[0], "Attributes": attributes}));
+    send(cluster, request_to("PUT", &format!("/v1/queues/{}", alive[0]), r#"{"visibility_ms":2000}"#));
+    received(cluster, &alive[0], &attributes);
+    kill(cluster);
+    alive.swap_remove(0)
+}
+
 #[test]
 fn an_unavailable_dead_letter_queue_does_not_use_up_the_leases_of_other_messages() {
+    for visibility in [None, Some(2)] {
+        let mut cluster = formed();
+        let queue = with_stuck_message(&mut cluster);
+        sqs(&mut cluster, "SendMessage", &json!({"QueueUrl": queue, "MessageBody": "second"}));
+        let begun = cluster.elapsed();
+        let receive = json!({"QueueUrl": queue, "MaxNumberOfMessages": 2, "VisibilityTimeout": visibility});
+        let (_, found) = sqs(&mut cluster, "ReceiveMessage", &receive);
+        assert!(found["Messages"][0]["Body"] == "second" && found["Messages"][1].is_null(), "{found}");
+        assert!(cluster.elapsed() - begun < Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_receive_waits_only_once_for_an_unavailable_dead_letter_queue() {
     let mut cluster = formed();
-    let (alive, dead) = names(&cluster);
-    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": dead[0]}));
-    let policy = json!({"deadLetterTargetArn": arn(&dead[0]), "maxReceiveCount": 1}).to_string();
-    received(&mut cluster, &alive[0], &json!({"RedrivePolicy": policy, "VisibilityTimeout": "2"}));
-    kill(&mut cluster);
-    sqs(&mut cluster, "SendMessage", &json!({"QueueUrl": alive[0], "MessageBody": "second"}));
-    let begun = cluster.elapsed();
+    let (queue, begun) = (with_stuck_message(&mut cluster), cluster.elapsed());
+    assert_eq!(sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": queue})).1, json!({}));
+    assert!(cluster.elapsed() - begun < Duration::from_secs(6), "{:?}", cluster.elapsed() - begun);
+}
+
+/// The destination is the source, so that messages arrive during the move.
+#[test]
+fn a_move_of_sqs_messages_does_not_count_new_messages() {
+    let mut cluster = formed();
+    let attributes = json!({"FifoQueue": "true", "ContentBasedDeduplication": "true"});
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "q.fifo", "Attributes": attributes}));
+    let ids = ["a1", "a2", "a3", "b1"].map(|body| {
+        let message = json!({"QueueUrl": "q.fifo", "MessageBody": body, "MessageGroupId": &body[..1]});
+        sqs(&mut cluster, "SendMessage", &message).1["MessageId"].take()
+    });
+    let task = json!({"SourceArn": arn("q.fifo"), "DestinationArn": arn("q.fifo")});
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 200);
     let (_, found) =
-        sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": alive[0], "MaxNumberOfMessages": 2}));
-    assert!(found["Messages"][0]["Body"] == "second" && found["Messages"][1].is_null(), "{found}");
-    assert!(cluster.elapsed() - begun < Duration::from_secs(1));
+        sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": "q.fifo", "MaxNumberOfMessages": 2}));
+    assert!(
+        found["Messages"].as_array().unwrap().iter().all(|it| !ids.contains(&it["MessageId"])),
+        "{found}"
+    );
+}
+
+#[test]
+fn a_move_to_a_missing_queue_does_not_count_as_a_receive() {
+    let mut cluster = formed();
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "from"}));
+    sqs(&mut cluster, "SendMessage", &json!({"QueueUrl": "from", "MessageBody": "x"}));
+    let task = json!({"SourceArn": arn("from"), "DestinationArn": arn("missing")});
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 400);
+    let (_, found) =
+        sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": "from", "AttributeNames": ["All"]}));
+    assert_eq!(found["Messages"][0]["Attributes"]["ApproximateReceiveCount"], "1");
 }
 
 #[test]

@@ -53,7 +53,8 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default lifetime of a join token.
 pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_hours(1);
-/// Maximum size of the body of a signed request, in bytes. A text of 1 MiB fits in JSON, even if all of it is escaped.
+/// Maximum size of the body of a signed request, in bytes. A text of 1 MiB fits in JSON, even if all characters
+/// beyond ASCII are escaped.
 pub const SIGNED_BODY_BYTES_MAX: usize = 4 << 20;
 /// Maximum difference between the time of a signature and the clock of the node.
 pub const SIGNATURE_SKEW_MAX: Duration = Duration::from_mins(15);
