@@ -140,6 +140,16 @@ pub enum QueryError {
     /// No replica could answer before the deadline. Retry.
     #[error("no replica could answer in time; try again")]
     Unavailable,
+    /// Another node has to answer, but the query or its response doesn't fit into a message of 16 MiB. A retry fails, too.
+    #[error(
+        "the query or its response needs a message of {bytes} bytes, the limit is {limit}; split the query"
+    )]
+    TooLarge {
+        /// Size of the message, in bytes.
+        bytes: usize,
+        /// Maximum size, in bytes.
+        limit: usize,
+    },
 }
 
 impl OpenError {

@@ -54,7 +54,7 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Answers a query of the state. A query can't change the state. If it only reads a few entries, it may run in an
     /// asynchronous task, so it must not wait for anything but `state`. It may also run twice for one request: pass on
-    /// every error that `state` returns.
+    /// every error that `state` returns. Keep queries and responses below 16 MiB, so that other nodes can forward them.
     ///
     /// # Errors
     ///

@@ -4,9 +4,10 @@ use std::sync::Weak;
 
 use bytes::Bytes;
 use clusterkit::BoxError;
-use clusterkit::messages::{Message, MessageHandler};
+use clusterkit::messages::{Lane, Message, MessageHandler};
 
 use crate::engine::Input;
+use crate::error::QueryError;
 use crate::router::Router;
 use crate::shared::Shared;
 use crate::wire::{self, Request, Response};
@@ -52,6 +53,13 @@ impl MessageHandler for Messages {
             }
             Some(request) => Response::Snapshot(shared.incoming.handle(&shared, from, request).await),
         };
-        Ok(wire::encode(&response))
+        let (body, limit) = (wire::encode(&response), Lane::Data.body_bytes_max());
+        if body.len() > limit && matches!(response, Response::Query(_)) {
+            return Ok(wire::encode(&Response::Query(Err(QueryError::TooLarge {
+                bytes: body.len(),
+                limit,
+            }))));
+        }
+        Ok(body)
     }
 }

@@ -509,10 +509,15 @@ impl Router<'_> {
         }
         match response {
             Ok(Some(Response::Query(Err(error)))) => match error {
-                QueryError::Overloaded | QueryError::NoPartition => Attempt::Done(Err(error)),
+                QueryError::Overloaded | QueryError::NoPartition | QueryError::TooLarge { .. } => {
+                    Attempt::Done(Err(error))
+                }
                 _ => Attempt::Retry(error),
             },
             Ok(Some(Response::Query(result))) => Attempt::Done(result),
+            Err(MessageError::TooLarge { bytes, bytes_max: limit }) => {
+                Attempt::Done(Err(QueryError::TooLarge { bytes, limit }))
+            }
             // A query changes nothing, so it may be repeated.
             _ => Attempt::Retry(QueryError::Unavailable),
         }

@@ -39,6 +39,9 @@ impl StateMachine for Lists {
         if request.payload == "slow" {
             std::thread::sleep(Duration::from_secs(1)); // tidy: stands for an expensive query
         }
+        if request.payload == "huge" {
+            return Ok(vec![0; 16 << 20].into());
+        }
         if request.payload == "count" {
             let count = state.get(b"count")?.map_or(0, |count| number(&count));
             return Ok(count.to_be_bytes().to_vec().into());
@@ -651,4 +654,20 @@ async fn a_slow_session_read_is_not_mistaken_for_a_lagging_replica() {
     let options = read_options(ReadConsistency::Session { min_end: 0 });
     node.data.query(PartitionId(0), "slow", &options).await.unwrap();
     stop(node).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_query_or_response_that_fits_into_no_message_is_not_repeated() {
+    let dir = TempDir::new().unwrap();
+    let nodes = cluster(dir.path(), 2).await;
+    // Leaders move only to the new node, and only half of them.
+    let mut topology = nodes[0].kit.watch();
+    let is_remote = |record: &Arc<Partition>| record.is_led_by(nodes[1].kit.node_id());
+    let topology =
+        within(topology.wait_for(|topology| topology.partitions.iter().any(is_remote))).await.unwrap();
+    let partition = topology.partitions.iter().find(|record| is_remote(record)).unwrap().id;
+    for query in [b"huge".to_vec(), vec![0; 16 << 20]] {
+        let error = nodes[0].data.query(partition, query, &read_options(ReadConsistency::Leader)).await.err();
+        assert!(matches!(error, Some(QueryError::TooLarge { .. })), "{error:?}");
+    }
 }

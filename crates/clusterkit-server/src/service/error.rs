@@ -240,6 +240,7 @@ impl From<QueryError> for CallError {
             }
             QueryError::Overloaded => code::OVERLOADED,
             QueryError::Stopped => code::NODE_STOPPED,
+            QueryError::TooLarge { .. } => code::TOO_LARGE,
             _ => code::UNAVAILABLE,
         };
         Self::new(code, error.to_string())
