@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use clusterkit_core::control::{Command, Rejected};
 use clusterkit_core::id::{Epoch, NodeId, PartitionId, PartitionVersion};
-use clusterkit_core::topology::{Health, Node, Partition, Topology};
+use clusterkit_core::topology::{Health, HealthReason, Node, Partition, Topology};
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use crate::builder::Builder;
 use crate::changes::Admin;
+use crate::coordinator::raft::RaftGroup;
 use crate::error::{ChangeError, StartError};
 use crate::events::Events;
 use crate::lease::{Lease, LeaseLost};
@@ -285,6 +286,9 @@ impl ClusterKit {
     /// Returns the health based on `topology`.
     pub(crate) fn health_in(&self, topology: &Topology) -> Health {
         let mut health = topology.health(self.shared.has_controller());
+        if self.shared.raft.get().is_some_and(RaftGroup::is_blocked_by_disk) {
+            health.reasons.insert(0, HealthReason::ControllerDiskHangs);
+        }
         health.reasons.extend(self.shared.claims.health_warnings());
         Health::of(health.reasons)
     }

@@ -23,6 +23,28 @@ pub struct VoterSet {
     pub caught_up: BTreeSet<StoreId>,
     /// Members that haven't answered the leader's last heartbeats. The topology shows a failure only later.
     pub silent: BTreeSet<StoreId>,
+    /// Index of the last entry of each member that has stored an entry of the current term.
+    pub stored_in_term: BTreeMap<StoreId, u64>,
+}
+
+impl VoterSet {
+    /// Returns the voter that should lead after `leader`: of those for which `stays` is true, a voter that responds and
+    /// has the longest log.
+    ///
+    /// A failed transfer begins a new term, in which failure detection starts again. So a voter must have stored an entry of
+    /// this term; otherwise a silent one could be chosen forever.
+    pub fn successor(&self, leader: StoreId, stays: impl Fn(StoreId) -> bool) -> Option<StoreId> {
+        let others = self.voters.iter().copied().filter(|store| *store != leader && stays(*store));
+        others
+            .filter(|store| self.stored_in_term.contains_key(store))
+            .max_by_key(|store| (!self.silent.contains(store), self.stored_in_term[store]))
+    }
+
+    /// Returns true if the voters that respond can commit an entry that `leader` hasn't stored.
+    #[must_use]
+    pub fn can_commit_without(&self, leader: StoreId) -> bool {
+        2 * self.voters.difference(&self.silent).filter(|store| **store != leader).count() > self.voters.len()
+    }
 }
 
 /// A change of the Raft group by one member.
@@ -217,8 +239,17 @@ mod tests {
             voters: stores(voters),
             learners: stores(learners),
             caught_up: stores(learners),
-            silent: BTreeSet::new(),
+            ..VoterSet::default()
         }
+    }
+
+    #[test]
+    fn the_successor_responds_and_has_the_longest_log_of_this_term() {
+        let stored_in_term =
+            [(1, 9), (2, 8), (3, 7), (4, 9), (6, 9)].map(|(store, index)| (StoreId(store), index)).into();
+        let set = VoterSet { stored_in_term, silent: [StoreId(4)].into(), ..set(&[1, 2, 3, 4, 5], &[6]) };
+        let among = |first| set.successor(StoreId(1), |store| store.0 >= first).map(|store| store.0);
+        assert_eq!([1, 3, 4, 5].map(among), [Some(2), Some(3), Some(4), None]);
     }
 
     /// Applies steps until there are none left, and returns the voters and the learners.

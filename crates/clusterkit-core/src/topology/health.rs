@@ -80,6 +80,9 @@ pub enum HealthReason {
     NotFormed,
     /// The topology can't be changed, because this node can't reach a majority of the voters.
     NoController,
+    /// The topology can't be changed, because a majority needs the disk of the controller, which doesn't respond. Only the
+    /// controller reports this.
+    ControllerDiskHangs,
     /// Partitions have no leader, because all replicas with every acknowledged write are unavailable.
     DataMissing {
         /// Number of affected partitions.
@@ -179,6 +182,7 @@ impl HealthReason {
         match self {
             Self::NotFormed => (HealthState::Unavailable, "not_formed"),
             Self::NoController => (HealthState::Unavailable, "no_controller"),
+            Self::ControllerDiskHangs => (HealthState::Unavailable, "controller_disk_hangs"),
             Self::DataMissing { .. } => (HealthState::Unavailable, "data_missing"),
             Self::DataLossAccepted { .. } => (HealthState::Degraded, "data_given_up"),
             Self::Leaderless { .. } => (HealthState::Unavailable, "leaderless"),
@@ -198,6 +202,9 @@ impl fmt::Display for HealthReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotFormed => f.write_str("the cluster has not formed yet"),
+            Self::ControllerDiskHangs => {
+                f.write_str("the disk of this node doesn't respond, so the node can't change the cluster")
+            }
             Self::NoController => {
                 f.write_str("this node can't reach a majority of the voters, so it can't change the cluster")
             }

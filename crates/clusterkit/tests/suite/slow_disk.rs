@@ -82,6 +82,26 @@ async fn a_cluster_is_unhealthy_while_its_disks_hang() {
     until(|| !(1..=3).any(has_no_controller)).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_controller_is_unhealthy_while_the_majority_needs_its_hanging_disk() {
+    let (mut cluster, disks) = (Cluster::new(), [Duration::ZERO; 2].map(watch::Sender::new));
+    for (number, disk) in (1..).zip(&disks) {
+        cluster.launch([number], |builder| builder.expect(2).partitions(2).sync_time(disk.subscribe())).await;
+    }
+    for number in 1..=2 {
+        cluster.ready(number).await.unwrap();
+    }
+    let number =
+        (1..=2).find(|number| cluster.node(*number).protocol().control_plane().state == "leader").unwrap();
+    let (controller, disk) = (cluster.node(number), &disks[number as usize - 1]);
+    let is_reported = || controller.health().reasons.contains(&HealthReason::ControllerDiskHangs);
+    disk.send_replace(Duration::from_secs(60));
+    controller.admin().set_replication_factor(1).await.unwrap_err();
+    assert!(is_reported());
+    disk.send_replace(Duration::ZERO);
+    until(|| !is_reported()).await;
+}
+
 /// Starts a cluster, and returns it with the setting for the time of its syncs.
 async fn three_nodes() -> (Cluster, watch::Sender<Duration>) {
     let mut cluster = Cluster::new();

@@ -289,10 +289,13 @@ impl RaftGroup {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
-        let near = |index: u64| index + CAUGHT_UP_ENTRIES >= last;
-        let progress = metrics.replication.iter().flatten();
-        let caught_up =
-            progress.filter(|(_, matched)| matched.as_ref().is_some_and(|log_id| near(log_id.index)));
+        let progress = metrics
+            .replication
+            .iter()
+            .flatten()
+            .filter_map(|(store, stored)| Some((StoreId(*store), (*stored)?)));
+        let caught_up = progress.clone().filter(|(_, stored)| stored.index + CAUGHT_UP_ENTRIES >= last);
+        let in_term = progress.filter(|(_, stored)| stored.leader_id.term == metrics.current_term);
         let silent = metrics.heartbeat.iter().flatten().filter(|(store, answered)| {
             **store != self.store.0
                 && answered.is_none_or(|sent| sent.elapsed() > HEARTBEAT + HEARTBEAT_TIMEOUT)
@@ -300,7 +303,8 @@ impl RaftGroup {
         VoterSet {
             voters: membership.voter_ids().map(StoreId).collect(),
             learners: membership.non_write_voter_ids().map(StoreId).collect(),
-            caught_up: caught_up.map(|(store, _)| StoreId(*store)).collect(),
+            caught_up: caught_up.map(|(store, _)| store).collect(),
+            stored_in_term: in_term.map(|(store, stored)| (store, stored.index)).collect(),
             silent: silent.map(|(store, _)| StoreId(*store)).collect(),
         }
     }
@@ -337,21 +341,14 @@ impl RaftGroup {
         in_time(self.raft().change_membership(members, retain)).await
     }
 
-    /// Returns the voter that should lead after this node: of those for which `stays` is true, a voter that responds and
-    /// has the longest log.
-    ///
-    /// A failed transfer begins a new term, in which failure detection starts again. So a voter must have stored an entry of
-    /// this term; otherwise a silent one could be chosen forever.
+    /// Returns the voter that should lead after this node; see [`VoterSet::successor`].
     pub(crate) fn successor(&self, stays: impl Fn(StoreId) -> bool) -> Option<StoreId> {
-        let metrics = self.raft().metrics().borrow_watched().clone();
-        let (progress, silent) = (metrics.replication?, self.voter_set().silent);
-        let voters = metrics.membership_config.membership().voter_ids().map(StoreId);
-        let (_, successor) = voters
-            .filter(|store| *store != self.store && stays(*store))
-            .filter_map(|store| Some(((*progress.get(&store.0)?)?, store)))
-            .filter(|(stored, _)| stored.leader_id.term == metrics.current_term)
-            .max_by_key(|(stored, store)| (!silent.contains(store), *stored))?;
-        Some(successor)
+        self.voter_set().successor(self.store, stays)
+    }
+
+    /// Returns true if this node is the leader, and can't commit because its own disk hangs.
+    pub(crate) fn is_blocked_by_disk(&self) -> bool {
+        self.worker.hangs() && self.leadership().is_me && !self.voter_set().can_commit_without(self.store)
     }
 
     /// Returns true if this node is the leader or a candidate.
