@@ -231,11 +231,17 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         tests.env("RUST_TEST_THREADS", (cores + 1).to_string());
     }
     steps.push(Step::command("tests", tests));
+    // Each of the remaining steps uses only one core.
+    let (start_doc_tests, doc_tests) = Step::background(
+        "more background",
+        vec![("doc tests", single_build(root, &format!("{TEST} --doc")))],
+    );
+    steps.push(start_doc_tests);
+    background.extend(doc_tests);
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);
         steps.push(Step::new("no_std", description, || Ok(no_std::check(root, &metadata.target_directory)?)));
     }
-    steps.push(Step::command("doc tests", single_build(root, &format!("{TEST} --doc"))));
     steps.push(Step::new("browser", "attack a node from a page in Chromium", move || {
         if !servers::has_browser() {
             return Err(StepError::Skipped("Chromium is not installed".to_owned()));
