@@ -123,12 +123,12 @@ pub(crate) enum Failure {
     /// Some keys of an import could not be set. The others are set.
     #[error("{count} of the keys up to line {line} were not set; the first is {key:?}: {detail}")]
     ImportRefused { line: u64, count: usize, key: String, detail: String },
-    /// An import has left out edges whose source nodes don't exist. All other lines are stored.
+    /// An import has left out edges that the cluster refuses. All other lines are stored.
     #[error(
-        "left out {} without a source node, such as {first}; all other lines are stored; create the missing nodes, and import again",
+        "left out {}, such as {first}; all other lines are stored; correct these edges, and import again",
         crate::terminal::counted(*count, "edge")
     )]
-    OrphanEdges { first: String, count: usize },
+    EdgesLeftOut { first: String, count: usize },
     /// Clients saw errors although there was no fault.
     #[error("clients saw errors during a planned change; see the logs of the nodes")]
     ErrorsSeen,

@@ -241,21 +241,20 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     Ok(())
 }
 
-/// Creates the nodes and edges of an import. An export during writes can have an edge without its source. Such an edge fails
+/// Creates the nodes and edges of an import. An export during writes can have an edge without its source, and an edge without
+/// its source's tag may belong to another partition in this cluster. Such an edge fails
 /// the import only at the end, so that all other lines are restored.
 async fn load(to: &KvRemote, input: LineReader) -> Result {
-    let (target, orphans) = (Target::new(to)?, Mutex::new(None));
+    let (target, left_out) = (Target::new(to)?, Mutex::new(None));
     let create = async |lines| {
         let (stored, refused) = create_all(&target, lines).await?;
-        for id in refused {
-            orphans.lock().get_or_insert((id, 0)).1 += 1;
+        for edge in refused {
+            left_out.lock().get_or_insert((edge, 0)).1 += 1;
         }
         Ok(stored)
     };
     import_lines(input, LINES_AT_ONCE, create, "line", "already existed", to.remote.output()).await?;
-    orphans
-        .into_inner()
-        .map_or(Ok(()), |(first, count)| Err(Failure::OrphanEdges { first: first.into(), count }))
+    left_out.into_inner().map_or(Ok(()), |(first, count)| Err(Failure::EdgesLeftOut { first, count }))
 }
 
 /// Creates the sample graph in the default namespace.
@@ -264,11 +263,11 @@ pub(crate) async fn create_sample(admin: Admin) -> Result {
     create_all(&Target { admin, ns: None }, lines.collect()).await.map(drop)
 }
 
-/// Creates nodes, and then edges. Returns for each stored element whether it is new, and the edges without a source.
-async fn create_all(target: &Target, lines: Vec<Line>) -> Result<(Vec<bool>, Vec<ElementId>)> {
+/// Creates nodes, and then edges. Returns for each stored element whether it is new, and a description of each refused edge.
+async fn create_all(target: &Target, lines: Vec<Line>) -> Result<(Vec<bool>, Vec<String>)> {
     let (nodes, edges): (Vec<_>, Vec<_>) =
         lines.into_iter().partition(|line| matches!(line, Line::Node { .. }));
-    let (mut stored, mut orphans) = (Vec::new(), Vec::new());
+    let (mut stored, mut left_out) = (Vec::new(), Vec::new());
     for (lines, kind) in [(nodes, "node"), (edges, "edge")] {
         let create = |line| async move {
             // The JSON of the largest elements exceeds the limit of the routes for single elements.
@@ -280,10 +279,15 @@ async fn create_all(target: &Target, lines: Vec<Line>) -> Result<(Vec<bool>, Vec
             match result {
                 (Ok(_), _) => stored.push(true),
                 (Err(Failure::Client(Error::AlreadyExists { .. })), _) => stored.push(false),
-                (Err(Failure::Client(Error::NotFound { .. })), Line::Edge { id, .. }) => orphans.push(id),
+                (Err(Failure::Client(Error::NotFound { .. })), Line::Edge { id, .. }) => {
+                    left_out.push(format!("{id} (its source node is missing)"));
+                }
+                (Err(Failure::Client(error @ Error::InvalidArgument { .. })), Line::Edge { id, .. }) => {
+                    left_out.push(format!("{id} ({error})"));
+                }
                 (Err(failure), _) => return Err(failure),
             }
         }
     }
-    Ok((stored, orphans))
+    Ok((stored, left_out))
 }

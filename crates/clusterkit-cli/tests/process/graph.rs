@@ -483,17 +483,19 @@ async fn a_new_node_in_a_session_needs_an_id_over_grpc() {
 }
 
 #[test]
-fn an_import_continues_after_an_edge_without_its_source() {
+fn an_import_continues_after_refused_edges() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     let orphan = json!({"edge": {"id": "{x}e", "label": "L", "from": "x", "to": "n", "properties": {}}});
+    let misplaced = json!({"edge": {"id": "{x}f", "label": "L", "from": "n", "to": "n", "properties": {}}});
     let node = |id| format!("{}\n", json!({"node": {"id": id, "properties": {}}}));
     let file = home.path().join("graph.ndjson");
-    // The last line is in another batch than the edge.
-    std::fs::write(&file, format!("{orphan}\n{}{}", node("n").repeat(512), node("last"))).expect("a file");
+    // The last line is in another batch than the edges.
+    std::fs::write(&file, format!("{orphan}\n{misplaced}\n{}{}", node("n").repeat(512), node("last")))
+        .expect("a file");
     let import = plan.ask(&["graph", "import", file.to_str().expect("text")]);
     assert_eq!((import.code, import.stdout.trim()), (Some(1), "2 lines imported, 511 already existed"));
-    assert!(import.stderr.contains("1 edge") && import.stderr.contains("{x}e"), "{}", import.stderr);
+    assert!(import.stderr.contains("2 edges, such as {x}"), "{}", import.stderr);
 }
 
 /// Escapes an id for use in a path.
