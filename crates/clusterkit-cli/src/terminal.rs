@@ -35,8 +35,15 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// Writes `text` and a line break to standard output, and flushes it.
+/// Writes `text` and a line break to standard output, and flushes it. If the pipe is closed, the text is dropped, so that the
+/// command finishes its work and exits with its own code.
 pub(crate) fn print(text: &str) -> io::Result<()> {
+    print_to_reader(text)
+        .or_else(|error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) })
+}
+
+/// Like [`print()`], but fails if the pipe is closed. For commands that would otherwise print forever.
+pub(crate) fn print_to_reader(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{}", text.trim_end_matches('\n'))?;
     out.flush()

@@ -38,15 +38,19 @@ pub(crate) fn version(format: Format) -> Result {
 
 /// Prints a response as JSON, or formatted by `text`.
 fn print<T: Serialize>(output: Output, response: &T, text: impl FnOnce(&T) -> String) -> Result {
-    Ok(terminal::print(&match output {
+    Ok(terminal::print(&render(output, response, text))?)
+}
+
+fn render<T: Serialize>(output: Output, response: &T, text: impl FnOnce(&T) -> String) -> String {
+    match output {
         Output::Json => serde_json::to_string_pretty(response).expect("text and numbers make JSON"),
         Output::Table => text(response),
-    })?)
+    }
 }
 
 /// Prints an event as JSON in one line, or formatted by `text`.
 fn print_event<T: Serialize>(output: Output, event: &T, text: impl FnOnce(&T) -> String) -> Result {
-    Ok(terminal::print(&match output {
+    Ok(terminal::print_to_reader(&match output {
         Output::Json => json!(event).to_string(),
         Output::Table => text(event),
     })?)

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::partition::direction;
 use super::table::{self, row};
-use super::{admin, get_request, print};
+use super::{admin, get_request, render};
 use crate::cli::{self, WaitFor};
 use crate::failure::{EXIT_FAILED, EXIT_UNREACHABLE, Failure, Result, is_unreachable};
 use crate::terminal;
@@ -32,9 +32,9 @@ pub(crate) async fn run(options: &cli::Status) -> Result {
         Some(wanted) => wait(options, &admin, wanted).await?,
         None => admin.status().await?,
     };
-    show(options, &status)?;
+    terminal::print(&formatted(options, &status))?;
     let exit_code = exit_code(&status.health.state);
-    if exit_code == 0 { Ok(()) } else { Err(Failure::Negative(exit_code)) }
+    if exit_code == 0 || options.wait.is_some() { Ok(()) } else { Err(Failure::Negative(exit_code)) }
 }
 
 /// Checks `/readyz`, for health checks in containers that have no HTTP client.
@@ -50,8 +50,8 @@ pub(crate) async fn ready(endpoint: &cli::Endpoint) -> Result {
     }
 }
 
-fn show(options: &cli::Status, status: &Status) -> Result {
-    print(options.remote.output(), status, |status| text(status, terminal::has_colours()))
+fn formatted(options: &cli::Status, status: &Status) -> String {
+    render(options.remote.output(), status, |status| text(status, terminal::has_colours()))
 }
 
 fn exit_code(state: &str) -> u8 {
@@ -99,9 +99,9 @@ async fn watch(options: &cli::Status, admin: &Admin) -> Result {
             terminal::print(CLEAR)?;
         }
         match status {
-            Ok(status) => show(options, &status)?,
+            Ok(status) => terminal::print_to_reader(&formatted(options, &status))?,
             Err(error) if is_unreachable(&error) || is_starting(&error) => {
-                terminal::print(&Failure::from(error).to_string())?;
+                terminal::print_to_reader(&Failure::from(error).to_string())?;
             }
             Err(error) => return Err(error.into()),
         }

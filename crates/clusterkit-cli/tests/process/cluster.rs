@@ -26,6 +26,7 @@ fn a_killed_node_degrades_the_cluster_and_rejoins_with_its_identity() {
             seen["nodes"].as_array()?.iter().any(|node| node["id"] == "node-3" && node["status"] == "dead");
         (dead && seen["partitions"]["leaderless"] == 0 && status.code == Some(1)).then_some(())
     });
+    assert_eq!(plans[0].ask(&["status", "--wait", "available"]).code, Some(0));
     let sentence = plans[0].ask(&["status"]).stdout;
     assert!(sentence.starts_with("degraded: "), "{sentence}");
     for part in ["node-3 is dead", "64 partitions have fewer than 3 in-sync replicas"] {

@@ -276,6 +276,12 @@ impl NodePlan {
     }
 }
 
+/// Starts a command whose standard output is a pipe without a reader.
+pub(crate) fn without_reader(plan: &NodePlan, line: &str) -> Child {
+    let (_, writer) = std::io::pipe().expect("a pipe");
+    clusterkit(&[]).args(line.split(' ')).args(["--url", &plan.http]).stdout(writer).spawn().expect("started")
+}
+
 /// Returns `count` nodes that will form a cluster. They are not started yet.
 pub(crate) fn plans(home: &TempDir, count: usize, more: &[&str]) -> Vec<NodePlan> {
     let mut plans: Vec<_> =

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clusterkit_client::{Error, LeaseOptions, NewJob};
 use serde_json::{Value, json};
 
-use crate::harness::{NodePlan, eventually, plans};
+use crate::harness::{NodePlan, eventually, plans, without_reader};
 use crate::http::{ask, serves, single};
 use crate::queue::{call, connect, fine};
 
@@ -168,6 +168,8 @@ fn exported_jobs_are_imported_only_once() {
     assert_eq!((&stats["ready"], &stats["delayed"]), (&json!(1), &json!(1)));
     assert_eq!(done(&["pop", "new"]).trim_end(), "{\"n\": 1}");
     assert_eq!(plan.ask(&["queue", "pop", "new"]).code, Some(1));
+    done(&["enqueue", "new", "unread"]);
+    assert_eq!(without_reader(&plan, "queue pop new").wait().expect("ended").code(), Some(1));
     std::fs::write(file, "{}\n").expect("written");
     plan.ask(&["queue", "import", "new", file]).assert_refused(1, "line 1 is not a job");
     done(&["set", "new", "--max-retries", "9", "--visibility", "1m"]);

@@ -4,7 +4,9 @@
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{NO_FAILOVER, NodePlan, Running, eventually, formed, plans, run, signal};
+use crate::harness::{
+    NO_FAILOVER, NodePlan, Running, eventually, formed, plans, run, signal, without_reader,
+};
 
 const SHAPE: [&str; 4] = ["--partitions", "8", "--log-format", "text"];
 
@@ -111,8 +113,19 @@ fn a_drain_that_cannot_finish_reports_the_reason() {
         let shown = plans[0].ask(&["node", "show", "node-3", "-o", "json"]).json();
         (shown["status"] == "dead").then_some(())
     });
+    let unread = [
+        ("node drain node-2", 1),
+        ("node stop-check node-1", 1),
+        ("status --watch", 0),
+        ("events --follow", 0),
+    ];
+    let unread = unread.map(|(line, code)| (line, code, without_reader(&plans[0], line)));
     let drained = plans[0].ask(&["node", "drain", "node-2"]);
     assert_eq!(drained.code, Some(1), "{drained:?}");
+    for (line, code, mut child) in unread {
+        let exit = eventually("the end of the command", || child.try_wait().expect("a status"));
+        assert_eq!(exit.code(), Some(code), "{line} with a closed pipe");
+    }
     let why = "node-2 cannot leave: no other node can take its replicas of 8 partitions while node-3 is down";
     assert!(drained.stdout.contains(why), "{drained:?}");
     assert!(plans[0].ask(&["status"]).stdout.contains("node-2 was drained and cannot leave: "));

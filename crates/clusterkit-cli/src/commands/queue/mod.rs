@@ -230,7 +230,8 @@ async fn pop(queue: &QueueName, wait: Option<Span>, to: &KvRemote) -> Result {
         Ok((response.status() != StatusCode::NO_CONTENT).then(|| response.into_body()))
     });
     let payload = payload.await?.ok_or(Failure::Negative(EXIT_FAILED))?;
-    Ok(write_value(&payload)?)
+    // The job is gone, so a closed pipe is a failure, too.
+    write_value(&payload).map_err(Failure::file("write the job to", "standard output".as_ref()))
 }
 
 /// Prints a page of the next jobs of a queue, or of its dead jobs.

@@ -134,7 +134,8 @@ impl<'a> Shell<'a> {
 
     /// Prints the prompt, and returns the next line. Returns `None` at the end of the input.
     async fn read_line(&mut self) -> Result<Option<String>> {
-        write!(io::stdout(), "\n demo> ").and_then(|()| io::stdout().flush())?;
+        // The next line of output reports an error, unless the pipe is closed.
+        drop(write!(io::stdout(), "\n demo> ").and_then(|()| io::stdout().flush()));
         // Only one line is read at a time, because `top` reads the terminal, too.
         let reading = tokio::task::spawn_blocking(|| {
             let mut line = Vec::new();
