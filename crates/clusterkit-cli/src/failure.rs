@@ -155,6 +155,9 @@ pub(crate) enum Failure {
     /// The interrupted export in the file is of another cluster, prefix or namespace. The file is unchanged.
     #[error("the interrupted export to {} is of another cluster, prefix or namespace; use the same options, or omit --resume to start again", file.display())]
     OtherExport { file: PathBuf },
+    /// The files of a node belong to another user. Nothing was changed.
+    #[error("the data belongs to the user with the id {owner}; run the command with `sudo -u '#{owner}'`")]
+    OtherOwner { owner: u32 },
     /// Standard output cannot be written. All other IO errors have their own variants.
     #[error("cannot write to standard output: {0}; check the pipe or file that receives it")]
     Output(#[from] io::Error),

@@ -1,5 +1,7 @@
 //! `clusterkit data-loss ...`
 
+use std::collections::BTreeSet;
+
 use clusterkit_api::cluster::{Changed, DataLoss, MissingCopy};
 
 use super::{admin, print, table};
@@ -34,17 +36,28 @@ fn text(DataLoss { partitions }: &DataLoss) -> String {
 async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result {
     let (admin, output) = (admin(&to.endpoint)?, to.output());
     if partitions.is_empty() {
-        let state = if accepts { "waiting" } else { "suffered" };
+        let states = if accepts { &["waiting", "accepted"][..] } else { &["suffered"] };
         let losses = admin.data_loss().await?.partitions;
-        partitions.extend(losses.iter().filter(|loss| loss.state == state).map(|loss| loss.partition));
+        partitions
+            .extend(losses.iter().filter(|loss| states.contains(&&*loss.state)).map(|loss| loss.partition));
     }
     if partitions.is_empty() {
         return print(output, &Changed { changed: false }, |_| "no partition is affected".to_owned());
     }
     let affected = counted(partitions.len(), "partition");
     if accepts {
-        let changed = admin.accept_data_loss(partitions).await?;
-        print(output, &changed, |_| format!("{affected} will become available without the missing data"))
+        let changed = admin.accept_data_loss(partitions.clone()).await?;
+        // The loss is accepted, even if the list can't be read.
+        let losses = admin.data_loss().await.unwrap_or_default().partitions;
+        let stuck =
+            losses.iter().filter(|loss| partitions.contains(&loss.partition) && loss.incomplete.is_empty());
+        let nodes: BTreeSet<_> = stuck.filter_map(|loss| Some(loss.copies.first()?.node.as_str())).collect();
+        print(output, &changed, |_| match Vec::from_iter(nodes).join(", ").as_str() {
+            "" => format!("{affected} will become available without the missing data"),
+            nodes => format!(
+                "the loss of {affected} is accepted, but a partition needs a live replica; start {nodes} with an empty data directory"
+            ),
+        })
     } else {
         let changed = admin.dismiss_data_loss(partitions).await?;
         print(output, &changed, |_| format!("the data loss of {affected} is dismissed"))

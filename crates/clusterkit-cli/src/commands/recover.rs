@@ -1,14 +1,18 @@
 //! `clusterkit recover`: makes a new cluster from the data directory of a stopped node.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
 use clusterkit::recovery::{RecoveredData, Recovery};
 use serde_json::json;
 
 use super::{print, table};
 use crate::cli::{Output, Recover};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::terminal::{self, counted};
 
 pub(crate) fn run(options: &Recover) -> Result {
+    check_owner(&options.data_dir)?;
     let recovery = Recovery::open(&options.data_dir)?;
     let partitions = |wanted: RecoveredData| -> Vec<u32> {
         let found = recovery.partitions().iter().filter(|(_, kept)| **kept == wanted);
@@ -51,6 +55,17 @@ pub(crate) fn run(options: &Recover) -> Result {
          and its address as a seed. If cluster_id is configured, change it to {cluster} first."
         )
     })
+}
+
+/// Refuses the data of another user, whose node couldn't read the files that this command writes. The directory itself can belong to
+/// anyone, for example if it is a volume.
+fn check_owner(data_dir: &Path) -> Result {
+    match data_dir.join("identity").metadata() {
+        Ok(file) if file.uid() != rustix::process::geteuid().as_raw() => {
+            Err(Failure::OtherOwner { owner: file.uid() })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Formats the number of partitions, and lists the first of them.

@@ -1,9 +1,11 @@
 //! Clusters of several `serve` processes, and the commands that operate them.
 
+use std::os::unix::fs::{chown, symlink};
+
 use serde_json::Value;
 
-use crate::harness::{NodePlan, Running, eventually, formed, plans};
-use crate::http::ask;
+use crate::harness::{NodePlan, Running, eventually, formed, plans, run};
+use crate::http::{ask, single};
 
 fn store(plan: &NodePlan, node: &str) -> Value {
     plan.ask(&["node", "show", node, "-o", "json"]).json()["store"].clone()
@@ -163,4 +165,35 @@ fn events_are_followed_as_they_happen() {
     node.terminate();
     assert_eq!(events.wait().code(), Some(3));
     assert!(events.stderr().contains("the stream of events has ended"), "{}", events.stderr());
+}
+
+#[test]
+fn an_accepted_loss_without_a_live_replica_names_the_node_to_start() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plans = plans(&home, 3, &["--partitions", "3", "--replication-factor", "1"]);
+    let mut nodes = formed(&plans);
+    nodes[2].kill();
+    let accept = || plans[0].ask(&["data-loss", "accept", "--yes"]).stdout;
+    // The second command finds a loss that is already accepted.
+    for _ in 0..2 {
+        eventually("the advice", || accept().contains("start node-3 with an empty data").then_some(()));
+    }
+    std::fs::remove_dir_all(&plans[2].dir).expect("removed");
+    nodes[2] = plans[2].start();
+    assert_eq!(plans[0].wait_until("available")["partitions"]["leaderless"], 0);
+}
+
+#[test]
+fn recover_refuses_the_data_of_another_user() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, mut node) = single(&home);
+    node.kill();
+    let recover = || run(&["recover", "--yes", "--data-dir", plan.dir.to_str().expect("text")]);
+    assert_eq!(recover().code, Some(0));
+    // Only root can give a file away, but for other users the root directory has another owner.
+    let identity = plan.dir.join("identity");
+    if chown(&identity, Some(4_711), None).is_err() {
+        std::fs::remove_file(&identity).and_then(|()| symlink("/", &identity)).expect("a link");
+    }
+    recover().assert_refused(1, "sudo -u");
 }
