@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clusterkit_client::{ElementId, Error, Graph, GraphOperation, Properties, PropertyValue};
+use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 
 use super::keys::{mixed, run_id};
@@ -17,9 +18,12 @@ use super::{NAMESPACE, WARM_UP, cluster, finish};
 use crate::cli::{BenchGraph, value_name};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::unless_interrupted;
+use crate::terminal::Meter;
 
 /// Depth of traversals, in edges.
 const DEPTH: u32 = 2;
+/// Number of concurrent requests that remove the nodes after the benchmark.
+const DELETES_AT_ONCE: usize = 32;
 
 /// Kind of requests.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -131,13 +135,16 @@ impl Load {
 
     /// Deletes all nodes and their edges.
     async fn remove(&self) -> Result {
-        for group in 0..self.groups.load(Ordering::Relaxed) {
-            for place in 0..self.batch {
-                let delete = GraphOperation::DeleteNode { id: self.id(group, place), expect: None };
-                match self.graph.execute(&[delete]).await {
-                    Ok(_) | Err(Error::NotFound { .. }) => {}
-                    Err(error) => return Err(Failure::Load(error)),
-                }
+        let (mut meter, groups) = (Meter::default(), self.groups.load(Ordering::Relaxed));
+        let ids = (0..groups).flat_map(|group| (0..self.batch).map(move |place| self.id(group, place)));
+        let delete =
+            |id| async move { self.graph.execute(&[GraphOperation::DeleteNode { id, expect: None }]).await };
+        let mut results = stream::iter(ids).map(delete).buffer_unordered(DELETES_AT_ONCE);
+        meter.show("removing the nodes");
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(_) | Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(Failure::Load(error)),
             }
         }
         Ok(())

@@ -40,9 +40,8 @@ pub(super) async fn measure(options: &BenchKv) -> Result {
     }
     let (fleet, client) = unless_interrupted(cluster(&options.target, None)).await?;
     let load = load(options, &client)?;
-    let remove = unless_interrupted(remove(&load));
     let reports = async { parts(options, [&load]).await.map(|[reports]| reports) };
-    Box::pin(finish(reports, options.format, fleet.is_none().then_some(remove))).await
+    Box::pin(finish(reports, options.format, fleet.is_none().then_some(remove(&load)))).await
 }
 
 /// Measures a cluster with TLS and tokens. To compare it with a plain one, the two take turns, so that a change in the

@@ -55,7 +55,7 @@ async fn finish(
     let outcome = unless_interrupted(parts).await;
     let outcome = outcome.and_then(|reports| report::print(&reports, format.output()));
     match removal {
-        Some(removal) => removal.await.and(outcome),
+        Some(removal) => unless_interrupted(removal).await.and(outcome),
         None => outcome,
     }
 }
