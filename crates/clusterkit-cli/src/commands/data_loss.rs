@@ -55,7 +55,7 @@ async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result 
         print(output, &changed, |_| match Vec::from_iter(nodes).join(", ").as_str() {
             "" => format!("{affected} will become available without the missing data"),
             nodes => format!(
-                "the loss of {affected} is accepted, but a partition needs a live replica; start {nodes} with an empty data directory"
+                "the loss of {affected} is accepted, but a partition needs a live replica; start {nodes}, with an empty data directory only if the data is lost"
             ),
         })
     } else {
