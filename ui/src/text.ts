@@ -1,10 +1,8 @@
 // Formats numbers, times, bytes, events and commands.
 
-import { canonical, connection } from "./api";
+import { connection } from "./api";
 import type { ClusterEvent } from "./types";
 
-/** Default of `--url` in the command line. */
-const URL_DEFAULT = "http://127.0.0.1:8080";
 /** Events of one kind within this time are summarized together. */
 const GROUP_MS = 2_000;
 
@@ -54,7 +52,8 @@ export function fromBase64(base64: string): string | null {
 export function command(verb: string, values: string[] = [], options: Record<string, string | true | undefined> = {}): string {
   // In fish, a backslash escapes within single quotes, too.
   const quoted = (word: string) => (/^[\w./:,+@-][\w./:,+@=-]*$/.test(word) ? word : `'${word.replace(/['\\]/g, "'\\$&'")}'`);
-  const url = canonical(connection.base) === URL_DEFAULT ? undefined : connection.base;
+  // Also the default URL, because the current context may name another cluster.
+  const url = connection.base;
   const flags = Object.entries<string | true | undefined>({ ...options, url }).flatMap(([name, value]) => {
     if (value === undefined || (name === "ns" && value === "default")) return [];
     if (value === true) return [`--${name}`];

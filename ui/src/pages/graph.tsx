@@ -35,7 +35,7 @@ export function Graph({ parameters }: PageProps) {
       label="Nodes of the graph"
       rows={found.nodes}
       id={(node) => node.id}
-      empty={start ? "There is no node with this id." : "The graph is empty. clusterkit graph sample adds an example."}
+      empty={start ? "There is no node with this id." : `The graph is empty. ${command("graph sample", [], { ns })} adds an example.`}
       columns={{
         Node: (node) => <a href={href(node.id)}>{node.id}</a>,
         ...(start && { Distance: (node: GraphNode) => node.depth }),

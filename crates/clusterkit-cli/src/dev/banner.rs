@@ -46,7 +46,7 @@ pub(super) fn next_steps(nodes: &[NodeWithPid<'_>]) -> String {
     let (url, last_url) = (nodes[0].0.url(), nodes[nodes.len() - 1].0.url());
     let mut text = "\n Next, in another terminal:\n".to_owned();
     // Also for the default URL, because the current context may name a production cluster.
-    text += &format!("   export CK_URL={url}\n");
+    text += &format!("   export CK_URL={url} CK_CONTEXT=\n");
     // The key is read through another node, to show that every node serves all keys.
     text += &format!("   curl -X PUT -d hello {url}/v1/kv/greeting\n");
     text += &format!("   curl {last_url}/v1/kv/greeting\n");
@@ -114,7 +114,7 @@ mod tests {
             "   HTTP      http://127.0.0.1:8080 ",
             "   curl -X PUT -d hello http://127.0.0.1:8080/v1/kv/greeting\n",
             "   curl http://127.0.0.1:9002/v1/kv/greeting\n",
-            "   export CK_URL=http://127.0.0.1:8080\n",
+            "   export CK_URL=http://127.0.0.1:8080 CK_CONTEXT=\n",
             "   kill -9 42    (node-3: ",
         ] {
             assert!(text.contains(part), "{part:?} in\n{text}");
