@@ -91,7 +91,7 @@ class Cluster:
 
 
 class Connector:
-    """Connects at the first call, and again after a fork or in a later event loop.
+    """Connects at the first call, and again after a fork, in a later event loop, or if all tasks were cancelled.
 
     A child process must not continue the sessions of its parent: both would use the same request numbers.
     """
@@ -117,7 +117,7 @@ class Connector:
             await cluster.close()
 
     def _current(self) -> Cluster | None:
-        if self._cluster is None or self._cluster.is_left_behind:
+        if self._cluster is None or self._cluster.is_left_behind or self._cluster.http.is_closed:
             return None
         if self._cluster.loop is not asyncio.get_running_loop():
             raise RuntimeError("this AsyncClient is in use in another event loop; create one for each loop")

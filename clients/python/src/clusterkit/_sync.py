@@ -4,7 +4,8 @@ import asyncio
 import copy
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
+from queue import SimpleQueue
 from typing import Self
 
 from . import limits
@@ -58,23 +59,34 @@ class Worker(Blocking[AsyncWorker]):
         visibility: Duration,
     ) -> None:
         super().__init__(queue.worker(self._handle, concurrency=concurrency, visibility=visibility))
-        self._handler = handler
-        self._threads = ThreadPoolExecutor(concurrency, thread_name_prefix="clusterkit-handler")
+        self._handler, self._concurrency = handler, concurrency
+        # At most `concurrency` calls wait here. `None` ends a thread.
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
 
     def run(self) -> None:
         """Processes jobs until `stop` is called, then waits for the running ones. Ctrl-C cancels the handlers."""
         try:
+            # A `ThreadPoolExecutor` would refuse every job once the main thread has returned.
+            for number in range(self._concurrency):
+                threading.Thread(target=self._run_calls, name=f"clusterkit-handler-{number}").start()
             run(self._inner.run())
         finally:
-            self._threads.shutdown(wait=False)
+            for _ in range(self._concurrency):
+                self._calls.put(None)
 
     def stop(self) -> None:
         """Makes the worker lease no more jobs. Returns at once. Safe in any thread, and in a signal handler."""
         background_loop().call_soon_threadsafe(self._inner.stop)
 
+    def _run_calls(self) -> None:
+        while call := self._calls.get():
+            call()
+
     async def _handle(self, job: Job) -> None:
         cancelled = threading.Event()
-        thread = asyncio.wrap_future(self._threads.submit(self._call_handler, job, cancelled))
+        outcome: Future[BaseException | None] = Future()
+        self._calls.put(lambda: outcome.set_result(self._call_handler(job, cancelled)))
+        thread = asyncio.wrap_future(outcome)
         try:
             await asyncio.wait([thread])
         except asyncio.CancelledError:

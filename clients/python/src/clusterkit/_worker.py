@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._job import Job
 from ._wire import Duration, seconds
-from .errors import ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError
+from .errors import ClosedError, ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError
 from .limits import JOBS_MAX, WORKER_PAUSE
 
 if TYPE_CHECKING:
@@ -135,10 +135,10 @@ class AsyncWorker:
         return None
 
     async def _hold(self, job: Job, until: float) -> None:
-        """Extends the lease, which lasts at least until `until`. Returns when it has run out or is lost."""
+        """Extends the lease, which lasts at least until `until`. Returns when it can no longer be kept."""
         # The lease began before its response arrived, so a slow response leaves less than a third to wait.
         pause = until - self._visibility * 2 / 3 - monotonic()
-        with suppress(LeaseLostError, TimeoutError):
+        with suppress(ClosedError, LeaseLostError, TimeoutError):
             while True:
                 async with asyncio.timeout(until - monotonic()):
                     await asyncio.sleep(pause)
@@ -146,7 +146,7 @@ class AsyncWorker:
                     try:
                         await self._queue.extend(job, self._visibility)
                         until, pause = asked + self._visibility, asked + self._visibility / 3 - monotonic()
-                    except LeaseLostError:
+                    except (ClosedError, LeaseLostError):
                         raise
                     except ClusterKitError:
                         pause = WORKER_PAUSE

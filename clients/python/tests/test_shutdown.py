@@ -1,0 +1,61 @@
+"""Clients and workers while their program shuts down."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+import unittest
+from time import monotonic
+from unittest.mock import AsyncMock, Mock, patch
+
+import clusterkit as ck
+from clusterkit._cluster import Connector, closed_error
+from clusterkit._settings import Settings
+
+PATIENCE = 60
+
+
+def work_after_the_main_thread() -> None:
+    """Starts a worker whose only job arrives when the main thread has returned."""
+    queue, has_started = AsyncMock(), threading.Event()
+
+    async def lease(*_: object, **__: object) -> list[Mock]:
+        has_started.set()
+        threading.main_thread().join()
+        worker.stop()
+        return [Mock()]
+
+    queue.lease = lease
+    queue.worker = lambda handler, **options: ck.AsyncWorker(queue, handler, **options)
+    worker = ck.Worker(queue, lambda *_: print("handled"), 1, PATIENCE)
+    threading.Thread(target=worker.run).start()
+    has_started.wait()
+
+
+class ShutdownTest(unittest.IsolatedAsyncioTestCase):
+    def test_a_worker_runs_handlers_after_the_main_thread_has_returned(self) -> None:
+        self.assertEqual(subprocess.check_output([sys.executable, __file__], timeout=PATIENCE, text=True), "handled\n")
+
+    async def test_a_worker_gives_up_a_lease_when_its_client_is_closed(self) -> None:
+        queue = Mock(extend=AsyncMock(side_effect=[closed_error(), AssertionError("a second attempt")]))
+        await ck.AsyncWorker(queue, AsyncMock(), 1, 3 * PATIENCE)._hold(Mock(), monotonic() + PATIENCE)
+        queue.extend.assert_awaited_once()
+
+    async def test_a_client_connects_again_after_all_tasks_were_cancelled(self) -> None:
+        connector, is_following = Connector(Settings("a:1", None, None, None, 1)), asyncio.Event()
+
+        async def follow() -> None:
+            is_following.set()
+            await asyncio.Event().wait()
+
+        follower = Mock(return_value=AsyncMock(follow=follow))
+        with patch.multiple("clusterkit._cluster", Follower=follower, Router=Mock()):
+            await connector.cluster(monotonic() + PATIENCE)
+            await is_following.wait()
+            await asyncio.wait([task for task in asyncio.all_tasks() - {asyncio.current_task()} if task.cancel()])
+            self.assertFalse((await connector.cluster(monotonic() + PATIENCE)).http.is_closed)
+            await connector.close()
+
+
+if __name__ == "__main__":
+    work_after_the_main_thread()
