@@ -153,7 +153,7 @@ mod tests {
             panic!("a watch")
         };
         let watch = Watch::new(&options, &to).expect("a URL");
-        assert_eq!(watch.resume(), Some(format!("`{}`", typed.join(" "))));
+        assert_eq!(watch.resume(), Some(format!("`{} --url {}`", typed.join(" "), watch.nodes[0].url())));
     }
 
     #[test]
