@@ -9,6 +9,8 @@ use clusterkit_data::{COMMAND_CHANGES_MAX, RESPONSE_BYTES_MAX};
 pub(super) const DELIVERED_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of partitions whose messages are read at once.
 pub(super) const RECEIVERS_MAX: usize = 64;
+/// Maximum number of messages that are read at once, to all receivers. One command removes them all, and updates their count.
+pub(super) const MESSAGES_AT_ONCE_MAX: usize = COMMAND_CHANGES_MAX - 1;
 /// Maximum size of the messages that a node has read but not delivered, in bytes.
 pub(super) const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 /// Maximum length of a text or of bytes in an index key, in bytes. Longer values are compared after the

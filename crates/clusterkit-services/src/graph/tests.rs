@@ -6,7 +6,9 @@ use bytes::Bytes;
 use clusterkit_core::hash::KeyHash;
 use clusterkit_core::id::{Epoch, PartitionId};
 use clusterkit_core::replica::LogTime;
-use clusterkit_data::{LogEntry, QueryRequest as Asked, StateMachine, Transaction, View};
+use clusterkit_data::{
+    COMMAND_CHANGES_MAX, LogEntry, QueryRequest as Asked, StateMachine, Transaction, View,
+};
 use clusterkit_storage::state_store::{Change, MemoryStore, ReplicaKey, StateStore};
 use proptest::prelude::*;
 
@@ -35,7 +37,9 @@ impl Lab {
         let entry = LogEntry::new(partition, (Epoch(1), self.offset), LogTime(0), &bytes);
         self.offset += 1;
         let answer = Services::new().apply(&entry, &mut state).expect("reading from memory doesn't fail");
-        store.apply(REPLICA, &state.into_changes(), self.offset).expect("the store has room");
+        let changes = state.into_changes();
+        assert!(changes.len() <= COMMAND_CHANGES_MAX, "a node would undo {} changes", changes.len());
+        store.apply(REPLICA, &changes, self.offset).expect("the store has room");
         GraphResponse::decode(&answer).expect("an answer")
     }
 
@@ -497,6 +501,30 @@ fn the_encoding_of_commands_is_stable() {
     let expect = b"\x01\x03\x07default\x00\x01\x00\x01a\x01\x01p\x01\x01\x00\x04";
     assert_eq!(bytes, Bytes::from_static(expect));
     assert_eq!(GraphCommand::decode(&bytes), Ok((Namespace::default(), command)));
+}
+
+#[test]
+fn a_large_backlog_of_messages_is_removed_within_the_limits_of_a_command() {
+    let (mut lab, from) = (Lab::default(), PartitionId(0));
+    let message = row::write(&Message::BlockGone { namespace: "default".into(), cid: Cid::of(b"") });
+    let mut state = Transaction::new(View::new(&lab.stores[0], REPLICA));
+    for index in 0..40_000 {
+        state.put(
+            row::message(PartitionId(1 + index % 63), MessageId { epoch: Epoch(1), offset: 0, index }),
+            message.clone(),
+        );
+    }
+    lab.stores[0].apply(REPLICA, &state.into_changes(), 0).expect("the store has room");
+    for receiver_count in [63, 63, 0] {
+        let GraphPartitionResult::Work { messages, .. } =
+            lab.ask(from, &GraphPartitionQuery::Work(Vec::new()))
+        else {
+            panic!("unexpected response")
+        };
+        assert_eq!(messages.len(), receiver_count);
+        let lasts = messages.iter().map(|(to, messages)| (*to, messages[messages.len() - 1].0));
+        lab.run(from, &GraphCommand::Delivered(lasts.collect()));
+    }
 }
 
 #[test]
