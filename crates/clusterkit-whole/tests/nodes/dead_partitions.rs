@@ -207,3 +207,28 @@ fn a_move_of_sqs_messages_is_not_completed_while_a_message_is_leased() {
     assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 200);
     assert!(send(&mut cluster, request_to("GET", "/v1/queues/to/stats", "")).contains(r#""ready":1"#));
 }
+
+#[test]
+fn messages_to_dead_partitions_do_not_delay_edges_between_the_others() {
+    let mut cluster = formed();
+    let (alive, _) = names(&cluster);
+    kill(&mut cluster);
+    // The blocks of these nodes are announced to all partitions.
+    create_nodes(&mut cluster, &alive[0], 0..400);
+    cluster.run_for(Duration::from_secs(6));
+    for to in &alive[1..7] {
+        call(&mut cluster, "POST", "/v1/graph/nodes", &json!({"id": to}));
+        let edge = json!({"label": "knows", "from": format!("{{{}}}0", alive[0]), "to": to});
+        send(&mut cluster, request_to("POST", "/v1/graph/edges", &edge.to_string()));
+        cluster.run_for(Duration::from_millis(600));
+        let found = call(&mut cluster, "POST", "/v1/graph/query", &json!({"find": {"edges": {"to": to}}}));
+        assert_eq!(found["edges"].as_array().map(Vec::len), Some(1), "{found}");
+    }
+}
+
+/// Creates graph nodes in the partition of `tag`.
+fn create_nodes(cluster: &mut Cluster<ClusterKit>, tag: &str, numbers: std::ops::Range<u32>) {
+    let creates: Vec<_> =
+        numbers.map(|number| json!({"create_node": {"id": format!("{{{tag}}}{number}")}})).collect();
+    send(cluster, request_to("POST", "/v1/graph/operations", &json!({"operations": creates}).to_string()));
+}

@@ -25,8 +25,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a delivery to another partition.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which a partition is skipped after a failed delivery. It may have no leader, and must not delay
-/// the others.
+/// Time for which a partition is skipped after a failed delivery, so that it doesn't delay the others. A partition without
+/// a leader is skipped until it has one.
 const SKIP_TIME: Duration = Duration::from_secs(3);
 
 impl GraphStore {
@@ -69,10 +69,10 @@ impl GraphStore {
         skipped: &mut BTreeMap<PartitionId, Instant>,
         done: &mut BTreeMap<PartitionId, u64>,
     ) -> usize {
-        let now = self.data.now();
-        skipped.retain(|_, until| *until > now);
+        let (now, options) = (self.data.now(), RequestOptions::of_leader(TIMEOUT));
+        let is_down = options.down_partitions(&self.data);
+        skipped.retain(|partition, until| *until > now || is_down(*partition));
         let query = GraphPartitionQuery::Work(skipped.keys().copied().collect());
-        let options = RequestOptions::of_leader(TIMEOUT);
         let works = stream::iter(wanted).map(|partition| self.read(partition, &query, &options));
         let mut works = works.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
         let mut outgoing: BTreeMap<PartitionId, Vec<ReceivedMessages>> = BTreeMap::new();
