@@ -88,13 +88,26 @@ impl PropertyValue {
         const EXACT: f64 = 9_007_199_254_740_992.0;
         match self {
             Self::Float(number) if number.fract() == 0.0 && number.abs() <= EXACT => Self::Int(number as i64),
+            Self::Array(values) => Self::Array(values.into_iter().map(Self::plain).collect()),
+            Self::Map(values) => {
+                Self::Map(values.into_iter().map(|(key, value)| (key, value.plain())).collect())
+            }
             other => other,
         }
     }
 
     /// Returns true if both values are equal. Integers and floating-point numbers are compared by value.
     pub fn equals(&self, other: &Self) -> bool {
-        self.compare(other).map_or_else(|| self == other, Ordering::is_eq)
+        let equal = |(one, other): (&Self, &Self)| one.equals(other);
+        match (self, other) {
+            (Self::Array(one), Self::Array(other)) => {
+                one.len() == other.len() && one.iter().zip(other).all(equal)
+            }
+            (Self::Map(one), Self::Map(other)) => {
+                one.keys().eq(other.keys()) && one.values().zip(other.values()).all(equal)
+            }
+            _ => self.compare(other).is_some_and(Ordering::is_eq),
+        }
     }
 }
 
@@ -329,6 +342,18 @@ mod tests {
         check(i64::MIN.into(), f64::MIN.into(), Some(Ordering::Greater));
         check("1".into(), 1.into(), None);
         check(PropertyValue::Array(Vec::new()), PropertyValue::Array(Vec::new()), None);
+    }
+
+    #[test]
+    fn numbers_in_lists_and_maps_are_compared_by_value() {
+        let value = |json| serde_json::from_str::<PropertyValue>(json).expect("JSON");
+        let one = value(r#"{"at": [1.0, 2.5]}"#);
+        for (other, expect) in
+            [(r#"{"at": [1, 2.5]}"#, true), (r#"{"at": [1]}"#, false), (r#"{"to": [1, 2.5]}"#, false)]
+        {
+            assert_eq!(one.equals(&value(other)), expect, "{other}");
+            assert_eq!(one.clone().plain() == value(other).plain(), expect, "{other}");
+        }
     }
 
     #[test]
