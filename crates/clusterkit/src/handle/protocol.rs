@@ -127,7 +127,8 @@ impl Protocol<'_> {
     }
 
     /// Waits until this node has adopted `version` of the record of `partition`, and until all
-    /// [permits](crate::Permit) of older versions have been dropped. Call this before you serve a copy of the
+    /// [permits](crate::Permit) of older versions have been dropped, or their [`replicate`](crate::Permit::replicate)
+    /// follows this version. Call this before you serve a copy of the
     /// partition to another node, with the [version](crate::hooks::CatchUp::version) that the copy is for.
     ///
     /// # Errors

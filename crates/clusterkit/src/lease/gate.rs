@@ -22,7 +22,7 @@ use super::support::ControllerSupport;
 ///   be equal: the epoch that ended this node's last one may have this node as its leader.
 /// - After an epoch was given up, no permit is issued or confirmed until a record is adopted that is newer
 ///   than the one at that time.
-/// - The version of the record only grows, so the oldest permit has the oldest version.
+/// - The version of the record only grows, so the permit with the lowest serial number has the oldest version.
 /// - Permits are issued only while the gate is open.
 /// - A permit is outstanding from its issue until it is dropped, whatever happens to the gate.
 #[derive(Debug)]
@@ -196,8 +196,7 @@ impl Gate {
     /// are no outstanding permits.
     pub(crate) fn outstanding(&self) -> Option<(usize, Instant)> {
         let state = self.state.lock();
-        let oldest = state.out.first_key_value()?;
-        Some((state.out.len(), oldest.1.since))
+        Some((state.out.len(), state.out.values().map(|out| out.since).min()?))
     }
 }
 
@@ -243,6 +242,19 @@ impl Gate {
         Ok((serial, state.version))
     }
 
+    /// Gives a permit the current `version` of the record, and returns its new serial number. Changes nothing if the
+    /// record has another version.
+    pub(super) fn renew(&self, serial: u64, version: PartitionVersion) -> Option<u64> {
+        let mut state = self.state.lock();
+        let since = state.out.get(&serial).filter(|_| state.version == version)?.since;
+        let renewed = state.issued_count;
+        state.issued_count += 1;
+        state.out.insert(renewed, OutstandingPermit { version, since });
+        drop(state);
+        self.settle(serial);
+        Some(renewed)
+    }
+
     /// Removes a dropped permit.
     pub(super) fn settle(&self, serial: u64) {
         let mut state = self.state.lock();
@@ -280,7 +292,7 @@ impl State {
         self.given_up >= Some((self.epoch_led, self.version))
     }
 
-    /// Returns the version of the oldest outstanding permit. No other permit has an older version.
+    /// Returns the oldest version that an outstanding permit has.
     fn version_oldest(&self) -> Option<PartitionVersion> {
         self.out.first_key_value().map(|(_, out)| out.version)
     }

@@ -1,11 +1,12 @@
 //! Sends a write to all replicas that must have it.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusterkit_core::id::NodeId;
+use clusterkit_core::id::{NodeId, ReplicaUid};
 use clusterkit_core::topology::Node;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -62,7 +63,7 @@ impl Permit {
     /// replicas may have the write, and the next leader may be one of them. Report it to the client as
     /// unknown. It is safe to repeat the write if applying it twice has the same result as applying it once.
     pub async fn replicate<R, T, E>(
-        self,
+        mut self,
         patience: Duration,
         send: impl Fn(Arc<Node>) -> R,
     ) -> Result<(), NotReplicated>
@@ -89,7 +90,8 @@ impl Permit {
             }
         };
         let mut attempts = FuturesUnordered::new();
-        let mut attempted = BTreeSet::new();
+        // The nodes with an attempt in progress, and the replicas that they had when it began.
+        let mut sending = BTreeMap::<NodeId, Option<ReplicaUid>>::new();
         // The last error of each node, and the timeout of its next attempt.
         let mut failures = BTreeMap::<NodeId, (BoxError, Duration)>::new();
         loop {
@@ -105,8 +107,19 @@ impl Permit {
                 let source = node.as_ref().and_then(|node| failures.remove(node)).map(|(error, _)| error);
                 return Err(NotReplicated::TimedOut { node, source });
             }
+            let record = nodes.partition(self.gate.partition);
+            let uid_on = |node: &NodeId| Some(record?.replica(node)?.uid);
+            // A copy waits for permits of older versions, and this write may be waiting for that copy. Removed replicas
+            // wait for the same permits before they are released, so attempts to reach them have to end first.
+            if let Some(record) = record.filter(|record| record.version > self.version)
+                && sending.iter().all(|(node, uid)| uid.is_some() && uid_on(node) == *uid)
+                && let Some(serial) = self.gate.renew(self.serial, record.version)
+            {
+                (self.serial, self.version) = (serial, record.version);
+            }
             for node in missing.into_iter().flatten().filter_map(|id| nodes.nodes.get(&id)) {
-                if attempted.insert(node.id.clone()) {
+                if let Entry::Vacant(entry) = sending.entry(node.id.clone()) {
+                    entry.insert(uid_on(&node.id));
                     let failure = failures.get(&node.id);
                     let limit = failure.map_or(ATTEMPT_TIMEOUT, |(_, limit)| *limit);
                     attempts.push(attempt(Arc::clone(node), failure.map(|_| ATTEMPT_PAUSE), limit));
@@ -114,13 +127,13 @@ impl Permit {
             }
             let limit = if write.skip_copies { patience } else { patience.min(COPY_TIMEOUT) };
             tokio::select! {
-                Some((node, limit, sent)) = attempts.next() => match sent {
-                    Ok(_) => drop(write.accepted.insert(node)),
-                    Err(error) => {
-                        attempted.remove(&node);
-                        failures.insert(node, (error, limit));
+                Some((node, limit, sent)) = attempts.next() => {
+                    sending.remove(&node);
+                    match sent {
+                        Ok(_) => drop(write.accepted.insert(node)),
+                        Err(error) => drop(failures.insert(node, (error, limit))),
                     }
-                },
+                }
                 changed = topology.changed() => if changed.is_err() {
                     return Err(LeaseLost::Stopped.into());
                 },

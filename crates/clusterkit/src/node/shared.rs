@@ -486,7 +486,7 @@ impl Shared {
     }
 
     /// Waits until this node has adopted `version` of the partition's record: all writes that start later
-    /// respect it, and all earlier writes have finished.
+    /// respect it, and all earlier writes have finished, or are stored on this node and respect it too.
     pub(crate) async fn adopted(&self, partition: PartitionId, version: PartitionVersion) {
         self.until_known(partition, version).await;
         self.leases.gate(partition).adopted(version).await;

@@ -276,3 +276,22 @@ async fn a_write_with_little_patience_completes_without_a_failing_copy() {
     permit.replicate(Duration::from_millis(500), send).await.expect("the in-sync set has the write");
     assert!(!leader.end_copy("c", copy(3)));
 }
+
+/// The release of a removed replica waits for the adoption.
+#[tokio::test(start_paused = true)]
+async fn a_record_is_adopted_only_after_the_attempt_to_reach_a_removed_replica() {
+    let mut leader = Leader::new();
+    let (gate, version) = (leader.leases.gate(PartitionId(0)), PartitionVersion(2));
+    let permit = leader.leases.lead(PartitionId(0)).expect("leads").begin().expect("leads");
+    let begun = tokio::time::Instant::now();
+    let write = tokio::spawn(permit.replicate(PATIENCE, |_| std::future::pending::<Result<(), BoxError>>()));
+    tokio::task::yield_now().await;
+    gate.adopt(version);
+    leader.learn(|record| {
+        record.replicas.retain(|replica| replica.node != id("b"));
+        (record.version, record.in_sync) = (version, ["a", "c"].map(id).into());
+    });
+    gate.adopted(version).await;
+    assert_eq!(begun.elapsed().as_secs(), 1, "the timeout of the first attempt");
+    assert!(!write.is_finished());
+}

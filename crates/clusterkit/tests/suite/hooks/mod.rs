@@ -213,3 +213,19 @@ async fn a_hanging_hook_is_reported_by_every_node_until_it_ends() {
     cluster.until(source, "the hook is no longer overdue", over).await;
     let _ = &mut cluster;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_waits_for_a_new_replica_does_not_block_its_copy() {
+    let (mut cluster, _) = start(5, 3).await;
+    let leading = cluster.node(led(&cluster).await).clone();
+    let record = leading.protocol().partition_info(P).expect("the partition exists");
+    let permit = leading.lead(P).expect("node leads").begin().expect("node leads");
+    for number in (1..=5).filter(|number| node(*number) != *leading.node_id() && record.holds(&node(*number)))
+    {
+        cluster.kill(number).await;
+    }
+    let send = |to: Arc<clusterkit::Node>| {
+        std::future::ready(if record.holds(&to.id) { Err("dead") } else { Ok(()) })
+    };
+    permit.replicate(Duration::from_secs(60), send).await.expect("a new replica has the write");
+}
