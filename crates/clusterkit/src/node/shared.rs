@@ -289,7 +289,8 @@ impl Shared {
             node: self.node.clone(),
             store: self.store,
             boot: self.boot,
-            damaged: replicas_damaged.len() > DAMAGED_REPLICAS_MAX,
+            // A founder can get writes before it has stored its list of replicas.
+            damaged: self.settings.in_memory || replicas_damaged.len() > DAMAGED_REPLICAS_MAX,
             replicas_damaged: replicas_damaged.clone().into_iter().take(DAMAGED_REPLICAS_MAX).collect(),
             node_addr: self.node_addr(),
             public_addr: self.public_addr(),

@@ -3,6 +3,7 @@
 use clusterkit::hooks::Stage;
 use clusterkit::testing::Cluster;
 use clusterkit::{Builder, Topology};
+use clusterkit_storage::disk::Disk;
 
 use super::recorder::Recorders;
 use super::{led, node};
@@ -21,7 +22,7 @@ async fn launch(cluster: &mut Cluster, recorders: &Recorders, number: u32, in_me
 }
 
 /// Restarts a follower, and returns the hooks that are called until all replicas are in sync again.
-async fn stages_after_a_restart(in_memory: bool) -> Vec<Stage> {
+async fn stages_after_a_restart(in_memory: bool, keeps_list: bool) -> Vec<Stage> {
     let (mut cluster, recorders) = (Cluster::new(), Recorders::default());
     for number in 1..=3 {
         launch(&mut cluster, &recorders, number, in_memory).await;
@@ -35,25 +36,35 @@ async fn stages_after_a_restart(in_memory: bool) -> Vec<Stage> {
     let uid =
         |topology: &Topology| topology.partitions[0].replica(&node(follower)).map(|replica| replica.uid);
     let before = uid(&cluster.node(leader).topology());
-    cluster.stop(follower).await;
+    if keeps_list {
+        cluster.stop(follower).await;
+    } else {
+        cluster.kill(follower).await;
+        cluster.disk(follower).remove("/data/replicas".as_ref()).expect("the file exists");
+    }
     recorders.forget(follower);
     launch(&mut cluster, &recorders, follower, in_memory).await;
     cluster.ready(follower).await.expect("node is ready");
     recorders.answered(follower, Stage::Prepare).await;
     let whole = |topology: &Topology| topology.partitions[0].in_sync.len() == 3;
     let topology = cluster.until(follower, "all replicas are in sync", whole).await;
-    assert_eq!(uid(&topology) == before, !in_memory);
+    assert_eq!(uid(&topology) == before, !in_memory || !keeps_list);
     recorders.stages(follower)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_replica_in_memory_is_released_and_copied_again() {
-    let stages = stages_after_a_restart(true).await;
+    let stages = stages_after_a_restart(true, true).await;
     assert_eq!(stages, [Stage::Release, Stage::Prepare, Stage::CatchUp]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_replica_on_disk_is_opened_again() {
-    let stages = stages_after_a_restart(false).await;
+    let stages = stages_after_a_restart(false, true).await;
     assert!(!stages.contains(&Stage::Release), "{stages:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_in_memory_is_copied_again_although_the_node_had_not_recorded_it() {
+    assert_eq!(stages_after_a_restart(true, false).await, [Stage::Prepare, Stage::CatchUp]);
 }
