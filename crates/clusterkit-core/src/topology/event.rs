@@ -258,11 +258,12 @@ fn partition_events(older: Option<&Partition>, newer: &Partition, events: &mut V
     let has = |record: &Partition, replica: &ReplicaPlacement| {
         record.replicas.iter().any(|other| (&other.node, other.uid) == (&replica.node, replica.uid))
     };
-    for replica in newer.replicas.iter().filter(|new| !older.is_some_and(|old| has(old, new))) {
-        events.push(TopologyEvent::ReplicaAdded { partition, node: replica.node.clone() });
-    }
+    // Removals come first, because a node's replica may have been replaced by a new one.
     for replica in older.iter().flat_map(|old| &old.replicas).filter(|old| !has(newer, old)) {
         events.push(TopologyEvent::ReplicaRemoved { partition, node: replica.node.clone() });
+    }
+    for replica in newer.replicas.iter().filter(|new| !older.is_some_and(|old| has(old, new))) {
+        events.push(TopologyEvent::ReplicaAdded { partition, node: replica.node.clone() });
     }
     if older.map(|old| &old.in_sync) != Some(&newer.in_sync) {
         events.push(TopologyEvent::InSyncChanged { partition, in_sync: newer.in_sync.clone() });

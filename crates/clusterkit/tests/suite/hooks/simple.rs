@@ -129,3 +129,20 @@ async fn partition_hooks_follow_a_partition_from_node_to_node() {
         .map(|(node, what)| format!("node-{new} sees that node-{node} {what}"));
     assert!(in_order(&moved, &expect), "{moved:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_replica_is_removed_before_it_is_added() {
+    let calls = Calls::default();
+    let (cluster, [leader, follower, _]) = start(|builder| builder.partition_hooks(recording(&calls))).await;
+    let uid = |topology: &Topology| topology.partitions[0].replica(&node(follower)).expect("a replica").uid;
+    let damaged = uid(&cluster.node(leader).topology());
+    cluster.node(follower).protocol().report_damaged(P, damaged);
+    let copied = |topology: &Topology| {
+        uid(topology) != damaged && topology.partitions[0].is_electable(&node(follower))
+    };
+    cluster.until(leader, "the replica is replaced", copied).await;
+    let expect =
+        ["removed", "added"].map(|what| format!("node-{leader} sees that node-{follower} was {what}"));
+    let calls = calls.take();
+    assert!(in_order(&calls, &expect), "{calls:?}");
+}
