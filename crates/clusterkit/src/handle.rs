@@ -436,6 +436,9 @@ pub struct NotAdopted {
 
 /// Subscription to the topology. A slow subscriber sees only the newest version and misses intermediate ones;
 /// use [`diff`](Topology::diff) to find out what changed.
+///
+/// The node is gone when it has stopped and all its handles are dropped. So a task that holds a handle has to wait for
+/// [`ClusterKit::stopped`], too.
 #[derive(Debug, Clone)]
 pub struct TopologyWatch(pub(crate) watch::Receiver<Arc<Topology>>);
 
@@ -454,8 +457,12 @@ impl TopologyWatch {
 
     /// Waits for a topology for which `wanted` returns true. Returns `None` once the node is gone.
     pub async fn wait_for(&mut self, mut wanted: impl FnMut(&Topology) -> bool) -> Option<Arc<Topology>> {
-        let found = self.0.wait_for(|topology| wanted(topology)).await.ok()?;
-        Some(Arc::clone(&found))
+        // `wanted` runs without the lock of the channel, because it may read the topology through a handle.
+        let mut topology = Arc::clone(&self.0.borrow_and_update());
+        while !wanted(&topology) {
+            topology = self.changed().await?;
+        }
+        Some(topology)
     }
 
     /// Waits until a node other than `leader` leads the partition, or until this node is gone. Run it beside a request to
@@ -466,5 +473,23 @@ impl TopologyWatch {
             current.is_some_and(|current| current != leader)
         };
         drop(self.wait_for(is_replaced).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_topology_can_change_while_a_watch_checks_its_condition() {
+        let sender = watch::Sender::new(Arc::default());
+        let mut watch = TopologyWatch(sender.subscribe());
+        let publishes = |_: &Topology| {
+            let (sender, (done, published)) = (sender.clone(), std::sync::mpsc::sync_channel(1));
+            std::thread::spawn(move || done.send(sender.send_replace(Arc::default())));
+            published.recv_timeout(Duration::from_secs(60)).expect("the topology is not locked");
+            true
+        };
+        assert!(watch.wait_for(publishes).await.is_some());
     }
 }
