@@ -14,9 +14,19 @@ use tokio_util::sync::CancellationToken;
 use crate::net::{Clock, WallTime};
 use crate::node::Shared;
 
-/// Number of events that a node keeps for subscribers that reconnect, and the number that a slow subscriber
-/// may lag behind before events are dropped for it.
+/// Number of events that a node keeps for subscribers that reconnect, and the minimum number that a slow
+/// subscriber may lag behind before events are dropped for it.
 pub const EVENTS_KEPT: usize = 1_024;
+/// Maximum number of events in a batch. [`EVENTS_KEPT`] batches hold the events of a failure in the largest cluster.
+const BATCH_EVENTS_MAX: usize = 64;
+
+/// Events of one topology version.
+#[derive(Debug, Clone)]
+struct EventBatch {
+    /// Number of events that the node has published before.
+    earlier_count: u64,
+    events: Arc<[ClusterEvent]>,
+}
 
 /// An event of the cluster, with its position in the cluster's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +74,9 @@ pub struct InvalidEventId;
 #[derive(Debug)]
 pub struct Events {
     backlog: VecDeque<ClusterEvent>,
-    receiver: broadcast::Receiver<ClusterEvent>,
+    receiver: broadcast::Receiver<EventBatch>,
+    /// The `earlier_count` of the next batch, unless batches are lost.
+    expected_count: u64,
     topology: watch::Receiver<Arc<Topology>>,
     stop: CancellationToken,
 }
@@ -77,7 +89,13 @@ impl Events {
         let backlog = history.kept.iter().filter(missed).cloned().collect();
         let closed = || broadcast::channel(1).1;
         let receiver = history.sender.as_ref().map_or_else(closed, broadcast::Sender::subscribe);
-        Self { backlog, receiver, topology: shared.topology.subscribe(), stop: shared.stop.clone() }
+        Self {
+            backlog,
+            receiver,
+            expected_count: history.published_count,
+            topology: shared.topology.subscribe(),
+            stop: shared.stop.clone(),
+        }
     }
 
     /// Waits for the next event, and until the node's topology reflects it. Returns `None` once the node has stopped.
@@ -87,11 +105,17 @@ impl Events {
     /// [`EventsLost`] if this subscriber was too slow and events were dropped for it. The next call continues
     /// with the oldest event that is still available.
     pub async fn next(&mut self) -> Option<Result<ClusterEvent, EventsLost>> {
-        if self.backlog.is_empty() {
-            match self.receiver.recv().await {
-                Ok(event) => self.backlog.push_back(event),
-                Err(broadcast::error::RecvError::Lagged(count)) => return Some(Err(EventsLost { count })),
+        while self.backlog.is_empty() {
+            let batch = match self.receiver.recv().await {
+                Ok(batch) => batch,
+                Err(broadcast::error::RecvError::Lagged(_)) => continue,
                 Err(broadcast::error::RecvError::Closed) => return None,
+            };
+            let count = batch.earlier_count - self.expected_count;
+            self.expected_count = batch.earlier_count + batch.events.len() as u64;
+            self.backlog.extend(batch.events.iter().cloned());
+            if count > 0 {
+                return Some(Err(EventsLost { count }));
             }
         }
         // The event stays in the backlog meanwhile, so that a dropped future doesn't lose it.
@@ -125,13 +149,15 @@ pub(crate) struct EventLog {
 struct History {
     open: bool,
     kept: VecDeque<ClusterEvent>,
-    sender: Option<broadcast::Sender<ClusterEvent>>,
+    sender: Option<broadcast::Sender<EventBatch>>,
+    published_count: u64,
 }
 
 impl EventLog {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         let (sender, _) = broadcast::channel(EVENTS_KEPT);
-        let history = History { open: false, kept: VecDeque::new(), sender: Some(sender) };
+        let history =
+            History { open: false, kept: VecDeque::new(), sender: Some(sender), published_count: 0 };
         Self { clock, history: Mutex::new(history) }
     }
 
@@ -154,18 +180,21 @@ impl EventLog {
             return;
         }
         let at = self.clock.wall();
-        for (number, event) in (0..).zip(newer.events_since(older)) {
-            let id = EventId { version: newer.version, number };
-            log(&event);
-            let event = ClusterEvent { id, at, event };
-            if history.kept.len() == EVENTS_KEPT {
-                history.kept.pop_front();
-            }
-            history.kept.push_back(event.clone());
+        let events = (0..).zip(newer.events_since(older).into_iter().inspect(log));
+        let events: Vec<_> = events
+            .map(|(number, event)| ClusterEvent { id: EventId { version: newer.version, number }, at, event })
+            .collect();
+        for batch in events.chunks(BATCH_EVENTS_MAX) {
+            let excess = (history.kept.len() + batch.len()).saturating_sub(EVENTS_KEPT);
+            history.kept.drain(..excess);
+            history.kept.extend(batch.iter().cloned());
             if let Some(sender) = &history.sender {
-                // Fails if there are no subscribers, which is fine: the history has the event.
-                drop(sender.send(event));
+                // Fails if there are no subscribers, which is fine: the history has the events.
+                drop(
+                    sender.send(EventBatch { earlier_count: history.published_count, events: batch.into() }),
+                );
             }
+            history.published_count += batch.len() as u64;
         }
     }
 

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusterkit::hooks::{
-    Activate, CatchUp, HookConfig, HookResult, PartitionHandler, Position, Prepare, Release, Seal, Stage,
-};
+use clusterkit::hooks::{HookConfig, PartitionHandler, Position, Stage};
 use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{ClusterKit, Epoch, PartitionId, TopologyEvent};
 use tokio::sync::watch;
@@ -49,26 +47,6 @@ struct Faulty {
 }
 
 impl PartitionHandler for Faulty {
-    async fn prepare(&self, _: Prepare) -> HookResult {
-        Ok(())
-    }
-
-    async fn catch_up(&self, _: CatchUp) -> HookResult {
-        Ok(())
-    }
-
-    async fn seal(&self, _: Seal) -> HookResult {
-        Ok(())
-    }
-
-    async fn activate(&self, _: Activate) -> HookResult {
-        Ok(())
-    }
-
-    async fn release(&self, _: Release) -> HookResult {
-        Ok(())
-    }
-
     fn reports_position(&self) -> bool {
         true
     }
@@ -120,4 +98,17 @@ async fn a_failing_position_does_not_hide_those_of_other_partitions() {
     for at in elected {
         assert_eq!(after.partitions[at].leader, Some(node(at as u32 % 2 + 1)), "partition {at}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_events_of_many_partitions_do_not_displace_the_failure_of_their_node() {
+    let mut cluster = Cluster::new();
+    cluster.launch(1..=3, |builder| builder.expect(3).partitions(1_024)).await;
+    for number in 1..=3 {
+        cluster.ready(number).await.expect("node is ready");
+    }
+    let mut events = cluster.node(1).events();
+    cluster.kill(3).await;
+    let failed = TopologyEvent::NodeFailed { node: node(3) };
+    while events.next().await.expect("node runs").expect("no event is lost").event != failed {}
 }
