@@ -95,6 +95,8 @@ pub(crate) async fn launch(
     }
     let public_addr = reachable(&settings, &settings.public_addr).await;
     let (shared, inboxes) = share(settings, node, tls, &data_dir, public_addr)?;
+    // From here on, an error or a dropped future stops the node's tasks.
+    let node = ClusterKit::new(Arc::clone(&shared));
     let options = Options {
         net: Arc::clone(&shared.settings.net),
         tls: shared.tls.clone(),
@@ -115,10 +117,10 @@ pub(crate) async fn launch(
     let advertised = shared.settings.advertise.clone().unwrap_or_else(|| local_addr.clone());
     let node_addr = reachable(&shared.settings, &with_port_of(&advertised, &local_addr)).await;
     shared.identity.send_modify(|identity| identity.node_addr = node_addr);
-    let access = AccessTask::open(&shared, &data_dir).inspect_err(|_| shared.stop.cancel())?;
+    let access = AccessTask::open(&shared, &data_dir)?;
     // Not tracked, because it waits for the tracked tasks.
-    tokio::spawn(run(Arc::clone(&shared), data_dir, inboxes, access));
-    Ok(ClusterKit::new(shared))
+    tokio::spawn(run(shared, data_dir, inboxes, access));
+    Ok(node)
 }
 
 fn share(
@@ -535,6 +537,17 @@ mod tests {
         tokio::task::yield_now().await;
         cluster.launch([1], |builder| builder.expect(1)).await;
         cluster.ready(1).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancelled_launch_frees_its_port() {
+        let mut cluster = Cluster::start(1).await;
+        // The node listens, and then waits for the route to its seed.
+        let builder = cluster.builder(2).advertise(":7000").seeds(["node-1:7000"]);
+        cluster.net().block("node-2", "node-1");
+        assert!(tokio::time::timeout(ROUTE_TIMEOUT / 2, builder.launch()).await.is_err());
+        tokio::task::yield_now().await;
+        cluster.builder(2).launch().await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
