@@ -13,15 +13,15 @@ use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
 use clusterkit_api::kv::{KvEvent, KvRefusal};
 use clusterkit_api::{Namespace, ServiceRequest};
-use clusterkit_data::{EventsLost, Watch, WatchPosition};
-use futures_util::future::join_all;
+use clusterkit_data::{Data, EventsLost, Watch, WatchPosition};
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::limits::{
-    SMALL_WATCH_PARTITIONS_MAX, WATCH_OPEN_TIMEOUT, WATCH_PARTITIONS_PER_CHANGE, WATCH_POSITION_INTERVAL,
-    WATCHES_MAX,
+    SMALL_WATCH_PARTITIONS_MAX, WATCH_CONTACT_INTERVAL, WATCH_OPEN_TIMEOUT, WATCH_PARTITIONS_PER_CHANGE,
+    WATCH_POSITION_INTERVAL, WATCHES_MAX,
 };
 use crate::code;
 use crate::service::{Call, CallError, Result, Server, invalid};
@@ -90,9 +90,22 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
         positions,
         unreported: Unreported::default(),
         reports,
-        closing: call.closing.clone(),
+        end: Box::pin(until_end(data.clone(), call.closing.clone())),
         _permit: permit,
     })
+}
+
+/// Waits until the port closes, or the node has no contact with a controller. Other nodes may then take writes that this
+/// node doesn't hear of, so the client has to resume its watch elsewhere.
+async fn until_end(data: Data, closing: CancellationToken) {
+    let mut had_contact = true;
+    while tokio::time::timeout(WATCH_CONTACT_INTERVAL, closing.cancelled()).await.is_err() {
+        let has_contact = data.node().is_some_and(|node| node.protocol().has_controller());
+        if !had_contact && !has_contact {
+            return;
+        }
+        had_contact = has_contact;
+    }
 }
 
 /// Returns the partitions to watch.
@@ -190,7 +203,7 @@ pub(crate) struct KeyWatch {
     positions: Positions,
     unreported: Unreported,
     reports: Interval,
-    closing: CancellationToken,
+    end: BoxFuture<'static, ()>,
     _permit: clusterkit::http::Share,
 }
 
@@ -205,7 +218,7 @@ impl KeyWatch {
         self.positions.len() <= SMALL_WATCH_PARTITIONS_MAX
     }
 
-    /// Waits for the next changes. Returns none when the node stops.
+    /// Waits for the next changes. Returns none when the node stops or is cut off; don't call it again then.
     ///
     /// A batch without changes only reports the position. Otherwise a client that reconnects after many changes of other keys would
     /// resume from a position that is no longer available.
@@ -213,7 +226,7 @@ impl KeyWatch {
         loop {
             let (partition, found) = tokio::select! {
                 found = self.batches.next() => found?,
-                () = self.closing.cancelled() => return None,
+                () = &mut self.end => return None,
                 _ = self.reports.tick(), if self.unreported.partition.is_some() => {
                     let partition = std::mem::take(&mut self.unreported).partition?;
                     let position = format_position((&partition, &self.positions[&partition]));

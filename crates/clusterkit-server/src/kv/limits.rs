@@ -39,6 +39,8 @@ pub(super) const WATCH_KEEP_ALIVE: Duration = Duration::from_secs(15);
 pub(super) const WATCH_POSITION_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after which clients reconnect a broken watch.
 pub(super) const WATCH_RETRY: Duration = Duration::from_secs(1);
+/// Interval at which a watch checks that its node reaches the controller. The watch ends when two checks in a row fail.
+pub(super) const WATCH_CONTACT_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for finding the first position of a watch in each partition.
 pub(super) const WATCH_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -1,9 +1,10 @@
-//! Watches at a node that has no replica of the partition.
+//! Watches at nodes that can't reach other nodes.
 
 use std::time::Duration;
 
 use clusterkit_sim::cluster::{Cluster, Progress};
 
+use super::queue_http::{request_to, serve};
 use super::{number, put, start};
 
 #[test]
@@ -34,4 +35,17 @@ fn a_watch_does_not_return_to_an_unreachable_leader_after_each_event() {
         assert_eq!(events.unwrap().unwrap().len(), 1);
         watch = same;
     }
+}
+
+#[test]
+fn a_watch_ends_when_its_node_is_cut_off() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(3);
+    let [mut cut_off, mut other] =
+        [1, 2].map(|node| cluster.spawn_request(node, request_to("GET", "/v1/kv/watch?key=a", "")));
+    cluster.run_for(Duration::from_secs(1));
+    cluster.partition(&[&[1], &[2, 3]]);
+    cluster.run_for(Duration::from_secs(15));
+    assert!(matches!(cut_off.progress(), Progress::Done(Ok(response)) if response.status() == 200));
+    assert!(matches!(other.progress(), Progress::Running));
 }
