@@ -47,6 +47,10 @@ export class Routes {
     this.#addressById = new Map(next.nodes.map((node) => [node.id, node.address]));
     const dead = next.nodes.filter(({ status }) => status === "dead" || status === "stopped");
     this.#dead = new Set(dead.map((node) => node.address));
+    // A new node may have taken over the address of a dead one.
+    for (const node of next.nodes) {
+      if (node.status !== "left" && !dead.includes(node)) this.#dead.delete(node.address);
+    }
     this.addresses = [...new Set([...this.#addressById.values(), ...this.#seeds])];
     for (const [partition, { epoch }] of this.#learned) {
       if (epoch <= (this.#route(partition)?.epoch ?? Infinity)) this.#learned.delete(partition);

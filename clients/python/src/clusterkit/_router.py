@@ -49,6 +49,8 @@ class Router:
         nodes = topology.nodes.values()
         self.addresses = list(dict.fromkeys([*(node.address for node in nodes), *self._settings.seeds]))
         self.dead = {node.address for node in nodes if node.status in ("dead", "stopped")}
+        # A new node may have taken over the address of a dead one.
+        self.dead -= {node.address for node in nodes if node.status not in ("dead", "stopped", "left")}
         for partition, (epoch, _) in list(self._learned.items()):
             if (route := self._route(partition)) is None or route.epoch >= epoch:
                 del self._learned[partition]

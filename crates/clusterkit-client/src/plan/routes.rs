@@ -58,11 +58,17 @@ impl Routes {
             leader: partition.leader,
             holders: partition.replicas.into_iter().map(|replica| replica.node).collect(),
         };
+        let mut dead: BTreeSet<_> =
+            nodes.clone().filter(is_dead).map(|node| node.public_addr.clone()).collect();
+        // A new node may have taken over the address of a dead one.
+        for node in nodes.clone().filter(|node| is_member(node) && !is_dead(node)) {
+            dead.remove(&node.public_addr);
+        }
         Ok(Self {
             version: topology.route_version,
             cluster: cluster.id,
             hash: supported_hash(&hash),
-            dead: nodes.clone().filter(is_dead).map(|node| node.public_addr.clone()).collect(),
+            dead,
             nodes: nodes.filter(is_member).map(|node| (node.id.clone(), node.public_addr.clone())).collect(),
             partitions: topology.partitions.into_iter().map(route).collect(),
         })

@@ -40,6 +40,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_dead_node_gets_no_requests_while_there_is_no_leader,
     a_dead_node_gets_no_requests_after_the_others_have_refused,
     a_dead_node_gets_no_watches,
+    a_leader_at_the_address_of_a_dead_node_gets_its_requests,
     a_read_moves_on_from_a_replica_that_hangs,
     another_node_is_asked_instead_of_waiting_for_a_stopping_one,
     an_expired_session_is_replaced_if_no_write_has_used_it,
@@ -348,6 +349,15 @@ async fn a_dead_node_gets_no_requests_after_the_others_have_refused(language: La
     // The session is replaced only if no attempt has an unknown outcome.
     assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
     assert!(cluster.seen().iter().all(|seen| seen.node != "n1"), "{:?}", cluster.lines());
+}
+
+async fn a_leader_at_the_address_of_a_dead_node_gets_its_requests(language: Language) {
+    let mut cluster = Cluster::playing([]).await;
+    cluster.addrs.insert("old", cluster.addrs["n1"].clone());
+    cluster.dead = Some("old");
+    cluster.publish(2, "crc16-slots", &[("n1", 1)]);
+    connect(&language, &cluster).await.ok("put", put_a()).await;
+    assert!(cluster.seen().iter().all(|seen| seen.node == "n1"), "{:?}", cluster.lines());
 }
 
 async fn a_dead_node_gets_no_watches(language: Language) {
