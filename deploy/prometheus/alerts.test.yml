@@ -62,6 +62,18 @@ tests:
         expr: ALERTS{alertstate="firing"}
         exp_samples: []
 
+  - name: a failed scrape doesn't report an old loss of data again
+    interval: 1m
+    input_series:
+      - { series: 'clusterkit_events_total{job="clusterkit", instance="a", kind="data_loss_possible"}', values: 0x4 1x24 stale _ 1x30 }
+    promql_expr_test:
+      - eval_time: 4m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples: []
+      - eval_time: 46m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples: []
+
   - name: missing keys are no errors of the cluster
     interval: 1m
     input_series:

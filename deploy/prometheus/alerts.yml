@@ -10,12 +10,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} refuses writes, or no node responds. Run clusterkit status."
 
-      # The counter exists only after the first event.
+      # The second condition finds an event before the first scrape of a process.
       - alert: ClusterKitDataLoss
         expr: >
           count by (job) (
             increase(clusterkit_events_total{kind="data_loss_possible"}[15m]) > 0
-            or (clusterkit_events_total{kind="data_loss_possible"} unless clusterkit_events_total{kind="data_loss_possible"} offset 15m)
+            or (clusterkit_events_total{kind="data_loss_possible"} > 0
+              unless last_over_time(clusterkit_events_total{kind="data_loss_possible"}[1h] offset 15m) > 0)
           )
         labels: { severity: critical }
         annotations:

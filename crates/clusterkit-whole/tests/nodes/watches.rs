@@ -1,10 +1,10 @@
-//! Watches at nodes that can't reach other nodes.
+//! Watches and metrics at nodes that can't reach other nodes.
 
 use std::time::Duration;
 
 use clusterkit_sim::cluster::{Cluster, Progress};
 
-use super::queue_http::{request_to, serve};
+use super::queue_http::{request_to, send, serve};
 use super::{number, put, start};
 
 #[test]
@@ -48,4 +48,16 @@ fn a_watch_ends_when_its_node_is_cut_off() {
     cluster.run_for(Duration::from_secs(15));
     assert!(matches!(cut_off.progress(), Progress::Done(Ok(response)) if response.status() == 200));
     assert!(matches!(other.progress(), Progress::Running));
+}
+
+#[test]
+fn the_metrics_of_a_node_that_is_cut_off_say_that_it_is_not_ready() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(3);
+    cluster.partition(&[&[1], &[2, 3]]);
+    cluster.run_for(Duration::from_secs(5));
+    let metrics = send(&mut cluster, request_to("GET", "/metrics", ""));
+    for expect in ["clusterkit_ready 0", r#"clusterkit_events_total{kind="node_failed"} 0"#] {
+        assert!(metrics.lines().any(|line| line == expect), "{expect}");
+    }
 }

@@ -65,9 +65,7 @@ fn check(name: &'static str, ok: bool, wrong: &str) -> Check {
     Check { name, ok, message: if ok { "ok" } else { wrong }.to_owned() }
 }
 
-/// Returns true if clients may send requests to this node. Used by the gRPC health service; `/readyz` uses
-/// the same checks.
-#[cfg(feature = "grpc")]
+/// Returns true if clients may send requests to this node. `/readyz` uses the same checks.
 pub(crate) fn is_ready(shared: &Shared) -> bool {
     passed(&member_checks(shared))
 }

@@ -21,7 +21,7 @@ pub(super) fn write(text: &mut MetricsText, ck: &ClusterKit) {
     let help = "Software version of this node, as a label. Always 1.";
     text.values(GAUGE, "clusterkit_build_info", help, "version", [(version, 1)]);
     let help = "1 if this node is a working member of its cluster, else 0.";
-    text.value(GAUGE, "clusterkit_ready", help, u64::from(ck.protocol().is_ready()));
+    text.value(GAUGE, "clusterkit_ready", help, u64::from(crate::http::health::is_ready(ck.shared())));
     write_cluster(text, ck, &ck.topology());
     write_control_plane(text, ck);
     write_hooks(text, ck);

@@ -35,7 +35,8 @@ pub(in crate::http) struct EventCounts {
 impl Default for EventCounts {
     fn default() -> Self {
         Self {
-            by_kind: BTreeMap::new(),
+            // Alerts on an increase need a value before the first event.
+            by_kind: BTreeMap::from([("data_loss_possible", 0), ("node_failed", 0)]),
             lost: 0,
             migrations: 0,
             rebalances: DurationHistogram::new(REBALANCE_MILLIS.map(Duration::from_millis)),
