@@ -114,10 +114,21 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
     ));
     assert_eq!(cluster.send(0, &brief, "GET /v1/kv/k", &[], b"").status(), 401);
 
+    cluster.admin(&["queue", "enqueue", "orders", "x"]);
+    cluster.admin(&["queue", "purge", "orders", "--yes"]);
+    cluster.send(
+        0,
+        &cluster.user("ops", "cluster:*:admin"),
+        "POST /v1/nodes/node-1/drain?dry_run=true",
+        &[],
+        b"",
+    );
     let log = cluster.nodes[0].stdout();
     let audit: Vec<_> = log.lines().filter(|line| line.contains("clusterkit::audit")).collect();
     for parts in [
         ["user founder", "DELETE /v1/users/ann"],
+        ["user founder", "queue.change orders Purge"],
+        ["user ops", "/drain?dry_run=true"],
         ["proposing", "*:other:write"],
         ["changed", "*:other:write"],
         ["denied", "GET /v1/kv/k"],

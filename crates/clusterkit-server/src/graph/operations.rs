@@ -89,7 +89,8 @@ operations! {
         |ExplainQuery(query), call| call.server.graph.explain(&query, call.options);
     ListIndexes => Vec<GraphIndexState>: "graph.list_indexes", needs Read, Read,
         |_, call| call.server.graph.indexes(call.options);
-    SetIndex => (): "graph.set_index", needs Admin, Write, |set, call| set_index(set, call);
+    SetIndex => (): "graph.set_index", needs Admin audits (|set| format!("exists={} {:?}", set.exists, set.index.to_string())),
+        Write, |set, call| set_index(set, call);
 }
 
 fn query_size(run: &RunQuery) -> ReadSize {

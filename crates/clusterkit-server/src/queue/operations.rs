@@ -55,15 +55,16 @@ operations! {
     CancelJobs => Vec<Result<()>>: "queue.cancel", needs Write,
         Write (|CancelJobs(jobs), _| common_partition(jobs.iter().copied())),
         |CancelJobs(jobs), call| cancel(jobs, call);
-    ConfigureQueue => (): "queue.configure", needs Admin, Write [queue], |request, call| configure(request, call);
-    CreateQueue => (): "queue.create", needs Admin, Write [queue],
+    ConfigureQueue => (): "queue.configure", needs Admin audits (|it| it.queue.to_string()), Write [queue],
+        |request, call| configure(request, call);
+    CreateQueue => (): "queue.create", needs Admin audits (|it| it.queue.to_string()), Write [queue],
         |create, call| call.server.queue.create(create.queue, create.attributes, call.options);
-    SetQueueAttributes => (): "queue.set_attributes", needs Admin, Write [queue],
+    SetQueueAttributes => (): "queue.set_attributes", needs Admin audits (|it| it.queue.to_string()), Write [queue],
         |change, call| call.server.queue.set_attributes(change.queue, change.set, change.remove, call.options);
     GetQueueAttributes => QueueAttributes: "queue.get_attributes", needs Read, Read [0],
         |GetQueueAttributes(queue), call| call.server.queue.attributes(queue, call.options);
     // Returns the number of jobs.
-    ChangeQueue => u64: "queue.change", needs Admin, Write [queue],
+    ChangeQueue => u64: "queue.change", needs Admin audits (|it| format!("{} {:?}", it.queue, it.action)), Write [queue],
         |change, call| call.server.queue.change(&change.queue, change.action, call.options);
     GetJob => JobInfo: "queue.get_job", needs Read, Read (|GetJob(job), _| Some(job.partition)),
         |GetJob(handle), call| job(handle, call);

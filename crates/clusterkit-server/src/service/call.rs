@@ -24,6 +24,9 @@ use super::{GrpcResult, Server};
 use crate::code;
 use crate::monitoring::{FinishedCall, unix_seconds};
 
+/// Maximum length of the details of a request in the audit log. They are logged before the request is validated.
+const AUDIT_DETAILS_CHARS_MAX: usize = 400;
+
 /// How a request is carried out.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CallOptions {
@@ -138,6 +141,11 @@ pub(crate) trait Operation: Send + Sized + 'static {
         None
     }
 
+    /// Describes the request for the audit log.
+    fn audit_details(&self) -> Option<String> {
+        None
+    }
+
     /// Carries out the request.
     fn run(self, call: Call<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
 }
@@ -147,6 +155,7 @@ pub(crate) trait Operation: Send + Sized + 'static {
 /// - the request, its result, and its name in metrics;
 /// - after `needs`: a [`Verb`], or in parentheses a function that returns the [`Access`];
 /// - optionally after `reads`: a function that returns the [`ReadSize`];
+/// - optionally after `audits`: a function that returns the details for the audit log;
 /// - the [`OperationKind`];
 /// - for a request to one partition: in brackets the field that `partition_of` maps to the partition, or in parentheses
 ///   a function that returns the partition;
@@ -154,7 +163,7 @@ pub(crate) trait Operation: Send + Sized + 'static {
 macro_rules! operations {
     ($(
         $request:ident => $output:ty: $name:literal,
-        needs $($verb:ident)? $(($access:expr))? $(reads ($size:expr))?,
+        needs $($verb:ident)? $(($access:expr))? $(reads ($size:expr))? $(audits ($details:expr))?,
         $kind:ident $([$key:tt])? $((|$located:pat_param, $server:pat_param| $partition:expr))?,
         |$operation:pat_param, $call:ident| $run:expr;
     )+) => {$(
@@ -171,6 +180,11 @@ macro_rules! operations {
             $(fn read_size(&self) -> Option<ReadSize> {
                 let size: fn(&Self) -> ReadSize = $size;
                 Some(size(self))
+            })?
+
+            $(fn audit_details(&self) -> Option<String> {
+                let details: fn(&Self) -> String = $details;
+                Some(details(self))
             })?
 
             $(fn partition(&self, server: &Server) -> Option<PartitionId> {
@@ -194,6 +208,7 @@ pub(crate) use operations;
 /// The facts about a request that don't depend on the type of its operation.
 struct CallInfo {
     name: &'static str,
+    details: Option<String>,
     kind: OperationKind,
     needs: Access,
     partition: Option<PartitionId>,
@@ -235,7 +250,14 @@ impl Caller {
     /// all parts of a request are in its namespace, and nodes forward only requests that have passed here.
     pub(crate) async fn call<O: Operation>(&self, operation: O, options: &CallOptions) -> Result<O::Output> {
         let (needs, partition) = (operation.needs(), operation.partition(&self.server));
-        let request = CallInfo { name: O::NAME, kind: O::KIND, needs, partition, begun: Instant::now() };
+        let request = CallInfo {
+            name: O::NAME,
+            details: operation.audit_details(),
+            kind: O::KIND,
+            needs,
+            partition,
+            begun: Instant::now(),
+        };
         let result = async {
             let mut call = self.begin(&request, options)?;
             // No node leads all partitions, so each would refuse the request, after carrying out its own part.
@@ -258,7 +280,7 @@ impl Caller {
     /// Checks the permission and the session of a request, and returns the context for its operation.
     fn begin<'a>(&'a self, request: &CallInfo, options: &'a CallOptions) -> Result<Call<'a>> {
         let Self { server, principal, client, memory, closing: PortClosing(closing) } = self;
-        self.authorize(request.name, request.needs, options)?;
+        self.authorize(request, options)?;
         if let Some(session) = options.session {
             check_session(request, session.partition)?;
         }
@@ -275,12 +297,18 @@ impl Caller {
         self.server.calls.record(unix_seconds(), call);
     }
 
-    fn authorize(&self, name: &'static str, needs: Access, options: &CallOptions) -> Result<()> {
+    fn authorize(&self, request: &CallInfo, options: &CallOptions) -> Result<()> {
+        let CallInfo { name, needs, .. } = *request;
+        let detailed =
+            request.details.as_ref().map(|details| format!("{name} {details:.AUDIT_DETAILS_CHARS_MAX$}"));
         let (service, _) = name.split_once('.').expect("the name of an operation starts with its service");
         let authorized = match needs {
-            Access::Verb(verb) => {
-                self.principal.authorize(service, options.request.namespace.as_str(), verb, name)
-            }
+            Access::Verb(verb) => self.principal.authorize(
+                service,
+                options.request.namespace.as_str(),
+                verb,
+                detailed.as_deref().unwrap_or(name),
+            ),
             Access::AnyWrite => self.principal.authorize_any_write(name),
         };
         authorized.map_err(|denied| CallError::new(code::PERMISSION_DENIED, denied.to_string()))?;

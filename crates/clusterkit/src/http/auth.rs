@@ -111,7 +111,11 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         None => Ok(response),
     };
     let authenticated = authenticate(shared, &connection, requirement, &mut request).await;
-    let action = Action { method: request.method(), path: request.uri().path(), peer: connection.peer };
+    // Parameters such as `dry_run` and `force` change what an administrator's request does.
+    let with_query =
+        request.uri().path_and_query().filter(|_| requirement == Requirement::Cluster(Verb::Admin));
+    let path = with_query.map_or(request.uri().path(), |target| target.as_str());
+    let action = Action { method: request.method(), path, peer: connection.peer };
     let (principal, revoked) = authenticated.inspect_err(|problem| {
         log_denial(Principal::default(), &action, problem.code().name());
     })?;
@@ -252,7 +256,7 @@ fn unauthenticated(reason: &str) -> Problem {
     Problem::new(code::UNAUTHENTICATED, detail)
 }
 
-/// A request as the audit log shows it. The query is left out, because it can have keys and values.
+/// A request as the audit log shows it. The query of a request for data is left out, because it can have keys and values.
 struct Action<'a> {
     method: &'a Method,
     path: &'a str,
