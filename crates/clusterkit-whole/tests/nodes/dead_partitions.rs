@@ -232,3 +232,20 @@ fn create_nodes(cluster: &mut Cluster<ClusterKit>, tag: &str, numbers: std::ops:
         numbers.map(|number| json!({"create_node": {"id": format!("{{{tag}}}{number}")}})).collect();
     send(cluster, request_to("POST", "/v1/graph/operations", &json!({"operations": creates}).to_string()));
 }
+
+#[test]
+fn a_partial_query_that_times_out_within_a_partition_continues_there() {
+    let mut cluster = formed();
+    let tag = names(&cluster).1.remove(0);
+    // One read examines 8,192 nodes.
+    (0..17).for_each(|batch| create_nodes(&mut cluster, &tag, batch * 500..(batch + 1) * 500));
+    cluster.delay(DEAD, 1, Duration::from_millis(100));
+    let filter = json!({"eq": {"property": "age", "value": 1}});
+    let query = json!({"find": {"nodes": {"filter": filter}}, "partial": true});
+    let found = call(&mut cluster, "POST", &format!("/v1/graph/query?near={tag}&timeout=160ms"), &query);
+    assert!(found["next_cursor"].is_string(), "{found}");
+    assert_eq!(
+        (&found["limits_reached"][0]["limit"], &found["missing_partitions"]),
+        (&json!("time"), &json!([]))
+    );
+}

@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 
 use super::super::{index, size};
-use super::{GraphStore, PartResult, PartitionReader, QueryExecution, at_once};
+use super::{GraphStore, PartResult, PartitionReader, QueryExecution, ReachedLimit, at_once};
 use crate::graph::limits::{
     ANSWERED_BYTES_MAX, EXAMINED_AT_ONCE_MAX, GATHERED_BYTES_MAX, GROUPS_MAX, PAGE_DEFAULT, PAGE_MAX,
     PARTITIONS_AT_ONCE_MAX,
@@ -31,6 +31,8 @@ pub(super) struct Page {
     /// Cursor of the remaining results. None if there are no more.
     cursor: Option<Bytes>,
     index: Option<PropertyIndex>,
+    /// The limit at which a partial query stopped reading the partition.
+    reached: Option<ReachedLimit>,
 }
 
 impl GraphStore {
@@ -194,6 +196,9 @@ impl QueryExecution<'_> {
             }
             let Some((page, proceed)) = self.accept(partition, part)? else { continue };
             self.results.indexes.extend(page.index.as_ref().map(ToString::to_string));
+            if let Some(reached) = page.reached {
+                self.cut_short(reached);
+            }
             for (at, block) in page.blocks {
                 self.push(&block, 0)?;
                 (left, bytes) = (left - 1, bytes + size::of_block(&block));
@@ -258,15 +263,24 @@ impl PartitionReader<'_> {
         start_at: Option<Bytes>,
     ) -> Result<PartResult<Page>> {
         let (mut blocks, mut total, mut behind) = (Vec::new(), 0_u32, start_at.clone());
-        let mut bytes = 0;
+        let (mut bytes, mut last_read) = (0, None);
         loop {
             let left = match target {
                 // The partition also returns the edges to other nodes.
                 Some(_) => self.budget.saturating_sub(total.into()).clamp(1, PAGE_MAX.into()) as u32,
                 None => limit.map_or(PAGE_MAX, |limit| limit - blocks.len() as u32),
             };
-            let page = PartitionPage { behind, limit: left, examined_max: EXAMINED_AT_ONCE_MAX };
-            let Reply { value: found, position, .. } = self.read(partition, &query(page)).await?;
+            let page =
+                PartitionPage { behind: behind.clone(), limit: left, examined_max: EXAMINED_AT_ONCE_MAX };
+            let read = self.read(partition, &query(page)).await;
+            // The next page continues here. Otherwise no page would get through a large partition.
+            if let Some((position, index)) = last_read.take().filter(|_| self.is_partial && limit.is_some())
+                && let Err(ServiceError::LimitReached(reached)) = read
+            {
+                let found = Page { blocks, cursor: behind, index, reached: Some(reached) };
+                return Ok(PartResult { found, position, examined: total });
+            }
+            let Reply { value: found, position, .. } = read?;
             let (mut more, cursor, examined, index) = match found {
                 GraphPartitionResult::Blocks { blocks, cursor, examined, index } => {
                     (blocks, cursor, examined, index)
@@ -294,9 +308,10 @@ impl PartitionReader<'_> {
             let is_full =
                 limit.is_some_and(|limit| blocks.len() >= limit as usize || bytes >= ANSWERED_BYTES_MAX);
             if cursor.is_none() || is_full || u64::from(total) > self.budget {
-                return Ok(PartResult { found: Page { blocks, cursor, index }, position, examined: total });
+                let found = Page { blocks, cursor, index, reached: None };
+                return Ok(PartResult { found, position, examined: total });
             }
-            behind = cursor;
+            (behind, last_read) = (cursor, Some((position, index)));
         }
     }
 
