@@ -98,7 +98,7 @@ impl RecoveredReplica {
     }
 
     /// Returns true if the replica must no longer take part (rule D2). The node reports damaged replicas
-    /// when it registers, and sets their data aside once the registration is acknowledged.
+    /// when it registers, and deletes their data once they are replaced.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         self.damaged || self.log_end < self.commit.max(self.applied) || self.applied < self.log_start

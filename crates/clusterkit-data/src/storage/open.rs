@@ -373,8 +373,16 @@ impl Opened {
                 return Ok(damaged(&status, note));
             }
         };
-        let (note, status) = self.end_install(key, note, status, applied.end)?;
+        let (note, mut status) = self.end_install(key, note, status, applied.end)?;
         self.storage.notes.insert(key, note);
+        // Rule D2: the state has the effects of all records, so nothing is lost. This may be the only copy.
+        if status.lacks_only_records && status.records.end == applied.end {
+            warn!(partition = %key.partition, "the log has damaged records that are no longer needed; check the disk");
+            self.storage.log.reset(status.stream, applied.end).map_err(OpenError::LogChange)?;
+            // The stored note may still name an interrupted installation.
+            self.storage.log.set_note(status.stream, &versioned(&note)).map_err(OpenError::LogChange)?;
+            status = self.storage.log.stream(status.stream).unwrap_or(status);
+        }
         if status.damaged {
             return Ok(RecoveredReplica { applied: applied.end, ..damaged(&status, note) });
         }

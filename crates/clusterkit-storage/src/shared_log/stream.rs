@@ -33,6 +33,9 @@ pub struct StreamStatus {
     /// True if the stream lost durable data. Its records can't be read. Remove the stream and copy the
     /// partition from another node under a new uid.
     pub damaged: bool,
+    /// True if only the contents of records are lost. Then `records` and `note` are correct, and a
+    /// [`reset`](super::SharedLog::reset) repairs the stream.
+    pub lacks_only_records: bool,
 }
 
 /// Location of a record's entry.
@@ -128,6 +131,7 @@ impl Stream {
             records: self.start..self.end(),
             note: self.note.clone(),
             damaged: self.is_damaged(),
+            lacks_only_records: self.loss() == StreamLoss { records: true, ..StreamLoss::default() },
         }
     }
 }

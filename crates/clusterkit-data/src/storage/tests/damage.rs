@@ -225,3 +225,38 @@ fn a_failed_read_at_the_start_discards_nothing() {
         assert_eq!(intact.count(), 4, "read {before}");
     }
 }
+
+#[test]
+fn a_damaged_record_is_harmless_if_the_state_has_the_whole_log() {
+    for is_applied in [true, false] {
+        let disk = SimDisk::new();
+        let (mut node, _) = Node::open(&disk);
+        let records = [record(1, 1, set("a=needle")), record(1, 2, set("b=2"))];
+        node.create(key(1));
+        node.append(key(1), 0, &records);
+        node.apply(key(1), 0, &records[..=usize::from(is_applied)]);
+        node.maintain();
+        // A later entry proves that the records were synced.
+        node.create(key(2));
+        drop(node);
+        let log = Path::new(DIR).join("log");
+        let segment = log.join(disk.list(&log).unwrap().into_iter().min().unwrap());
+        let mut bytes = [0; 4_096];
+        disk.open(&segment, clusterkit_storage::disk::OpenMode::Read)
+            .unwrap()
+            .read_at(0, &mut bytes)
+            .unwrap();
+        let at = bytes.windows(6).position(|found| found == b"needle").unwrap();
+        disk.flip_bit(&segment, at as u64, 0).unwrap();
+        for end in [2, 3] {
+            let (mut node, recovered) = Node::open(&disk);
+            let replica = &recovered[&key(1)];
+            assert_eq!(replica.is_damaged(), !is_applied);
+            if is_applied {
+                assert_eq!((replica.log_start, replica.log_end), (2, end));
+                assert!(node.evaluate(key(1), "a", 0).is_some());
+                node.append(key(1), end, &[record(1, end + 1, set("c=3"))]);
+            }
+        }
+    }
+}
