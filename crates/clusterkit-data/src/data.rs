@@ -49,6 +49,7 @@ use crate::shared::{Shared, Storage};
 use crate::snapshots::Incoming;
 use crate::storage::{
     self, NodeStorage, OpenError, Running, StateOptions, StorageError, log_headroom, state_headroom,
+    urgent_log_headroom,
 };
 use crate::watch::{Watch, WatchPosition};
 
@@ -308,6 +309,7 @@ impl Data {
         let log = shared_log::Options {
             segment_bytes: *segment_bytes,
             free_bytes_min: log_headroom(*disk_reserve),
+            free_bytes_min_urgent: urgent_log_headroom(*disk_reserve),
             ..shared_log::Options::new(salt as u64)
         };
         let options = storage::Options {

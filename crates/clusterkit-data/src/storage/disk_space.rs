@@ -93,6 +93,11 @@ pub(crate) fn log_headroom(reserve_bytes: u64) -> u64 {
     reserve_bytes / 2
 }
 
+/// Like [`log_headroom`], for a log that can't continue without a new segment. States keep a little room for deletes.
+pub(crate) fn urgent_log_headroom(reserve_bytes: u64) -> u64 {
+    reserve_bytes / 8 * 3
+}
+
 /// Measures the free space of a disk.
 #[derive(Debug)]
 pub(crate) struct DiskGauge {

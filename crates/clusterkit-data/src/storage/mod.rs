@@ -77,7 +77,9 @@ use clusterkit_storage::state_store::StateError;
 use crate::error::{QueryError, WriteError};
 
 pub(crate) use self::codec::{decode_record, put_record};
-pub(crate) use self::disk_space::{DiskGauge, DiskSpace, SpaceLevel, log_headroom, state_headroom};
+pub(crate) use self::disk_space::{
+    DiskGauge, DiskSpace, SpaceLevel, log_headroom, state_headroom, urgent_log_headroom,
+};
 pub(crate) use self::limits::QUEUED_BYTES_MAX;
 pub(crate) use self::log_worker::{BackgroundTask, LogInput, LogWorker};
 pub(crate) use self::maintenance::Maintenance;

@@ -125,12 +125,14 @@ pub struct Options {
     /// this log can release records. With less free space, the log prepares no segments, as if the disk were
     /// full. Default: 0.
     pub free_bytes_min: u64,
+    /// Replaces `free_bytes_min` while the log has no segment that it could free, in bytes. Default: 0.
+    pub free_bytes_min_urgent: u64,
 }
 
 impl Options {
     /// Creates options with this salt and defaults for everything else.
     pub fn new(salt: u64) -> Self {
-        Options { segment_bytes: SEGMENT_BYTES_DEFAULT, salt, free_bytes_min: 0 }
+        Options { segment_bytes: SEGMENT_BYTES_DEFAULT, salt, free_bytes_min: 0, free_bytes_min_urgent: 0 }
     }
 }
 

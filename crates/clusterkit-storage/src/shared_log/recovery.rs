@@ -86,8 +86,13 @@ impl SharedLog {
         let files = Files::list(&*disk, dir)?;
         let format = Format::read(&*disk, dir)?;
         let salt = format.as_ref().map_or(options.salt, |format| format.salt);
-        let segments =
-            SegmentDir { disk, root: Arc::from(dir), salt, free_bytes_min: options.free_bytes_min };
+        let segments = SegmentDir {
+            disk,
+            root: Arc::from(dir),
+            salt,
+            free_bytes_min: options.free_bytes_min,
+            free_bytes_min_urgent: options.free_bytes_min_urgent,
+        };
         match format {
             None if !files.segments.is_empty() => Err(OpenError::FormatMissing { dir: dir.to_path_buf() }),
             None | Some(Format { created: false, .. }) => create(segments, segment_bytes, &files),

@@ -41,6 +41,7 @@ pub(super) struct SegmentDir {
     pub(super) root: Arc<Path>,
     pub(super) salt: u64,
     pub(super) free_bytes_min: u64,
+    pub(super) free_bytes_min_urgent: u64,
 }
 
 /// An open segment.

@@ -174,7 +174,12 @@ impl SharedLog {
     /// Prepares a segment on this thread.
     fn prepare(&mut self, bytes: u64) -> Result<(), ChangeError> {
         let id = self.next_id();
-        let segment = self.dir.prepare(id, bytes).map_err(|error| self.prepare_failed(error))?;
+        let mut dir = self.dir.clone();
+        // The active segment can be freed only after the log has moved on to another one.
+        if self.sealed.is_empty() {
+            dir.free_bytes_min = dir.free_bytes_min_urgent;
+        }
+        let segment = dir.prepare(id, bytes).map_err(|error| self.prepare_failed(error))?;
         self.prepared.push_back(segment);
         Ok(())
     }

@@ -442,3 +442,20 @@ fn segments_prepared_on_another_thread_are_used() {
     disk.crash_clean();
     assert_eq!(contents(&reopen(&disk))[&1].records.len(), 80);
 }
+
+#[test]
+fn a_log_without_live_records_continues_within_the_reserved_space() {
+    let disk = SimDisk::new();
+    let options = Options { free_bytes_min: 4 * SEGMENT, free_bytes_min_urgent: 2 * SEGMENT, ..options() };
+    let mut log = SharedLog::open(Arc::new(disk.clone()), Path::new(DIR), &options).unwrap().0;
+    log.create(HOT, 0).unwrap();
+    log.prepare_next().unwrap();
+    disk.set_capacity_bytes(Some(6 * SEGMENT));
+    for offset in 0..40 {
+        log.append(HOT, offset, &[Bytes::from(vec![3; SEGMENT as usize / 8])]).unwrap();
+        log.release(HOT, offset + 1).unwrap();
+        log.sync().unwrap();
+        assert!(matches!(log.prepare_next(), Ok(()) | Err(ChangeError::DiskFull(_))));
+        assert!(disk.free_bytes(Path::new(DIR)).unwrap() >= 2 * SEGMENT);
+    }
+}
