@@ -171,3 +171,20 @@ fn a_file_with_a_snapshot_is_not_compacted() {
     drop(view);
     assert!(store.compact(false).unwrap());
 }
+
+#[test]
+fn the_space_of_values_that_were_replaced_during_a_snapshot_is_returned() {
+    let store = open(&SimDisk::new());
+    let overwrite = |offset| {
+        store.apply(ONE, &[put(1, 4 * VALUE_BYTES)], offset).unwrap();
+        store.checkpoint().unwrap();
+    };
+    overwrite(1);
+    let snapshot = store.snapshot(ONE).unwrap();
+    (2..40).for_each(overwrite);
+    drop(snapshot);
+    (40..47).for_each(overwrite);
+    let before = store.disk_use().file_bytes;
+    assert!(store.compact(false).unwrap(), "{before} bytes");
+    assert!(store.disk_use().file_bytes < before / 2);
+}

@@ -118,6 +118,12 @@ impl ReclaimableSpace {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
+    /// Counts the growth of the file during a snapshot, which has kept replaced pages from being reused. Snapshots can
+    /// overlap, so their numbers aren't added up.
+    pub(super) fn note_snapshot(&self, growth_bytes: u64) {
+        self.bytes.fetch_max(growth_bytes, Ordering::Relaxed);
+    }
+
     /// Subtracts the size of new entries, which reuse free space first.
     pub(super) fn note_added(&self, bytes: usize) {
         let less = |slack: u64| Some(slack.saturating_sub(bytes as u64));

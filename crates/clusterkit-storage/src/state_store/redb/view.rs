@@ -20,6 +20,8 @@ pub(super) struct ReplicaView {
     stored: View,
     /// `None` if the database doesn't have the replica yet.
     generation: Option<Generation>,
+    /// For a snapshot: the size of the file when the snapshot was taken, in bytes.
+    file_bytes: Option<u64>,
     /// Declared after `stored`, so that it is dropped later.
     _pass: SnapshotPass,
 }
@@ -36,7 +38,7 @@ impl ReplicaView {
         let (stored, row) = file.stored_view(replica)?;
         drop(buffers);
         let generation = row.map(|row| row.generation);
-        Ok(Some(Self { file, replica, changes, moment, stored, generation, _pass: pass }))
+        Ok(Some(Self { file, replica, changes, moment, stored, generation, file_bytes: None, _pass: pass }))
     }
 
     /// Returns a snapshot of the replica as it is now, or `None` if the replica doesn't exist.
@@ -52,8 +54,17 @@ impl ReplicaView {
         let buffer = file.new_buffer(Some(row.digest.applied_offset));
         let changes = buffer.view().expect("the replica exists");
         let (moment, generation) = (file.buffer.now(&buffer), Some(row.generation));
-        let view = Self { file, replica, changes, moment, stored, generation, _pass: pass };
+        let file_bytes = Some(file.pages.written_bytes());
+        let view = Self { file, replica, changes, moment, stored, generation, file_bytes, _pass: pass };
         Ok(Some(Snapshot::new(view, row.digest)))
+    }
+}
+
+impl Drop for ReplicaView {
+    fn drop(&mut self) {
+        if let Some(before) = self.file_bytes {
+            self.file.slack.note_snapshot(self.file.pages.written_bytes().saturating_sub(before));
+        }
     }
 }
 
