@@ -144,10 +144,15 @@ fn create_durably(dir: &Path) -> io::Result<()> {
         create_durably(above)?;
     }
     match DirBuilder::new().mode(DIRECTORY_MODE).create(dir) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
-        other => other?,
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {
+            match sync_directory(above) {
+                // An administrator may have created the directory in a parent that this user can't list.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+                synced => synced,
+            }
+        }
+        created => created.and_then(|()| sync_directory(above)),
     }
-    sync_directory(above)
 }
 
 fn sync_directory(dir: &Path) -> io::Result<()> {
