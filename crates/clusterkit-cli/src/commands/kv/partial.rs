@@ -104,6 +104,9 @@ impl PartialFile {
         self.write(lines)?;
         let named = self.part.sync_all().and_then(|()| fs::rename(beside(&self.file, ".part"), &self.file));
         let named = named.and_then(|()| remove_state(&self.file));
+        // The new name has to be durable, too. A user may be allowed to write to a directory but not to open it.
+        let dir = self.file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let named = named.and_then(|()| File::open(dir).map_or(Ok(()), |dir| dir.sync_all()));
         named.map_err(Failure::file("write", &self.file))
     }
 
@@ -131,6 +134,8 @@ fn read_state(file: &Path) -> Result<Option<ExportState>> {
     let state = beside(file, ".part.state");
     let wrong = Failure::file("read", &state);
     match fs::read(&state) {
+        // A power loss can leave an empty file.
+        Ok(text) if text.is_empty() => Ok(None),
         Ok(text) => Ok(Some(serde_json::from_slice(&text).map_err(|error| wrong(error.into()))?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(wrong(error)),
@@ -203,5 +208,7 @@ mod tests {
             assert_eq!((partial.cursor(), partial.part.metadata().expect("asked").len()), (None, 0));
             assert_eq!(names(dir.path()), ["all.part"], "the state of the lost lines is deleted");
         }
+        fs::write(beside(&file, ".part.state"), "").expect("written");
+        assert_eq!(PartialFile::open(&file, subject(""), true).expect("opened").cursor(), None);
     }
 }
