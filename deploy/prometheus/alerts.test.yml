@@ -129,6 +129,19 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitDiskFillsUp", severity="warning", job="clusterkit", instance="a"}' }
 
+  - name: a certificate is not renewed
+    interval: 1m
+    input_series:
+      - { series: 'clusterkit_certificate_expiry_timestamp_seconds{job="clusterkit", instance="a", port="node"}', values: 605100x10 }
+    promql_expr_test:
+      - eval_time: 4m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples: []
+      - eval_time: 6m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitCertificateExpires", severity="warning", job="clusterkit", instance="a"}' }
+
   - name: a disk becomes slow
     interval: 1m
     input_series:

@@ -67,6 +67,12 @@ groups:
         annotations:
           summary: "Syncs of {{ $labels.instance }} take over 100 ms. Check its disk."
 
+      - alert: ClusterKitCertificateExpires
+        expr: min by (job, instance) (clusterkit_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 7 days. Check its renewal."
+
       - alert: ClusterKitQueueBacklog
         expr: max by (job, queue) (clusterkit_queue_oldest_ready_seconds) > 900
         for: 5m

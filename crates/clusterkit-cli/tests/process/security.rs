@@ -142,6 +142,19 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
 }
 
 #[test]
+fn the_metrics_say_when_the_certificates_expire() {
+    let cluster = SecureCluster::start(1);
+    let mut response = cluster.send(0, &cluster.user("ann", "cluster:*:read"), "GET /metrics", &[], b"");
+    let metrics = std::io::read_to_string(&mut response.body).expect("text");
+    let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+    for port in ["node", "public"] {
+        let name = format!("clusterkit_certificate_expiry_timestamp_seconds{{port=\"{port}\"}} ");
+        let at: u64 = metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).expect(&name);
+        assert!((29..=30).contains(&((at - now) / 86_400)), "{at}");
+    }
+}
+
+#[test]
 fn a_request_through_a_proxy_on_the_same_machine_is_not_trusted() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

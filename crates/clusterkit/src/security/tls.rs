@@ -1,5 +1,6 @@
 //! The TLS settings of a node, which change while it runs, and the handshakes that use them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{CertificateError, Credentials, Subject, issue, node_uri_prefix};
-use super::verifier::{KeyPin, NodeVerifier, Trust, is_out_of_date, node_of};
+use super::verifier::{KeyPin, NodeVerifier, Trust, expiry, is_out_of_date, node_of};
 use super::{CertificateFiles, Security};
 use crate::net::{Clock, Connection};
 
@@ -52,6 +53,8 @@ struct Current {
     public: Option<Arc<ServerConfig>>,
     /// Content of the operator's files when they were last used.
     files: Vec<Vec<u8>>,
+    /// When the certificate of each port expires, in seconds since 1970.
+    expiries: BTreeMap<&'static str, u64>,
 }
 
 /// Settings for connections between nodes.
@@ -95,6 +98,12 @@ impl Tls {
         };
         tls.reload()?;
         Ok(tls)
+    }
+
+    /// Returns when the certificate of each port expires, in seconds since 1970.
+    #[cfg(feature = "http")]
+    pub(crate) fn expiries(&self) -> BTreeMap<&'static str, u64> {
+        self.current.lock().expiries.clone()
     }
 
     /// Returns true if a connection needs neither TLS nor credentials.
@@ -230,6 +239,7 @@ impl Tls {
         let server = server.with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(verifier);
         let mut server = server.with_single_cert(chain.clone(), key.clone_key())?;
         server.send_tls13_tickets = 0;
+        self.current.lock().expiries.extend(expiry(&chain[0]).map(|at| ("node", at)));
         if self.options.public_files.is_none() {
             self.use_for_public(credentials)?;
         }
@@ -249,7 +259,8 @@ impl Tls {
     fn use_for_public(&self, Credentials { chain, key }: Credentials) -> Result<()> {
         let server = ServerConfig::builder_with_details(Arc::clone(&self.provider), self.time.clone());
         let server = server.with_safe_default_protocol_versions()?.with_no_client_auth();
-        let mut server = server.with_single_cert(chain, key)?;
+        let mut server = server.with_single_cert(chain.clone(), key)?;
+        self.current.lock().expiries.extend(expiry(&chain[0]).map(|at| ("public", at)));
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         self.current.lock().public = Some(Arc::new(server));
         Ok(())

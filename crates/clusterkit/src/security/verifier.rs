@@ -88,11 +88,26 @@ pub(crate) fn node_of(certificate: &CertificateDer<'_>, uri_prefix: &str) -> Opt
 /// Returns true if a certificate has expired or is not valid yet.
 pub(super) fn is_out_of_date(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
     use CertificateError::{ExpiredContext, NotValidYetContext};
-    // The dates are checked before the issuer, so no CA is needed.
-    let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
-        verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], now, &[])
-    });
-    matches!(verified, Err(Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. })))
+    matches!(
+        check_dates(certificate, now),
+        Err(Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }))
+    )
+}
+
+/// Returns the time at which a certificate expires, in seconds since 1970.
+pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
+    match check_dates(certificate, UnixTime::since_unix_epoch(std::time::Duration::MAX)) {
+        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+            Some(not_after.as_secs())
+        }
+        _ => None,
+    }
+}
+
+/// Verifies a certificate without a CA. This always fails, but the dates are checked before the issuer.
+fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+    let parsed = ParsedCertificate::try_from(certificate)?;
+    verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], now, &[])
 }
 
 /// Returns the hash of the public key in a certificate.

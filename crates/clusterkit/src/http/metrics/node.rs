@@ -22,6 +22,9 @@ pub(super) fn write(text: &mut MetricsText, ck: &ClusterKit) {
     text.values(GAUGE, "clusterkit_build_info", help, "version", [(version, 1)]);
     let help = "1 if this node is a working member of its cluster, else 0.";
     text.value(GAUGE, "clusterkit_ready", help, u64::from(crate::http::health::is_ready(ck.shared())));
+    let help = "Time at which the certificate of a port expires, in seconds since 1970.";
+    let expiries = ck.shared().tls.iter().flat_map(|tls| tls.expiries());
+    text.values(GAUGE, "clusterkit_certificate_expiry_timestamp_seconds", help, "port", expiries);
     write_cluster(text, ck, &ck.topology());
     write_control_plane(text, ck);
     write_hooks(text, ck);
