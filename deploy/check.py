@@ -99,10 +99,11 @@ class Files(Case):
     def test_the_chart_is_valid_with_all_options(self):
         render("tls.publicSecret=tls", "previousReplicas=5", "drainsNodes=false")
         self.assertRaisesRegex(AssertionError, "drainsNodes=false", render, "tls.publicSecret=tls", "previousReplicas=5")
-        objects = render("tls.hosts={kv.example}", "storage.className=fast", "previousReplicas=5")
+        objects = render("tls.hosts={kv.example}", "storage.className=fast", "previousReplicas=5", "caKey=ca")
         self.assertEqual(sorted(objects), ["ConfigMap", "Job", "PodDisruptionBudget", "Service", "StatefulSet"])
         drains = objects["Job"]["spec"]["template"]["spec"]["initContainers"]
         self.assertEqual([container["args"][2] for container in drains], ["kv-4", "kv-3"])
+        self.assertEqual(drains[0]["args"][-2:], ["--ca", "/etc/clusterkit/token/ca"])
         self.assertNotIn("Job", render("replicas=0", "previousReplicas=3"))
 
 

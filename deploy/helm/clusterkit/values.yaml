@@ -4,6 +4,9 @@ replicas: 3
 # Set it to false for one upgrade if you have drained these nodes yourself.
 drainsNodes: true
 
+# After a rotation of the CA: the key of its new certificate in tokenSecret. The job that drains nodes then trusts only this CA.
+caKey: ""
+
 # The number of nodes before this upgrade. Set it only for tools that don't let charts read the cluster, such as Argo CD.
 previousReplicas: null
 

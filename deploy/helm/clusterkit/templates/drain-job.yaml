@@ -8,6 +8,9 @@ because it can't tell a removal from a restart. */}}
 {{- fail "the chart can't drain nodes that have your own certificate; run `clusterkit node drain` for each node that goes away, and upgrade with --set drainsNodes=false" }}
 {{- end }}
 {{- $options := list "--url" (printf "https://%s:8080" .Release.Name) "--token-file" "/etc/clusterkit/token/token" }}
+{{- with .Values.caKey }}
+{{- $options = concat $options (list "--ca" (printf "/etc/clusterkit/token/%s" .)) }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
