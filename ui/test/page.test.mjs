@@ -153,6 +153,15 @@ describe("three nodes", () => {
     await page.keyboard.press("Escape");
   });
 
+  test("a graph whose partitions don't respond is not called empty", async () => {
+    const json = { nodes: [], edges: [], complete: false, missing_partitions: [3] };
+    await page.route("**/v1/graph/query*", (route) => route.fulfill({ json }));
+    await visit("graph");
+    await shows("Some partitions did not respond");
+    await shows("the search is incomplete");
+    await page.unroute("**/v1/graph/query*");
+  });
+
   test("every page passes axe in both colour schemes, and fits a narrow window", async () => {
     const views = {
       overview: "highest p99",

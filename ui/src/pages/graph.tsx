@@ -22,6 +22,7 @@ interface Results {
   nodes: GraphNode[];
   edges: { id: string; label: string; from: string; to: string }[];
   complete: boolean;
+  missing_partitions: number[];
 }
 
 export function Graph({ parameters }: PageProps) {
@@ -30,12 +31,13 @@ export function Graph({ parameters }: PageProps) {
   const json = { find: start ? { walk } : { nodes: { limit: STARTS_SHOWN } }, partial: true };
   const { value: found, error } = useLoad(() => requestData<Results>(`/v1/graph/query${query({ ns })}`, { json }), [ns, start, depth]);
   const href = (id: string) => link("graph", { ns, start: id, depth });
+  const absent = start ? "There is no node with this id." : `The graph is empty. ${command("graph sample", [], { ns })} adds an example.`;
   const nodeTable = found && (
     <Table
       label="Nodes of the graph"
       rows={found.nodes}
       id={(node) => node.id}
-      empty={start ? "There is no node with this id." : `The graph is empty. ${command("graph sample", [], { ns })} adds an example.`}
+      empty={found.complete ? absent : "No node was found, but the search is incomplete."}
       columns={{
         Node: (node) => <a href={href(node.id)}>{node.id}</a>,
         ...(start && { Distance: (node: GraphNode) => node.depth }),
@@ -48,6 +50,7 @@ export function Graph({ parameters }: PageProps) {
       <Card title="Find a node">
         <Search key={`${ns} ${start} ${depth}`} ns={ns} start={start} depth={depth} />
         <Failure error={error} />
+        {found && found.missing_partitions.length > 0 && <p class="warning">Some partitions did not respond, so nodes may be missing.</p>}
         {!start && nodeTable}
       </Card>
       {start && found && (
