@@ -348,7 +348,8 @@ impl Protocol<'_> {
     /// replica the leader, if possible. It limits how often it replaces the leader of a partition for this
     /// reason.
     ///
-    /// Until then, this node remains the leader and its lease stays valid. If it makes progress again, call
+    /// The lease stays valid until this node learns of its successor, which may already lead by then. So programs that rely on
+    /// leases should use [`report_stalled`](Self::report_stalled). If the node makes progress again, call
     /// [`report_progress`](Self::report_progress). The report is sent at once and repeated with every
     /// heartbeat until the partition has another epoch or leader. Does nothing if this node does not lead the
     /// partition in `epoch`.

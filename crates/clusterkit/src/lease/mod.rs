@@ -187,6 +187,7 @@ impl Permit {
     /// Performs the final check before a write is acknowledged. `Ok` means that the lease was valid at a
     /// moment after this call began. So no other node has led the partition since the write began, even if
     /// this process was suspended in between. Also succeeds while a handoff is waiting for this permit.
+    /// `docs/hooks.md` lists the exceptions under "Leases".
     ///
     /// This says nothing about the other replicas. [`replicate`](Self::replicate) sends them the write, and
     /// includes this check.
