@@ -315,7 +315,7 @@ fn remedy(error: &StartError) -> &'static str {
         StartError::OpenStorage { source }
             if source.downcast_ref::<OpenError>().is_some_and(OpenError::is_damage) =>
         {
-            "; if other nodes have replicas, move the directory away and start the node again, to copy the data from them"
+            "; if other nodes have replicas, move the directory away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md"
         }
         _ => "",
     }

@@ -233,6 +233,7 @@ impl Data {
             incoming: Incoming::default(),
             copy_limiter: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
             copy_permits: Semaphore::new(SNAPSHOTS_MAX),
+            salvage_permit: Semaphore::new(1),
             pool: SessionPool::default(),
             detours: Detours::default(),
             leases: PublishedLeases::default(),
@@ -321,19 +322,24 @@ impl Data {
             shard_count: self.shared.shards.count(),
         };
         let dir = data_dir.join(dir);
-        let opened = match NodeStorage::open(disk, &dir, &options) {
-            Err(error) if error.is_damage() && !earlier.founded_alone => {
-                let Some(aside) = storage::set_aside(&**disk, &dir)? else { return Err(error) };
-                tracing::error!(
-                    target: "clusterkit::data",
-                    error = &error as &dyn std::error::Error,
-                    aside = %aside.display(),
-                    "the stored partitions are damaged and were set aside; the other nodes send them again"
-                );
-                NodeStorage::open(disk, &dir, &options)?
-            }
-            opened => opened?,
-        };
+        let mut opened = NodeStorage::open(disk, &dir, &options);
+        // The states may be the last copies, so they stay if a new log is enough.
+        let log_dir = Some(dir.join(storage::LOG_NAME)).filter(|log_dir| match &opened {
+            Err(OpenError::Missing { path }) => path.starts_with(log_dir),
+            other => matches!(other, Err(OpenError::Log(_))),
+        });
+        for damaged in log_dir.iter().chain([&dir]).filter(|_| !earlier.founded_alone) {
+            let Some(error) = opened.as_ref().err().filter(|error| error.is_damage()) else { break };
+            let Some(aside) = storage::set_aside(&**disk, damaged)? else { break };
+            tracing::error!(
+                target: "clusterkit::data",
+                error = error as &dyn std::error::Error,
+                aside = %aside.display(),
+                "the stored partitions are damaged and were set aside; the other nodes send them again"
+            );
+            opened = NodeStorage::open(disk, &dir, &options);
+        }
+        let opened = opened?;
         if !opened.unnamed.is_empty() {
             let uids = &opened.unnamed;
             tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node");

@@ -53,7 +53,7 @@ pub(crate) enum Input {
     Copied { partition: PartitionId, reply: oneshot::Sender<Option<CatchUpProgress>> },
     /// Messages from another node, in order.
     Messages { from: NodeId, messages: Vec<Message> },
-    /// Asks for the log position of a replica.
+    /// Asks for the log position of a replica. The reply waits for the end of a salvage (rule D4).
     Position { partition: PartitionId, reply: oneshot::Sender<Option<Position>> },
     /// A write of a client.
     Propose { partition: PartitionId, write: Write, reply: WriteReply },
@@ -72,8 +72,9 @@ pub(crate) enum Input {
     },
     /// The transfer of a snapshot has ended. `end` is its end offset, if the follower accepted it.
     SnapshotSent { key: ReplicaKey, to: NodeId, number: u64, end: Option<u64> },
-    /// A snapshot was received completely. Replies `true` if it is installed.
-    SnapshotReceived { header: SnapshotHeader, reply: oneshot::Sender<bool> },
+    /// A snapshot was received completely. Replies `true` if it is installed. `salvaged` is its source, if that
+    /// is a replaced replica of this node.
+    SnapshotReceived { header: SnapshotHeader, salvaged: Option<ReplicaKey>, reply: oneshot::Sender<bool> },
     /// A report about the disk space of another node.
     Space { from: NodeId, space: DiskSpace },
     /// Asks for the status of a replica.
@@ -168,6 +169,7 @@ pub(crate) struct Engine {
     streamed: ReceivedBytes,
     awaiting_active: Vec<(PartitionId, Epoch, oneshot::Sender<bool>)>,
     awaiting_adopted: Vec<(PartitionId, PartitionVersion, oneshot::Sender<()>)>,
+    awaiting_position: Vec<(PartitionId, oneshot::Sender<Option<Position>>)>,
     /// Partitions whose commit offsets have advanced since they were last noted in the log.
     moved: BTreeSet<PartitionId>,
     sweep_at: Instant,
@@ -209,6 +211,7 @@ impl Engine {
             streamed: ReceivedBytes::default(),
             awaiting_active: Vec::new(),
             awaiting_adopted: Vec::new(),
+            awaiting_position: Vec::new(),
             moved: BTreeSet::new(),
         };
         engine.adopt(&engine.topology.current());
@@ -390,7 +393,7 @@ impl Engine {
             }
             // The receiver of a reply may be gone, here and below.
             Input::Copied { partition, reply } => drop(reply.send(self.copied(now, partition))),
-            Input::Position { partition, reply } => drop(reply.send(self.replicas.position(partition))),
+            Input::Position { partition, reply } => self.awaiting_position.push((partition, reply)),
             Input::Propose { partition, write, reply } => self.propose(now, partition, write, reply),
             Input::Read { partition, read, reply } => self.begin_read(partition, read, reply),
             Input::Resign { partition } => self.replicas.resign(now, wall_ms, partition),
@@ -402,11 +405,13 @@ impl Engine {
                 drop(reply.send(header));
             }
             Input::SnapshotSent { key, to, number, end } => self.end_snapshot(&(key, to), number, end),
-            Input::SnapshotReceived { header, reply } => {
-                let installs = self.replicas.handle_snapshot(now, wall_ms, &header);
+            Input::SnapshotReceived { header, salvaged, reply } => {
+                let installs = match salvaged {
+                    Some(from) => self.replicas.handle_salvaged(now, wall_ms, from, &header),
+                    None => self.replicas.handle_snapshot(now, wall_ms, &header),
+                };
                 if installs {
-                    let key = ReplicaKey { partition: header.partition, uid: header.uid };
-                    self.shared.events.begin(key, header.end, &header.epochs);
+                    self.shared.events.begin(header.receiver(), header.end, &header.epochs);
                 }
                 // The task that received the snapshot may be gone.
                 let _ = reply.send(installs);
@@ -660,6 +665,10 @@ impl Engine {
                 self.storage.states.push(StateInput::Remove { key: replica });
             }
             Action::Reply { request, outcome } => self.reply(request, outcome),
+            Action::Salvage { from, header } => {
+                let salvage = snapshots::salvage(self.shared.clone(), from, header);
+                self.shared.tracker.spawn(self.shared.stop.clone().run_until_cancelled_owned(salvage));
+            }
             Action::Send { to, message } => self.enqueue(&to, &message),
             Action::SendSnapshot { replica, to } => self.send_snapshot(replica, to),
             Action::Serve { replica, read, time } => self.serve(replica, read, time),
@@ -673,7 +682,7 @@ impl Engine {
                 let record = self.replicas.topology().partition(partition);
                 let replica = record.and_then(|record| record.replica(self.node.node_id()));
                 let Some(uid) = replica.map(|replica| replica.uid) else { return };
-                tracing::error!(target: "clusterkit::data", %partition, "a replica is damaged; it will be copied from another node");
+                tracing::error!(target: "clusterkit::data", %partition, "a replica is damaged; it will be copied from another node, if one has it");
                 self.node.protocol().report_damaged(partition, uid);
             }
             Alarm::ClockBehind { behind_ms } => {
@@ -806,6 +815,10 @@ impl Engine {
             reply.is_closed() || record.is_some_and(|record| record.version >= *version)
         });
         finished.for_each(|(_, _, reply)| reply.send(()).unwrap_or_default());
+        let finished = self
+            .awaiting_position
+            .extract_if(.., |(partition, reply)| reply.is_closed() || !replicas.is_salvaging(*partition));
+        finished.for_each(|(partition, reply)| reply.send(replicas.position(partition)).unwrap_or_default());
     }
 }
 

@@ -168,9 +168,16 @@ impl PartitionHandler for Hooks {
         true
     }
 
+    /// Doesn't respond while the replicas aren't running, because `None` would claim that the replica is empty.
     async fn position(&self, partition: PartitionId) -> Option<Position> {
-        let shared = self.shared.upgrade().filter(|shared| *shared.running.borrow())?;
-        shared.ask_engine(partition, |reply| Input::Position { partition, reply }).await?
+        if let Some(shared) = self.shared.upgrade()
+            && shared.is_running().await
+            && let Some(position) =
+                shared.ask_engine(partition, |reply| Input::Position { partition, reply }).await
+        {
+            return position;
+        }
+        std::future::pending().await
     }
 }
 

@@ -66,6 +66,8 @@ pub(crate) const DEADLINE_MAX: Duration = Duration::from_secs(60);
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Minimum time between two warnings about a wrong clock.
 pub(crate) const CLOCK_WARNING_PAUSE: Duration = Duration::from_mins(10);
+/// Pause before the state of a replaced replica is copied again, for example after the disk was full.
+pub(crate) const SALVAGE_PAUSE: Duration = Duration::from_secs(30);
 /// Size of a chunk of a snapshot, in bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of snapshots that a node sends at the same time, and that it receives at the same time.

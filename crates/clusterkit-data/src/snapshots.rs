@@ -1,4 +1,4 @@
-//! Transfers snapshots between nodes, in chunks.
+//! Transfers snapshots between nodes, or between two replicas of one node, in chunks.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -10,12 +10,14 @@ use clusterkit::{BoxError, ClusterKit};
 use clusterkit_core::id::NodeId;
 use clusterkit_core::replica::{ReplicaKey, SnapshotHeader};
 use clusterkit_core::time::Instant;
-use clusterkit_storage::state_store::Digest;
+use clusterkit_storage::state_store::{Digest, StateError};
 use parking_lot::Mutex;
 
 use crate::copies::SnapshotProgress;
 use crate::engine::Input;
-use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOTS_MAX};
+use crate::limits::{
+    SALVAGE_PAUSE, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOTS_MAX,
+};
 use crate::shared::Shared;
 use crate::storage::Receiver;
 use crate::wire::{self, Request, Response};
@@ -73,6 +75,71 @@ async fn call(node: &ClusterKit, to: &NodeId, request: &Request) -> Result<(), B
         Some(Response::Snapshot(true)) => Ok(()),
         _ => Err("the receiver refused the snapshot".into()),
     }
+}
+
+/// Passes a complete snapshot to the engine. Returns true if the snapshot is installed, and discards it otherwise.
+async fn offer(shared: &Shared, header: SnapshotHeader, salvaged: Option<ReplicaKey>) -> bool {
+    let (key, end) = (header.receiver(), header.end);
+    let installs =
+        shared.ask_engine(key.partition, |reply| Input::SnapshotReceived { header, salvaged, reply });
+    let installs = installs.await.unwrap_or(false);
+    if !installs && let Some(storage) = shared.storage_handles() {
+        storage.snapshots.discard(key, end);
+    }
+    installs
+}
+
+/// Copies the state of a replaced replica to its successor (rule D4). The state may be the last copy of the data,
+/// so the attempts end only when it is copied, unreadable or removed.
+pub(crate) async fn salvage(shared: Arc<Shared>, from: ReplicaKey, empty: SnapshotHeader) {
+    let partition = from.partition;
+    let header = loop {
+        match try_salvage(&shared, from, empty.clone()).await {
+            Ok(header) => break header.unwrap_or(empty),
+            Err(error) => {
+                tracing::error!(target: "clusterkit::data", %partition, %error, "could not copy the state of a replaced replica; trying again");
+            }
+        }
+        shared.sleep(SALVAGE_PAUSE).await;
+    };
+    if shared.storage_handles().is_some_and(|storage| !storage.snapshots.has_failed()) {
+        offer(&shared, header, Some(from)).await;
+    }
+}
+
+/// Returns the header of the copy, or `None` if there is no intact state.
+async fn try_salvage(
+    shared: &Shared,
+    from: ReplicaKey,
+    mut header: SnapshotHeader,
+) -> Result<Option<SnapshotHeader>, BoxError> {
+    let _permit = shared.salvage_permit.acquire().await?;
+    let snapshots = shared.storage_handles().ok_or("the storage is not open")?.snapshots;
+    let opened = shared.io.run(0, move || {
+        let reader = snapshots.open_replaced(from, &mut header)?;
+        Some(snapshots.begin_install(header.receiver()).map(|receiver| (reader, receiver, header)))
+    });
+    let Some((mut reader, mut receiver, header)) = opened.await.transpose()? else { return Ok(None) };
+    let (digest, mut copied) = (reader.digest(), Digest::empty(header.end));
+    tracing::warn!(
+        target: "clusterkit::data", partition = %from.partition, offset = header.end, entries = digest.entries,
+        "no complete replica is available; copying the state of the replaced replica, which may lack the newest writes"
+    );
+    loop {
+        let chunk;
+        (chunk, reader) = shared.io.run(0, move || (reader.next_chunk(SNAPSHOT_CHUNK_BYTES), reader)).await;
+        if matches!(chunk, Err(StateError::Damaged(_))) {
+            return Ok(None);
+        }
+        let Some(entries) = chunk? else { break };
+        entries.iter().for_each(|(key, value)| copied.add(key, value));
+        receiver = shared.io.run(0, move || receiver.push(&entries).map(|()| receiver)).await?;
+    }
+    // A failed installation would replace the successor, and the next one would copy the same state.
+    if copied != digest {
+        return Ok(None);
+    }
+    if receiver.ready(digest) { Ok(Some(header)) } else { Err("another snapshot is being installed".into()) }
 }
 
 /// Snapshots that this node is receiving.
@@ -156,7 +223,7 @@ impl Incoming {
         header: SnapshotHeader,
         digest: Digest,
     ) -> bool {
-        let key = ReplicaKey { partition: header.partition, uid: header.uid };
+        let key = header.receiver();
         let now = shared.clock.now();
         {
             let mut state = self.state.lock();
@@ -239,19 +306,13 @@ impl Incoming {
 
     async fn end(&self, shared: &Arc<Shared>, transfer: (&NodeId, u64)) -> bool {
         let ended = self.state.lock().receiving.extract_if(.., |_, receiving| receiving.is(transfer)).next();
-        let Some((key, Receiving { header, digest, receiver: Some(receiver), .. })) = ended else {
+        let Some((_, Receiving { header, digest, receiver: Some(receiver), .. })) = ended else {
             return false;
         };
         if !receiver.ready(digest) {
             return false;
         }
-        let end = header.end;
-        let installs = shared.ask_engine(key.partition, |reply| Input::SnapshotReceived { header, reply });
-        let installs = installs.await.unwrap_or(false);
-        if !installs && let Some(storage) = shared.storage_handles() {
-            storage.snapshots.discard(key, end);
-        }
-        installs
+        offer(shared, header, None).await
     }
 }
 

@@ -599,10 +599,6 @@ async fn a_watch_reports_undone_commands_even_if_their_offsets_are_used_again() 
 }
 
 /// Removes a file that the log of a stopped node can't do without.
-fn lose_log(node: &Path) {
-    std::fs::remove_file(node.join("partitions/log/format")).unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_storage_is_set_aside_and_copied_from_other_nodes() {
     let dir = TempDir::new().unwrap();
@@ -610,13 +606,20 @@ async fn damaged_storage_is_set_aside_and_copied_from_other_nodes() {
     let partition = PartitionId(1);
     within(nodes[0].data.write(partition, "a", &write_options())).await.unwrap();
     let seeds = [nodes[0].kit.protocol().node_addr()];
-    stop(nodes.pop().unwrap()).await;
     let home = dir.path().join("2");
-    lose_log(&home);
-    nodes.push(start(dir.path(), 2, &seeds).await);
-    in_sync(&nodes[0].kit, 2).await;
-    assert!(home.join("partitions.damaged-1/log").is_dir());
-    assert_eq!(count(&nodes[1].data, partition, ReadConsistency::Any).await, 1);
+    for (lost, aside) in [
+        ("log", "partitions/log.damaged-1"),
+        ("log/format", "partitions/log.damaged-2"),
+        ("state", "partitions.damaged-1"),
+    ] {
+        stop(nodes.pop().unwrap()).await;
+        let lost = home.join("partitions").join(lost);
+        std::fs::remove_file(&lost).or_else(|_| std::fs::remove_dir_all(&lost)).unwrap();
+        nodes.push(start(dir.path(), 2, &seeds).await);
+        in_sync(&nodes[0].kit, 2).await;
+        assert!(home.join(aside).is_dir(), "{aside}");
+        assert_eq!(count(&nodes[1].data, partition, ReadConsistency::Any).await, 1);
+    }
     for node in nodes {
         stop(node).await;
     }
@@ -627,7 +630,7 @@ async fn the_only_replica_is_not_set_aside() {
     let dir = TempDir::new().unwrap();
     stop(start(dir.path(), 1, &[]).await).await;
     let home = dir.path().join("1");
-    lose_log(&home);
+    std::fs::remove_file(home.join("partitions/log/format")).unwrap();
     let data = Data::new(data_options(), Lists);
     let builder = ClusterKit::builder("node-1", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(&home);
     let Err(clusterkit::StartError::OpenStorage { source }) = within(data.start(builder)).await else {
@@ -635,6 +638,21 @@ async fn the_only_replica_is_not_set_aside() {
     };
     assert!(source.downcast_ref::<clusterkit_data::OpenError>().unwrap().is_damage(), "{source}");
     assert!(home.join("partitions/log").is_dir());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_node_continues_from_its_state_when_an_operator_sets_the_log_aside() {
+    let (dir, partition) = (TempDir::new().unwrap(), PartitionId(0));
+    let node = start(dir.path(), 1, &[]).await;
+    within(node.data.write(partition, "a", &write_options())).await.unwrap();
+    stop(node).await;
+    let log = dir.path().join("1/partitions/log");
+    std::fs::rename(&log, log.with_extension("damaged-1")).unwrap();
+    let node = start(dir.path(), 1, &[]).await;
+    within(node.kit.admin().accept_loss(&[partition])).await.unwrap();
+    within(node.data.write(partition, "b", &write_options())).await.unwrap();
+    assert_eq!(count(&node.data, partition, ReadConsistency::Linearizable).await, 2);
+    stop(node).await;
 }
 
 #[tokio::test]

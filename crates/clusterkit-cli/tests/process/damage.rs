@@ -176,7 +176,8 @@ impl World {
         });
         // Deletes the files that the node has set aside. The test damages more files than a real disk
         // would.
-        for entry in fs::read_dir(&self.plans[victim].dir).expect("read").map(Result::unwrap) {
+        let dirs = [".", "partitions"].map(|dir| self.plans[victim].dir.join(dir));
+        for entry in dirs.iter().flat_map(|dir| fs::read_dir(dir).expect("read")).map(Result::unwrap) {
             if entry.file_name().to_string_lossy().contains(".damaged-") {
                 fs::remove_dir_all(entry.path()).expect("removed");
             }

@@ -101,6 +101,14 @@ pub enum Action {
         /// Result of the write.
         outcome: WriteOutcome,
     },
+    /// Copy the state of a replaced replica to its successor on this node, like a snapshot (rule D4). Then call
+    /// `handle_salvaged`.
+    Salvage {
+        /// Replica whose state is copied.
+        from: ReplicaKey,
+        /// Header of an empty snapshot for the successor. If the state is intact, set `end`, `epochs` and `time_last`.
+        header: SnapshotHeader,
+    },
     /// Send a message to a node. The message may be lost.
     Send {
         /// Receiver.

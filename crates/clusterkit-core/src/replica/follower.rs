@@ -161,6 +161,12 @@ impl Replica {
         if header.epoch != self.record.epoch || !is_for_this || !is_ahead || !is_free {
             return false;
         }
+        self.install(cx, header);
+        true
+    }
+
+    /// Replaces the state and the log by a snapshot.
+    pub(super) fn install(&mut self, cx: &Context<'_>, header: &SnapshotHeader) {
         let range = header.end..header.end;
         let op = self.log.reset(Log::new(cx.now, range, header.epochs.clone(), header.time_last));
         // The old state stays until the new one is installed: nothing is served or applied meanwhile.
@@ -170,7 +176,6 @@ impl Replica {
         let change = LogChange::Install(header.clone());
         self.actions.push_back(Action::Log { replica: self.key, op, change });
         self.advance(cx);
-        true
     }
 
     /// Continues after a snapshot was installed.

@@ -247,6 +247,7 @@ impl Replicas {
         // Replicas of an earlier run that the topology doesn't contain are removed.
         let removal_at = now + self.config.removal_grace;
         self.leaving.extend(core::mem::take(&mut self.recovered).into_keys().map(|key| (key, removal_at)));
+        self.begin_salvages(now, wall_ms);
         self.support.handle_applied(topology.version);
         self.support.forget(now, topology);
         self.windows.forget(topology);
@@ -400,6 +401,24 @@ impl Replicas {
         });
     }
 
+    /// Handles the completion of an [`Action::Salvage`]. The result means the same as that of
+    /// [`handle_snapshot`](Self::handle_snapshot).
+    pub fn handle_salvaged(
+        &mut self,
+        now: Instant,
+        wall_ms: u64,
+        from: ReplicaKey,
+        header: &SnapshotHeader,
+    ) -> bool {
+        let mut installs = false;
+        self.with_key(now, wall_ms, header.receiver(), |replica, cx| {
+            installs = replica.handle_salvaged(cx, from, header);
+        });
+        // If the state was unreadable, an even older replica may still have one.
+        self.begin_salvages(now, wall_ms);
+        installs
+    }
+
     /// Does everything that has become due.
     pub fn handle_timeout(&mut self, now: Instant, wall_ms: u64) {
         while let Some((_, partition)) = self.alarms.first().filter(|(due, _)| *due <= now).copied() {
@@ -536,6 +555,13 @@ impl Replicas {
         self.replicas.get(&partition).map(Replica::position)
     }
 
+    /// Returns true while a replica takes over the state of its predecessor (rule D4). Don't report its position
+    /// meanwhile, or the replica could be elected without this state.
+    #[must_use]
+    pub fn is_salvaging(&self, partition: PartitionId) -> bool {
+        self.replicas.get(&partition).is_some_and(|replica| replica.predecessor.is_some())
+    }
+
     /// Returns the status of a replica.
     #[must_use]
     pub fn status(&self, now: Instant, partition: PartitionId) -> Option<ReplicaStatus> {
@@ -596,7 +622,7 @@ impl Replicas {
         let placed = record.replica(&self.me).map(|replica| ReplicaKey { partition, uid: replica.uid });
         let here = self.replicas.get(&partition).map(|replica| replica.key);
         if let Some(old) = here.filter(|old| Some(*old) != placed) {
-            self.retire(now, wall_ms, old, placed.is_some());
+            self.retire(now, wall_ms, old, placed.is_some() && record.leader.is_some());
         }
         let Some(key) = placed else { return };
         let is_new = here != Some(key);
@@ -611,6 +637,19 @@ impl Replicas {
         self.with(now, wall_ms, partition, |replica, cx| replica.adopt(cx, record, is_first || is_new));
     }
 
+    /// Offers each replica that waits for its removal to its successor, the newest one first (rule D4).
+    fn begin_salvages(&mut self, now: Instant, wall_ms: u64) {
+        for from in self.leaving.keys().rev().copied().collect::<Vec<_>>() {
+            let mut has_begun = false;
+            self.with(now, wall_ms, from.partition, |replica, cx| {
+                has_begun = replica.begin_salvage(cx, from);
+            });
+            if has_begun {
+                self.leaving.remove(&from);
+            }
+        }
+    }
+
     /// Retires a replica that is no longer placed on this node.
     fn retire(&mut self, now: Instant, wall_ms: u64, key: ReplicaKey, at_once: bool) {
         self.with_key(now, wall_ms, key, |replica, _| {
@@ -619,13 +658,16 @@ impl Replicas {
             replica.fail_unanswered();
             replica.fail_all_reads();
         });
-        let removed = self.replicas.remove(&key.partition);
-        self.tails_bytes -= removed.map_or(0, |replica| replica.log.tail_bytes);
+        let removal_at = now + self.config.removal_grace;
+        if let Some(removed) = self.replicas.remove(&key.partition) {
+            self.tails_bytes -= removed.log.tail_bytes;
+            self.leaving.extend(removed.predecessor.map(|key| (key, removal_at)));
+        }
         self.set_alarm(key.partition, None);
         if at_once {
             self.actions.push_back(Action::Remove { replica: key });
         } else {
-            self.leaving.insert(key, now + self.config.removal_grace);
+            self.leaving.insert(key, removal_at);
         }
     }
 

@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::action::ReplicaKey;
 use super::record::{EpochIndex, LogTime, Record};
 use super::shard::Shard;
 use crate::id::{Epoch, Incarnation, PartitionId, ReplicaUid, TopologyVersion};
@@ -144,4 +145,12 @@ pub struct SnapshotHeader {
     pub epochs: EpochIndex,
     /// Timestamp of the last of these records, or a later time.
     pub time_last: LogTime,
+}
+
+impl SnapshotHeader {
+    /// Returns the replica that the snapshot is for.
+    #[must_use]
+    pub fn receiver(&self) -> ReplicaKey {
+        ReplicaKey { partition: self.partition, uid: self.uid }
+    }
 }

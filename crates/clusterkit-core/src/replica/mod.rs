@@ -36,6 +36,7 @@ mod log_clock;
 mod message;
 mod mistake;
 mod record;
+mod salvage;
 #[cfg(test)]
 mod scenarios;
 mod sequence;
@@ -124,6 +125,8 @@ struct Replica {
     is_fetching: bool,
     /// Log operation that installs a snapshot. Nothing is applied or served until it is durable.
     installing: Option<LogChangeId>,
+    /// Replaced replica whose state is being copied to this one (rule D4).
+    predecessor: Option<ReplicaKey>,
     damaged: bool,
     /// Time at which a damaged replica that is leader tells the control plane again that it can't lead.
     resign_at: Instant,
@@ -160,6 +163,7 @@ impl Replica {
             applying: None,
             is_fetching: false,
             installing: None,
+            predecessor: None,
             resign_at: Instant::ORIGIN,
             role: Role::Idle,
             reads: Reads::default(),
@@ -185,6 +189,9 @@ impl Replica {
     /// topology after a start: then there is no earlier role to continue.
     fn adopt(&mut self, cx: &Context<'_>, record: Arc<Partition>, is_first: bool) {
         let before = core::mem::replace(&mut self.record, record);
+        if self.record.leader.is_some() && self.installing.is_none() {
+            self.remove_predecessor();
+        }
         let is_leader = self.record.is_led_by(cx.me);
         let same_epoch = self.record.epoch == before.epoch && !is_first;
         if self.leader().is_some() && is_leader && same_epoch {
@@ -257,6 +264,7 @@ impl Replica {
         if self.installing.take_if(|awaited| *awaited <= op).is_some() {
             self.applied = self.commit;
             self.note_installed();
+            self.remove_predecessor();
         }
         self.advance(cx);
     }

@@ -2,6 +2,7 @@
 
 mod credit;
 mod lab;
+mod salvage;
 mod shards;
 
 use super::*;

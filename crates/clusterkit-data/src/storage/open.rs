@@ -27,7 +27,9 @@ use crate::machine::StateMachine;
 
 const LOCK_NAME: &str = "lock";
 const IDENTITY_NAME: &str = "identity";
-const LOG_NAME: &str = "log";
+pub(crate) const LOG_NAME: &str = "log";
+/// Shows that a missing log was set aside on purpose, by the node or by an operator.
+const LOG_ASIDE_NAME: &str = "log.damaged-1";
 /// Without this file, the log would be created anew, and all states would count as orphaned.
 const LOG_FORMAT_NAME: &str = "log/format";
 const STATE_NAME: &str = "state";
@@ -167,7 +169,15 @@ impl NodeStorage {
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, options: &Options) -> Result<Opened, OpenError> {
         disk.create_dir_all(dir)?;
         let lock = disk.lock(&dir.join(LOCK_NAME)).map_err(OpenError::Lock)?;
-        let identity = Identity::read(&**disk, dir)?;
+        let mut identity = Identity::read(&**disk, dir)?;
+        // A new log is created, and the states of the placed replicas are kept for rule D4.
+        if let Some(known) = identity
+            && !options.placed.is_empty()
+            && !disk.exists(&dir.join(LOG_NAME))?
+            && disk.exists(&dir.join(LOG_ASIDE_NAME))?
+        {
+            identity = Some(Identity { is_created: false, ..known }.write(&**disk, dir)?);
+        }
         if identity.is_some_and(|identity| identity.is_created) {
             check_complete(&**disk, dir, &options.state)?;
         }
@@ -223,9 +233,11 @@ impl NodeStorage {
     }
 }
 
-/// Moves damaged storage aside as a whole, and returns its new path. Returns `None` if this was already done
+/// Moves a damaged directory aside, and returns its new path. Returns `None` if this was already done
 /// [`SET_ASIDE_MAX`] times.
 pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, DiskError> {
+    // For a missing directory, an empty one records the decision.
+    disk.create_dir_all(dir)?;
     for number in 1..=SET_ASIDE_MAX {
         let aside = dir.with_added_extension(format!("damaged-{number}"));
         if !disk.exists(&aside)? {
@@ -271,11 +283,11 @@ fn check_complete(disk: &dyn Disk, dir: &Path, state: &StateOptions) -> Result<(
     Ok(())
 }
 
-/// Handles new storage on a node that may hold replicas: their data is lost. Each replica is noted as
+/// Handles a new log on a node that may hold replicas: their records are lost. Each replica is noted as
 /// committed beyond the end of its log, which counts as damage at every start until the replica is removed.
 fn mark_lost(log: &mut SharedLog, placed: &BTreeMap<PartitionId, ReplicaUid>) -> Result<(), OpenError> {
     for (partition, uid) in placed {
-        warn!(%partition, uid = uid.0, "a replica is lost, because the storage of this node is missing");
+        warn!(%partition, uid = uid.0, "a replica is lost, because its log is missing");
         let stream = StreamId(uid.0);
         if log.stream(stream).is_none() {
             log.create(stream, 0).map_err(OpenError::LogChange)?;

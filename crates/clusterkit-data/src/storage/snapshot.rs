@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use clusterkit_core::replica::{LogChangeId, ReplicaKey};
+use clusterkit_core::replica::{LogChangeId, ReplicaKey, SnapshotHeader};
 use clusterkit_storage::state_store::{Digest, Install, Replicas, Snapshot, StateError, WriteError};
 
 use super::log_worker::{ChangeFailure, damaged};
@@ -63,6 +63,27 @@ impl Snapshots {
         let end = snapshot.digest().applied_offset;
         let reader = SnapshotReader { snapshot, shared: Arc::clone(&self.shared), key };
         Ok((end > 0).then_some((end, reader)))
+    }
+
+    /// Opens the state of a replaced replica, even of a damaged one, and describes it in `header` (rule D4). Returns
+    /// `None` if the state is missing, empty or unreadable.
+    pub(crate) fn open_replaced(
+        &self,
+        key: ReplicaKey,
+        header: &mut SnapshotHeader,
+    ) -> Option<SnapshotReader> {
+        let slot = self.shared.slot(key);
+        let mut slot = slot.lock();
+        let applied = self.shared.load(key, &mut slot)?.applied.clone();
+        let snapshot = self.shared.store.snapshot(state_of(key));
+        let snapshot = snapshot.map_err(|error| self.shared.note_state_error(key, error)).ok()??;
+        (header.end, header.epochs, header.time_last) = (applied.end, applied.epochs, applied.time);
+        (applied.end > 0).then(|| SnapshotReader { snapshot, shared: Arc::clone(&self.shared), key })
+    }
+
+    /// Returns true if the storage has failed. Errors then say nothing about the data.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.shared.has_failed()
     }
 
     /// Begins to receive a snapshot for a replica. Records may still be applied to the replica's current

@@ -207,16 +207,8 @@ impl ModelState {
         }
         let keeps_sessions = self.is_enabled(Rule::SnapshotKeepsSessions);
         self.replicas[partition][node] = Replica {
-            uid: replica.uid,
-            tip: message.record,
-            commit: len,
-            durable: len,
-            power_safe_end: len,
-            mark: len,
-            log_start: len,
             sessions_from: if keeps_sessions { replica.sessions_from } else { len },
-            is_streaming: false,
-            is_damaged: false,
+            ..Replica::installed(replica.uid, message.record, len)
         };
         self.touch(node, partition);
         self.attach(node, partition);
@@ -307,6 +299,7 @@ impl ModelState {
     }
 
     /// M5: deletes a replica that the configuration no longer names, and creates the new one that it names.
+    /// D4: while there is no leader, the new replica takes over the state. The real nodes do so in fewer cases.
     pub(crate) fn tidy_up(&mut self, node: usize, partition: usize) -> bool {
         let view = *self.view(node, partition);
         let replica = &self.replicas[partition][node];
@@ -314,7 +307,10 @@ impl ModelState {
         if !self.acts(node) || replica.uid == uid {
             return false;
         }
-        self.replicas[partition][node] = Replica { uid, ..Replica::default() };
+        let salvages = uid != 0 && !view.replicas.into_iter().any(|node| view.is_led_by(node));
+        let len = if salvages { replica.mark.min(self.log_end(node, partition)) } else { 0 };
+        let tip = self.records[partition].cut(replica.tip, len);
+        self.replicas[partition][node] = Replica::installed(uid, tip, len);
         self.touch(node, partition);
         if view.is_led_by(node) {
             self.lead(node, partition);

@@ -100,6 +100,22 @@ pub(crate) struct Replica {
     pub(crate) is_damaged: bool,
 }
 
+impl Replica {
+    /// Returns a replica with an empty log, whose state has the `len` records up to `tip`.
+    pub(crate) fn installed(uid: u8, tip: u16, len: u8) -> Self {
+        Self {
+            uid,
+            tip,
+            commit: len,
+            durable: len,
+            power_safe_end: len,
+            mark: len,
+            log_start: len,
+            ..Self::default()
+        }
+    }
+}
+
 /// A proposal that the leader has sent. `version` is 0 if there is none.
 #[derive(Debug, Clone, Copy, Default, Hash)]
 pub(crate) struct Proposal {

@@ -20,8 +20,8 @@ macro_rules! steps {
 steps! {
     Ack, Alarm, Append, Attach, Barrier, ControlRequest, Damaged, DirectRead, Diverge, Drop, Elect,
     ElectUnclean, Fenced, Fetch, FetchNothing, Handoff, Heal, Install, Liveness, Move, NotEnough, Read,
-    Refused, Register, Remove, Renew, Reply, Resign, Revoke, SetInSync, Snapshot, SnapshotRefused, Stalled,
-    Support, Transfer, Truncate,
+    Refused, Register, Remove, Renew, Reply, Resign, Revoke, Salvage, SetInSync, Snapshot, SnapshotRefused,
+    Stalled, Support, Transfer, Truncate,
 }
 
 /// Counts of steps, by the faults that were active or had just ended.

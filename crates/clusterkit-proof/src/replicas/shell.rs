@@ -189,6 +189,20 @@ impl World {
         self.end_snapshot((from, run), package.of, to, taken);
     }
 
+    pub(super) fn salvaged(&mut self, node: usize, run: u64, package: &Rc<Snapshot>) {
+        let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.run == run) else {
+            return;
+        };
+        let (from, header) = (package.of, &package.header);
+        process.packages.insert(header.receiver(), Rc::clone(package));
+        let installs = self.act(node, from.partition, |replicas, now, wall_ms| {
+            replicas.handle_salvaged(now, wall_ms, from, header)
+        });
+        if installs == Some(true) {
+            self.cover(Step::Salvage);
+        }
+    }
+
     /// Tells the sender of a snapshot the end of the installed state, or that the snapshot was not
     /// installed.
     fn end_snapshot(&mut self, (node, run): (usize, u64), key: ReplicaKey, to: usize, taken: Option<u64>) {
@@ -227,6 +241,12 @@ impl World {
             Action::RefreshTopology { .. } => self.refresh(node),
             Action::Remove { replica } => self.remove(node, replica),
             Action::Reply { request, outcome } => self.reply(node, request, outcome),
+            Action::Salvage { from, header } => {
+                let disk = &self.nodes[node].disk;
+                let package = Rc::new(disk.store(from).unwrap_or(&Store::default()).salvage(from, header));
+                let (run, delay) = (disk.run, self.random.millis(1, 500));
+                self.after(delay, Event::Salvaged { node, run, package });
+            }
             Action::Send { to, message } => self.send(node, index(&to), &message),
             Action::SendSnapshot { replica, to } => self.send_snapshot(node, replica, index(&to)),
             Action::Serve { replica, read, .. } => self.begin_evaluation(node, replica, read),

@@ -167,6 +167,17 @@ impl Store {
         }
     }
 
+    /// Returns a snapshot of the last checkpoint (rule D4). It is empty if the simulation no longer knows the history
+    /// of the checkpoint.
+    pub(super) fn salvage(&self, of: ReplicaKey, mut header: SnapshotHeader) -> Snapshot {
+        let end = self.checkpoint.applied;
+        if end <= self.end() {
+            header.epochs = self.epochs.iter().copied().filter(|(_, start)| *start < end).collect();
+            (header.end, header.time_last) = (end, self.time_last());
+        }
+        self.package(of, header, RegisterMachine::clone(&self.checkpoint))
+    }
+
     /// Returns a snapshot of the state at the header's end.
     pub(super) fn package(
         &self,

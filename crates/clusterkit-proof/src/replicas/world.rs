@@ -122,6 +122,11 @@ pub(super) enum Event {
         run: u64,
         incarnation: Incarnation,
     },
+    Salvaged {
+        node: usize,
+        run: u64,
+        package: Rc<Snapshot>,
+    },
     Snapshot {
         to: usize,
         from: usize,
@@ -299,6 +304,7 @@ impl World {
             Event::Publish => self.publish_again(),
             Event::Register { node, run } => self.register(node, run),
             Event::Registered { node, run, incarnation } => self.registered(node, run, incarnation),
+            Event::Salvaged { node, run, package } => self.salvaged(node, run, &package),
             Event::Snapshot { to, from, run, package } => self.take_snapshot(to, (from, run), &package),
             Event::SnapshotEnded { node, run, key, to, taken } => {
                 self.snapshot_ended((node, run), key, to, taken);
@@ -344,6 +350,7 @@ impl Event {
             | Self::Fetched { node, .. }
             | Self::Finish { node, .. }
             | Self::Registered { node, .. }
+            | Self::Salvaged { node, .. }
             | Self::SnapshotEnded { node, .. }
             | Self::Synced { node, .. }
             | Self::Timer { node, .. }
@@ -373,6 +380,7 @@ impl Event {
             Self::Publish => 14,
             Self::Register { .. } => 15,
             Self::Registered { .. } => 16,
+            Self::Salvaged { .. } => 32,
             Self::Snapshot { .. } => 17,
             Self::SnapshotEnded { .. } => 18,
             Self::Start(_) => 19,

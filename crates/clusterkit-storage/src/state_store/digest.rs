@@ -21,7 +21,8 @@ impl Digest {
         Digest { applied_offset, ..Digest::default() }
     }
 
-    pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
+    /// Adds an entry to the digest. The order of the entries doesn't matter.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) {
         self.entries = self.entries.wrapping_add(1);
         self.sum = self.sum.wrapping_add(hash(key, value));
     }

@@ -1,5 +1,6 @@
-//! Disks that are missing when their nodes start, like volumes that are not mounted.
+//! Disks that are damaged or missing when their nodes start, like volumes that are not mounted.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use clusterkit_api::kv::Write;
 use clusterkit_services::RequestOptions;
 use clusterkit_sim::cluster::Cluster;
 use clusterkit_sim_disk::SimDisk;
+use clusterkit_storage::disk::Disk as _;
 
 use super::{Node, start};
 
@@ -66,6 +68,60 @@ fn lacking(cluster: &Cluster<Node>, seen_by: u32) -> Vec<PartitionId> {
     topology.partitions.iter().filter(|record| record.lacks_data(&topology)).map(|record| record.id).collect()
 }
 
+/// Waits until partitions lack data, accepts the loss, and returns these partitions.
+fn accept_loss(cluster: &mut Cluster<Node>, at: u32) -> Vec<PartitionId> {
+    cluster.wait_until("the loss is known", |cluster| !lacking(cluster, at).is_empty());
+    let partitions = lacking(cluster, at);
+    let accept =
+        |node: Node| async move { node.kit.admin().accept_loss(&partitions).await.map(|_| partitions) };
+    cluster.run_on(at, accept).unwrap().unwrap()
+}
+
+/// Returns a cluster whose node 2 is down after a checkpoint, with a damaged log. No other node has its partitions.
+fn with_damaged_log() -> Cluster<Node> {
+    let mut cluster = formed(1);
+    cluster.run_for(Duration::from_secs(12));
+    cluster.kill(2);
+    let (disk, dir) = (cluster.disk(2), Path::new("/data/partitions/log"));
+    for name in disk.list(dir).unwrap().into_iter().filter(|name| name != "format" && name != "mark") {
+        (600..1_600).step_by(8).for_each(|byte| disk.flip_bit(&dir.join(&name), byte, 0).unwrap());
+    }
+    cluster
+}
+
+#[test]
+fn the_last_replica_keeps_its_state_when_its_log_is_damaged() {
+    let mut cluster = with_damaged_log();
+    cluster.start(2);
+    cluster.wait_until_up(2);
+    // Replaced replicas are removed after a minute.
+    cluster.run_for(Duration::from_secs(70));
+    let (found, absent) = read_all(&mut cluster, 3, Duration::from_millis(300));
+    assert!(found < KEYS && absent == 0, "only an operator can accept that the newest writes may be lost");
+    cluster.cut_power(2);
+    cluster.start(2);
+    cluster.wait_until_up(2);
+    accept_loss(&mut cluster, 3);
+    assert_eq!(read_all(&mut cluster, 3, PATIENCE), (KEYS, 0));
+}
+
+#[test]
+fn an_accepted_loss_waits_for_a_salvage_that_is_interrupted_by_power_failures() {
+    let mut cluster = with_damaged_log();
+    let partitions = accept_loss(&mut cluster, 3);
+    cluster.set_sync_time(2, Duration::from_millis(20));
+    for millis in (0..400).step_by(20) {
+        cluster.start(2);
+        cluster.wait_until_up(2);
+        cluster.run_for(Duration::from_millis(millis));
+        cluster.cut_power(2);
+    }
+    cluster.start(2);
+    assert_eq!(read_all(&mut cluster, 3, PATIENCE), (KEYS, 0));
+    let topology = cluster.node(3).unwrap().kit.topology();
+    assert!(partitions.iter().any(|partition| topology.partitions[partition.index()].unclean.is_some()));
+}
+
 /// Two of five nodes start without their disks. Each partition that only they had waits, and is complete
 /// again when they are back.
 #[test]
@@ -112,12 +168,7 @@ fn an_accepted_loss_stays_visible_until_it_is_dismissed() {
     let (lost, other) = (2, 3);
     drop(exchange(&mut cluster, lost, SimDisk::new()));
     cluster.wait_until_up(lost);
-    cluster.wait_until("the loss is known", |cluster| !lacking(cluster, other).is_empty());
-    let partitions = lacking(&cluster, other);
-    let given_up = partitions.clone();
-    cluster
-        .run_on(other, |node| async move { node.kit.admin().accept_loss(&given_up).await.unwrap() })
-        .unwrap();
+    let partitions = accept_loss(&mut cluster, other);
     cluster.wait_until("all partitions have a leader", |cluster| lacking(cluster, other).is_empty());
     cluster.run_for(Duration::from_secs(10));
     let health = |cluster: &Cluster<Node>| cluster.node(other).unwrap().kit.health();
@@ -137,7 +188,7 @@ fn a_survivor_continues_in_a_new_cluster_when_the_majority_is_lost() {
     let survivor = 1;
     (1..=5).for_each(|number| cluster.kill(number));
     let disk = cluster.disk(survivor).clone();
-    let dir = std::path::Path::new("/data");
+    let dir = Path::new("/data");
     let recovery = Recovery::open_on(Arc::new(disk), dir).unwrap();
     assert!(recovery.partitions().values().all(|kept| *kept == RecoveredData::Complete), "{recovery:?}");
     recovery.start_new_cluster().unwrap();

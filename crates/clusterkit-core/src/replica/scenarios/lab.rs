@@ -53,6 +53,7 @@ struct Machine {
     held_reads: Vec<(ReadId, LogTime)>,
     lease: Option<ReadLease>,
     removed: usize,
+    salvages: VecDeque<(ReplicaKey, SnapshotHeader)>,
 }
 
 impl TestCluster {
@@ -246,6 +247,20 @@ impl TestCluster {
         self.settle();
     }
 
+    /// Completes the oldest salvage with a state of `end` records. Returns true if the state is installed.
+    pub(super) fn finish_salvage(&mut self, name: &str, end: u64) -> bool {
+        let now = self.now;
+        let machine = self.machine(name);
+        let (from, header) = machine.salvages.pop_front().expect("a salvage has begun");
+        let installs = machine.replicas.handle_salvaged(now, 0, from, &SnapshotHeader { end, ..header });
+        self.settle();
+        installs
+    }
+
+    pub(super) fn is_salvaging(&self, name: &str) -> bool {
+        self.nodes[&node(name)].replicas.is_salvaging(P0)
+    }
+
     pub(super) fn resign(&mut self, name: &str) {
         let now = self.now;
         self.machine(name).replicas.resign(now, 0, P0);
@@ -369,6 +384,7 @@ impl TestCluster {
             Action::Reply { request, outcome } => {
                 self.outcomes.insert((id.clone(), request), outcome);
             }
+            Action::Salvage { from, header } => machine.salvages.push_back((from, header)),
             Action::Send { to, message } => {
                 self.sent += 1;
                 self.mail.push_back((id.clone(), to, message));
@@ -492,6 +508,7 @@ impl Machine {
             held_reads: Vec::new(),
             lease: None,
             removed: 0,
+            salvages: VecDeque::new(),
         }
     }
 
@@ -526,7 +543,7 @@ impl Machine {
                 assert_eq!(first, self.log_start + self.log.len() as u64, "appends continue the log");
                 self.log.extend(records);
             }
-            LogChange::Create => {}
+            LogChange::Create => (self.log, self.log_start, self.applied) = (Vec::new(), 0, 0),
             LogChange::Install(header) => {
                 self.log.clear();
                 (self.log_start, self.applied) = (header.end, header.end);

@@ -260,3 +260,35 @@ fn a_damaged_record_is_harmless_if_the_state_has_the_whole_log() {
         }
     }
 }
+
+#[test]
+fn a_flipped_bit_in_the_log_is_reported_as_damage_and_keeps_the_state() {
+    let made = SimDisk::new();
+    let (mut node, _) = Node::open(&made);
+    let records = [record(1, 1, set("a=1"))];
+    node.create(key(1));
+    node.append(key(1), 0, &records);
+    node.apply(key(1), 0, &records);
+    node.maintain();
+    node.create(key(2));
+    drop(node);
+    let log = Path::new(DIR).join("log");
+    let segment = log.join(made.list(&log).unwrap().into_iter().min().unwrap());
+    let mut damaged_count = 0;
+    for byte in (0..512).step_by(3) {
+        let disk = made.fork();
+        disk.flip_bit(&segment, byte, 0).unwrap();
+        match open_with(&disk, &placed(&[1, 2])) {
+            Ok(opened) => {
+                damaged_count += usize::from(opened.recovered[&key(1)].is_damaged());
+                let node = Node::of(opened.storage);
+                let state = node.workers.snapshots.open_replaced(key(1), &mut header(key(3), &records));
+                assert!(state.is_some(), "byte {byte}");
+            }
+            Err(error) => {
+                assert!(matches!(error, OpenError::Log(_)) && error.is_damage(), "byte {byte}: {error}");
+            }
+        }
+    }
+    assert!(damaged_count > 0);
+}
