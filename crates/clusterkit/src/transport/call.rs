@@ -12,7 +12,7 @@ use clusterkit_wire::limits::FRAME_HEADER_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::{CallError, CallResult, NotSent, Target};
+use super::{CallError, CallResult, Target};
 
 /// A message and its expected receiver.
 #[derive(Clone)]
@@ -73,16 +73,9 @@ impl Call {
         }
     }
 
-    /// Claims the call for sending it to `node`. Returns `None` if the call is for another node, which is
-    /// reported to the caller, or if the caller has given up.
-    pub(super) fn take_for(self, node: &NodeId) -> Option<Self> {
-        match &self.message.expected {
-            Some(expected) if expected != node => {
-                self.fail(NotSent::OtherNode { found: node.clone() }.into());
-                None
-            }
-            _ => self.claim.win().then_some(self),
-        }
+    /// Returns true if the call may be sent to `node`.
+    pub(super) fn is_for(&self, node: &NodeId) -> bool {
+        self.message.expected.as_ref().is_none_or(|expected| expected == node)
     }
 }
 

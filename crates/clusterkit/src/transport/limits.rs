@@ -22,6 +22,9 @@ pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const DISTRUST_GRACE: Duration = Duration::from_secs(2);
 /// A link without calls is closed after this time. The next call connects again.
 pub(super) const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
+/// A connection whose calls were all for other nodes is closed after this time, because its host name may have resolved
+/// to an outdated address. The next call connects again.
+pub(super) const MISDIRECTED_MAX: Duration = Duration::from_secs(1);
 /// Pause after the first failed attempt to connect. Doubles with each further failure.
 pub(super) const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Longest pause between two attempts to connect, and so the maximum delay until a returning node is noticed.

@@ -20,7 +20,7 @@ use super::call::{Call, Claim, OutgoingMessage, PendingCalls, permits};
 use super::handshake::{DialError, EstablishedConnection, dial, differ};
 use super::limits::{
     BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN, DISTRUST_GRACE,
-    LINK_ADDRS_MAX, LINK_IDLE_MAX, SILENCE_MAX,
+    LINK_ADDRS_MAX, LINK_IDLE_MAX, MISDIRECTED_MAX, SILENCE_MAX,
 };
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use super::{CallError, CallResult, NotSent, Shared};
@@ -157,7 +157,7 @@ impl Link {
             match dial(&self.shared, &self.addr, self.class, self.shared.own()).await {
                 Ok(connection) => {
                     let is_idle = self.run_connection(connection).await;
-                    if is_idle {
+                    if is_idle && self.calls.is_empty() {
                         break;
                     }
                 }
@@ -219,6 +219,7 @@ impl Link {
             peer: peer.clone(),
             call_next: CallId::default().next(),
             called_at: Instant::now(),
+            is_misdirected: false,
         };
         let written = closed.run_until_cancelled(self.write_calls(&mut sender, &distrusted)).await;
         if matches!(written, Some(Ok(()))) && distrusted.is_cancelled() {
@@ -248,6 +249,8 @@ impl Link {
     ) -> io::Result<()> {
         while !distrusted.is_cancelled() {
             match timeout_at(sender.writer.ping_due(), self.next_call()).await {
+                // Doesn't postpone the next ping, which closes the connection if it is of no other use.
+                Ok(Some(call)) if !call.is_for(&sender.peer.node) => sender.refuse(call),
                 Ok(Some(call)) => {
                     sender.write_call(call).await?;
                     // Also write the queued calls, up to a limit, before the flush.
@@ -256,7 +259,7 @@ impl Link {
                         sender.write_call(call).await?;
                     }
                     sender.writer.flush().await?;
-                    sender.called_at = Instant::now();
+                    (sender.called_at, sender.is_misdirected) = (Instant::now(), false);
                 }
                 Err(_) if !sender.is_idle() => sender.send(kind::PING).await?,
                 Ok(None) | Err(_) => {
@@ -290,12 +293,21 @@ struct RequestWriter {
     peer: Arc<Identity>,
     call_next: CallId,
     called_at: Instant,
+    /// True if a call for another node has arrived since `called_at`.
+    is_misdirected: bool,
 }
 
 impl RequestWriter {
     /// Writes a call. From here on it counts as sent, even if writing fails.
     async fn write_call(&mut self, call: Call) -> io::Result<()> {
-        let Some(call) = call.take_for(&self.peer.node) else { return Ok(()) };
+        if !call.is_for(&self.peer.node) {
+            self.refuse(call);
+            return Ok(());
+        }
+        // The caller may have given up.
+        if !call.claim.win() {
+            return Ok(());
+        }
         let id = self.call_next;
         self.call_next = id.next();
         let exchange = if call.answer.is_some() { MessageType::Request } else { MessageType::OneWay };
@@ -310,8 +322,15 @@ impl RequestWriter {
         Ok(())
     }
 
+    /// Fails a call for another node.
+    fn refuse(&mut self, call: Call) {
+        self.is_misdirected = true;
+        call.fail(NotSent::OtherNode { found: self.peer.node.clone() }.into());
+    }
+
     fn is_idle(&self) -> bool {
-        self.called_at.elapsed() >= LINK_IDLE_MAX && self.waiting.is_empty()
+        let idle_max = if self.is_misdirected { MISDIRECTED_MAX } else { LINK_IDLE_MAX };
+        self.called_at.elapsed() >= idle_max && self.waiting.is_empty()
     }
 
     async fn send(&mut self, kind: u8) -> io::Result<()> {

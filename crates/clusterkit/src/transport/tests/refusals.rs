@@ -1,4 +1,7 @@
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use super::*;
+use crate::net::{Connection, Listener, MemHost};
 use clusterkit_wire::hello::Refusal;
 
 fn of_cluster(node: &str, cluster: Option<u64>) -> Identity {
@@ -125,4 +128,37 @@ async fn address_in_use_is_an_error() {
     };
     let error = Transport::start(options).await.err().unwrap();
     assert_matches!(error, error if error.kind() == std::io::ErrorKind::AddrInUse);
+}
+
+/// A network whose first connection leads to c, whatever the host name.
+#[derive(Debug)]
+struct StaleDns(MemHost, AtomicBool);
+
+impl Net for StaleDns {
+    fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Listener>>> {
+        self.0.listen(addr)
+    }
+
+    fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, std::io::Result<Connection>> {
+        self.0.connect(if self.1.swap(true, Ordering::Relaxed) { addr } else { "c:7000" })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_to_an_outdated_address_connects_again() {
+    for pause in [SECOND / 10, 3 * SECOND] {
+        let net = MemNet::new();
+        let (_b, mut c) = pair(&net, identity("b"), identity("c")).await;
+        let stale = Arc::new(StaleDns(net.host("a"), AtomicBool::new(false)));
+        let mut a = start(stale, ":7000", identity("a"), Limits::DEFAULT).await;
+        assert_matches!(a.echo("b").await, Err(CallError::NotSent { reason: NotSent::OtherNode { .. } }));
+        let mut attempts = tokio::time::interval(pause);
+        let reached = async {
+            while a.echo("b").await.is_err() {
+                attempts.tick().await;
+            }
+        };
+        timeout(4 * SECOND, reached).await.unwrap();
+        assert!(a.losses.try_recv().is_err() && c.losses.try_recv().is_err());
+    }
 }
