@@ -2,10 +2,16 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use super::{BoxFuture, Connection, Listener, Net};
+
+/// Time after which the next address of a host is tried as well (RFC 8305, section 5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The TCP network of the machine. Host names are resolved for every connection, so a node can move to
 /// another IP address with the same name. Small writes are sent immediately (`TCP_NODELAY`).
@@ -23,7 +29,7 @@ impl Net for TcpNet {
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
-            let stream = TcpStream::connect(addr).await?;
+            let stream = first_success(tokio::net::lookup_host(addr).await?.map(TcpStream::connect)).await?;
             let peer = stream.peer_addr()?;
             connection(stream, peer)
         })
@@ -41,6 +47,22 @@ impl Net for TcpNet {
             let host = socket.local_addr()?.ip();
             Ok(if host.is_ipv6() { format!("[{host}]") } else { host.to_string() })
         })
+    }
+}
+
+/// Starts each attempt when an earlier one has failed or is slow. Returns the first success, or the last error.
+async fn first_success<T>(
+    mut attempts: impl Iterator<Item: Future<Output = io::Result<T>>>,
+) -> io::Result<T> {
+    let (mut running, mut error_last) = (FuturesUnordered::new(), io::ErrorKind::AddrNotAvailable.into());
+    loop {
+        running.extend(attempts.next());
+        match tokio::time::timeout(ATTEMPT_DELAY, running.next()).await {
+            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Err(error))) => error_last = error,
+            Ok(None) => return Err(error_last),
+            Err(_) => {}
+        }
     }
 }
 
@@ -80,6 +102,19 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_only_delays_the_next_one() {
+        let attempt = |number| async move {
+            match number {
+                0 => std::future::pending().await,
+                1 => Err(io::ErrorKind::ConnectionRefused.into()),
+                _ => Ok(number),
+            }
+        };
+        let connected = tokio::time::timeout(ATTEMPT_DELAY * 3 / 2, first_success((0..4).map(attempt)));
+        assert_eq!(connected.await.unwrap().unwrap(), 2);
+    }
 
     #[tokio::test]
     async fn the_local_host_towards_loopback_is_loopback() {
