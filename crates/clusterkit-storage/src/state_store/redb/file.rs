@@ -405,8 +405,10 @@ impl StateFile {
     /// Removes entries of one garbage generation and returns their number. Returns `None` if there is no
     /// garbage.
     pub(super) fn reclaim(&self, entries_max: usize) -> Result<Option<usize>, StateError> {
+        // Otherwise an installation could finish during the search, and its generation would look abandoned.
+        let writing = self.writing.lock();
         let Some(generation) = self.garbage()? else { return Ok(None) };
-        self.write(|transaction| {
+        self.write_locked(&writing, |transaction| {
             let removed = remove_some(transaction, generation, entries_max, &self.slack)?;
             if removed < entries_max {
                 transaction.open_table(GARBAGE)?.remove(generation.0)?;
