@@ -1,6 +1,6 @@
 //! Forwards hooks and messages to the attached program, and waits for its replies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,6 +49,8 @@ pub(super) struct Program {
     request_permits: Arc<Semaphore>,
     /// One permit for the hooks of each partition.
     hook_permits: Mutex<BTreeMap<PartitionId, Arc<Semaphore>>>,
+    /// Partitions that accept writes of other nodes. `prepare` may discard a write that was acknowledged earlier.
+    prepared: Mutex<BTreeSet<PartitionId>>,
 }
 
 struct OpenCall {
@@ -71,6 +73,7 @@ impl Default for Program {
             store_permits: Arc::new(Semaphore::new(OPEN_CALLS_MAX)),
             request_permits: Arc::new(Semaphore::new(OPEN_CALLS_MAX)),
             hook_permits: Mutex::default(),
+            prepared: Mutex::default(),
         }
     }
 }
@@ -156,7 +159,11 @@ fn hook(stage: HookStage, partition: PartitionId) -> Hook {
 
 impl PartitionHandler for Program {
     async fn prepare(&self, Prepare { partition, uid, context, .. }: Prepare) -> HookResult {
-        self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Prepare, partition) }, context).await
+        self.prepared.lock().remove(&partition);
+        self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Prepare, partition) }, context)
+            .await?;
+        self.prepared.lock().insert(partition);
+        Ok(())
     }
 
     async fn catch_up(&self, CatchUp { partition, uid, epoch, leader, context, .. }: CatchUp) -> HookResult {
@@ -174,6 +181,7 @@ impl PartitionHandler for Program {
     }
 
     async fn release(&self, Release { partition, uid, context, .. }: Release) -> HookResult {
+        self.prepared.lock().remove(&partition);
         self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Release, partition) }, context).await
     }
 }
@@ -182,6 +190,9 @@ impl PartitionHandler for Program {
 impl MessageHandler for Program {
     async fn handle_request(&self, message: Message) -> Result<Bytes, BoxError> {
         match Call::decode(message.body)?.kind {
+            Some(Kind::Store(store)) if !self.prepared.lock().contains(&PartitionId(store.partition)) => {
+                Err("the replica is not prepared; retry shortly".into())
+            }
             Some(Kind::Store(store)) => self.call(Kind::Store(store)).await,
             Some(Kind::Request(mut request)) => {
                 request.sender = message.from.to_string();

@@ -175,14 +175,31 @@ mod tests {
         let program = Arc::new(Program::default());
         let (mut calls, replying) = (program.attach().unwrap(), program.clone());
         tokio::spawn(async move {
-            while let Some(Call { id, .. }) = calls.recv().await {
-                replying.handle_reply(CallReply { id, result: Some(outcome.clone()) });
+            while let Some(Call { id, kind }) = calls.recv().await {
+                let is_store = matches!(kind, Some(Kind::Store(_)));
+                let outcome = if is_store { outcome.clone() } else { Outcome::Done(Bytes::new()) };
+                replying.handle_reply(CallReply { id, result: Some(outcome) });
             }
         });
         let builder = ClusterKit::builder(id, "127.0.0.1:1").listen("127.0.0.1:0").data_dir(home.join(id));
         let builder = builder.insecure().partitions(1).replication_factor(2).messages(program.clone());
         let builder = if seed.is_some() { builder.seeds(seed) } else { builder.expect(1) };
-        Owner::new(program, Arc::new(builder.start().await.unwrap().into()))
+        Owner::new(program.clone(), Arc::new(builder.handler(program).start().await.unwrap().into()))
+    }
+
+    #[tokio::test]
+    async fn only_a_prepared_replica_gets_writes() {
+        let (home, done) = (tempfile::tempdir().unwrap(), Outcome::Done(Bytes::new()));
+        let leader = start(home.path(), "first", None, done.clone()).await;
+        let node = leader.node().unwrap();
+        let follower = start(home.path(), "second", Some(node.protocol().node_addr()), done).await;
+        node.watch().wait_for(|topology| topology.partitions[0].in_sync.len() == 2).await.unwrap();
+        for (partition, is_stored) in [(0, true), (1, false)] {
+            let store = encode(Kind::Store(Store { partition, ..Store::default() }));
+            let stored =
+                node.request(follower.node().unwrap().node_id(), Lane::Data, store, ASK_TIMEOUT).await;
+            assert_eq!(stored.is_ok(), is_stored, "{stored:?}");
+        }
     }
 
     #[tokio::test]
