@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit::messages::Lane;
+use clusterkit::messages::{Lane, MessageError};
 use clusterkit::{BoxError, ClusterKit, Lease, Node, NodeId, NotReplicated, PartitionId, Permit, Route};
 use clusterkit_wire::grpc::cluster::v1::call::{Kind, Request as ProgramRequest, Store};
 use clusterkit_wire::grpc::cluster::v1::find_owner_response::Owner as FoundOwner;
@@ -131,11 +131,8 @@ impl OwnerService for Owner {
             return Err(Status::invalid_argument(message));
         }
         let message = encode(Kind::Request(ProgramRequest { sender: String::new(), body }));
-        match self.node()?.request(&to, Lane::Bulk, message, ASK_TIMEOUT).await {
-            Ok(body) => Ok(Response::new(v1::AskResponse { body })),
-            Err(error) if error.was_sent() => Err(Status::unknown(error.to_string())),
-            Err(error) => Err(Status::unavailable(error.to_string())),
-        }
+        let body = self.node()?.request(&to, Lane::Bulk, message, ASK_TIMEOUT).await;
+        Ok(Response::new(v1::AskResponse { body: body.map_err(|error| not_answered(&error))? }))
     }
 }
 
@@ -156,6 +153,16 @@ async fn write(node: ClusterKit, program: Arc<Program>, permit: Permit, store: K
 
 fn encode(kind: Kind) -> Bytes {
     Call { id: 0, kind: Some(kind) }.encode_to_vec().into()
+}
+
+fn not_answered(error: &MessageError) -> Status {
+    match error {
+        MessageError::NotSent { reason } => Status::unavailable(format!("{error}: {reason}")),
+        _ if error.was_sent() && !matches!(error, MessageError::NotReady) => {
+            Status::unknown(error.to_string())
+        }
+        _ => Status::unavailable(error.to_string()),
+    }
 }
 
 fn no_lease(reason: impl Display) -> Status {
@@ -185,6 +192,12 @@ mod tests {
         let builder = builder.insecure().partitions(1).replication_factor(2).messages(program.clone());
         let builder = if seed.is_some() { builder.seeds(seed) } else { builder.expect(1) };
         Owner::new(program.clone(), Arc::new(builder.handler(program).start().await.unwrap().into()))
+    }
+
+    #[test]
+    fn a_request_to_a_starting_node_can_be_repeated() {
+        assert_eq!(not_answered(&MessageError::NotReady).code(), tonic::Code::Unavailable);
+        assert_eq!(not_answered(&MessageError::Lost).code(), tonic::Code::Unknown);
     }
 
     #[tokio::test]
