@@ -97,6 +97,9 @@ fn invalid_requests_get_the_right_error_code_and_change_nothing() {
         ("POST", "/v1/kv/k/getset?ack=leader", &[], "x", (400, "invalid_value")),
         // Unknown.
         ("POST", "/kv/set", &[], r#"{"key":"k","value":"x","ttl":"1s"}"#, (400, "unknown_field")),
+        ("POST", "/kv/set?ns=other", &[], r#"{"key":"k","value":"x"}"#, (400, "unknown_field")),
+        ("POST", "/kv/set?ttl=1s", &[], r#"{"key":"k","value":"x"}"#, (400, "unknown_field")),
+        ("GET", "/kv/stats?ns=other", &[], "", (400, "unknown_field")),
         ("DELETE", "/kv/delete?key=k&ns=other", &[], "", (400, "unknown_field")),
         ("DELETE", "/v1/kv/k?colour=red", &[], "", (400, "unknown_field")),
         ("POST", "/v1/kv/batch", &[JSON], &strange, (400, "unknown_field")),

@@ -235,8 +235,8 @@ struct Handler {
     parameters: Vec<String>,
     /// The index and the name of the path segment in braces, if the path has a parameter.
     segment: Option<(usize, &'static str)>,
-    /// True for the routes of `compat`, which aren't below `/v1`. They ignore `ck-route` and `ck-request`, and those
-    /// without parameters ignore the query.
+    /// True for the routes of `compat`, which aren't below `/v1`. They ignore `ck-route` and `ck-request`, and reads
+    /// without parameters ignore a query that names no namespace.
     is_compat: bool,
     /// Maximum size of the body; none if the route has no body.
     body_limit: Option<usize>,
@@ -250,7 +250,10 @@ impl Handler {
             headers.remove(CK_ROUTE);
             headers.remove(CK_REQUEST);
         }
-        let is_ignored = self.is_compat && self.parameters.is_empty();
+        let is_ignored = self.is_compat
+            && self.parameters.is_empty()
+            && method.is_safe()
+            && !uri.query().unwrap_or_default().split('&').any(|pair| pair.starts_with("ns="));
         let query = match uri.query().is_none() || is_ignored {
             true => QueryParams::default(),
             false => parse_query(&uri, &self.parameters)?,
