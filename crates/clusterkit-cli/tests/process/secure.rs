@@ -167,3 +167,12 @@ impl SecureCluster {
         Response { head, body: Box::new(body) }
     }
 }
+
+#[test]
+fn the_url_of_a_node_has_the_scheme_of_the_request() {
+    let cluster = SecureCluster::start(1);
+    for (credential, scheme) in [(cluster.founder(), "http://"), (cluster.node_certificate(), "https://")] {
+        let nodes = cluster.send(0, &credential, "GET /cluster/nodes", &[], b"").read_body().body;
+        assert!(nodes.contains(scheme), "{nodes}");
+    }
+}

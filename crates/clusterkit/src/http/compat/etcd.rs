@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::Extensions;
 use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::Node;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::http::request::{Key, find_partition, parse_partition};
 use crate::http::topology::{KEY_ERRORS, KeyQuery};
-use crate::http::{Api, Endpoint, JsonResult, Problem, Query, code};
+use crate::http::{Api, ClientConnection, Endpoint, JsonResult, Problem, Query, code};
 
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     let by_partition = [KEY_ERRORS, &[code::UNKNOWN_PARTITION]].concat();
@@ -56,11 +57,12 @@ struct EdgeNode {
     metadata: BTreeMap<String, String>,
 }
 
-fn edge_node(node: &Node) -> EdgeNode {
+fn edge_node(node: &Node, request: &Extensions) -> EdgeNode {
+    let scheme = request.get().map_or("http", ClientConnection::scheme);
     EdgeNode {
         id: node.id.to_string(),
         addr: node.public_addr.clone(),
-        http_endpoint: format!("http://{}", node.public_addr),
+        http_endpoint: format!("{scheme}://{}", node.public_addr),
         grpc_endpoint: node.public_addr.clone(),
         metadata: node.metadata.clone(),
     }
@@ -73,8 +75,8 @@ struct EdgeNodes {
     count: usize,
 }
 
-async fn nodes(State(api): State<Api>) -> Json<EdgeNodes> {
-    let nodes: Vec<_> = api.ck.nodes().iter().map(|node| edge_node(node)).collect();
+async fn nodes(State(api): State<Api>, request: Extensions) -> Json<EdgeNodes> {
+    let nodes: Vec<_> = api.ck.nodes().iter().map(|node| edge_node(node, &request)).collect();
     Json(EdgeNodes { count: nodes.len(), nodes })
 }
 
@@ -149,10 +151,15 @@ struct PartitionLeader {
     leader: Option<EdgeNode>,
 }
 
-async fn leader(State(api): State<Api>, Query(query): Query<PartitionQuery>) -> JsonResult<PartitionLeader> {
+async fn leader(
+    State(api): State<Api>,
+    request: Extensions,
+    Query(query): Query<PartitionQuery>,
+) -> JsonResult<PartitionLeader> {
     let topology = api.ck.topology();
     let record = find_partition(&topology, parse_partition(&query.partition)?)?;
-    let leader = record.leader.as_ref().and_then(|leader| topology.node(leader)).map(edge_node);
+    let leader =
+        record.leader.as_ref().and_then(|leader| topology.node(leader)).map(|node| edge_node(node, &request));
     Ok(Json(PartitionLeader { partition: record.id.0, epoch: record.epoch.0, leader }))
 }
 
@@ -166,10 +173,15 @@ struct PartitionReplicas {
 
 async fn replicas(
     State(api): State<Api>,
+    request: Extensions,
     Query(query): Query<PartitionQuery>,
 ) -> JsonResult<PartitionReplicas> {
     let topology = api.ck.topology();
     let record = find_partition(&topology, parse_partition(&query.partition)?)?;
-    let replicas = record.holders().filter_map(|node| topology.node(node)).map(edge_node).collect();
+    let replicas = record
+        .holders()
+        .filter_map(|node| topology.node(node))
+        .map(|node| edge_node(node, &request))
+        .collect();
     Ok(Json(PartitionReplicas { partition: record.id.0, replicas }))
 }
