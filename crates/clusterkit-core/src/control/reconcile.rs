@@ -249,6 +249,10 @@ impl Round<'_> {
     /// Rule F5: elects the replica with the most data, once every live replica that can report its position
     /// has done so.
     fn unclean_election(&self, record: &Partition, reported: &ElectionStatuses) -> Option<Command> {
+        // This round replaces a replica. The position of the old one says nothing about the new one.
+        if self.facts.damaged.keys().any(|(partition, _)| *partition == record.id) {
+            return None;
+        }
         let mut statuses = BTreeMap::new();
         let nodes = record.replicas.iter().filter_map(|replica| self.state.topology.node(&replica.node));
         for node in nodes.filter(|node| node.is_live()) {

@@ -186,6 +186,24 @@ fn all_tainted() -> World {
 }
 
 #[test]
+fn f5_a_new_replica_is_not_elected_for_the_position_of_its_predecessor() {
+    let world = all_tainted();
+    let status = |number| {
+        let position = Some(damaged(1, number));
+        (node(number), MemberStatus { incarnation: world.incarnation(number), position })
+    };
+    let ballot = ElectionStatuses { epoch: world.record(0).epoch, statuses: (1..=3).map(status).collect() };
+    let mut facts = ReconcileInput { ballots: [(P, ballot)].into(), ..ReconcileInput::default() };
+    let elects = |facts: &ReconcileInput| {
+        let commands = reconcile(&world.state, facts, Limits::default());
+        commands.iter().any(|command| matches!(command, Command::ElectUnclean { .. }))
+    };
+    assert!(elects(&facts));
+    facts.damaged.insert((P, node(3)), world.incarnation(3));
+    assert!(!elects(&facts));
+}
+
+#[test]
 fn f5_an_unclean_election_waits_for_the_status_of_every_live_replica() {
     let mut world = all_tainted();
     let mut controller = controller(&world);
