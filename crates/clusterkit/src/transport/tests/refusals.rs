@@ -130,7 +130,7 @@ async fn address_in_use_is_an_error() {
     assert_matches!(error, error if error.kind() == std::io::ErrorKind::AddrInUse);
 }
 
-/// A network whose first connection leads to c, whatever the host name.
+/// Simulates a stale DNS answer: the first connection goes to node `c` instead of the requested host.
 #[derive(Debug)]
 struct StaleDns(MemHost, AtomicBool);
 
