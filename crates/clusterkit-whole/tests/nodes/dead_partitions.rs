@@ -215,15 +215,38 @@ fn messages_to_dead_partitions_do_not_delay_edges_between_the_others() {
     kill(&mut cluster);
     // The blocks of these nodes are announced to all partitions.
     create_nodes(&mut cluster, &alive[0], 0..400);
-    cluster.run_for(Duration::from_secs(6));
     for to in &alive[1..7] {
         call(&mut cluster, "POST", "/v1/graph/nodes", &json!({"id": to}));
-        let edge = json!({"label": "knows", "from": format!("{{{}}}0", alive[0]), "to": to});
-        send(&mut cluster, request_to("POST", "/v1/graph/edges", &edge.to_string()));
+        create_edge(&mut cluster, &format!("{{{}}}0", alive[0]), to);
         cluster.run_for(Duration::from_millis(600));
-        let found = call(&mut cluster, "POST", "/v1/graph/query", &json!({"find": {"edges": {"to": to}}}));
-        assert_eq!(found["edges"].as_array().map(Vec::len), Some(1), "{found}");
+        assert_eq!(incoming_edge_count(&mut cluster, to), 1, "{to}");
     }
+}
+
+#[test]
+fn messages_to_a_dead_partition_are_delivered_when_it_returns() {
+    let mut cluster = formed();
+    let (alive, dead) = names(&cluster);
+    for id in [&alive[0], &dead[0]] {
+        call(&mut cluster, "POST", "/v1/graph/nodes", &json!({"id": id}));
+    }
+    kill(&mut cluster);
+    create_edge(&mut cluster, &alive[0], &dead[0]);
+    cluster.run_for(Duration::from_millis(500));
+    cluster.start(DEAD);
+    cluster.wait_until_up(DEAD);
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(incoming_edge_count(&mut cluster, &dead[0]), 1);
+}
+
+fn create_edge(cluster: &mut Cluster<ClusterKit>, from: &str, to: &str) {
+    let edge = json!({"label": "knows", "from": from, "to": to});
+    send(cluster, request_to("POST", "/v1/graph/edges", &edge.to_string()));
+}
+
+fn incoming_edge_count(cluster: &mut Cluster<ClusterKit>, to: &str) -> usize {
+    let found = call(cluster, "POST", "/v1/graph/query", &json!({"find": {"edges": {"to": to}}}));
+    found["edges"].as_array().unwrap_or_else(|| panic!("{found}")).len()
 }
 
 /// Creates graph nodes in the partition of `tag`.

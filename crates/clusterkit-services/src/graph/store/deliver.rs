@@ -102,8 +102,8 @@ impl GraphStore {
         let mut sends = sends.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
         let mut acked: BTreeMap<PartitionId, Vec<(PartitionId, MessageId)>> = BTreeMap::new();
         while let Some((to, lasts)) = sends.next().await {
-            if lasts.is_none() {
-                skipped.insert(to, self.data.now() + SKIP_TIME);
+            if let Err(skip_time) = lasts {
+                skipped.insert(to, self.data.now() + skip_time);
             }
             for (from, last) in lasts.into_iter().flatten() {
                 acked.entry(from).or_default().push((to, last));
@@ -122,21 +122,25 @@ impl GraphStore {
         drop(self.run(partition, &command, &RequestOptions::of_leader(TIMEOUT)).await);
     }
 
-    /// Delivers messages to a partition. Returns the id of the last message from each sender, or `None` after
-    /// a failure.
+    /// Delivers messages to a partition. Returns the id of the last message from each sender, or after a failure the
+    /// minimum time for which to skip the partition.
     async fn send(
         &self,
         to: PartitionId,
         batches: Vec<ReceivedMessages>,
-    ) -> (PartitionId, Option<Vec<(PartitionId, MessageId)>>) {
+    ) -> (PartitionId, Result<Vec<(PartitionId, MessageId)>, Duration>) {
         // The command needs no session: the partition skips messages that it has already processed.
         let options =
             RequestOptions { deadline: DELIVERY_TIMEOUT, repeat: false, ..RequestOptions::default() };
+        // Checked for each delivery, because a node can die during a round. Waiting for a new leader would delay the whole round.
+        if options.down_partitions(&self.data)(to) {
+            return (to, Err(Duration::ZERO));
+        }
         let last = |batch: &ReceivedMessages| Some((batch.from, batch.messages.last()?.0));
         let lasts = batches.iter().filter_map(last).collect();
         let command = GraphCommand::Deliver(batches);
         let delivered = self.run(to, &command, &options).await;
-        (to, delivered.is_ok().then_some(lasts))
+        (to, delivered.map(|_| lasts).map_err(|_| SKIP_TIME))
     }
 }
 
