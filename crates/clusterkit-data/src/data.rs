@@ -526,6 +526,13 @@ impl Data {
         led.map(|record| record.id).collect()
     }
 
+    /// Returns true if a partition has a leader and enough live in-sync replicas, as far as this node knows. Otherwise a request
+    /// can take its whole deadline, so work on many partitions should skip this partition for now.
+    #[must_use]
+    pub fn is_writable(&self, partition: PartitionId) -> bool {
+        self.node().is_some_and(|node| node.topology().is_writable(partition))
+    }
+
     /// Returns the current time of the clock that deadlines are measured by.
     #[must_use]
     pub fn now(&self) -> Instant {

@@ -92,8 +92,11 @@ impl MaintenanceTask {
     }
 
     /// Reads the next deadline of a partition, and processes the work if it is due. Returns `None` if the
-    /// query fails.
+    /// partition isn't writable or the query fails.
     async fn visit(&self, data: &Data, partition: PartitionId) -> Option<(PartitionId, Option<Due>)> {
+        if !data.is_writable(partition) {
+            return None;
+        }
         let options = ReadOptions { read: ReadConsistency::Leader, deadline: TIMEOUT, forward: false };
         let result = data.query(partition, self.query.clone(), &options).await.ok()?;
         let at = (self.due)(&result.response)?;

@@ -119,6 +119,12 @@ impl Topology {
         }
     }
 
+    /// Returns true if `partition` exists, has a leader, and has enough live in-sync replicas to commit writes.
+    #[must_use]
+    pub fn is_writable(&self, partition: PartitionId) -> bool {
+        self.partition(partition).is_some_and(|record| record.leader.is_some() && !record.is_blocked(self))
+    }
+
     /// Returns the partitions that `node` leads and that another live node could lead, now or once its
     /// replica is in sync. A node that is about to stop waits until no such partition is left.
     pub fn partitions_to_hand_over(&self, node: &NodeId) -> impl Iterator<Item = PartitionId> {

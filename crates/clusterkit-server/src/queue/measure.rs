@@ -55,6 +55,7 @@ impl QueueMeasures {
     }
 
     /// Reads the counts of the queues at intervals, for as long as it is polled. Skips partitions without new commands.
+    /// A partition that isn't writable keeps its last counts.
     pub(crate) async fn keep(&self, data: &Data, store: &QueueStore) {
         let mut rounds = interval(MEASURE_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -63,7 +64,7 @@ impl QueueMeasures {
             rounds.tick().await;
             let led = data.led_partitions();
             self.0.lock().partitions.retain(|partition, _| led.contains(partition));
-            for partition in led {
+            for partition in led.into_iter().filter(|partition| data.is_writable(*partition)) {
                 let applied = data.applied_offset(partition).unwrap_or_default();
                 if self.0.lock().partitions.get(&partition).is_some_and(|known| known.0 == applied) {
                     continue;

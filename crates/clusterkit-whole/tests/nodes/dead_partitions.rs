@@ -11,7 +11,7 @@ use super::queue_http::{request_to, send, serve_with};
 use super::{NODES, number};
 
 /// The node that is killed.
-const DEAD: u32 = 3;
+pub(super) const DEAD: u32 = 3;
 
 fn formed() -> Cluster<ClusterKit> {
     let mut cluster = Cluster::new(1, |environment| {
@@ -21,19 +21,22 @@ fn formed() -> Cluster<ClusterKit> {
     cluster
 }
 
-/// Returns names whose partitions survive, and names whose partitions don't.
-fn names(cluster: &Cluster<ClusterKit>) -> (Vec<String>, Vec<String>) {
+/// Returns names whose partitions keep all replicas, and names whose partitions don't.
+pub(super) fn names(cluster: &Cluster<ClusterKit>) -> (Vec<String>, Vec<String>) {
     let node = cluster.node(1).unwrap();
-    let leader = |name: &String| node.leader(node.partition(name.as_bytes()).unwrap()).unwrap();
-    (0..100).map(|index| format!("name-{index}")).partition(|name| number(&leader(name).id) != DEAD)
+    let topology = node.topology();
+    (0..100).map(|index| format!("name-{index}")).partition(|name| {
+        let partition = topology.partition(node.partition(name.as_bytes()).unwrap()).unwrap();
+        partition.holders().all(|holder| number(holder) != DEAD)
+    })
 }
 
-fn kill(cluster: &mut Cluster<ClusterKit>) {
+pub(super) fn kill(cluster: &mut Cluster<ClusterKit>) {
     cluster.kill(DEAD);
     cluster.run_for(Duration::from_secs(5));
 }
 
-fn call(cluster: &mut Cluster<ClusterKit>, method: &str, uri: &str, body: &Value) -> Value {
+pub(super) fn call(cluster: &mut Cluster<ClusterKit>, method: &str, uri: &str, body: &Value) -> Value {
     let response = cluster.request(1, request_to(method, uri, &body.to_string())).unwrap().unwrap();
     serde_json::from_slice(response.body()).unwrap()
 }
@@ -239,18 +242,18 @@ fn messages_to_a_dead_partition_are_delivered_when_it_returns() {
     assert_eq!(incoming_edge_count(&mut cluster, &dead[0]), 1);
 }
 
-fn create_edge(cluster: &mut Cluster<ClusterKit>, from: &str, to: &str) {
+pub(super) fn create_edge(cluster: &mut Cluster<ClusterKit>, from: &str, to: &str) {
     let edge = json!({"label": "knows", "from": from, "to": to});
     send(cluster, request_to("POST", "/v1/graph/edges", &edge.to_string()));
 }
 
-fn incoming_edge_count(cluster: &mut Cluster<ClusterKit>, to: &str) -> usize {
+pub(super) fn incoming_edge_count(cluster: &mut Cluster<ClusterKit>, to: &str) -> usize {
     let found = call(cluster, "POST", "/v1/graph/query", &json!({"find": {"edges": {"to": to}}}));
     found["edges"].as_array().unwrap_or_else(|| panic!("{found}")).len()
 }
 
 /// Creates graph nodes in the partition of `tag`.
-fn create_nodes(cluster: &mut Cluster<ClusterKit>, tag: &str, numbers: std::ops::Range<u32>) {
+pub(super) fn create_nodes(cluster: &mut Cluster<ClusterKit>, tag: &str, numbers: std::ops::Range<u32>) {
     let creates: Vec<_> =
         numbers.map(|number| json!({"create_node": {"id": format!("{{{tag}}}{number}")}})).collect();
     send(cluster, request_to("POST", "/v1/graph/operations", &json!({"operations": creates}).to_string()));

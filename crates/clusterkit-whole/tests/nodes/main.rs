@@ -1,6 +1,7 @@
 //! Whole nodes under faults that each test selects.
 #![allow(clippy::unwrap_used, reason = "steps of a test that cannot go on without the value")]
 
+mod blocked_partitions;
 mod broken_disks;
 mod clocks;
 mod dead_partitions;

@@ -25,8 +25,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a delivery to another partition.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which a partition is skipped after a failed delivery, so that it doesn't delay the others. A partition without
-/// a leader is skipped until it has one.
+/// Time for which a partition is skipped after a failed delivery, so that it doesn't delay the others. A partition is also
+/// skipped for as long as it isn't writable.
 const SKIP_TIME: Duration = Duration::from_secs(3);
 
 impl GraphStore {
@@ -34,26 +34,34 @@ impl GraphStore {
     /// future is dropped. Failures are retried. Each round is followed by a pause of four times its duration,
     /// so that more messages are delivered together under load.
     pub async fn deliver(&self) {
-        // For each partition without remaining work, the offset up to which it was applied.
+        // For each partition without remaining work, the offset up to which it was applied. Messages to skipped
+        // partitions don't count as work.
         let mut done: BTreeMap<PartitionId, u64> = BTreeMap::new();
         // Partitions that didn't respond, and the times until which they are skipped.
         let mut skipped: BTreeMap<PartitionId, Instant> = BTreeMap::new();
         let (mut pause, mut idle_at) = (POLL_EVERY, None);
         loop {
             self.data.sleep(pause).await;
+            let (begun, skipped_count) = (self.data.now(), skipped.len());
+            skipped.retain(|partition, until| *until > begun || !self.data.is_writable(*partition));
+            if skipped.len() < skipped_count {
+                // Any partition may have messages to a partition that is no longer skipped.
+                done.clear();
+                idle_at = None;
+            }
             // Without changes of the state or the topology, there is no new work.
             let version = (self.data.applied_count(), self.data.node().map(|node| node.topology().version));
             if idle_at == Some(version) {
                 pause = IDLE_POLL_EVERY;
                 continue;
             }
-            let begun = self.data.now();
             let led = self.data.led_partitions();
             done.retain(|partition, _| led.contains(partition));
-            let has_changed = |partition: &PartitionId| {
+            let is_wanted = |partition: &PartitionId| {
                 self.data.applied_offset(*partition) != done.get(partition).copied()
+                    && self.data.is_writable(*partition)
             };
-            let wanted: Vec<_> = led.into_iter().filter(has_changed).collect();
+            let wanted: Vec<_> = led.into_iter().filter(is_wanted).collect();
             let count = wanted.len();
             let settled = if count > 0 { self.run_round(wanted, &mut skipped, &mut done).await } else { 0 };
             idle_at = (settled == count).then_some(version);
@@ -69,9 +77,7 @@ impl GraphStore {
         skipped: &mut BTreeMap<PartitionId, Instant>,
         done: &mut BTreeMap<PartitionId, u64>,
     ) -> usize {
-        let (now, options) = (self.data.now(), RequestOptions::of_leader(TIMEOUT));
-        let is_down = options.down_partitions(&self.data);
-        skipped.retain(|partition, until| *until > now || is_down(*partition));
+        let options = RequestOptions::of_leader(TIMEOUT);
         let query = GraphPartitionQuery::Work(skipped.keys().copied().collect());
         let works = stream::iter(wanted).map(|partition| self.read(partition, &query, &options));
         let mut works = works.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
@@ -83,8 +89,7 @@ impl GraphStore {
             let Ok(Reply { value, position, .. }) = work else { continue };
             let GraphPartitionResult::Work { messages, tick } = value else { continue };
             let from = position.partition;
-            // The partition may have messages to partitions that are skipped at the moment.
-            if messages.is_empty() && !tick && skipped.is_empty() {
+            if messages.is_empty() && !tick {
                 done.insert(from, position.end);
                 settled += 1;
             }
@@ -119,7 +124,9 @@ impl GraphStore {
 
     /// Sends a command to a partition that this node leads. If the command fails, the next round repeats it.
     async fn finish(&self, partition: PartitionId, command: GraphCommand) {
-        drop(self.run(partition, &command, &RequestOptions::of_leader(TIMEOUT)).await);
+        if self.data.is_writable(partition) {
+            drop(self.run(partition, &command, &RequestOptions::of_leader(TIMEOUT)).await);
+        }
     }
 
     /// Delivers messages to a partition. Returns the id of the last message from each sender, or after a failure the
@@ -129,13 +136,13 @@ impl GraphStore {
         to: PartitionId,
         batches: Vec<ReceivedMessages>,
     ) -> (PartitionId, Result<Vec<(PartitionId, MessageId)>, Duration>) {
+        // Checked for each delivery, because a node can die during a round.
+        if !self.data.is_writable(to) {
+            return (to, Err(Duration::ZERO));
+        }
         // The command needs no session: the partition skips messages that it has already processed.
         let options =
             RequestOptions { deadline: DELIVERY_TIMEOUT, repeat: false, ..RequestOptions::default() };
-        // Checked for each delivery, because a node can die during a round. Waiting for a new leader would delay the whole round.
-        if options.down_partitions(&self.data)(to) {
-            return (to, Err(Duration::ZERO));
-        }
         let last = |batch: &ReceivedMessages| Some((batch.from, batch.messages.last()?.0));
         let lasts = batches.iter().filter_map(last).collect();
         let command = GraphCommand::Deliver(batches);
