@@ -13,7 +13,7 @@ use clusterkit_api::queue::{
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::error::{ErrorKind, Result, invalid};
 use super::message::{GROUP_ID, MESSAGE_ID, SOURCE_ARN, header, message_id};
@@ -24,6 +24,8 @@ use super::{Queue, Sqs};
 const MOVES_AT_ONCE: u64 = 64;
 /// Maximum duration of `StartMessageMoveTask`, well below the read timeouts of the SDKs.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Pause after a lease that found none of the ready messages.
+const MOVE_PAUSE: Duration = Duration::from_millis(100);
 /// Duration of the lease of a message that is being moved back.
 const MOVE_LEASE: Duration = Duration::from_secs(30);
 
@@ -81,9 +83,10 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
                     );
                     return Err(ErrorKind::ServiceUnavailable.with(message));
                 }
-                // A lease skips lanes that respond late.
-                _ => continue,
+                // A lease skips lanes that respond late or aren't writable.
+                _ => sleep(MOVE_PAUSE).await,
             }
+            continue;
         }
         let moves = leased
             .iter()

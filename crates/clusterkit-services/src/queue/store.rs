@@ -66,7 +66,7 @@ pub enum Readiness {
     Ready,
     /// No lane has a job that can be leased.
     Empty,
-    /// Some lanes didn't respond, and the others are empty. Check again later: a [`ReadyWatch`] reports each job
+    /// Some lanes didn't respond or aren't writable, and the others are empty. Check again later: a [`ReadyWatch`] reports each job
     /// only once.
     Uncertain,
 }
@@ -112,6 +112,29 @@ impl QueueStore {
     fn lane(&self, queue: &QueueName, lane: u32) -> Result<PartitionId> {
         let count = self.data.partition_count().ok_or(QueryError::NoPartition)?;
         Ok(PartitionId((self.partition(queue)?.0 + lane) % count))
+    }
+
+    /// Returns the writable lanes in turn, starting at lane `first`. If no lane is writable, returns all lanes, so that the
+    /// request waits for them or gets their error.
+    fn usable_lanes(&self, queue: &QueueName, first: u32, lanes: u32) -> impl Iterator<Item = u32> {
+        let is_writable = move |lane| self.lane(queue, lane).is_ok_and(|lane| self.data.is_writable(lane));
+        let start = (first..first + lanes).map(|lane| lane % lanes).find(|lane| is_writable(*lane));
+        let first = start.unwrap_or(first);
+        // The first lane isn't checked again, so the result is never empty.
+        (first..first + lanes)
+            .map(move |lane| lane % lanes)
+            .filter(move |lane| start.is_none() || *lane == first || is_writable(*lane))
+    }
+
+    /// Returns the usable lane whose turn it is.
+    fn next_lane(&self, namespace: &Namespace, queue: &QueueName, lanes: u32, turn: Turn) -> u32 {
+        let due = self.lanes.next(namespace, queue, turn);
+        let lane = self.usable_lanes(queue, due, lanes).next().unwrap_or(due);
+        // Use up the skipped turns, so that the usable lanes get equal shares.
+        for _ in 0..(lane + lanes - due) % lanes {
+            self.lanes.next(namespace, queue, turn);
+        }
+        lane
     }
 
     /// Returns the partitions of a queue with this number of lanes, in the order of lanes. Empty if the
@@ -196,7 +219,7 @@ impl QueueStore {
         // A repeated request uses the same lane as before.
         let turn = options
             .session
-            .map_or_else(|| self.lanes.next(&options.namespace, queue, Turn::Enqueue), of_request);
+            .map_or_else(|| self.next_lane(&options.namespace, queue, lanes, Turn::Enqueue), of_request);
         let groups = spread(jobs, lanes, turn, options.session);
         let options = &RequestOptions { session: None, ..options.across(lanes) };
         let put = async |lane, jobs| {
@@ -216,8 +239,9 @@ impl QueueStore {
     /// Leases jobs that are ready. Returns an empty list if there are none.
     ///
     /// If the queue has several lanes, this asks first the lane whose turn it is, then the others. As soon as
-    /// there is a job, it doesn't wait for further lanes. A lane that doesn't respond is skipped, because it may
-    /// have no leader at the moment. If a lane with jobs refuses the lease and no other lane has a job, the request fails.
+    /// there is a job, it doesn't wait for further lanes. A lane that doesn't respond or isn't
+    /// [writable](Data::is_writable) is skipped, so an empty list doesn't prove that the queue is empty. If another lane
+    /// refuses the lease and no job is found, the request fails.
     ///
     /// # Errors
     ///
@@ -241,15 +265,15 @@ impl QueueStore {
         }
         // Empty lanes get no command, but an invalid request is still refused.
         wanted.command(queue, None).check()?;
-        let turn = self.lanes.next(&options.namespace, queue, Turn::Lease);
+        let turn = self.next_lane(&options.namespace, queue, lanes, Turn::Lease);
         let options = &options.across(lanes);
         let probe = |lane, timeout: Duration| {
-            let (lane, deadline) = ((turn + lane) % lanes, timeout.min(options.deadline));
-            let options = RequestOptions { deadline, ..for_reads(options) };
+            let options = RequestOptions { deadline: timeout.min(options.deadline), ..for_reads(options) };
             async move { (lane, self.is_ready_in(queue, lane, &options).await) }
         };
-        let first = stream::once(probe(0, HEAD_START));
-        let others = stream::iter(1..=lanes).map(|lane| probe(lane, LANE_TIMEOUT));
+        let first = stream::once(probe(turn, HEAD_START));
+        let others =
+            stream::iter(self.usable_lanes(queue, turn + 1, lanes)).map(|lane| probe(lane, LANE_TIMEOUT));
         let mut probes = Box::pin(first.chain(others.buffer_unordered(PARTITIONS_AT_ONCE_MAX)));
         let jobs_max = (wanted.jobs_max as usize).clamp(1, JOBS_MAX);
         let (mut jobs, mut bytes) = (Vec::new(), 0);
@@ -319,8 +343,10 @@ impl QueueStore {
         let deadline = options.deadline.min(LANE_TIMEOUT);
         let options = &RequestOptions { deadline, ..options.across(lanes) };
         let probe = |lane| self.is_ready_in(queue, lane, options);
-        let mut probes = stream::iter(0..lanes).map(probe).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
-        let (mut failure, mut has_response) = (None, false);
+        let usable: Vec<_> = self.usable_lanes(queue, 0, lanes).collect();
+        let mut failure = (usable.len() < lanes as usize).then(|| QueryError::Unavailable.into());
+        let mut probes = stream::iter(usable).map(probe).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let mut has_response = false;
         while let Some(found) = probes.next().await {
             match found {
                 Ok((true, _)) => return Ok(Readiness::Ready),

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::NODES;
 use super::dead_partitions::{DEAD, call, create_edge, create_nodes, incoming_edge_count, kill, names};
-use super::queue_http::{request_to, send, serve_with};
+use super::queue_http::{request, request_to, send, serve_with};
 
 /// Forms a cluster whose partitions need both of their replicas. Replicas aren't replaced, as if each copy took very long.
 fn formed() -> Cluster<ClusterKit> {
@@ -102,4 +102,35 @@ fn metrics_of_other_queues_stay_current() {
     healthy.iter().for_each(|queue| enqueue(&mut cluster, queue, 0));
     cluster.run_for(Duration::from_secs(6));
     assert_eq!(metrics(&mut cluster).matches("clusterkit_queue_ready_jobs{").count(), healthy.len());
+}
+
+#[test]
+fn new_jobs_are_spread_evenly_over_the_other_lanes() {
+    let mut cluster = formed();
+    send(&mut cluster, request("PUT", "", r#"{"lanes":64}"#));
+    // Each lane accepts one job.
+    send(&mut cluster, request("POST", "/rate_limit", r#"{"capacity":64,"refill_rate":1}"#));
+    kill(&mut cluster);
+    let topology = cluster.node(1).unwrap().topology();
+    let writable = || topology.partitions.iter().filter(|partition| topology.is_writable(partition.id));
+    writable().for_each(|_| enqueue(&mut cluster, "jobs", 0));
+    revive(&mut cluster);
+    assert_eq!(ready_count(&mut cluster, "jobs"), writable().count() as u64);
+}
+
+#[test]
+fn leases_do_not_wait_for_blocked_lanes() {
+    let mut cluster = formed();
+    send(&mut cluster, request("PUT", "", r#"{"lanes":64}"#));
+    (0..64).for_each(|_| enqueue(&mut cluster, "jobs", 0));
+    kill(&mut cluster);
+    let mut leased_count = 0;
+    for _ in 0..64 {
+        let begun = cluster.elapsed();
+        leased_count += u64::from(send(&mut cluster, request("POST", "/lease", "{}")).contains("payload"));
+        assert!(cluster.elapsed() - begun < Duration::from_millis(200));
+    }
+    assert!(leased_count > 0);
+    revive(&mut cluster);
+    assert_eq!(ready_count(&mut cluster, "jobs"), 64 - leased_count);
 }
