@@ -37,7 +37,7 @@ impl GraphStore {
         // For each partition without remaining work, the offset up to which it was applied. Messages to skipped
         // partitions don't count as work.
         let mut done: BTreeMap<PartitionId, u64> = BTreeMap::new();
-        // Partitions that didn't respond, and the times until which they are skipped.
+        // Partitions that didn't respond or weren't writable, and the times until which they are skipped.
         let mut skipped: BTreeMap<PartitionId, Instant> = BTreeMap::new();
         let (mut pause, mut idle_at) = (POLL_EVERY, None);
         loop {
