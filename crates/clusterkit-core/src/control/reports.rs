@@ -15,6 +15,9 @@ use crate::topology::{LateHook, Partition, Topology};
 /// How long the report of a stalled leader is valid. The leader repeats it with every heartbeat while it makes no
 /// progress.
 const STALL_REPORT_LASTS: Duration = Duration::from_secs(1);
+/// How long reports of a stall are still ignored after a partition has waited for a replica. The leader needs this time to
+/// learn of the replica, and to commit.
+const STALL_GRACE: Duration = Duration::from_secs(2);
 
 /// Newest report of each kind for each replica.
 ///
@@ -35,6 +38,8 @@ pub(super) struct Reports {
     pauses: Pauses<(PartitionId, NodeId, Stage)>,
     /// Epochs in which the leader makes no progress, each with the time until which its report is valid.
     stalled: BTreeMap<PartitionId, (Epoch, Instant)>,
+    /// Partitions that recently waited for a replica, each with the time until which its stalls are ignored.
+    stalls_ignored: BTreeMap<PartitionId, Instant>,
     /// Leaders that lost their leadership recently, because they stalled or resigned.
     relieved: BTreeMap<PartitionId, NodeId>,
     relief_pauses: Pauses<PartitionId>,
@@ -47,6 +52,13 @@ impl Reports {
             return false;
         }
         if let ReportKind::Stalled { epoch } = report.fact {
+            // The next leader couldn't commit either, and would have to restart the copy to a new replica.
+            if topology.awaits_replica(report.partition) {
+                self.stalls_ignored.insert(report.partition, now + STALL_GRACE);
+            }
+            if self.stalls_ignored.get(&report.partition).is_some_and(|until| *until > now) {
+                return false;
+            }
             let earlier = self.stalled.insert(report.partition, (epoch, now + STALL_REPORT_LASTS));
             return earlier.is_none_or(|(earlier, until)| earlier != epoch || until <= now);
         }
@@ -93,6 +105,7 @@ impl Reports {
         let has_ended =
             self.pauses.handle_timeout(earlier, now) | self.relief_pauses.handle_timeout(earlier, now);
         self.relieved.retain(|partition, _| self.relief_pauses.holds(now, partition));
+        self.stalls_ignored.retain(|_, until| *until > now);
         has_ended
     }
 

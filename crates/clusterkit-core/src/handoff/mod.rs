@@ -123,6 +123,7 @@ impl HookScheduler {
         let records = topology.diff(&self.topology).partitions_changed;
         let recovered = self.replicas.keys().copied().filter(|_| first);
         let changed: BTreeSet<_> = records.iter().map(|record| record.id).chain(recovered).collect();
+        self.postpone_activations(now);
         self.topology = topology.clone();
         // End leases first, so that no lease outlives the version that took it away.
         for partition in &changed {
@@ -211,6 +212,7 @@ impl HookScheduler {
 
     /// Handles the time returned by [`poll_timeout`](Self::poll_timeout).
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.postpone_activations(now);
         let timed: BTreeSet<_> = self.attempting.union(&self.pending_leases).copied().collect();
         for partition in timed {
             self.check_overrun(now, partition);
@@ -219,6 +221,20 @@ impl HookScheduler {
         self.slots.handle_timeout(now);
         self.start_waiting(now);
         self.save();
+    }
+
+    /// Restarts the deadline of `activate` in partitions that have too few live replicas to commit (rule F6). A leader that
+    /// leads at once may be copying its data to a new replica meanwhile, and a new epoch would restart that copy.
+    fn postpone_activations(&mut self, now: Instant) {
+        if !self.leads_at_once {
+            return;
+        }
+        for partition in
+            self.pending_leases.iter().filter(|partition| self.topology.awaits_replica(**partition))
+        {
+            let stages = self.replicas.get_mut(partition).expect("a pending lease has a replica");
+            stages.postpone_activation(now + self.config.activate_deadline);
+        }
     }
 
     /// Returns the next action, or `None` if there is none.

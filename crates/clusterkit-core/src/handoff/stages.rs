@@ -165,6 +165,17 @@ impl ReplicaStages {
         }
     }
 
+    /// Moves the deadline of an `activate` that is in progress.
+    pub(super) fn postpone_activation(&mut self, deadline: Instant) {
+        if let (Some(attempt), Some(lease)) = (&mut self.attempt, &mut self.pending_lease)
+            && attempt.call.stage() == Stage::Activate
+            && attempt.is_of(lease.epoch)
+        {
+            attempt.deadline = deadline;
+            lease.late_at = lease.late_at.max(deadline);
+        }
+    }
+
     /// Returns the epoch that this replica should lead and doesn't serve yet. During a handover, this applies
     /// only while something else than the `seal` of that handover causes the delay, because that `seal` has
     /// its own deadline.

@@ -125,6 +125,16 @@ impl Topology {
         self.partition(partition).is_some_and(|record| record.leader.is_some() && !record.is_blocked(self))
     }
 
+    /// Returns true if too few live replicas of `partition` are complete, so that no leader could commit before another
+    /// replica has returned or caught up. A tainted member doesn't count, because it may be empty.
+    pub(crate) fn awaits_replica(&self, partition: PartitionId) -> bool {
+        self.partition(partition).is_some_and(|record| {
+            let complete =
+                record.in_sync.iter().filter(|node| record.is_electable(node) && self.is_live(node));
+            complete.count() < record.min_in_sync as usize
+        })
+    }
+
     /// Returns the partitions that `node` leads and that another live node could lead, now or once its
     /// replica is in sync. A node that is about to stop waits until no such partition is left.
     pub fn partitions_to_hand_over(&self, node: &NodeId) -> impl Iterator<Item = PartitionId> {

@@ -13,6 +13,7 @@ mod long_polls;
 mod losses;
 mod queue_http;
 mod reads;
+mod slow_copies;
 mod slow_disks;
 mod watches;
 

@@ -128,3 +128,19 @@ fn a_handover_that_waits_for_an_earlier_seal_for_too_long_costs_the_leadership()
     assert_eq!(world.pass(Duration::from_secs(1)), NOTHING);
     assert_eq!(world.facts(), [&not_in_time(5), "overran seal"]);
 }
+
+#[test]
+fn the_deadline_of_activate_begins_when_enough_replicas_are_in_sync() {
+    let mut world = World::recovered(&["a", "b"], vec![(P, ReplicaUid(1))]);
+    world.stages = world.stages.leading_at_once();
+    world.record.min_in_sync = 2;
+    world.record.in_sync.remove(&node("b"));
+    world.see();
+    assert_eq!(world.done(1), ["run#2 activate e1 first"]);
+    assert_eq!(world.pass(Duration::from_secs(600)), NOTHING);
+    world.now = world.now + Duration::from_secs(4);
+    assert_eq!(world.learn(|record| record.in_sync.extend([node("b")])), NOTHING);
+    assert_eq!(world.pass(Duration::from_secs(4)), NOTHING);
+    assert_eq!(world.facts(), NOTHING);
+    assert_eq!(world.pass(Duration::from_secs(1)), ["overran activate", "cancel#2"]);
+}
