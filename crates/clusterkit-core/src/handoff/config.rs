@@ -21,7 +21,8 @@ pub struct HookConfig {
     pub seal_deadline: Duration,
     /// Deadline of `activate`, default 5 s. No node serves the partition while `activate` runs, so a leader
     /// with a later hook gives up its leadership. The same happens if `activate` can't start in time, because
-    /// earlier stages have used up their own deadlines and this one.
+    /// earlier stages have used up their own deadlines and this one. With `leads_without_activate`, the deadline doesn't
+    /// run while the partition has too few complete, live replicas.
     pub activate_deadline: Duration,
     /// Deadline of `release`, default 60 s. A later hook continues and is reported as late.
     pub release_deadline: Duration,

@@ -118,7 +118,7 @@ pub trait PartitionHandler: Send + Sync + 'static {
     /// Returns true if replicas start to lead as soon as the topology names them, without waiting for
     /// `activate`. In that case no leadership is handed over before `seal` has returned `Ok`, and `seal` is
     /// also called for epochs whose `activate` was never called. The deadline of `activate` doesn't run while the partition
-    /// has fewer than `min_in_sync` live in-sync replicas. Must always return the same value.
+    /// has fewer than `min_in_sync` complete, live replicas. Must always return the same value.
     fn leads_without_activate(&self) -> bool {
         false
     }
