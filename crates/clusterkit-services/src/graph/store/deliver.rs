@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
+use clusterkit_data::WriteError;
 use futures_util::stream::{self, StreamExt};
 
 use super::GraphStore;
 use crate::graph::limits::{DELIVERED_BYTES_MAX, DELIVERED_MAX, IN_FLIGHT_BYTES_MAX, PARTITIONS_AT_ONCE_MAX};
-use crate::request::RequestOptions;
+use crate::request::{RequestOptions, Result};
 use clusterkit_api::Reply;
 use clusterkit_api::graph::{
     GraphCommand, GraphPartitionQuery, GraphPartitionResult, MessageId, ReceivedMessages,
@@ -25,8 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a delivery to another partition.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for which a partition is skipped after a failed delivery, so that it doesn't delay the others. A partition is also
-/// skipped for as long as it isn't writable.
+/// Time for which a partition is skipped after a failed delivery, so that it doesn't delay the others. A partition that
+/// isn't writable is skipped until it is.
 const SKIP_TIME: Duration = Duration::from_secs(3);
 
 impl GraphStore {
@@ -107,7 +108,9 @@ impl GraphStore {
         let mut sends = sends.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
         let mut acked: BTreeMap<PartitionId, Vec<(PartitionId, MessageId)>> = BTreeMap::new();
         while let Some((to, lasts)) = sends.next().await {
-            if let Err(skip_time) = lasts {
+            if let Err(error) = &lasts {
+                tracing::info!(target: "clusterkit::graph", partition = %to, %error, "could not deliver graph messages; trying again later");
+                let skip_time = if self.data.is_writable(to) { SKIP_TIME } else { Duration::ZERO };
                 skipped.insert(to, self.data.now() + skip_time);
             }
             for (from, last) in lasts.into_iter().flatten() {
@@ -129,16 +132,15 @@ impl GraphStore {
         }
     }
 
-    /// Delivers messages to a partition. Returns the id of the last message from each sender, or after a failure the
-    /// minimum time for which to skip the partition.
+    /// Delivers messages to a partition. Returns the id of the last message from each sender.
     async fn send(
         &self,
         to: PartitionId,
         batches: Vec<ReceivedMessages>,
-    ) -> (PartitionId, Result<Vec<(PartitionId, MessageId)>, Duration>) {
+    ) -> (PartitionId, Result<Vec<(PartitionId, MessageId)>>) {
         // Checked for each delivery, because a node can die during a round.
         if !self.data.is_writable(to) {
-            return (to, Err(Duration::ZERO));
+            return (to, Err(WriteError::Unavailable.into()));
         }
         // The command needs no session: the partition skips messages that it has already processed.
         let options =
@@ -147,7 +149,7 @@ impl GraphStore {
         let lasts = batches.iter().filter_map(last).collect();
         let command = GraphCommand::Deliver(batches);
         let delivered = self.run(to, &command, &options).await;
-        (to, delivered.map(|_| lasts).map_err(|_| SKIP_TIME))
+        (to, delivered.map(|_| lasts))
     }
 }
 
