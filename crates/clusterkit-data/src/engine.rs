@@ -21,7 +21,7 @@ use clusterkit_core::topology::Topology;
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::DropGuard;
 
 use crate::control_plane;
 use crate::copies::ReceivedBytes;
@@ -162,7 +162,8 @@ pub(crate) struct Engine {
     /// Partitions that were reported as stalled, with their commit offsets at that time.
     stalled: BTreeMap<PartitionId, u64>,
     /// Snapshots that are being sent, by replica and receiver, each with the number of its transfer.
-    sending: BTreeMap<FollowerKey, (u64, CancellationToken)>,
+    /// Removing an entry aborts the transfer.
+    sending: BTreeMap<FollowerKey, (u64, DropGuard)>,
     snapshot_last: u64,
     disks: DiskSpaces,
     lagging: LaggingFollowers,
@@ -268,14 +269,20 @@ impl Engine {
         if self.sweep_at <= now {
             self.sweep_at = now + SWEEP_EVERY;
             self.sweep();
-            self.shared.incoming.abandon_idle(now);
+            self.sweep_snapshots(now);
             self.streamed.retain(self.node.node_id(), self.replicas.topology());
-            let (sending, replicas) = (&self.sending, &self.replicas);
-            let first_missing = |(key, follower): &FollowerKey| replicas.first_missing_offset(*key, follower);
-            self.lagging.release(now, |follower| sending.contains_key(follower), first_missing);
             self.note_commits();
             self.update_disks();
         }
+    }
+
+    /// Ends transfers that are no longer needed, and releases the log records that were kept for them.
+    fn sweep_snapshots(&mut self, now: Instant) {
+        self.shared.incoming.abandon_stale(&self.shared, now);
+        let (sending, replicas) = (&mut self.sending, &self.replicas);
+        sending.retain(|(key, follower), _| replicas.awaits_snapshot(*key, follower));
+        let first_missing = |(key, follower): &FollowerKey| replicas.first_missing_offset(*key, follower);
+        self.lagging.release(now, |follower| sending.contains_key(follower), first_missing);
     }
 
     /// Notes the commit offsets in the log, for partitions where they have advanced.
@@ -724,9 +731,7 @@ impl Engine {
         self.snapshot_last += 1;
         let number = self.snapshot_last;
         let aborted = self.shared.stop.child_token();
-        if let Some((_, before)) = self.sending.insert((key, to.clone()), (number, aborted.clone())) {
-            before.cancel();
-        }
+        self.sending.insert((key, to.clone()), (number, aborted.clone().drop_guard()));
         let (shared, node) = (self.shared.clone(), self.node.clone());
         self.shared.tracker.spawn(async move {
             let sent = async {
@@ -735,7 +740,7 @@ impl Engine {
             };
             // A panic, for example of the store, counts as a failed transfer, so that the next one can begin.
             let sent = AssertUnwindSafe(sent.boxed()).catch_unwind();
-            // An aborted transfer has a successor, which reports its own end.
+            // The replica no longer waits for the end of an aborted transfer.
             if let Some(sent) = aborted.run_until_cancelled(sent).await {
                 let end = sent.ok().flatten();
                 shared.send_input(key.partition, Input::SnapshotSent { key, to, number, end }).await;

@@ -186,14 +186,15 @@ impl Incoming {
         drop(abandoned);
     }
 
-    /// Abandons snapshots that have received no chunk for too long, because their senders have ended or
-    /// started again. Their data takes up disk space, and they keep other snapshots from being received.
-    pub(crate) fn abandon_idle(&self, now: Instant) {
-        let is_idle =
-            |_: &ReplicaKey, receiving: &mut Receiving| now.since(receiving.received_at) >= SNAPSHOT_IDLE_MAX;
-        let idle: Vec<_> = self.state.lock().receiving.extract_if(.., is_idle).collect();
-        for (key, receiving) in idle {
-            tracing::info!(target: "clusterkit::data", partition = %key.partition, from = %receiving.from, "abandoned an incoming snapshot that received no more data");
+    /// Abandons snapshots that are outdated, or have received no chunk for too long. Their data takes up disk space,
+    /// and they keep other snapshots from being received.
+    pub(crate) fn abandon_stale(&self, shared: &Shared, now: Instant) {
+        let is_stale = |_: &ReplicaKey, receiving: &mut Receiving| {
+            now.since(receiving.received_at) >= SNAPSHOT_IDLE_MAX || is_outdated(shared, &receiving.header)
+        };
+        let stale: Vec<_> = self.state.lock().receiving.extract_if(.., is_stale).collect();
+        for (key, receiving) in stale {
+            tracing::info!(target: "clusterkit::data", partition = %key.partition, from = %receiving.from, "abandoned an incoming snapshot that is outdated or received no more data");
         }
     }
 
@@ -225,6 +226,11 @@ impl Incoming {
     ) -> bool {
         let key = header.receiver();
         let now = shared.clock.now();
+        // A late request of an earlier leader must not replace the current leader's snapshot.
+        if is_outdated(shared, &header) {
+            return false;
+        }
+        self.abandon_stale(shared, now);
         {
             let mut state = self.state.lock();
             let replaced = state.receiving.remove(&key);
@@ -314,6 +320,10 @@ impl Incoming {
         }
         offer(shared, header, None).await
     }
+}
+
+fn is_outdated(shared: &Shared, header: &SnapshotHeader) -> bool {
+    shared.node.get().is_some_and(|node| header.is_outdated(&node.topology()))
 }
 
 impl Receiving {
@@ -409,9 +419,9 @@ mod tests {
             "too many snapshots are being received"
         );
         let now = shared.clock.now();
-        incoming.abandon_idle(now);
+        incoming.abandon_stale(shared, now);
         assert_eq!(incoming.state.lock().receiving.len(), SNAPSHOTS_MAX);
-        incoming.abandon_idle(now + SNAPSHOT_IDLE_MAX);
+        incoming.abandon_stale(shared, now + SNAPSHOT_IDLE_MAX);
         assert!(incoming.state.lock().receiving.is_empty());
         assert!(!incoming.handle(shared, from, Request::SnapshotEnd { transfer: 0 }).await);
     }

@@ -384,6 +384,15 @@ impl Replicas {
         }
     }
 
+    /// Returns true while this node leads the partition and `follower` waits for a snapshot. Otherwise, a transfer
+    /// can be aborted without a call of [`handle_snapshot_ended`](Self::handle_snapshot_ended).
+    #[must_use]
+    pub fn awaits_snapshot(&self, key: ReplicaKey, follower: &NodeId) -> bool {
+        let replica = self.replicas.get(&key.partition).filter(|replica| replica.key == key);
+        replica.and_then(|replica| Some(replica.leader()?.followers.get(follower)?.awaits_snapshot()))
+            == Some(true)
+    }
+
     /// Returns the offset of the first applied record that `follower` doesn't have yet. `None` if the
     /// follower has all of them, or if this node doesn't lead the partition.
     #[must_use]

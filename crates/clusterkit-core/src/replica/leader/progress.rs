@@ -111,6 +111,10 @@ impl Progress {
         self.waiting_since = Some(now);
     }
 
+    pub(crate) fn awaits_snapshot(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
     /// Ends the transfer of a snapshot. Another snapshot is needed only if the follower did not accept this
     /// one, or if it has attached since and is behind the start of the log again.
     pub(crate) fn end_snapshot(&mut self, taken: Option<u64>) {
