@@ -74,6 +74,8 @@ pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
 /// Maximum time until the receiver of a snapshot acknowledges a chunk.
 pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause before a chunk is sent again after a connection failure. No attempt begins after [`SNAPSHOT_CHUNK_TIMEOUT`].
+pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long log records are kept for a follower that was sent a snapshot and makes no progress. Must be
 /// longer than the installation of a snapshot takes.
 pub(crate) const TAIL_KEPT_MAX: Duration = Duration::from_mins(1);

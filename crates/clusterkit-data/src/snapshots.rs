@@ -5,7 +5,7 @@ use std::error::Error;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use clusterkit::messages::Lane;
+use clusterkit::messages::{Lane, MessageError};
 use clusterkit::{BoxError, ClusterKit};
 use clusterkit_core::id::NodeId;
 use clusterkit_core::replica::{ReplicaKey, SnapshotHeader};
@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use crate::copies::SnapshotProgress;
 use crate::engine::Input;
 use crate::limits::{
-    SALVAGE_PAUSE, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOTS_MAX,
+    SALVAGE_PAUSE, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOT_RETRY_PAUSE,
+    SNAPSHOTS_MAX,
 };
 use crate::shared::Shared;
 use crate::storage::Receiver;
@@ -60,12 +61,31 @@ async fn try_send(
         let Some(entries) = entries else { break };
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         let next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
-        call(node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
+        send_chunk(shared, node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
         shared.counters.copied_out.add(bytes as u64);
         shared.clock.sleep_until(next_at).await;
     }
     call(node, to, &Request::SnapshotEnd { transfer }).await?;
     Ok(end)
+}
+
+/// Repeats a chunk after connection failures, because a failed transfer starts again from the first chunk.
+async fn send_chunk(
+    shared: &Shared,
+    node: &ClusterKit,
+    to: &NodeId,
+    chunk: &Request,
+) -> Result<(), BoxError> {
+    let deadline = shared.clock.now() + SNAPSHOT_CHUNK_TIMEOUT;
+    loop {
+        let Err(error) = call(node, to, chunk).await else { return Ok(()) };
+        let is_transient =
+            matches!(error.downcast_ref(), Some(MessageError::Lost | MessageError::NotSent { .. }));
+        if !is_transient || shared.clock.now() >= deadline {
+            return Err(error);
+        }
+        shared.sleep(SNAPSHOT_RETRY_PAUSE).await;
+    }
 }
 
 /// Sends a request of a snapshot transfer, and waits until the receiver has accepted it.
@@ -163,11 +183,15 @@ struct Receiving {
     transfer: u64,
     header: SnapshotHeader,
     digest: Digest,
-    /// `None` while a chunk is being stored.
-    receiver: Option<Receiver>,
-    number_next: u64,
+    /// Locked while a chunk is being stored, so that a repeated chunk waits for the result. `None` after a failure.
+    chunks: Arc<tokio::sync::Mutex<Option<StoredChunks>>>,
     progress: SnapshotProgress,
     received_at: Instant,
+}
+
+struct StoredChunks {
+    receiver: Receiver,
+    count: u64,
 }
 
 impl Incoming {
@@ -249,8 +273,7 @@ impl Incoming {
             transfer,
             header,
             digest,
-            receiver: Some(receiver),
-            number_next: 0,
+            chunks: Arc::new(Some(StoredChunks { receiver, count: 0 }).into()),
             progress: SnapshotProgress { entries_total: digest.entries, ..SnapshotProgress::default() },
             received_at: now,
         };
@@ -272,53 +295,49 @@ impl Incoming {
         number: u64,
         entries: Vec<(Bytes, Bytes)>,
     ) -> bool {
-        let Some((key, mut receiver)) = self.take_receiver(shared, transfer, number) else { return false };
+        let chunks = self.update(transfer, |receiving| {
+            receiving.received_at = shared.clock.now();
+            receiving.chunks.clone()
+        });
+        let Some(chunks) = chunks else { return false };
+        let mut chunks = chunks.lock().await;
+        let Some(mut stored) = chunks.take_if(|stored| stored.count == number) else {
+            // The sender repeats a chunk whose response was lost.
+            return chunks.as_ref().is_some_and(|stored| number < stored.count);
+        };
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         let count = entries.len() as u64;
-        let stored = shared.io.run(0, move || receiver.push(&entries).map(|()| receiver)).await;
-        let mut state = self.state.lock();
-        let Ok(receiver) = stored else {
-            // Another transfer may have replaced this one in the meantime.
-            if state.receiving.get(&key).is_some_and(|receiving| receiving.is(transfer)) {
-                state.receiving.remove(&key);
+        match shared.io.run(0, move || stored.receiver.push(&entries).map(|()| stored.receiver)).await {
+            Ok(receiver) => *chunks = Some(StoredChunks { receiver, count: number + 1 }),
+            Err(error) => {
+                tracing::warn!(target: "clusterkit::data", from = %transfer.0, error = &error as &dyn Error, "could not store an incoming snapshot");
+                self.remove(transfer);
+                return false;
             }
-            return false;
-        };
-        let is_current = |receiving: &&mut Receiving| receiving.is(transfer);
-        let Some(receiving) = state.receiving.get_mut(&key).filter(is_current) else { return false };
-        receiving.receiver = Some(receiver);
-        shared.counters.copied_in.add(bytes as u64);
-        receiving.progress.bytes += bytes as u64;
-        receiving.progress.entries += count;
-        true
-    }
-
-    /// Returns the receiver of a transfer, if `number` is its next chunk.
-    fn take_receiver(
-        &self,
-        shared: &Shared,
-        transfer: (&NodeId, u64),
-        number: u64,
-    ) -> Option<(ReplicaKey, Receiver)> {
-        let mut state = self.state.lock();
-        let (key, receiving) = state.receiving.iter_mut().find(|(_, receiving)| receiving.is(transfer))?;
-        if receiving.number_next != number {
-            return None;
         }
-        receiving.number_next += 1;
-        receiving.received_at = shared.clock.now();
-        Some((*key, receiving.receiver.take()?))
+        shared.counters.copied_in.add(bytes as u64);
+        let counted = self.update(transfer, |receiving| {
+            receiving.progress.bytes += bytes as u64;
+            receiving.progress.entries += count;
+        });
+        counted.is_some()
     }
 
     async fn end(&self, shared: &Arc<Shared>, transfer: (&NodeId, u64)) -> bool {
-        let ended = self.state.lock().receiving.extract_if(.., |_, receiving| receiving.is(transfer)).next();
-        let Some((_, Receiving { header, digest, receiver: Some(receiver), .. })) = ended else {
-            return false;
-        };
-        if !receiver.ready(digest) {
-            return false;
-        }
-        offer(shared, header, None).await
+        let Some(Receiving { header, digest, chunks, .. }) = self.remove(transfer) else { return false };
+        let stored = chunks.lock().await.take();
+        stored.is_some_and(|stored| stored.receiver.ready(digest)) && offer(shared, header, None).await
+    }
+
+    /// Returns `None` if the transfer was abandoned or replaced.
+    fn update<T>(&self, transfer: (&NodeId, u64), change: impl FnOnce(&mut Receiving) -> T) -> Option<T> {
+        self.state.lock().receiving.values_mut().find(|receiving| receiving.is(transfer)).map(change)
+    }
+
+    fn remove(&self, transfer: (&NodeId, u64)) -> Option<Receiving> {
+        let removed =
+            self.state.lock().receiving.extract_if(.., |_, receiving| receiving.is(transfer)).next();
+        removed.map(|(_, receiving)| receiving)
     }
 }
 
