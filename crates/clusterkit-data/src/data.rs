@@ -35,6 +35,7 @@ use crate::events::EventHub;
 use crate::hooks::Hooks;
 use crate::limits::{
     CACHE_BYTES_DEFAULT, COPY_RATE_DEFAULT, COPY_RATE_MIN, DISK_RESERVE_DEFAULT, REQUESTS_MAX, SNAPSHOTS_MAX,
+    SNAPSHOTS_URGENT_MAX,
 };
 use crate::machine::StateMachine;
 use crate::messages::Messages;
@@ -233,6 +234,7 @@ impl Data {
             incoming: Incoming::default(),
             copy_limiter: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
             copy_permits: Semaphore::new(SNAPSHOTS_MAX),
+            urgent_copy_permits: Semaphore::new(SNAPSHOTS_URGENT_MAX),
             salvage_permit: Semaphore::new(1),
             pool: SessionPool::default(),
             detours: Detours::default(),

@@ -282,7 +282,11 @@ impl Engine {
         let (sending, replicas) = (&mut self.sending, &self.replicas);
         sending.retain(|(key, follower), _| replicas.awaits_snapshot(*key, follower));
         let first_missing = |(key, follower): &FollowerKey| replicas.first_missing_offset(*key, follower);
-        self.lagging.release(now, |follower| sending.contains_key(follower), first_missing);
+        // A transfer to a dead node waits until the node returns.
+        let is_sending = |follower: &FollowerKey| {
+            sending.contains_key(follower) && replicas.topology().is_live(&follower.1)
+        };
+        self.lagging.release(now, is_sending, first_missing);
     }
 
     /// Notes the commit offsets in the log, for partitions where they have advanced.
@@ -734,10 +738,7 @@ impl Engine {
         self.sending.insert((key, to.clone()), (number, aborted.clone().drop_guard()));
         let (shared, node) = (self.shared.clone(), self.node.clone());
         self.shared.tracker.spawn(async move {
-            let sent = async {
-                let _permit = shared.copy_permits.acquire().await.ok()?;
-                snapshots::send(&shared, &node, key, &to).await
-            };
+            let sent = snapshots::send(&shared, &node, key, &to);
             // A panic, for example of the store, counts as a failed transfer, so that the next one can begin.
             let sent = AssertUnwindSafe(sent.boxed()).catch_unwind();
             // The replica no longer waits for the end of an aborted transfer.

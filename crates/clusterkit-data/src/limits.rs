@@ -72,6 +72,10 @@ pub(crate) const SALVAGE_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of snapshots that a node sends at the same time, and that it receives at the same time.
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
+/// Number of snapshots in addition to [`SNAPSHOTS_MAX`], for partitions that can't commit without them.
+pub(crate) const SNAPSHOTS_URGENT_MAX: usize = 2;
+/// Size of the chunks that such a snapshot sends before the other snapshots get their turn, in bytes.
+pub(crate) const SNAPSHOT_URGENT_TURN_BYTES: usize = 8 * SNAPSHOT_CHUNK_BYTES;
 /// Maximum time until the receiver of a snapshot acknowledges a chunk.
 pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a chunk is sent again after a connection failure. No attempt begins after [`SNAPSHOT_CHUNK_TIMEOUT`].
@@ -129,12 +133,12 @@ pub(crate) const RESULTS_MAX: usize = 16_384;
 /// session timeout.
 pub(crate) const SESSION_IDLE_MAX: Duration = Duration::from_mins(5);
 
-// Each of the concurrent transfers sends its chunk, which is at most one large entry, long before the
-// receiver abandons it.
-const _: () = assert!(
-    (SNAPSHOTS_MAX * (KEY_BYTES_MAX + VALUE_BYTES_MAX + SNAPSHOT_CHUNK_BYTES)) as u64 / COPY_RATE_MIN
-        <= SNAPSHOT_IDLE_MAX.as_secs() / 2
-);
+// Each of the concurrent transfers gets its turn, which can end with a large entry, long before the receiver abandons it.
+const _: () = {
+    let turn_bytes = SNAPSHOT_URGENT_TURN_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
+    let round_secs = ((SNAPSHOTS_MAX + SNAPSHOTS_URGENT_MAX) * turn_bytes) as u64 / COPY_RATE_MIN;
+    assert!(round_secs + SNAPSHOT_CHUNK_TIMEOUT.as_secs() < SNAPSHOT_IDLE_MAX.as_secs());
+};
 // A node that doesn't answer the probe counts as silent at once.
 const _: () = assert!(PROBE_EVERY.as_millis() + PROBE_TIMEOUT.as_millis() >= SILENCE_MAX.as_millis());
 const _: () = assert!(RESULTS_MAX >= 2 * clusterkit_core::replica::WRITES_MAX);

@@ -46,6 +46,8 @@ pub(crate) struct Shared {
     pub(crate) copy_limiter: RateLimiter,
     /// Limits the number of snapshots that are being sent.
     pub(crate) copy_permits: Semaphore,
+    /// Further permits, for snapshots that writes wait for.
+    pub(crate) urgent_copy_permits: Semaphore,
     /// States are salvaged one after the other, so that the disk needs room for only one copy.
     pub(crate) salvage_permit: Semaphore,
     pub(crate) pool: SessionPool,

@@ -7,17 +7,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use clusterkit::messages::{Lane, MessageError};
 use clusterkit::{BoxError, ClusterKit};
-use clusterkit_core::id::NodeId;
+use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::replica::{ReplicaKey, SnapshotHeader};
 use clusterkit_core::time::Instant;
+use clusterkit_core::topology::Topology;
 use clusterkit_storage::state_store::{Digest, StateError};
 use parking_lot::Mutex;
+use tokio::sync::SemaphorePermit;
 
 use crate::copies::SnapshotProgress;
 use crate::engine::Input;
 use crate::limits::{
     SALVAGE_PAUSE, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOT_RETRY_PAUSE,
-    SNAPSHOTS_MAX,
+    SNAPSHOT_URGENT_TURN_BYTES, SNAPSHOTS_MAX, SNAPSHOTS_URGENT_MAX,
 };
 use crate::shared::Shared;
 use crate::storage::Receiver;
@@ -30,12 +32,35 @@ pub(crate) async fn send(
     key: ReplicaKey,
     to: &NodeId,
 ) -> Option<u64> {
+    let _permit = acquire_permit(shared, node, key.partition, to).await?;
     let sent = try_send(shared, node, key, to).await;
     let log = |error: &BoxError| {
         let error = error.as_ref() as &(dyn Error + 'static);
         tracing::info!(target: "clusterkit::data", partition = %key.partition, %to, error, "a snapshot could not be sent");
     };
     sent.inspect_err(log).ok()
+}
+
+/// Waits until a transfer may begin. A transfer to a dead node takes no permit, because it would hold the permit until its
+/// timeout. Returns `None` if this node stops.
+async fn acquire_permit<'a>(
+    shared: &'a Shared,
+    node: &ClusterKit,
+    partition: PartitionId,
+    to: &NodeId,
+) -> Option<SemaphorePermit<'a>> {
+    let mut watch = node.watch();
+    let observe = |topology: &Topology| (topology.is_live(to), topology.awaits_replica(partition));
+    let mut topology = watch.current();
+    loop {
+        let observed @ (is_live, is_urgent) = observe(&topology);
+        tokio::select! {
+            biased;
+            newer = watch.wait_for(|newer| observe(newer) != observed) => topology = newer?,
+            permit = shared.copy_permits.acquire(), if is_live => return permit.ok(),
+            permit = shared.urgent_copy_permits.acquire(), if is_live && is_urgent => return permit.ok(),
+        }
+    }
 }
 
 async fn try_send(
@@ -54,17 +79,24 @@ async fn try_send(
     let header = header.flatten().ok_or("the follower no longer needs the snapshot")?;
     let transfer = shared.incoming.transfer_next();
     call(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
+    let (mut turn_bytes, mut next_at) = (0, Instant::ORIGIN);
     for number in 0.. {
         let read = move || reader.next_chunk(SNAPSHOT_CHUNK_BYTES).map(|entries| (entries, reader));
         let (entries, rest) = shared.io.run(0, read).await?;
         reader = rest;
         let Some(entries) = entries else { break };
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
-        let next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
+        next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
         send_chunk(shared, node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
         shared.counters.copied_out.add(bytes as u64);
-        shared.clock.sleep_until(next_at).await;
+        turn_bytes += bytes;
+        if turn_bytes >= SNAPSHOT_URGENT_TURN_BYTES || !node.topology().awaits_replica(key.partition) {
+            turn_bytes = 0;
+            shared.clock.sleep_until(next_at).await;
+        }
     }
+    // Otherwise, a series of small urgent snapshots would ignore the rate.
+    shared.clock.sleep_until(next_at).await;
     call(node, to, &Request::SnapshotEnd { transfer }).await?;
     Ok(end)
 }
@@ -164,7 +196,7 @@ async fn try_salvage(
 
 /// Snapshots that this node is receiving.
 ///
-/// Invariant: at most [`SNAPSHOTS_MAX`], and one per replica.
+/// Invariant: at most [`SNAPSHOTS_MAX`] plus [`SNAPSHOTS_URGENT_MAX`], and one per replica.
 #[derive(Default)]
 pub(crate) struct Incoming {
     state: Mutex<IncomingState>,
@@ -255,10 +287,12 @@ impl Incoming {
             return false;
         }
         self.abandon_stale(shared, now);
+        let is_urgent = shared.node.get().is_some_and(|node| node.topology().awaits_replica(key.partition));
+        let count_max = SNAPSHOTS_MAX + if is_urgent { SNAPSHOTS_URGENT_MAX } else { 0 };
         {
             let mut state = self.state.lock();
             let replaced = state.receiving.remove(&key);
-            let is_full = state.receiving.len() >= SNAPSHOTS_MAX;
+            let is_full = state.receiving.len() >= count_max;
             drop(state);
             drop(replaced);
             if is_full {
@@ -279,7 +313,7 @@ impl Incoming {
         };
         let mut state = self.state.lock();
         // Other snapshots may have begun in the meantime.
-        let has_room = state.receiving.len() < SNAPSHOTS_MAX || state.receiving.contains_key(&key);
+        let has_room = state.receiving.len() < count_max || state.receiving.contains_key(&key);
         let is_kept = has_room && !state.is_closed;
         // A snapshot that isn't kept is dropped after the lock is released.
         let surplus = if is_kept { state.receiving.insert(key, receiving) } else { Some(receiving) };
@@ -357,7 +391,7 @@ mod tests {
 
     use clusterkit::EarlierRun;
     use clusterkit::net::SystemClock;
-    use clusterkit_core::id::{Epoch, Incarnation, PartitionId, ReplicaUid};
+    use clusterkit_core::id::{Epoch, Incarnation, ReplicaUid};
     use clusterkit_core::replica::{EpochIndex, LogTime};
     use clusterkit_sim_disk::SimDisk;
     use clusterkit_storage::state_store::{Digest, StateError};

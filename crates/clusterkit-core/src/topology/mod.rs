@@ -127,7 +127,8 @@ impl Topology {
 
     /// Returns true if too few live replicas of `partition` are complete, so that no leader could commit before another
     /// replica has returned or caught up. A tainted member doesn't count, because it may be empty.
-    pub(crate) fn awaits_replica(&self, partition: PartitionId) -> bool {
+    #[must_use]
+    pub fn awaits_replica(&self, partition: PartitionId) -> bool {
         self.partition(partition).is_some_and(|record| {
             let complete =
                 record.in_sync.iter().filter(|node| record.is_electable(node) && self.is_live(node));
