@@ -6,6 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use clusterkit::hooks::Context;
 use clusterkit::messages::Lane;
 use clusterkit::net::BoxFuture;
 use clusterkit::{ClusterKit, TopologyWatch};
@@ -28,7 +29,8 @@ use crate::copies::ReceivedBytes;
 use crate::error::{QueryError, WriteError};
 use crate::lagging::{FollowerKey, LaggingFollowers};
 use crate::limits::{
-    CLOCK_WARNING_PAUSE, CONTROL_CALLS_MAX, NOTICE_BYTES_MAX, RESULTS_MAX, SWEEP_EVERY, TURN_MAX,
+    CLOCK_WARNING_PAUSE, CONTROL_CALLS_MAX, NOTICE_BYTES_MAX, RESULTS_MAX, SNAPSHOT_STALL_GRACE, SWEEP_EVERY,
+    TURN_MAX,
 };
 use crate::notice::Notice;
 use crate::options::{QueryResponse, WriteResponse};
@@ -46,7 +48,7 @@ use crate::storage::{
 pub(crate) enum Input {
     /// Replies `true` once this node leads the partition under this epoch and has committed a record in it.
     /// Replies `false` once a newer epoch has begun.
-    AwaitActive { partition: PartitionId, epoch: Epoch, reply: oneshot::Sender<bool> },
+    AwaitActive(PendingActivation),
     /// Replies once the engine has adopted this version of the partition's record, or a later one.
     AwaitAdopted { partition: PartitionId, version: PartitionVersion, reply: oneshot::Sender<()> },
     /// Asks for the progress of the copy that this node is making.
@@ -61,6 +63,8 @@ pub(crate) enum Input {
     Read { partition: PartitionId, read: ReadRequest, reply: ReadReply },
     /// Asks this node's replica to give up the leadership.
     Resign { partition: PartitionId },
+    /// A follower has stored another chunk of a snapshot.
+    SnapshotAdvanced { partition: PartitionId, sent_bytes: u64 },
     /// Asks for the header to send with a snapshot of a replica that ends at `end`. The log keeps the records
     /// from `end` on.
     SnapshotHeader {
@@ -96,6 +100,23 @@ pub(crate) struct CatchUpProgress {
     /// Size of the received log records, in bytes, since the progress was first asked for.
     pub(crate) streamed: u64,
     pub(crate) applied: u64,
+}
+
+/// An `activate` hook that waits for the first commit of its epoch.
+#[derive(Debug)]
+pub(crate) struct PendingActivation {
+    pub(crate) partition: PartitionId,
+    pub(crate) epoch: Epoch,
+    pub(crate) context: Context,
+    pub(crate) reply: oneshot::Sender<bool>,
+}
+
+/// A leader whose commit offset doesn't advance.
+struct Stall {
+    epoch: Epoch,
+    commit: u64,
+    /// Whether the controller is being told. `None` until that is decided.
+    is_reported: Option<bool>,
 }
 
 /// A query and its options.
@@ -159,8 +180,9 @@ pub(crate) struct Engine {
     reads: BTreeMap<ReadId, PendingRead>,
     outbox: BTreeMap<NodeId, Notice>,
     control_requests: BTreeSet<ControlRequestKey>,
-    /// Partitions that were reported as stalled, with their commit offsets at that time.
-    stalled: BTreeMap<PartitionId, u64>,
+    stalled: BTreeMap<PartitionId, Stall>,
+    /// Partitions whose stalls aren't reported until the given time, because a copy is advancing.
+    stalls_muted: BTreeMap<PartitionId, Instant>,
     /// Snapshots that are being sent, by replica and receiver, each with the number of its transfer.
     /// Removing an entry aborts the transfer.
     sending: BTreeMap<FollowerKey, (u64, DropGuard)>,
@@ -168,7 +190,7 @@ pub(crate) struct Engine {
     disks: DiskSpaces,
     lagging: LaggingFollowers,
     streamed: ReceivedBytes,
-    awaiting_active: Vec<(PartitionId, Epoch, oneshot::Sender<bool>)>,
+    awaiting_active: Vec<PendingActivation>,
     awaiting_adopted: Vec<(PartitionId, PartitionVersion, oneshot::Sender<()>)>,
     awaiting_position: Vec<(PartitionId, oneshot::Sender<Option<Position>>)>,
     /// Partitions whose commit offsets have advanced since they were last noted in the log.
@@ -206,6 +228,7 @@ impl Engine {
             outbox: BTreeMap::new(),
             control_requests: BTreeSet::new(),
             stalled: BTreeMap::new(),
+            stalls_muted: BTreeMap::new(),
             sending: BTreeMap::new(),
             snapshot_last: 0,
             lagging: LaggingFollowers::default(),
@@ -391,9 +414,7 @@ impl Engine {
     fn handle_input(&mut self, input: Input) {
         let (now, wall_ms) = self.time();
         match input {
-            Input::AwaitActive { partition, epoch, reply } => {
-                self.awaiting_active.push((partition, epoch, reply));
-            }
+            Input::AwaitActive(activation) => self.awaiting_active.push(activation),
             Input::AwaitAdopted { partition, version, reply } => {
                 self.awaiting_adopted.push((partition, version, reply));
             }
@@ -408,6 +429,9 @@ impl Engine {
             Input::Propose { partition, write, reply } => self.propose(now, partition, write, reply),
             Input::Read { partition, read, reply } => self.begin_read(partition, read, reply),
             Input::Resign { partition } => self.replicas.resign(now, wall_ms, partition),
+            Input::SnapshotAdvanced { partition, sent_bytes } => {
+                self.keep_leading(now, partition, sent_bytes)
+            }
             Input::SnapshotHeader { key, to, end, tail, reply } => {
                 let header = self.replicas.snapshot_header(key, &to, end);
                 if header.is_some() {
@@ -762,7 +786,7 @@ impl Engine {
             ControlPlaneRequest::Resign { partition, version, .. } => (*partition, *version, 1),
             ControlPlaneRequest::SetInSync(proposal) => (proposal.partition, proposal.version, 2),
             ControlPlaneRequest::Stalled { partition, epoch, .. } => {
-                return self.report_stalled(*partition, *epoch);
+                return self.note_stall(*partition, *epoch);
             }
         };
         // The replicas repeat the request until the partition's record changes.
@@ -777,23 +801,39 @@ impl Engine {
         });
     }
 
-    fn report_stalled(&mut self, partition: PartitionId, epoch: Epoch) {
-        if let Some(status) = self.replicas.status(self.shared.clock.now(), partition) {
-            self.stalled.insert(partition, status.commit);
-            self.node.protocol().report_no_progress(partition, epoch);
+    /// Keeps the leadership while a copy advances, if the only other member couldn't commit either. A new epoch would
+    /// restart the copy (rule F6).
+    fn keep_leading(&mut self, now: Instant, partition: PartitionId, sent_bytes: u64) {
+        if self.replicas.topology().needs_both_members(partition) {
+            self.stalls_muted.insert(partition, now + SNAPSHOT_STALL_GRACE);
+            for activation in
+                self.awaiting_active.iter().filter(|activation| activation.partition == partition)
+            {
+                activation.context.progress(sent_bytes, None);
+            }
         }
     }
 
-    /// Withdraws the reports of stalled partitions that make progress again.
+    fn note_stall(&mut self, partition: PartitionId, epoch: Epoch) {
+        if let Some(status) = self.replicas.status(self.shared.clock.now(), partition) {
+            self.stalled.insert(partition, Stall { epoch, commit: status.commit, is_reported: None });
+        }
+    }
+
+    /// Reports stalled partitions to the controller, and withdraws the reports when they commit again or are muted.
     fn check_stalled(&mut self) {
         let now = self.shared.clock.now();
-        let (replicas, node) = (&self.replicas, &self.node);
-        self.stalled.retain(|partition, commit| {
+        let (replicas, protocol, muted) = (&self.replicas, self.node.protocol(), &mut self.stalls_muted);
+        muted.retain(|partition, until| *until > now && replicas.topology().needs_both_members(*partition));
+        self.stalled.retain(|partition, stall| {
             let status = replicas.status(now, *partition);
             let leads = |status: &ReplicaStatus| matches!(status.role, RoleStatus::Leader { .. });
-            let is_stalled = status.is_some_and(|status| leads(&status) && status.commit == *commit);
-            if !is_stalled {
-                node.protocol().report_progress(*partition);
+            let is_stalled = status.is_some_and(|status| leads(&status) && status.commit == stall.commit);
+            let is_reported = is_stalled && !muted.contains_key(partition);
+            match (stall.is_reported.replace(is_reported), is_reported) {
+                (None | Some(false), true) => protocol.report_no_progress(*partition, stall.epoch),
+                (None | Some(true), false) => protocol.report_progress(*partition),
+                (Some(true), true) | (Some(false), false) => {}
             }
             is_stalled
         });
@@ -809,10 +849,11 @@ impl Engine {
             (known > epoch || known == epoch && active).then_some(known == epoch)
         };
         // Hooks that have ended no longer wait.
-        let finished = self.awaiting_active.extract_if(.., |(partition, epoch, reply)| {
-            reply.is_closed() || is_active(*partition, *epoch).is_some()
-        });
-        for (partition, epoch, reply) in finished {
+        let finished =
+            self.awaiting_active.extract_if(.., |PendingActivation { partition, epoch, reply, .. }| {
+                reply.is_closed() || is_active(*partition, *epoch).is_some()
+            });
+        for PendingActivation { partition, epoch, reply, .. } in finished {
             // Fails if the hook has ended, which then needs no response.
             let _ = reply.send(is_active(partition, epoch).unwrap_or_default());
         }

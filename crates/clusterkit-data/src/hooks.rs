@@ -14,7 +14,7 @@ use clusterkit_core::topology::Partition;
 use tokio::sync::oneshot;
 
 use crate::copies::CopyProgress;
-use crate::engine::{CatchUpProgress, Input};
+use crate::engine::{CatchUpProgress, Input, PendingActivation};
 use crate::limits::HOOK_PAUSE;
 use crate::shared::Shared;
 
@@ -145,7 +145,9 @@ impl PartitionHandler for Hooks {
 
     async fn activate(&self, stage: Activate) -> HookResult {
         let (partition, epoch) = (stage.partition, stage.epoch);
-        let activate = |reply| Input::AwaitActive { partition, epoch, reply };
+        let activate = |reply| {
+            Input::AwaitActive(PendingActivation { partition, epoch, context: stage.context.clone(), reply })
+        };
         match call_engine(&*self.shared()?, partition, &stage.context, activate).await {
             Some(true) => Ok(()),
             Some(false) => Err(HookError::outdated("a newer epoch has begun")),

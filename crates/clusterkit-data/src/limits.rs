@@ -80,6 +80,8 @@ pub(crate) const SNAPSHOT_URGENT_TURN_BYTES: usize = 8 * SNAPSHOT_CHUNK_BYTES;
 pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a chunk is sent again after a connection failure. No attempt begins after [`SNAPSHOT_CHUNK_TIMEOUT`].
 pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a leader doesn't report a stall after a chunk of a snapshot that could end the stall (rule F6).
+pub(crate) const SNAPSHOT_STALL_GRACE: Duration = Duration::from_secs(5);
 /// How long log records are kept for a follower that was sent a snapshot and makes no progress. Must be
 /// longer than the installation of a snapshot takes.
 pub(crate) const TAIL_KEPT_MAX: Duration = Duration::from_mins(1);

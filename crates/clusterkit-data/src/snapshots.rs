@@ -79,7 +79,7 @@ async fn try_send(
     let header = header.flatten().ok_or("the follower no longer needs the snapshot")?;
     let transfer = shared.incoming.transfer_next();
     call(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
-    let (mut turn_bytes, mut next_at) = (0, Instant::ORIGIN);
+    let (mut sent_bytes, mut turn_bytes, mut next_at) = (0, 0, Instant::ORIGIN);
     for number in 0.. {
         let read = move || reader.next_chunk(SNAPSHOT_CHUNK_BYTES).map(|entries| (entries, reader));
         let (entries, rest) = shared.io.run(0, read).await?;
@@ -89,6 +89,10 @@ async fn try_send(
         next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
         send_chunk(shared, node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
         shared.counters.copied_out.add(bytes as u64);
+        sent_bytes += bytes as u64;
+        shared
+            .send_input(key.partition, Input::SnapshotAdvanced { partition: key.partition, sent_bytes })
+            .await;
         turn_bytes += bytes;
         if turn_bytes >= SNAPSHOT_URGENT_TURN_BYTES || !node.topology().awaits_replica(key.partition) {
             turn_bytes = 0;

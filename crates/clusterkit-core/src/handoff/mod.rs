@@ -161,8 +161,12 @@ impl HookScheduler {
     /// Handles a progress report of the hook call with `token`.
     pub fn handle_progress(&mut self, now: Instant, token: Token, progress: Progress) {
         let Some(partition) = self.running.get(&token) else { return };
-        if let Some(attempt) = self.replicas.get_mut(partition).and_then(|stages| stages.attempt.as_mut()) {
+        let Some(stages) = self.replicas.get_mut(partition) else { return };
+        if let Some(attempt) = &mut stages.attempt {
             attempt.advance(now, progress, &self.config);
+        }
+        if self.leads_at_once {
+            stages.postpone_activation(now + self.config.activate_deadline);
         }
     }
 

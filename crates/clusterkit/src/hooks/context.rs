@@ -59,8 +59,8 @@ impl Context {
         &self.topology
     }
 
-    /// Reports the progress of a copy, for status and metrics. For `catch_up`, this also extends the
-    /// deadline. Cheap to call often: only the latest value is used, once per heartbeat.
+    /// Reports the progress of a copy, for status and metrics. This also extends the deadline of `catch_up`, and with
+    /// `leads_without_activate` that of `activate`. Cheap to call often: only the latest value is used, once per heartbeat.
     pub fn progress(&self, bytes: u64, bytes_total: Option<u64>) {
         let mut latest = self.latest_progress.lock();
         *latest = Some(Progress { bytes, bytes_total });
