@@ -29,8 +29,7 @@ use crate::copies::ReceivedBytes;
 use crate::error::{QueryError, WriteError};
 use crate::lagging::{FollowerKey, LaggingFollowers};
 use crate::limits::{
-    CLOCK_WARNING_PAUSE, CONTROL_CALLS_MAX, NOTICE_BYTES_MAX, RESULTS_MAX, SNAPSHOT_STALL_GRACE, SWEEP_EVERY,
-    TURN_MAX,
+    CLOCK_WARNING_PAUSE, CONTROL_CALLS_MAX, NOTICE_BYTES_MAX, RESULTS_MAX, SWEEP_EVERY, TURN_MAX,
 };
 use crate::notice::Notice;
 use crate::options::{QueryResponse, WriteResponse};
@@ -64,7 +63,7 @@ pub(crate) enum Input {
     /// Asks this node's replica to give up the leadership.
     Resign { partition: PartitionId },
     /// A follower has stored another chunk of a snapshot.
-    SnapshotAdvanced { partition: PartitionId, sent_bytes: u64 },
+    SnapshotAdvanced { key: ReplicaKey, begun: Instant },
     /// Asks for the header to send with a snapshot of a replica that ends at `end`. The log keeps the records
     /// from `end` on.
     SnapshotHeader {
@@ -112,7 +111,7 @@ pub(crate) struct PendingActivation {
 }
 
 /// A leader whose commit offset doesn't advance.
-struct Stall {
+struct StallReport {
     epoch: Epoch,
     commit: u64,
     /// Whether the controller is being told. `None` until that is decided.
@@ -180,9 +179,7 @@ pub(crate) struct Engine {
     reads: BTreeMap<ReadId, PendingRead>,
     outbox: BTreeMap<NodeId, Notice>,
     control_requests: BTreeSet<ControlRequestKey>,
-    stalled: BTreeMap<PartitionId, Stall>,
-    /// Partitions whose stalls aren't reported until the given time, because a copy is advancing.
-    stalls_muted: BTreeMap<PartitionId, Instant>,
+    stalled: BTreeMap<PartitionId, StallReport>,
     /// Snapshots that are being sent, by replica and receiver, each with the number of its transfer.
     /// Removing an entry aborts the transfer.
     sending: BTreeMap<FollowerKey, (u64, DropGuard)>,
@@ -228,7 +225,6 @@ impl Engine {
             outbox: BTreeMap::new(),
             control_requests: BTreeSet::new(),
             stalled: BTreeMap::new(),
-            stalls_muted: BTreeMap::new(),
             sending: BTreeMap::new(),
             snapshot_last: 0,
             lagging: LaggingFollowers::default(),
@@ -293,6 +289,7 @@ impl Engine {
             self.sweep_at = now + SWEEP_EVERY;
             self.sweep();
             self.sweep_snapshots(now);
+            self.extend_activations(now);
             self.streamed.retain(self.node.node_id(), self.replicas.topology());
             self.note_commits();
             self.update_disks();
@@ -310,6 +307,15 @@ impl Engine {
             sending.contains_key(follower) && replicas.topology().is_live(&follower.1)
         };
         self.lagging.release(now, is_sending, first_missing);
+    }
+
+    /// Extends the deadline of `activate` for leaders that wait for a copy. The receiver reports the copied bytes.
+    fn extend_activations(&self, now: Instant) {
+        for activation in &self.awaiting_active {
+            if self.replicas.keeps_leading(now, activation.partition) {
+                activation.context.progress(0, None);
+            }
+        }
     }
 
     /// Notes the commit offsets in the log, for partitions where they have advanced.
@@ -429,9 +435,7 @@ impl Engine {
             Input::Propose { partition, write, reply } => self.propose(now, partition, write, reply),
             Input::Read { partition, read, reply } => self.begin_read(partition, read, reply),
             Input::Resign { partition } => self.replicas.resign(now, wall_ms, partition),
-            Input::SnapshotAdvanced { partition, sent_bytes } => {
-                self.keep_leading(now, partition, sent_bytes)
-            }
+            Input::SnapshotAdvanced { key, begun } => self.replicas.handle_snapshot_advanced(now, key, begun),
             Input::SnapshotHeader { key, to, end, tail, reply } => {
                 let header = self.replicas.snapshot_header(key, &to, end);
                 if header.is_some() {
@@ -801,35 +805,21 @@ impl Engine {
         });
     }
 
-    /// Keeps the leadership while a copy advances, if the only other member couldn't commit either. A new epoch would
-    /// restart the copy (rule F6).
-    fn keep_leading(&mut self, now: Instant, partition: PartitionId, sent_bytes: u64) {
-        if self.replicas.topology().needs_both_members(partition) {
-            self.stalls_muted.insert(partition, now + SNAPSHOT_STALL_GRACE);
-            for activation in
-                self.awaiting_active.iter().filter(|activation| activation.partition == partition)
-            {
-                activation.context.progress(sent_bytes, None);
-            }
-        }
-    }
-
     fn note_stall(&mut self, partition: PartitionId, epoch: Epoch) {
         if let Some(status) = self.replicas.status(self.shared.clock.now(), partition) {
-            self.stalled.insert(partition, Stall { epoch, commit: status.commit, is_reported: None });
+            self.stalled.insert(partition, StallReport { epoch, commit: status.commit, is_reported: None });
         }
     }
 
-    /// Reports stalled partitions to the controller, and withdraws the reports when they commit again or are muted.
+    /// Reports stalled partitions to the controller, and withdraws the reports when they commit again or wait for a copy.
     fn check_stalled(&mut self) {
         let now = self.shared.clock.now();
-        let (replicas, protocol, muted) = (&self.replicas, self.node.protocol(), &mut self.stalls_muted);
-        muted.retain(|partition, until| *until > now && replicas.topology().needs_both_members(*partition));
+        let (replicas, protocol) = (&self.replicas, self.node.protocol());
         self.stalled.retain(|partition, stall| {
             let status = replicas.status(now, *partition);
             let leads = |status: &ReplicaStatus| matches!(status.role, RoleStatus::Leader { .. });
             let is_stalled = status.is_some_and(|status| leads(&status) && status.commit == stall.commit);
-            let is_reported = is_stalled && !muted.contains_key(partition);
+            let is_reported = is_stalled && !replicas.keeps_leading(now, *partition);
             match (stall.is_reported.replace(is_reported), is_reported) {
                 (None | Some(false), true) => protocol.report_no_progress(*partition, stall.epoch),
                 (None | Some(true), false) => protocol.report_progress(*partition),

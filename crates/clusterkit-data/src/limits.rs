@@ -72,16 +72,14 @@ pub(crate) const SALVAGE_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of snapshots that a node sends at the same time, and that it receives at the same time.
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
-/// Number of snapshots in addition to [`SNAPSHOTS_MAX`], for partitions that can't commit without them.
+/// Number of urgent snapshots in addition to [`SNAPSHOTS_MAX`], for partitions that can't commit without them.
 pub(crate) const SNAPSHOTS_URGENT_MAX: usize = 2;
-/// Size of the chunks that such a snapshot sends before the other snapshots get their turn, in bytes.
+/// Size of the chunks that an urgent snapshot sends before the other snapshots get their turn, in bytes.
 pub(crate) const SNAPSHOT_URGENT_TURN_BYTES: usize = 8 * SNAPSHOT_CHUNK_BYTES;
 /// Maximum time until the receiver of a snapshot acknowledges a chunk.
 pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a chunk is sent again after a connection failure. No attempt begins after [`SNAPSHOT_CHUNK_TIMEOUT`].
 pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a leader doesn't report a stall after a chunk of a snapshot that could end the stall (rule F6).
-pub(crate) const SNAPSHOT_STALL_GRACE: Duration = Duration::from_secs(5);
 /// How long log records are kept for a follower that was sent a snapshot and makes no progress. Must be
 /// longer than the installation of a snapshot takes.
 pub(crate) const TAIL_KEPT_MAX: Duration = Duration::from_mins(1);

@@ -79,7 +79,8 @@ async fn try_send(
     let header = header.flatten().ok_or("the follower no longer needs the snapshot")?;
     let transfer = shared.incoming.transfer_next();
     call(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
-    let (mut sent_bytes, mut turn_bytes, mut next_at) = (0, 0, Instant::ORIGIN);
+    let begun = shared.clock.now();
+    let (mut turn_bytes, mut next_at) = (0, begun);
     for number in 0.. {
         let read = move || reader.next_chunk(SNAPSHOT_CHUNK_BYTES).map(|entries| (entries, reader));
         let (entries, rest) = shared.io.run(0, read).await?;
@@ -87,12 +88,9 @@ async fn try_send(
         let Some(entries) = entries else { break };
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
-        send_chunk(shared, node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
+        call_with_retries(shared, node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
         shared.counters.copied_out.add(bytes as u64);
-        sent_bytes += bytes as u64;
-        shared
-            .send_input(key.partition, Input::SnapshotAdvanced { partition: key.partition, sent_bytes })
-            .await;
+        shared.send_input(key.partition, Input::SnapshotAdvanced { key, begun }).await;
         turn_bytes += bytes;
         if turn_bytes >= SNAPSHOT_URGENT_TURN_BYTES || !node.topology().awaits_replica(key.partition) {
             turn_bytes = 0;
@@ -101,20 +99,20 @@ async fn try_send(
     }
     // Otherwise, a series of small urgent snapshots would ignore the rate.
     shared.clock.sleep_until(next_at).await;
-    call(node, to, &Request::SnapshotEnd { transfer }).await?;
+    call_with_retries(shared, node, to, &Request::SnapshotEnd { transfer }).await?;
     Ok(end)
 }
 
-/// Repeats a chunk after connection failures, because a failed transfer starts again from the first chunk.
-async fn send_chunk(
+/// Repeats a request after connection failures, because a failed transfer starts again from the first chunk.
+async fn call_with_retries(
     shared: &Shared,
     node: &ClusterKit,
     to: &NodeId,
-    chunk: &Request,
+    request: &Request,
 ) -> Result<(), BoxError> {
     let deadline = shared.clock.now() + SNAPSHOT_CHUNK_TIMEOUT;
     loop {
-        let Err(error) = call(node, to, chunk).await else { return Ok(()) };
+        let Err(error) = call(node, to, request).await else { return Ok(()) };
         let is_transient =
             matches!(error.downcast_ref(), Some(MessageError::Lost | MessageError::NotSent { .. }));
         if !is_transient || shared.clock.now() >= deadline {
@@ -291,6 +289,8 @@ impl Incoming {
             return false;
         }
         self.abandon_stale(shared, now);
+        // A sender that has restarted uses its numbers again.
+        self.remove((&from, transfer));
         let is_urgent = shared.node.get().is_some_and(|node| node.topology().awaits_replica(key.partition));
         let count_max = SNAPSHOTS_MAX + if is_urgent { SNAPSHOTS_URGENT_MAX } else { 0 };
         {
@@ -460,6 +460,19 @@ mod tests {
             busy.await.unwrap().unwrap();
             assert_eq!(begun.into_iter().filter(|is_accepted| *is_accepted).count(), SNAPSHOTS_MAX);
         });
+    }
+
+    #[tokio::test]
+    async fn chunks_of_a_restarted_sender_do_not_reach_its_earlier_snapshot() {
+        let data = opened();
+        let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
+        let chunk =
+            Request::SnapshotChunk { transfer: 1, number: 0, entries: vec![("key".into(), "value".into())] };
+        for request in [begin(1, key(1)), begin(1, key(2)), chunk.clone(), chunk] {
+            assert!(shared.incoming.handle(shared, from.clone(), request).await);
+        }
+        assert_eq!(shared.incoming.progress(key(1)), None);
+        assert_eq!(shared.incoming.progress(key(2)).unwrap().entries, 1);
     }
 
     /// If no other node sent a snapshot, the received data would stay forever.

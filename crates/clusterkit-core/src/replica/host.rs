@@ -4,6 +4,7 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::action::{
     Action, FetchToken, ProposeError, ReadConsistency, ReadError, ReadId, ReadOutcome, ReplicaKey, RequestId,
@@ -23,6 +24,11 @@ use crate::id::{Epoch, Incarnation, NodeId, PartitionId};
 use crate::time::Instant;
 use crate::topology::Topology;
 
+/// Minimum time for which a stalled leader waits for the next chunk of a copy, or for its installation (rule F6).
+const COPY_GRACE_MIN: Duration = Duration::from_secs(5);
+/// Maximum time for which a stalled leader waits for the next chunk of a copy, or for its installation.
+const COPY_GRACE_MAX: Duration = Duration::from_secs(30);
+
 /// All replicas of one node, or of [one of its shards](Self::for_shard).
 ///
 /// Inputs go in through the `handle_*` methods. [`poll_action`](Self::poll_action) returns the work to do,
@@ -36,7 +42,7 @@ use crate::topology::Topology;
 ///   the records that it covers;
 /// - actions begin in the order in which they are returned, so that a published lease is withdrawn before another
 ///   replica can lead;
-/// - every fetch, every batch to apply and every snapshot is reported as complete, even if it failed;
+/// - every fetch, every batch to apply and every awaited snapshot is reported as complete, even if it failed;
 /// - the clock continues while the machine sleeps.
 ///
 /// Invariants:
@@ -381,7 +387,38 @@ impl Replicas {
             && let Some(progress) = replica.progress(to)
         {
             progress.end_snapshot(taken);
+            if let (Role::Leader(leader), None) = (&mut replica.role, taken) {
+                leader.copying_until = Instant::ORIGIN;
+            }
         }
+    }
+
+    /// Handles a chunk that a follower has stored, of a transfer that began at `begun`.
+    pub fn handle_snapshot_advanced(&mut self, now: Instant, key: ReplicaKey, begun: Instant) {
+        let Some(replica) = self.replicas.get_mut(&key.partition).filter(|replica| replica.key == key) else {
+            return;
+        };
+        let Role::Leader(leader) = &mut replica.role else { return };
+        // Another leader may be able to commit at once with a replica that needs no snapshot.
+        let has_alternative = leader.followers.iter().any(|(node, progress)| {
+            !replica.record.in_sync.contains(node)
+                && self.topology.is_live(node)
+                && !progress.awaits_snapshot()
+        });
+        if !has_alternative {
+            // Waits about as long as it would take to repeat the copy.
+            leader.copying_until = now + now.since(begun).clamp(COPY_GRACE_MIN, COPY_GRACE_MAX);
+        }
+    }
+
+    /// Returns true if this node should keep leading a partition even if it stalls (rule F6): the only other member
+    /// couldn't commit either, and a new epoch would restart a copy that is advancing.
+    #[must_use]
+    pub fn keeps_leading(&self, now: Instant, partition: PartitionId) -> bool {
+        self.replicas.get(&partition).is_some_and(|replica| {
+            let needs_both_members = replica.record.in_sync.len() == 2 && replica.record.min_in_sync == 2;
+            needs_both_members && replica.leader().is_some_and(|leader| now < leader.copying_until)
+        })
     }
 
     /// Returns true while this node leads the partition and `follower` waits for a snapshot. Otherwise, a transfer

@@ -136,13 +136,6 @@ impl Topology {
         })
     }
 
-    /// Returns true if every commit of `partition` needs the same two replicas, whichever of them leads. If one of their
-    /// disks or their connection fails, only a third replica helps (rule F6).
-    #[must_use]
-    pub fn needs_both_members(&self, partition: PartitionId) -> bool {
-        self.partition(partition).is_some_and(|record| record.in_sync.len() == 2 && record.min_in_sync == 2)
-    }
-
     /// Returns the partitions that `node` leads and that another live node could lead, now or once its
     /// replica is in sync. A node that is about to stop waits until no such partition is left.
     pub fn partitions_to_hand_over(&self, node: &NodeId) -> impl Iterator<Item = PartitionId> {

@@ -38,8 +38,8 @@ impl Context {
         &self.cancelled
     }
 
-    /// Returns how long the hook may take before it is reported as late. For `catch_up`, this is the maximum
-    /// time without progress.
+    /// Returns how long the hook may take before it is reported as late. Reports of [`progress`](Self::progress) can
+    /// restart this time.
     #[must_use]
     pub fn deadline(&self) -> Duration {
         self.deadline
