@@ -57,6 +57,8 @@ pub(crate) const RECORDS_KEPT: u64 = 4_096;
 pub(crate) const KEPT_SEGMENTS: usize = 16;
 /// Lower bound of [`KEPT_SEGMENTS`], for small states. Also used while disk space is scarce.
 pub(crate) const KEPT_SEGMENTS_MIN: usize = 2;
+/// Number of log segments from which on each checkpoint evicts the largest tail that is kept for a snapshot.
+pub(crate) const TAILS_SEGMENTS_EVICT: usize = TAILS_SEGMENTS_MAX - 8;
 /// Number of log segments from which on no records are kept for followers that are sent a snapshot.
 pub(crate) const TAILS_SEGMENTS_MAX: usize = 128;
 /// Number of entries of removed replicas that one step of maintenance frees.
@@ -91,7 +93,7 @@ const _: () = assert!(NOTE_LENGTH_MAX <= NOTE_BYTES_MAX);
 // covers yet.
 const _: () = assert!(COMPACT_SEGMENTS < KEPT_SEGMENTS && KEPT_SEGMENTS_MIN < KEPT_SEGMENTS);
 const _: () =
-    assert!(2 * KEPT_SEGMENTS < TAILS_SEGMENTS_MAX && TAILS_SEGMENTS_MAX <= SHARED_SEGMENTS_MAX / 2);
+    assert!(2 * KEPT_SEGMENTS < TAILS_SEGMENTS_EVICT && TAILS_SEGMENTS_MAX <= SHARED_SEGMENTS_MAX / 2);
 const _: () = assert!(STEP_BYTES_MAX <= QUEUED_BYTES_MAX);
 const _: () = assert!(RECLAIM_ENTRIES <= STATE_RECLAIM_ENTRIES_MAX && SCRUB_UNITS <= STATE_SCRUB_UNITS_MAX);
 // The last command of a part that is almost full still fits into the same batch: its changes, its response,

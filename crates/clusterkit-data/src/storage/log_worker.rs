@@ -20,7 +20,7 @@ use super::codec::{Note, decode_record, encode_record, versioned};
 use super::disk_space::SpaceLevel;
 use super::limits::{
     CHECKPOINT_BYTES, CHECKPOINT_BYTES_SCARCE, COMPACT_BYTES, COMPACT_SEGMENTS, KEPT_SEGMENTS,
-    KEPT_SEGMENTS_MIN, RECORDS_KEPT, SPACE_RETRY, TAILS_SEGMENTS_MAX,
+    KEPT_SEGMENTS_MIN, RECORDS_KEPT, SPACE_RETRY, TAILS_SEGMENTS_EVICT, TAILS_SEGMENTS_MAX,
 };
 use super::shared::Shared;
 use super::snapshot::{InstallFailed, Installation, Installed};
@@ -430,6 +430,9 @@ impl LogWorker {
 impl LogWorker {
     fn handle_checkpoint(&mut self, mut offsets: BTreeMap<StateKey, u64>) -> Result<(), StorageError> {
         self.appended_bytes = 0;
+        if self.log.segment_count() >= TAILS_SEGMENTS_EVICT {
+            self.evict_largest_tail();
+        }
         let kept = self.kept();
         self.is_upkeep_deferred = false;
         let is_kept_the_same = kept == self.kept;
@@ -457,6 +460,20 @@ impl LogWorker {
             self.check(key, outcome)?;
         }
         Ok(())
+    }
+
+    /// Makes room at the expense of the busiest partition, so that the copies of other partitions can finish.
+    fn evict_largest_tail(&self) {
+        let tails = self.shared.tails.starts().into_iter();
+        let largest =
+            tails.map(|(key, start)| (self.log.live_bytes_from(stream_of(key), start), key, start)).max();
+        if let Some((bytes, key, start)) = largest.filter(|(bytes, ..)| *bytes >= self.log.segment_bytes()) {
+            self.shared.tails.evict(key, start);
+            warn!(
+                partition = %key.partition, bytes,
+                "the log has no room for the writes since a copy began, so the copy must be repeated; if this recurs, raise `copy_rate` or write less"
+            );
+        }
     }
 
     /// Returns which records there is room for. Records can be large and replicas many, so without a limit

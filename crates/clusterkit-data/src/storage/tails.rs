@@ -45,12 +45,17 @@ impl Tails {
         }
         starts
     }
+
+    /// Stops keeping the tails of a replica that begin at `start`, for good.
+    pub(super) fn evict(&self, key: ReplicaKey, start: u64) {
+        self.0.lock().starts.retain(|(other, _), first| (*other, *first) != (key, start));
+    }
 }
 
 impl KeptTail {
     /// Releases the records below `start`.
     pub(crate) fn begin_at(&self, start: u64) {
-        self.tails.0.lock().starts.insert(self.id, start);
+        self.tails.0.lock().starts.entry(self.id).and_modify(|first| *first = start);
     }
 }
 

@@ -306,6 +306,14 @@ impl SharedLog {
         ids.map(|id| self.index.live_bytes(*id)).sum()
     }
 
+    /// Returns the part of [`live_bytes`](Self::live_bytes) that belongs to the records of a stream from `offset` on.
+    /// Takes time in proportion to their number.
+    pub fn live_bytes_from(&self, stream: StreamId, offset: u64) -> u64 {
+        let Some(stream) = self.index.stream(stream) else { return 0 };
+        let skipped = offset.saturating_sub(stream.start) as usize;
+        stream.locations.iter().skip(skipped).map(EntryLocation::bytes).sum()
+    }
+
     /// Makes everything durable, like [`SharedLog::sync_with_mark`].
     pub fn close(mut self) -> Result<(), LogError> {
         self.sync_with_mark()

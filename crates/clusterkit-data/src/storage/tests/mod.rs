@@ -500,6 +500,27 @@ fn the_log_after_a_snapshot_that_is_sent_is_kept_while_there_is_room() {
 }
 
 #[test]
+fn a_full_log_evicts_only_the_tail_of_the_busiest_partition() {
+    let mut node = node_that_keeps_all(&SimDisk::new());
+    let (busy, quiet) = (key(1), key(2));
+    node.create(busy);
+    node.create(quiet);
+    let tails = [busy, quiet].map(|key| node.workers.snapshots.keep_tail(key));
+    for first in 0..800 {
+        for (key, bytes) in [(busy, 3_000), (quiet, 500)] {
+            let records = [record(1, 1, set([b"a=", &vec![0; bytes][..]].concat()))];
+            node.append(key, first, &records);
+            node.apply(key, first, &records);
+        }
+        tails[0].begin_at(0);
+        node.maintain();
+        node.events();
+    }
+    assert_eq!(node.fetch(quiet, 0..1).len(), 1);
+    assert_eq!(node.fetch(busy, 700..701), [], "an evicted tail doesn't grow again");
+}
+
+#[test]
 fn records_below_checkpoints_are_released_when_the_disk_is_full() {
     let disk = SimDisk::new();
     let mut node = node_that_keeps_all(&disk);
