@@ -63,7 +63,7 @@ pub(crate) enum Input {
     /// Asks this node's replica to give up the leadership.
     Resign { partition: PartitionId },
     /// A follower has stored another chunk of a snapshot.
-    SnapshotAdvanced { key: ReplicaKey, begun: Instant },
+    SnapshotAdvanced { key: ReplicaKey, to: NodeId, begun: Instant },
     /// Asks for the header to send with a snapshot of a replica that ends at `end`. The log keeps the records
     /// from `end` on.
     SnapshotHeader {
@@ -435,7 +435,9 @@ impl Engine {
             Input::Propose { partition, write, reply } => self.propose(now, partition, write, reply),
             Input::Read { partition, read, reply } => self.begin_read(partition, read, reply),
             Input::Resign { partition } => self.replicas.resign(now, wall_ms, partition),
-            Input::SnapshotAdvanced { key, begun } => self.replicas.handle_snapshot_advanced(now, key, begun),
+            Input::SnapshotAdvanced { key, to, begun } => {
+                self.replicas.handle_snapshot_advanced(now, key, &to, begun);
+            }
             Input::SnapshotHeader { key, to, end, tail, reply } => {
                 let header = self.replicas.snapshot_header(key, &to, end);
                 if header.is_some() {

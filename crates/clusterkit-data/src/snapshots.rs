@@ -90,7 +90,7 @@ async fn try_send(
         next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
         call_with_retries(shared, node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
         shared.counters.copied_out.add(bytes as u64);
-        shared.send_input(key.partition, Input::SnapshotAdvanced { key, begun }).await;
+        shared.send_input(key.partition, Input::SnapshotAdvanced { key, to: to.clone(), begun }).await;
         turn_bytes += bytes;
         if turn_bytes >= SNAPSHOT_URGENT_TURN_BYTES || !node.topology().awaits_replica(key.partition) {
             turn_bytes = 0;

@@ -387,14 +387,11 @@ impl Replicas {
             && let Some(progress) = replica.progress(to)
         {
             progress.end_snapshot(taken);
-            if let (Role::Leader(leader), None) = (&mut replica.role, taken) {
-                leader.copying_until = Instant::ORIGIN;
-            }
         }
     }
 
-    /// Handles a chunk that a follower has stored, of a transfer that began at `begun`.
-    pub fn handle_snapshot_advanced(&mut self, now: Instant, key: ReplicaKey, begun: Instant) {
+    /// Handles a chunk that the follower `to` has stored, of a transfer that began at `begun`.
+    pub fn handle_snapshot_advanced(&mut self, now: Instant, key: ReplicaKey, to: &NodeId, begun: Instant) {
         let Some(replica) = self.replicas.get_mut(&key.partition).filter(|replica| replica.key == key) else {
             return;
         };
@@ -405,9 +402,9 @@ impl Replicas {
                 && self.topology.is_live(node)
                 && !progress.awaits_snapshot()
         });
-        if !has_alternative {
+        if !has_alternative && let Some(progress) = leader.followers.get_mut(to) {
             // Waits about as long as it would take to repeat the copy.
-            leader.copying_until = now + now.since(begun).clamp(COPY_GRACE_MIN, COPY_GRACE_MAX);
+            progress.copying_until = now + now.since(begun).clamp(COPY_GRACE_MIN, COPY_GRACE_MAX);
         }
     }
 
@@ -417,7 +414,8 @@ impl Replicas {
     pub fn keeps_leading(&self, now: Instant, partition: PartitionId) -> bool {
         self.replicas.get(&partition).is_some_and(|replica| {
             let needs_both_members = replica.record.in_sync.len() == 2 && replica.record.min_in_sync == 2;
-            needs_both_members && replica.leader().is_some_and(|leader| now < leader.copying_until)
+            let mut followers = replica.leader().into_iter().flat_map(|leader| leader.followers.values());
+            needs_both_members && followers.any(|progress| now < progress.copying_until)
         })
     }
 

@@ -52,8 +52,6 @@ pub(super) struct Leader {
     uncommitted: VecDeque<usize>,
     uncommitted_bytes: usize,
     stall: Stall,
-    /// Time until which a copy counts as advancing (rule F6).
-    pub(super) copying_until: Instant,
 }
 
 /// Write that waits for a response.

@@ -1,5 +1,6 @@
 //! Scenario tests of the replicas: each test runs a sequence of events and checks the results.
 
+mod copies;
 mod credit;
 mod lab;
 mod salvage;

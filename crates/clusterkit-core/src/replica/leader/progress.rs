@@ -37,6 +37,8 @@ pub(crate) struct Progress {
     missed_responses: u32,
     pub(super) is_fetching: bool,
     snapshot: Option<Snapshot>,
+    /// Time until which the copy to this follower counts as advancing (rule F6).
+    pub(crate) copying_until: Instant,
     /// Offset that the follower has to reach to count as keeping up, and the time since which it has had
     /// the chance to.
     lag_target: u64,
@@ -118,6 +120,9 @@ impl Progress {
     /// Ends the transfer of a snapshot. Another snapshot is needed only if the follower did not accept this
     /// one, or if it has attached since and is behind the start of the log again.
     pub(crate) fn end_snapshot(&mut self, taken: Option<u64>) {
+        if taken.is_none() {
+            self.copying_until = Instant::ORIGIN;
+        }
         let awaited = taken.filter(|end| *end > self.matched);
         self.snapshot = awaited.and(self.snapshot).map(|sent| Snapshot { taken: awaited, ..sent });
     }

@@ -36,6 +36,8 @@ pub(super) struct TestCluster {
     outcomes: BTreeMap<(NodeId, RequestId), WriteOutcome>,
     answers: BTreeMap<(NodeId, ReadId), Vec<String>>,
     holds_reads: bool,
+    /// If true, transfers of snapshots begin, but never end by themselves.
+    pub(super) holds_snapshots: bool,
     snapshots: usize,
 }
 
@@ -77,6 +79,7 @@ impl TestCluster {
             outcomes: BTreeMap::new(),
             answers: BTreeMap::new(),
             holds_reads: false,
+            holds_snapshots: false,
             snapshots: 0,
         };
         for name in nodes {
@@ -389,6 +392,7 @@ impl TestCluster {
                 self.sent += 1;
                 self.mail.push_back((id.clone(), to, message));
             }
+            Action::SendSnapshot { .. } if self.holds_snapshots => {}
             Action::SendSnapshot { replica, to } => self.send_snapshot(id, replica, &to),
             Action::Serve { read, time, .. } if self.holds_reads => machine.held_reads.push((read, time)),
             Action::Serve { read, .. } => self.evaluate(id, read),
@@ -434,7 +438,11 @@ impl TestCluster {
         self.nodes.get_mut(&node(name)).expect("a node")
     }
 
-    fn key(&self, name: &str) -> ReplicaKey {
+    pub(super) fn replicas(&mut self, name: &str) -> &mut Replicas {
+        &mut self.machine(name).replicas
+    }
+
+    pub(super) fn key(&self, name: &str) -> ReplicaKey {
         let replica = self.topology.partitions[0].replica(&node(name)).expect("a replica");
         ReplicaKey { partition: P0, uid: replica.uid }
     }
