@@ -73,6 +73,8 @@ pub(crate) enum Input {
         tail: KeptTail,
         reply: oneshot::Sender<Option<SnapshotHeader>>,
     },
+    /// Another node wants to send a snapshot. Replies `true` if the replica needs it.
+    SnapshotOffered { header: SnapshotHeader, reply: oneshot::Sender<bool> },
     /// The transfer of a snapshot has ended. `end` is its end offset, if the follower accepted it.
     SnapshotSent { key: ReplicaKey, to: NodeId, number: u64, end: Option<u64> },
     /// A snapshot was received completely. Replies `true` if it is installed. `salvaged` is its source, if that
@@ -296,9 +298,15 @@ impl Engine {
         }
     }
 
+    fn abandon_snapshots(&self, now: Instant) {
+        self.shared.incoming.abandon_stale(now, |header| {
+            self.replicas.shard().contains(header.partition) && !self.replicas.needs_snapshot(header)
+        });
+    }
+
     /// Ends transfers that are no longer needed, and releases the log records that were kept for them.
     fn sweep_snapshots(&mut self, now: Instant) {
-        self.shared.incoming.abandon_stale(&self.shared, now);
+        self.abandon_snapshots(now);
         let (sending, replicas) = (&mut self.sending, &self.replicas);
         sending.retain(|(key, follower), _| replicas.awaits_snapshot(*key, follower));
         let first_missing = |(key, follower): &FollowerKey| replicas.first_missing_offset(*key, follower);
@@ -444,6 +452,11 @@ impl Engine {
                     self.lagging.insert(now, (key, to), end, tail);
                 }
                 drop(reply.send(header));
+            }
+            Input::SnapshotOffered { header, reply } => {
+                self.abandon_snapshots(now);
+                // The task that asked may be gone.
+                let _ = reply.send(self.replicas.needs_snapshot(&header));
             }
             Input::SnapshotSent { key, to, number, end } => self.end_snapshot(&(key, to), number, end),
             Input::SnapshotReceived { header, salvaged, reply } => {

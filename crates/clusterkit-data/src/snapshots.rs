@@ -246,9 +246,9 @@ impl Incoming {
 
     /// Abandons snapshots that are outdated, or have received no chunk for too long. Their data takes up disk space,
     /// and they keep other snapshots from being received.
-    pub(crate) fn abandon_stale(&self, shared: &Shared, now: Instant) {
+    pub(crate) fn abandon_stale(&self, now: Instant, is_outdated: impl Fn(&SnapshotHeader) -> bool) {
         let is_stale = |_: &ReplicaKey, receiving: &mut Receiving| {
-            now.since(receiving.received_at) >= SNAPSHOT_IDLE_MAX || is_outdated(shared, &receiving.header)
+            now.since(receiving.received_at) >= SNAPSHOT_IDLE_MAX || is_outdated(&receiving.header)
         };
         let stale: Vec<_> = self.state.lock().receiving.extract_if(.., is_stale).collect();
         for (key, receiving) in stale {
@@ -265,7 +265,11 @@ impl Incoming {
     pub(crate) async fn handle(&self, shared: &Arc<Shared>, from: NodeId, request: Request) -> bool {
         match request {
             Request::SnapshotBegin { transfer, header, digest } => {
-                self.begin(shared, (from, transfer), header, digest).await
+                // A late request of an earlier leader must not replace the current leader's snapshot. And the store
+                // would reject a snapshot that began during the installation of another.
+                let input = |reply| Input::SnapshotOffered { header: header.clone(), reply };
+                shared.ask_engine(header.partition, input).await == Some(true)
+                    && self.begin(shared, from, transfer, header, digest).await
             }
             Request::SnapshotChunk { transfer, number, entries } => {
                 self.receive_chunk(shared, (&from, transfer), number, entries).await
@@ -278,17 +282,13 @@ impl Incoming {
     async fn begin(
         &self,
         shared: &Arc<Shared>,
-        (from, transfer): (NodeId, u64),
+        from: NodeId,
+        transfer: u64,
         header: SnapshotHeader,
         digest: Digest,
     ) -> bool {
         let key = header.receiver();
         let now = shared.clock.now();
-        // A late request of an earlier leader must not replace the current leader's snapshot.
-        if is_outdated(shared, &header) {
-            return false;
-        }
-        self.abandon_stale(shared, now);
         // A sender that has restarted uses its numbers again.
         self.remove((&from, transfer));
         let is_urgent = shared.node.get().is_some_and(|node| node.topology().awaits_replica(key.partition));
@@ -379,10 +379,6 @@ impl Incoming {
     }
 }
 
-fn is_outdated(shared: &Shared, header: &SnapshotHeader) -> bool {
-    shared.node.get().is_some_and(|node| header.is_outdated(&node.topology()))
-}
-
 impl Receiving {
     fn is(&self, (from, transfer): (&NodeId, u64)) -> bool {
         self.from == *from && self.transfer == transfer
@@ -421,7 +417,7 @@ mod tests {
         ReplicaKey { partition: PartitionId(partition), uid: ReplicaUid(u64::from(partition)) }
     }
 
-    fn begin(transfer: u64, key: ReplicaKey) -> Request {
+    async fn begin(shared: &Arc<Shared>, from: &NodeId, transfer: u64, key: ReplicaKey) -> bool {
         let header = SnapshotHeader {
             partition: key.partition,
             epoch: Epoch(1),
@@ -431,7 +427,7 @@ mod tests {
             epochs: EpochIndex::default(),
             time_last: LogTime(0),
         };
-        Request::SnapshotBegin { transfer, header, digest: Digest::empty(9) }
+        shared.incoming.begin(shared, from.clone(), transfer, header, Digest::empty(9)).await
     }
 
     fn opened() -> Data {
@@ -453,8 +449,7 @@ mod tests {
             let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
             let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
             let busy = tokio::task::spawn_blocking(move || released.recv());
-            let begin =
-                |number| shared.incoming.handle(shared, from.clone(), begin(number, key(number as u32)));
+            let begin = |number| begin(shared, &from, number, key(number as u32));
             let begun = join_all((0..=SNAPSHOTS_MAX as u64).map(begin));
             let (begun, ()) = tokio::join!(biased; begun, async { release.send(()).unwrap() });
             busy.await.unwrap().unwrap();
@@ -468,7 +463,8 @@ mod tests {
         let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
         let chunk =
             Request::SnapshotChunk { transfer: 1, number: 0, entries: vec![("key".into(), "value".into())] };
-        for request in [begin(1, key(1)), begin(1, key(2)), chunk.clone(), chunk] {
+        assert!(begin(shared, &from, 1, key(1)).await && begin(shared, &from, 1, key(2)).await);
+        for request in [chunk.clone(), chunk] {
             assert!(shared.incoming.handle(shared, from.clone(), request).await);
         }
         assert_eq!(shared.incoming.progress(key(1)), None);
@@ -482,16 +478,13 @@ mod tests {
         let (shared, from) = (data.shared(), NodeId::new("a").unwrap());
         let incoming = &shared.incoming;
         for number in 0..SNAPSHOTS_MAX as u64 {
-            assert!(incoming.handle(shared, from.clone(), begin(number, key(number as u32))).await);
+            assert!(begin(shared, &from, number, key(number as u32)).await);
         }
-        assert!(
-            !incoming.handle(shared, from.clone(), begin(9, key(9))).await,
-            "too many snapshots are being received"
-        );
+        assert!(!begin(shared, &from, 9, key(9)).await, "too many snapshots are being received");
         let now = shared.clock.now();
-        incoming.abandon_stale(shared, now);
+        incoming.abandon_stale(now, |_| false);
         assert_eq!(incoming.state.lock().receiving.len(), SNAPSHOTS_MAX);
-        incoming.abandon_stale(shared, now + SNAPSHOT_IDLE_MAX);
+        incoming.abandon_stale(now + SNAPSHOT_IDLE_MAX, |_| false);
         assert!(incoming.state.lock().receiving.is_empty());
         assert!(!incoming.handle(shared, from, Request::SnapshotEnd { transfer: 0 }).await);
     }

@@ -5,12 +5,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::action::{Action, Alarm, LogChange};
+use super::config::Config;
 use super::log::Log;
 use super::message::{ReplicaMessageBody, SnapshotHeader};
 use super::mistake::Mistake;
 use super::record::Record;
 use super::{Context, Replica, Role};
-use crate::id::{Epoch, NodeId};
+use crate::id::{Epoch, Incarnation, NodeId};
 use crate::time::Instant;
 
 /// State of a replica while it follows.
@@ -155,14 +156,23 @@ impl Replica {
     /// Handles a complete snapshot (rule T4). Returns true if the snapshot is being installed, and false if
     /// it isn't needed.
     pub(super) fn handle_snapshot(&mut self, cx: &Context<'_>, header: &SnapshotHeader) -> bool {
-        let is_for_this = header.uid == self.key.uid && header.incarnation == cx.incarnation;
-        let is_ahead = header.end > self.log.end || cx.makes(Mistake::SnapshotBackwards);
-        let is_free = self.phase().is_some() && self.installing.is_none();
-        if header.epoch != self.record.epoch || !is_for_this || !is_ahead || !is_free {
-            return false;
+        let is_needed = self.needs_snapshot(cx.config, cx.incarnation, header);
+        if is_needed {
+            self.install(cx, header);
         }
-        self.install(cx, header);
-        true
+        is_needed
+    }
+
+    pub(super) fn needs_snapshot(
+        &self,
+        config: &Config,
+        incarnation: Incarnation,
+        header: &SnapshotHeader,
+    ) -> bool {
+        let is_for_this = header.uid == self.key.uid && header.incarnation == incarnation;
+        let is_ahead = header.end > self.log.end || config.mistakes.has(Mistake::SnapshotBackwards);
+        let is_free = self.phase().is_some() && self.installing.is_none();
+        header.epoch == self.record.epoch && is_for_this && is_ahead && is_free
     }
 
     /// Replaces the state and the log by a snapshot.

@@ -343,6 +343,14 @@ impl Replicas {
         }
     }
 
+    /// Returns true if [`handle_snapshot`](Self::handle_snapshot) would install this snapshot now. Otherwise, its
+    /// transfer should be refused or abandoned.
+    #[must_use]
+    pub fn needs_snapshot(&self, header: &SnapshotHeader) -> bool {
+        let replica = self.replicas.get(&header.partition);
+        replica.is_some_and(|replica| replica.needs_snapshot(&self.config, self.incarnation, header))
+    }
+
     /// Handles a snapshot that was received completely. Returns true if the snapshot is needed: then
     /// `Action::Log` with `LogChange::Install` follows. Otherwise the caller has to discard the snapshot.
     pub fn handle_snapshot(&mut self, now: Instant, wall_ms: u64, header: &SnapshotHeader) -> bool {

@@ -9,7 +9,6 @@ use super::action::ReplicaKey;
 use super::record::{EpochIndex, LogTime, Record};
 use super::shard::Shard;
 use crate::id::{Epoch, Incarnation, PartitionId, ReplicaUid, TopologyVersion};
-use crate::topology::Topology;
 
 /// Message between nodes. Messages may be lost, repeated, delayed or reordered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,15 +148,6 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// Returns true if the snapshot can no longer be installed, because `topology` has a newer epoch or no longer has
-    /// the replica. `topology` must be the receiver's, which had the replica when it attached.
-    #[must_use]
-    pub fn is_outdated(&self, topology: &Topology) -> bool {
-        topology.partition(self.partition).is_none_or(|record| {
-            record.epoch > self.epoch || record.replicas.iter().all(|replica| replica.uid != self.uid)
-        })
-    }
-
     /// Returns the replica that the snapshot is for.
     #[must_use]
     pub fn receiver(&self) -> ReplicaKey {

@@ -157,6 +157,27 @@ fn a_copy_continues_after_its_connection_broke() {
 }
 
 #[test]
+fn no_second_copy_begins_while_the_first_is_installed() {
+    let mut cluster = formed(3, |builder| builder.partitions(1));
+    fill(&mut cluster, &[FIRST], COPY_BYTES);
+    let [leader, _, receiver] = holders(&cluster, FIRST)[..] else { panic!() };
+    replace_disk(&mut cluster, receiver);
+    cluster.run_for(SECOND);
+    cluster.set_sync_time(receiver, SECOND);
+    cluster.delay(receiver, leader, SECOND / 20);
+    cluster.wait_until("the installation begins", |cluster| {
+        let status = cluster.run_on(receiver, |node| async move { node.data.status(FIRST).await });
+        status.flatten().is_some_and(|status| status.commit > 0)
+    });
+    // Loses the response to the end of the snapshot.
+    cluster.reset(receiver, leader);
+    cluster.run_for(5 * SECOND);
+    cluster.set_sync_time(receiver, Duration::ZERO);
+    wait_until_complete(&mut cluster, receiver);
+    assert_eq!(copied_bytes(&mut cluster, receiver, "received") / VALUE_BYTES, COPY_BYTES / VALUE_BYTES);
+}
+
+#[test]
 fn the_log_keeps_no_records_for_a_receiver_that_died() {
     let mut cluster = formed(3, |builder| builder.partitions(1));
     fill(&mut cluster, &[FIRST], COPY_BYTES);

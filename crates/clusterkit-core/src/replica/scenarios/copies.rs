@@ -59,3 +59,13 @@ fn a_stalled_leader_waits_for_each_copy_separately() {
     fail(&mut lab, "c");
     assert_eq!(grace_secs(&mut lab), 0);
 }
+
+#[test]
+fn a_new_epoch_ends_a_transfer_on_both_nodes() {
+    let mut lab = copying();
+    let (key, to) = (lab.key("a"), node("c"));
+    let header = lab.replicas("a").snapshot_header(key, &to, 7).unwrap();
+    assert!(lab.replicas("a").awaits_snapshot(key, &to) && lab.replicas("c").needs_snapshot(&header));
+    lab.elect("b", "a");
+    assert!(!lab.replicas("a").awaits_snapshot(key, &to) && !lab.replicas("c").needs_snapshot(&header));
+}
