@@ -34,8 +34,7 @@ use crate::error::{QueryError, WriteError};
 use crate::events::EventHub;
 use crate::hooks::Hooks;
 use crate::limits::{
-    CACHE_BYTES_DEFAULT, COPY_RATE_DEFAULT, COPY_RATE_MIN, DISK_RESERVE_DEFAULT, REQUESTS_MAX, SNAPSHOTS_MAX,
-    SNAPSHOTS_URGENT_MAX,
+    CACHE_BYTES_DEFAULT, COPY_RATE_DEFAULT, COPY_RATE_MIN, DISK_RESERVE_DEFAULT, REQUESTS_MAX,
 };
 use crate::machine::StateMachine;
 use crate::messages::Messages;
@@ -47,7 +46,7 @@ use crate::router::Router;
 use crate::session_pool::SessionPool;
 use crate::shards::{self, Inbox, Shards};
 use crate::shared::{Shared, Storage};
-use crate::snapshots::Incoming;
+use crate::snapshots::{Incoming, SendPermits};
 use crate::storage::{
     self, NodeStorage, OpenError, Running, StateOptions, StorageError, log_headroom, state_headroom,
     urgent_log_headroom,
@@ -233,8 +232,7 @@ impl Data {
             relays: RemoteEvents::default(),
             incoming: Incoming::default(),
             copy_limiter: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
-            copy_permits: Semaphore::new(SNAPSHOTS_MAX),
-            urgent_copy_permits: Semaphore::new(SNAPSHOTS_URGENT_MAX),
+            copy_permits: SendPermits::new(),
             salvage_permit: Semaphore::new(1),
             pool: SessionPool::default(),
             detours: Detours::default(),

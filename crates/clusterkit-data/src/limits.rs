@@ -72,13 +72,16 @@ pub(crate) const SALVAGE_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of snapshots that a node sends at the same time, and that it receives at the same time.
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
+/// Part of [`SNAPSHOTS_MAX`] that a node sends to the same receiver. The receiver's other places remain for other
+/// senders, which have their own copy rates. With two, one snapshot is sent while the other waits for a response.
+pub(crate) const SNAPSHOTS_PER_RECEIVER_MAX: usize = 2;
 /// Number of urgent snapshots in addition to [`SNAPSHOTS_MAX`], for partitions that can't commit without them.
 pub(crate) const SNAPSHOTS_URGENT_MAX: usize = 2;
 /// Size of the chunks that an urgent snapshot sends before the other snapshots get their turn, in bytes.
 pub(crate) const SNAPSHOT_URGENT_TURN_BYTES: usize = 8 * SNAPSHOT_CHUNK_BYTES;
 /// Maximum time until the receiver of a snapshot acknowledges a chunk.
 pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before a chunk is sent again after a connection failure. No attempt begins after [`SNAPSHOT_CHUNK_TIMEOUT`].
+/// Pause before a chunk is sent again after a connection failure. Attempts end after about [`SNAPSHOT_CHUNK_TIMEOUT`].
 pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long log records are kept for a follower that was sent a snapshot and makes no progress. Must be
 /// longer than the installation of a snapshot takes.

@@ -25,7 +25,7 @@ use crate::monitoring::Reporter;
 use crate::relay::RemoteEvents;
 use crate::session_pool::SessionPool;
 use crate::shards::Shards;
-use crate::snapshots::Incoming;
+use crate::snapshots::{Incoming, SendPermits};
 use crate::storage::{Running, StorageError, StorageHandles};
 
 /// State that is shared by the engine, the request handlers and the hooks.
@@ -44,10 +44,7 @@ pub(crate) struct Shared {
     pub(crate) incoming: Incoming,
     /// Limits the rate at which snapshots are sent.
     pub(crate) copy_limiter: RateLimiter,
-    /// Limits the number of snapshots that are being sent.
-    pub(crate) copy_permits: Semaphore,
-    /// Further permits, for snapshots that writes wait for.
-    pub(crate) urgent_copy_permits: Semaphore,
+    pub(crate) copy_permits: SendPermits,
     /// States are salvaged one after the other, so that the disk needs room for only one copy.
     pub(crate) salvage_permit: Semaphore,
     pub(crate) pool: SessionPool,

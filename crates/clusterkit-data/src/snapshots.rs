@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use clusterkit::messages::{Lane, MessageError};
@@ -13,13 +13,13 @@ use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 use clusterkit_storage::state_store::{Digest, StateError};
 use parking_lot::Mutex;
-use tokio::sync::SemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::copies::SnapshotProgress;
 use crate::engine::Input;
 use crate::limits::{
     SALVAGE_PAUSE, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIMEOUT, SNAPSHOT_IDLE_MAX, SNAPSHOT_RETRY_PAUSE,
-    SNAPSHOT_URGENT_TURN_BYTES, SNAPSHOTS_MAX, SNAPSHOTS_URGENT_MAX,
+    SNAPSHOT_URGENT_TURN_BYTES, SNAPSHOTS_MAX, SNAPSHOTS_PER_RECEIVER_MAX, SNAPSHOTS_URGENT_MAX,
 };
 use crate::shared::Shared;
 use crate::storage::Receiver;
@@ -32,7 +32,7 @@ pub(crate) async fn send(
     key: ReplicaKey,
     to: &NodeId,
 ) -> Option<u64> {
-    let _permit = acquire_permit(shared, node, key.partition, to).await?;
+    let _permit = shared.copy_permits.acquire(node, key.partition, to).await?;
     let sent = try_send(shared, node, key, to).await;
     let log = |error: &BoxError| {
         let error = error.as_ref() as &(dyn Error + 'static);
@@ -41,25 +41,60 @@ pub(crate) async fn send(
     sent.inspect_err(log).ok()
 }
 
-/// Waits until a transfer may begin. A transfer to a dead node takes no permit, because it would hold the permit until its
-/// timeout. Returns `None` if this node stops.
-async fn acquire_permit<'a>(
-    shared: &'a Shared,
-    node: &ClusterKit,
-    partition: PartitionId,
-    to: &NodeId,
-) -> Option<SemaphorePermit<'a>> {
-    let mut watch = node.watch();
-    let observe = |topology: &Topology| (topology.is_live(to), topology.awaits_replica(partition));
-    let mut topology = watch.current();
-    loop {
-        let observed @ (is_live, is_urgent) = observe(&topology);
-        tokio::select! {
-            biased;
-            newer = watch.wait_for(|newer| observe(newer) != observed) => topology = newer?,
-            permit = shared.copy_permits.acquire(), if is_live => return permit.ok(),
-            permit = shared.urgent_copy_permits.acquire(), if is_live && is_urgent => return permit.ok(),
+/// Limits the number of snapshots that this node sends.
+pub(crate) struct SendPermits {
+    ordinary: Semaphore,
+    /// Further permits, for snapshots that writes wait for.
+    urgent: Semaphore,
+    /// Each receiver's share of `ordinary`.
+    shares: Mutex<BTreeMap<NodeId, Weak<Semaphore>>>,
+}
+
+type SendPermit<'a> = (SemaphorePermit<'a>, Option<OwnedSemaphorePermit>);
+
+impl SendPermits {
+    pub(crate) fn new() -> Self {
+        Self {
+            ordinary: Semaphore::new(SNAPSHOTS_MAX),
+            urgent: Semaphore::new(SNAPSHOTS_URGENT_MAX),
+            shares: Mutex::default(),
         }
+    }
+
+    /// Waits until a transfer may begin. A transfer to a dead node takes no permit, because it would hold the permit until its
+    /// timeout. Returns `None` if this node stops.
+    async fn acquire(
+        &self,
+        node: &ClusterKit,
+        partition: PartitionId,
+        to: &NodeId,
+    ) -> Option<SendPermit<'_>> {
+        let mut watch = node.watch();
+        let observe = |topology: &Topology| (topology.is_live(to), topology.awaits_replica(partition));
+        let mut topology = watch.current();
+        loop {
+            let observed @ (is_live, is_urgent) = observe(&topology);
+            tokio::select! {
+                biased;
+                newer = watch.wait_for(|newer| observe(newer) != observed) => topology = newer?,
+                permit = self.acquire_ordinary(to), if is_live => return permit,
+                permit = self.urgent.acquire(), if is_live && is_urgent => return Some((permit.ok()?, None)),
+            }
+        }
+    }
+
+    async fn acquire_ordinary(&self, to: &NodeId) -> Option<SendPermit<'_>> {
+        let share = self.share(to).acquire_owned().await.ok()?;
+        Some((self.ordinary.acquire().await.ok()?, Some(share)))
+    }
+
+    fn share(&self, to: &NodeId) -> Arc<Semaphore> {
+        let mut shares = self.shares.lock();
+        shares.retain(|_, share| share.strong_count() > 0);
+        let share = shares.get(to).and_then(Weak::upgrade);
+        let share = share.unwrap_or_else(|| Arc::new(Semaphore::new(SNAPSHOTS_PER_RECEIVER_MAX)));
+        shares.insert(to.clone(), Arc::downgrade(&share));
+        share
     }
 }
 

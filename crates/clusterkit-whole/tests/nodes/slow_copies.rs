@@ -178,6 +178,16 @@ fn no_second_copy_begins_while_the_first_is_installed() {
 }
 
 #[test]
+fn two_leaders_refill_a_node_at_the_same_time() {
+    let mut cluster = formed(3, |builder| builder.partitions(12));
+    let partitions = held_by(&cluster, &[]);
+    fill(&mut cluster, &partitions, 2 * COPY_BYTES);
+    cluster.delay(2, 3, SECOND / 100);
+    replace_disk(&mut cluster, 3);
+    assert!(wait_until_complete(&mut cluster, 3) < COPY_TIME * 7 / 4);
+}
+
+#[test]
 fn the_log_keeps_no_records_for_a_receiver_that_died() {
     let mut cluster = formed(3, |builder| builder.partitions(1));
     fill(&mut cluster, &[FIRST], COPY_BYTES);
