@@ -32,6 +32,7 @@ impl LaggingFollowers {
     pub(crate) fn insert(&mut self, now: Instant, follower: FollowerKey, end: u64, kept: KeptTail) {
         kept.begin_at(end);
         let tails = self.0.entry(follower).or_default();
+        tails.retain(|tail| !tail.kept.is_evicted());
         tails.truncate(1);
         tails.push(Tail { kept, start: end, until: now + TAIL_KEPT_MAX });
     }
@@ -127,6 +128,16 @@ mod tests {
         bench.send(100);
         assert_eq!(bench.after(SECOND, true, Some(7)), Some(100));
         assert_eq!(bench.after(TAIL_KEPT_MAX, false, Some(7)), None);
+    }
+
+    #[test]
+    fn an_evicted_tail_does_not_displace_another() {
+        let mut bench = Bench::new();
+        bench.send(100);
+        bench.tails.evict(KEY, 100);
+        bench.send(200);
+        bench.send(300);
+        assert_eq!(bench.after(SECOND, true, Some(0)), Some(200));
     }
 
     #[test]

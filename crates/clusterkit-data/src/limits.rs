@@ -72,8 +72,8 @@ pub(crate) const SALVAGE_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Maximum number of snapshots that a node sends at the same time, and that it receives at the same time.
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
-/// Part of [`SNAPSHOTS_MAX`] that a node sends to the same receiver. The receiver's other places remain for other
-/// senders, which have their own copy rates. With two, one snapshot is sent while the other waits for a response.
+/// Part of [`SNAPSHOTS_MAX`] that a node sends to the same receiver. This leaves room for another sender,
+/// which has its own copy rate. With two, one snapshot is sent while the other waits for a response.
 pub(crate) const SNAPSHOTS_PER_RECEIVER_MAX: usize = 2;
 /// Number of urgent snapshots in addition to [`SNAPSHOTS_MAX`], for partitions that can't commit without them.
 pub(crate) const SNAPSHOTS_URGENT_MAX: usize = 2;

@@ -57,7 +57,7 @@ pub(crate) const RECORDS_KEPT: u64 = 4_096;
 pub(crate) const KEPT_SEGMENTS: usize = 16;
 /// Lower bound of [`KEPT_SEGMENTS`], for small states. Also used while disk space is scarce.
 pub(crate) const KEPT_SEGMENTS_MIN: usize = 2;
-/// Number of log segments from which on each checkpoint evicts the largest tail that is kept for a snapshot.
+/// Number of log segments from which on a checkpoint may evict the largest tail that is kept for a snapshot.
 pub(crate) const TAILS_SEGMENTS_EVICT: usize = TAILS_SEGMENTS_MAX - 8;
 /// Number of log segments from which on no records are kept for followers that are sent a snapshot.
 pub(crate) const TAILS_SEGMENTS_MAX: usize = 128;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clusterkit::BoxError;
 use clusterkit_core::replica::{FetchToken, LogChange, LogChangeId, Record, ReplicaKey};
+use clusterkit_storage::limits::COMPACT_LIVE_PERCENT_MAX;
 use clusterkit_storage::shared_log::{
     ChangeError, CompactError, FinishedUpkeep, LogError, PendingRead, PendingUpkeep, ReadError, SharedLog,
     StreamId,
@@ -464,7 +465,12 @@ impl LogWorker {
 
     /// Makes room at the expense of the busiest partition, so that the copies of other partitions can finish.
     fn evict_largest_tail(&self) {
-        let tails = self.shared.tails.starts().into_iter();
+        let log_bytes = self.log.segment_count() as u64 * self.log.segment_bytes();
+        if self.log.live_bytes() <= log_bytes * COMPACT_LIVE_PERCENT_MAX / 100 {
+            // Compaction can make room, for example after the previous eviction.
+            return;
+        }
+        let tails = self.shared.tails.begun().into_iter();
         let largest =
             tails.map(|(key, start)| (self.log.live_bytes_from(stream_of(key), start), key, start)).max();
         if let Some((bytes, key, start)) = largest.filter(|(bytes, ..)| *bytes >= self.log.segment_bytes()) {

@@ -46,13 +46,23 @@ impl Tails {
         starts
     }
 
+    /// Returns the replica and the start of each tail whose snapshot is open.
+    pub(super) fn begun(&self) -> Vec<(ReplicaKey, u64)> {
+        let table = self.0.lock();
+        table.starts.iter().map(|((key, _), start)| (*key, *start)).filter(|(_, start)| *start > 0).collect()
+    }
+
     /// Stops keeping the tails of a replica that begin at `start`, for good.
-    pub(super) fn evict(&self, key: ReplicaKey, start: u64) {
+    pub(crate) fn evict(&self, key: ReplicaKey, start: u64) {
         self.0.lock().starts.retain(|(other, _), first| (*other, *first) != (key, start));
     }
 }
 
 impl KeptTail {
+    pub(crate) fn is_evicted(&self) -> bool {
+        !self.tails.0.lock().starts.contains_key(&self.id)
+    }
+
     /// Releases the records below `start`.
     pub(crate) fn begin_at(&self, start: u64) {
         self.tails.0.lock().starts.entry(self.id).and_modify(|first| *first = start);

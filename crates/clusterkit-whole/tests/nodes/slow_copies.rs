@@ -202,10 +202,11 @@ fn the_log_keeps_no_records_for_a_receiver_that_died() {
 }
 
 #[test]
-fn a_silent_node_does_not_delay_copies_to_other_nodes() {
-    let mut cluster = formed(5, |builder| builder.partitions(48).replication_factor(5).min_in_sync(2));
+fn silent_nodes_do_not_delay_copies_to_other_nodes() {
+    let mut cluster = formed(6, |builder| builder.partitions(48).replication_factor(6).min_in_sync(2));
     let partitions = held_by(&cluster, &[]);
     cluster.pause(5);
+    cluster.pause(6);
     cluster.run_for(3 * SECOND);
     fill(&mut cluster, &partitions, 48 * VALUE_BYTES);
     replace_disk(&mut cluster, 4);

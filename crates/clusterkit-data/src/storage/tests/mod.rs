@@ -512,11 +512,13 @@ fn a_full_log_evicts_only_the_tail_of_the_busiest_partition() {
             node.append(key, first, &records);
             node.apply(key, first, &records);
         }
-        tails[0].begin_at(0);
+        for tail in &tails {
+            tail.begin_at(1);
+        }
         node.maintain();
         node.events();
     }
-    assert_eq!(node.fetch(quiet, 0..1).len(), 1);
+    assert_eq!(node.fetch(quiet, 1..2).len(), 1);
     assert_eq!(node.fetch(busy, 700..701), [], "an evicted tail doesn't grow again");
 }
 
