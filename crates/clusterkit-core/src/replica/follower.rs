@@ -73,7 +73,16 @@ impl Replica {
         if let Role::Follower(follower) = &mut self.role {
             follower.acked = durable;
         }
-        self.send_to_leader(cx, ReplicaMessageBody::Ack { durable, commit: self.commit });
+        let commit =
+            if self.record.in_sync.contains(cx.me) { self.commit } else { self.commit.min(self.applied) };
+        self.send_to_leader(cx, ReplicaMessageBody::Ack { durable, commit });
+    }
+
+    /// Tells the leader about applied records, if this replica waits to join the in-sync set (rule S2).
+    pub(super) fn report_applied(&mut self, cx: &Context<'_>) {
+        if self.phase() == Some(Phase::Streaming) && !self.record.in_sync.contains(cx.me) {
+            self.acknowledge(cx);
+        }
     }
 
     fn set_phase(&mut self, phase: Phase) {

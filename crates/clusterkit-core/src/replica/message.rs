@@ -98,7 +98,8 @@ pub enum ReplicaMessageBody {
     Ack {
         /// All records below this offset are durable on the follower.
         durable: u64,
-        /// All records below this offset are committed, as far as the follower knows.
+        /// All records below this offset are committed, as far as the follower knows. A follower outside of the
+        /// in-sync set has also applied them (rule S2).
         commit: u64,
     },
     /// From the leader: the logs diverge (rule T2). The follower truncates its log and attaches again.

@@ -326,6 +326,7 @@ impl Replica {
         if self.applying == Some(end) && !self.is_fetching {
             self.applying = None;
             self.applied = end;
+            self.report_applied(cx);
             self.advance(cx);
         }
     }

@@ -29,7 +29,12 @@ impl Replica {
             self.commit.max(leader.epoch_start)
         };
         for progress in leader.followers.values_mut() {
-            progress.measure(cx, self.log.end, progress.is_attached && progress.matched >= bound);
+            progress.measure(
+                cx,
+                self.log.end,
+                self.commit,
+                progress.is_attached && progress.matched >= bound,
+            );
         }
         if let Some(proposal) = &mut leader.proposal {
             if proposal.resend_at <= cx.now {
@@ -71,7 +76,7 @@ impl Replica {
         }
         let is_heard =
             |node: &&NodeId| *node == cx.me || leader.followers.get(*node).is_some_and(Progress::is_heard);
-        let is_well = |node: &&NodeId| *node == cx.me || cx.topology.is_live(node) && !lags(node);
+        let is_well = |node: &&NodeId| leader.is_well(cx, node);
         let (well, others): (BTreeSet<_>, BTreeSet<_>) = record.in_sync.iter().partition(is_well);
         let mut in_sync: BTreeSet<NodeId> = well.into_iter().chain(added.keys()).cloned().collect();
         let minimum = record.min_in_sync as usize;
@@ -100,8 +105,24 @@ impl Replica {
                 && cx.topology.is_live_run(node, progress.incarnation)
                 && progress.has_kept_up(cx)
                 && !progress.lags(cx)
+                // A member may become leader at any time, and then responds only after it has applied its log.
+                && (progress.has_applied_backlog() || self.record.in_sync.contains(node) || self.lacks_members(cx, leader))
         };
         let ready = leader.followers.iter().filter(is_ready);
         ready.map(|(node, progress)| (node.clone(), progress.incarnation)).collect()
+    }
+
+    /// Returns true if too few members are live and keep up, so that writes wait for another member.
+    fn lacks_members(&self, cx: &Context<'_>, leader: &Leader) -> bool {
+        self.record.in_sync.iter().filter(|node| leader.is_well(cx, node)).count()
+            < self.record.min_in_sync as usize
+    }
+}
+
+impl Leader {
+    fn is_well(&self, cx: &Context<'_>, node: &NodeId) -> bool {
+        node == cx.me
+            || cx.topology.is_live(node)
+                && !self.followers.get(node).is_some_and(|follower| follower.lags(cx))
     }
 }

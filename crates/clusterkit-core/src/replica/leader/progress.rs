@@ -48,6 +48,8 @@ pub(crate) struct Progress {
     caught_up_since: Option<Instant>,
     level_at: Instant,
     is_level: bool,
+    /// Commit offset at the time `caught_up_since`.
+    caught_up_commit: u64,
     /// Number of times that this leader removed the follower from the in-sync set.
     expulsions: u32,
     /// True if the follower must get a message, even if there is nothing new.
@@ -140,7 +142,8 @@ impl Progress {
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(end, _)| *end <= self.matched) {
             self.in_flight_bytes -= bytes;
         }
-        if is_news {
+        // A follower that still applies records may have no news, but it has responded.
+        if is_news || self.is_level && self.sent == self.matched {
             self.missed_responses = 0;
             self.waiting_since = Some(cx.now);
         }
@@ -152,7 +155,7 @@ impl Progress {
     }
 
     /// Updates the measures for keeping up, given the current end of the log.
-    pub(super) fn measure(&mut self, cx: &Context<'_>, log_end: u64, caught_up: bool) {
+    pub(super) fn measure(&mut self, cx: &Context<'_>, log_end: u64, commit: u64, caught_up: bool) {
         if self.is_attached && self.matched >= self.lag_target {
             self.lag_target = log_end.max(1);
             self.lag_since = cx.now;
@@ -165,7 +168,10 @@ impl Progress {
         self.is_level = caught_up;
         if caught_up {
             self.level_at = cx.now;
-            self.caught_up_since.get_or_insert(cx.now);
+            if self.caught_up_since.is_none() {
+                self.caught_up_since = Some(cx.now);
+                self.caught_up_commit = commit;
+            }
         } else if cx.now.since(self.level_at) >= cx.config.lag_max {
             self.caught_up_since = None;
         }
@@ -188,6 +194,12 @@ impl Progress {
     /// Returns true if the follower has kept up long enough to be added to the in-sync set (rule S6).
     pub(super) fn has_kept_up(&self, cx: &Context<'_>) -> bool {
         self.is_level && self.caught_up_since.is_some_and(|since| cx.now.since(since) >= self.probation(cx))
+    }
+
+    /// Returns true if a follower outside of the in-sync set has applied the records with which it caught up. Later
+    /// records don't count, because a busy follower may never have applied all of them.
+    pub(super) fn has_applied_backlog(&self) -> bool {
+        self.commit_known >= self.caught_up_commit
     }
 
     fn probation(&self, cx: &Context<'_>) -> Duration {

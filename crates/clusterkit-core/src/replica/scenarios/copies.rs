@@ -1,9 +1,9 @@
-//! Transfers of snapshots that take time (rules T4 and F6).
+//! Copies that take time (rules T4, S2 and F6).
 
 use core::time::Duration;
 
 use super::lab::{P0, TestCluster};
-use super::{node, write_more_than_memory_keeps};
+use super::{Ack, leave_out, node, write_more_than_memory_keeps};
 
 /// Returns a cluster whose members are a and b, and in which a sends snapshots to c and d.
 fn copying() -> TestCluster {
@@ -68,4 +68,51 @@ fn a_new_epoch_ends_a_transfer_on_both_nodes() {
     assert!(lab.replicas("a").awaits_snapshot(key, &to) && lab.replicas("c").needs_snapshot(&header));
     lab.elect("b", "a");
     assert!(!lab.replicas("a").awaits_snapshot(key, &to) && !lab.replicas("c").needs_snapshot(&header));
+}
+
+/// Returns a cluster in which c has received the records that it missed, but not applied them.
+fn applying() -> TestCluster {
+    let mut lab = TestCluster::without_c();
+    lab.write("a", "x", Ack::InSync);
+    leave_out(&mut lab);
+    lab.hold_states("c");
+    lab.join("c");
+    lab.pass(10_000);
+    lab
+}
+
+fn is_proposed(lab: &TestCluster) -> bool {
+    lab.proposals().pop().unwrap().in_sync.contains(&node("c"))
+}
+
+#[test]
+fn a_replica_joins_when_it_has_applied_the_records_that_it_missed() {
+    let mut lab = applying();
+    let write = lab.write("a", "later", Ack::All);
+    lab.settle();
+    assert!(lab.is_done(&write) && !is_proposed(&lab));
+    lab.release_states("c");
+    lab.settle();
+    assert!(is_proposed(&lab));
+}
+
+#[test]
+fn a_replica_joins_although_its_report_of_applied_records_was_lost() {
+    let mut lab = applying();
+    lab.cut("c");
+    lab.release_states("c");
+    lab.settle();
+    lab.join("c");
+    assert!(!is_proposed(&lab));
+    lab.pass(200);
+    assert!(is_proposed(&lab));
+}
+
+#[test]
+fn a_replica_that_writes_wait_for_joins_before_it_has_applied_its_log() {
+    let mut lab = applying();
+    lab.cut("b");
+    lab.write("a", "later", Ack::InSync);
+    lab.pass(600);
+    assert!(is_proposed(&lab));
 }
