@@ -29,12 +29,7 @@ impl Replica {
             self.commit.max(leader.epoch_start)
         };
         for progress in leader.followers.values_mut() {
-            progress.measure(
-                cx,
-                self.log.end,
-                self.commit,
-                progress.is_attached && progress.matched >= bound,
-            );
+            progress.measure(cx, self.log.end, bound);
         }
         if let Some(proposal) = &mut leader.proposal {
             if proposal.resend_at <= cx.now {

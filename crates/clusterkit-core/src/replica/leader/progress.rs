@@ -48,8 +48,8 @@ pub(crate) struct Progress {
     caught_up_since: Option<Instant>,
     level_at: Instant,
     is_level: bool,
-    /// Commit offset at the time `caught_up_since`.
-    caught_up_commit: u64,
+    /// Offset at which the follower caught up, after it last lagged.
+    backlog_end: Option<u64>,
     /// Number of times that this leader removed the follower from the in-sync set.
     expulsions: u32,
     /// True if the follower must get a message, even if there is nothing new.
@@ -135,15 +135,17 @@ impl Progress {
         if !is_of_run || !self.is_attached {
             return;
         }
-        let is_news = durable > self.matched || commit > self.commit_known;
+        // Reports of applied records must not delay the repetition of lost records. With none in flight, a follower
+        // that has caught up has responded even if it has applied nothing new.
+        let has_responded = durable > self.matched
+            || self.sent == self.matched && (commit > self.commit_known || self.caught_up_since.is_some());
         self.matched = self.matched.max(durable);
         self.sent = self.sent.max(self.matched);
         self.commit_known = self.commit_known.max(commit);
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(end, _)| *end <= self.matched) {
             self.in_flight_bytes -= bytes;
         }
-        // A follower that still applies records may have no news, but it has responded.
-        if is_news || self.is_level && self.sent == self.matched {
+        if has_responded {
             self.missed_responses = 0;
             self.waiting_since = Some(cx.now);
         }
@@ -154,8 +156,8 @@ impl Progress {
         }
     }
 
-    /// Updates the measures for keeping up, given the current end of the log.
-    pub(super) fn measure(&mut self, cx: &Context<'_>, log_end: u64, commit: u64, caught_up: bool) {
+    /// Updates the measures for keeping up, given the current end of the log and the offset that a member must have.
+    pub(super) fn measure(&mut self, cx: &Context<'_>, log_end: u64, required_end: u64) {
         if self.is_attached && self.matched >= self.lag_target {
             self.lag_target = log_end.max(1);
             self.lag_since = cx.now;
@@ -165,15 +167,16 @@ impl Progress {
         }
         // The other members may commit a record before this follower acknowledges it, so the follower is
         // behind for a moment with each record.
-        self.is_level = caught_up;
-        if caught_up {
+        self.is_level = self.is_attached && self.matched >= required_end;
+        if self.is_level {
             self.level_at = cx.now;
-            if self.caught_up_since.is_none() {
-                self.caught_up_since = Some(cx.now);
-                self.caught_up_commit = commit;
-            }
+            self.caught_up_since.get_or_insert(cx.now);
+            self.backlog_end.get_or_insert(required_end);
         } else if cx.now.since(self.level_at) >= cx.config.lag_max {
             self.caught_up_since = None;
+        }
+        if self.lags(cx) {
+            self.backlog_end = None;
         }
     }
 
@@ -199,7 +202,7 @@ impl Progress {
     /// Returns true if a follower outside of the in-sync set has applied the records with which it caught up. Later
     /// records don't count, because a busy follower may never have applied all of them.
     pub(super) fn has_applied_backlog(&self) -> bool {
-        self.commit_known >= self.caught_up_commit
+        self.backlog_end.is_some_and(|end| self.commit_known >= end)
     }
 
     fn probation(&self, cx: &Context<'_>) -> Duration {

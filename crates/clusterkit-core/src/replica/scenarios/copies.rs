@@ -116,3 +116,19 @@ fn a_replica_that_writes_wait_for_joins_before_it_has_applied_its_log() {
     lab.pass(600);
     assert!(is_proposed(&lab));
 }
+
+#[test]
+fn a_report_of_applied_records_does_not_delay_the_repetition_of_a_lost_record() {
+    let mut lab = applying();
+    lab.cut("c");
+    let write = lab.write("a", "lost", Ack::All);
+    lab.settle();
+    let resend_at = lab.now() + Duration::from_millis(100);
+    lab.freeze(90);
+    lab.join("c");
+    lab.release_states("c");
+    lab.settle();
+    lab.skip_to(resend_at);
+    lab.tell_time("a");
+    assert!(lab.is_done(&write));
+}
