@@ -128,10 +128,11 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// Compacts one file to return the space of removed entries to the disk. Without compaction, only new
     /// entries of the store reuse this space. Returns true if a file was compacted; then call again.
     ///
-    /// Requests to the replicas of the file wait while it is compacted, about as long as reading and writing
-    /// the whole file takes. So, unless `is_disk_short`, a file is compacted only if the space has been free
+    /// Requests to the replicas of the file wait while it is compacted, as long as reading its entries
+    /// several times takes. So, unless `is_disk_short`, a file is compacted only if the space has been free
     /// for several checkpoints, since new entries might reuse it soon. Files above
-    /// [`STATE_COMPACT_BYTES_MAX`](crate::limits::STATE_COMPACT_BYTES_MAX) are also left alone.
+    /// [`STATE_COMPACT_BYTES_MAX`](crate::limits::STATE_COMPACT_BYTES_MAX) are also left alone, and so are files with more than
+    /// [`STATE_COMPACT_LIVE_BYTES_MAX`](crate::limits::STATE_COMPACT_LIVE_BYTES_MAX) of entries.
     /// The next [`StateStore::checkpoint`] shortens the file.
     fn compact(&self, is_disk_short: bool) -> Result<bool, StateError>;
 

@@ -123,6 +123,27 @@ fn compaction_returns_the_space_of_deleted_entries() {
 }
 
 #[test]
+fn a_file_with_many_entries_is_compacted_only_if_the_disk_is_short() {
+    for is_disk_short in [false, true] {
+        let store = open(&SimDisk::new());
+        let delete = |numbers: std::ops::Range<u64>| {
+            let offset = 1_000 + numbers.end;
+            let deleted: Vec<_> =
+                numbers.map(|at| Change::Delete { key: put(at, 0).parts().0.clone() }).collect();
+            store.apply(ONE, &deleted, offset).unwrap();
+            (0..7).for_each(|_| drop(store.checkpoint().unwrap()));
+        };
+        (1..=250).for_each(|offset| store.apply(ONE, &[put(offset, VALUE_BYTES)], offset).unwrap());
+        store.checkpoint().unwrap();
+        delete(1..101);
+        assert!(!store.compact(false).unwrap(), "9 MB are left");
+        assert_eq!(store.compact(is_disk_short).unwrap(), is_disk_short);
+        delete(101..250);
+        assert!(store.compact(false).unwrap(), "one entry is left");
+    }
+}
+
+#[test]
 fn space_that_is_soon_reused_is_not_compacted() {
     let disk = small_disk();
     let store = open(&disk);

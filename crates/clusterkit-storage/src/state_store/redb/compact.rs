@@ -3,7 +3,8 @@
 //! redb reuses the space of removed entries for new ones, but never shortens its file. A compaction moves
 //! pages from the end of the file to free pages and truncates the file. redb does that in one go and with
 //! exclusive access, so requests to the file's replicas wait meanwhile. Therefore only one file is compacted
-//! at a time, and only if much space has stayed free for a while.
+//! at a time, and only if much space has stayed free for a while. redb reads all remaining pages several times, so
+//! a file with many entries is compacted only if the disk is short of space.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -15,7 +16,9 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Inner;
 use super::file::StateFile;
-use crate::limits::{STATE_COMPACT_BYTES_MAX, STATE_COMPACT_ROOM_BYTES, STATE_COMPACT_SLACK_MIN};
+use crate::limits::{
+    STATE_COMPACT_BYTES_MAX, STATE_COMPACT_LIVE_BYTES_MAX, STATE_COMPACT_ROOM_BYTES, STATE_COMPACT_SLACK_MIN,
+};
 use crate::state_store::StateError;
 
 /// Maximum time that a compaction waits until existing snapshots of its file are dropped. New snapshots wait
@@ -40,7 +43,7 @@ impl Inner {
             self.files().filter(|file| file.is_worth_compacting(is_disk_short)).collect();
         worthwhile.sort_by_key(|file| Reverse(file.slack.now()));
         for file in worthwhile {
-            match file.compact() {
+            match file.compact(is_disk_short) {
                 Ok(false) => {}
                 Ok(true) => return Ok(true),
                 // The next checkpoint reports the damage.
@@ -62,8 +65,23 @@ impl StateFile {
         slack >= STATE_COMPACT_SLACK_MIN.max(file_bytes / 4) && (is_small || is_disk_short)
     }
 
-    /// Compacts the file. Returns false if it has snapshots.
-    fn compact(&self) -> Result<bool, StateError> {
+    /// Returns true if so few entries are left that a compaction is short. To find out, reads these entries. After the
+    /// result false, reads them again only when the reclaimable space has grown.
+    fn is_nearly_empty(&self) -> Result<bool, StateError> {
+        let slack = self.slack.lasting.load(Ordering::Relaxed);
+        if slack < self.slack.postponed.load(Ordering::Relaxed) + STATE_COMPACT_SLACK_MIN {
+            return Ok(false);
+        }
+        let is_nearly_empty = self.entries_fit(STATE_COMPACT_LIVE_BYTES_MAX)?;
+        self.slack.postponed.store(if is_nearly_empty { 0 } else { slack }, Ordering::Relaxed);
+        Ok(is_nearly_empty)
+    }
+
+    /// Compacts the file. Returns false if it has snapshots, or if requests would wait long without need.
+    fn compact(&self, is_disk_short: bool) -> Result<bool, StateError> {
+        if !is_disk_short && !self.is_nearly_empty()? {
+            return Ok(false);
+        }
         let Some(_closed) = self.gate.close(VIEWS_TIMEOUT) else { return Ok(false) };
         // redb makes some of these commits in one phase, so the order of syncs has to be enforced.
         let _ordered = self.pages.order_syncs();
@@ -86,6 +104,8 @@ pub(super) struct ReclaimableSpace {
     least: AtomicU64,
     /// Minimum over the last [`SLACK_CHECKPOINTS`] checkpoints. Low if new entries soon reuse free space.
     lasting: AtomicU64,
+    /// Minimum of `lasting` since the file last had too many entries for a compaction, or 0.
+    postponed: AtomicU64,
     checkpoints: AtomicU64,
     /// True once the file was compacted after it was opened. Before that, space that an earlier process freed
     /// may be missing from the estimate.
@@ -103,12 +123,14 @@ impl ReclaimableSpace {
 
     pub(super) fn note_checkpoint(&self) {
         if (self.checkpoints.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(SLACK_CHECKPOINTS) {
-            self.lasting.store(self.least.swap(self.now(), Ordering::Relaxed), Ordering::Relaxed);
+            let lasting = self.least.swap(self.now(), Ordering::Relaxed);
+            self.lasting.store(lasting, Ordering::Relaxed);
+            self.postponed.fetch_min(lasting, Ordering::Relaxed);
         }
     }
 
     fn reset(&self) {
-        for slack in [&self.bytes, &self.least, &self.lasting] {
+        for slack in [&self.bytes, &self.least, &self.lasting, &self.postponed] {
             slack.store(0, Ordering::Relaxed);
         }
         self.is_known.store(true, Ordering::Relaxed);

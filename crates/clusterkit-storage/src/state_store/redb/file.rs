@@ -430,6 +430,21 @@ impl StateFile {
         })
     }
 
+    /// Returns true if the entries in the database, including garbage, have at most `bytes_max` bytes. Stops reading there.
+    pub(super) fn entries_fit(&self, bytes_max: usize) -> Result<bool, StateError> {
+        self.read(|view| {
+            let mut bytes = 0;
+            for entry in view.table(ENTRIES)?.iter()? {
+                let (full_key, record) = entry?;
+                bytes += full_key.value().len() + record.value().len();
+                if bytes > bytes_max {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        })
+    }
+
     /// Makes all changes durable. Returns false if there were none.
     pub(super) fn checkpoint(&self) -> Result<bool, StateError> {
         self.slack.note_checkpoint();
