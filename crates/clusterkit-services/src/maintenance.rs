@@ -1,6 +1,6 @@
 //! Background work of a service, such as removing expired entries. The leader of each partition runs it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,12 +8,13 @@ use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::{Ack, LogTime};
 use clusterkit_core::time::Instant;
 use clusterkit_data::{Data, ReadConsistency, ReadOptions, WriteOptions};
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 
 /// Timeout of a query or command.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of commands to a partition in a round.
-const COMMANDS_PER_ROUND_MAX: usize = 8;
+/// A backlog gets one more concurrent command each time it has lasted this long, so that it can keep up with writes.
+const BACKLOG_SPEEDUP_EVERY: Duration = Duration::from_secs(30);
 /// Maximum number of partitions that are processed concurrently.
 const PARTITIONS_AT_ONCE_MAX: usize = 16;
 /// Interval of full rounds. These find new deadlines in partitions that had none, and partitions that this
@@ -45,6 +46,24 @@ struct Due {
     at: Option<Instant>,
 }
 
+/// The partitions in which more is due than one command processes. They take turns, because all partitions share the
+/// threads that apply commands, and requests would wait behind the large commands of every partition.
+#[derive(Debug, Default)]
+struct Backlog {
+    partitions: VecDeque<PartitionId>,
+    /// Since when there have been partitions without interruption.
+    since: Option<Instant>,
+}
+
+impl Backlog {
+    /// Removes the partitions whose turn it is.
+    fn take_next(&mut self, now: Instant) -> Vec<PartitionId> {
+        let age = now.since(*self.since.get_or_insert(now));
+        let count = 1 + (age.as_secs() / BACKLOG_SPEEDUP_EVERY.as_secs()) as usize;
+        self.partitions.drain(..count.min(PARTITIONS_AT_ONCE_MAX).min(self.partitions.len())).collect()
+    }
+}
+
 impl MaintenanceTask {
     /// Processes due work in the partitions that this node leads, until the future is dropped. Failures are
     /// retried in the next round. A partition is queried only if its deadline has passed or its state has
@@ -54,10 +73,13 @@ impl MaintenanceTask {
         let mut known: BTreeMap<PartitionId, Option<Due>> = BTreeMap::new();
         let mut full_round_at: Option<Instant> = None;
         let mut seen = None;
+        let mut backlog = Backlog::default();
         loop {
             // Without a deadline, only full rounds can find new work.
             let has_deadline = known.values().any(|due| due.is_none_or(|due| due.at.is_some()));
-            data.sleep(if has_deadline { self.every } else { FULL_ROUND_EVERY }).await;
+            let round_at = data.now() + if has_deadline { self.every } else { FULL_ROUND_EVERY };
+            self.process_backlog(data, &mut backlog, round_at).await;
+            data.sleep(round_at.since(data.now())).await;
             let now = data.now();
             let is_full_round = full_round_at.is_none_or(|at| now.since(at) >= FULL_ROUND_EVERY);
             if is_full_round {
@@ -78,7 +100,8 @@ impl MaintenanceTask {
                 Some(due) if due.at.is_some_and(|at| at <= now) => true,
                 Some(due) => (due.at.is_some() || is_full_round) && has_changed(**partition, due),
             };
-            let wanted: Vec<_> = known.iter().filter(is_wanted).map(|(partition, _)| *partition).collect();
+            let wanted = known.iter().filter(is_wanted).map(|(partition, _)| *partition);
+            let wanted: Vec<_> = wanted.filter(|partition| !backlog.partitions.contains(partition)).collect();
             let wanted_count = wanted.len();
             let visits = wanted.into_iter().map(|partition| self.visit(data, partition));
             let visits = stream::iter(visits).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
@@ -87,13 +110,31 @@ impl MaintenanceTask {
                 // Query the partitions that failed again, even if nothing changes.
                 seen = None;
             }
-            known.extend(found);
+            for (partition, due, has_more) in found {
+                known.insert(partition, Some(due));
+                backlog.partitions.extend(has_more.then_some(partition));
+            }
         }
     }
 
-    /// Reads the next deadline of a partition, and processes the work if it is due. Returns `None` if the
-    /// partition isn't writable or the query fails.
-    async fn visit(&self, data: &Data, partition: PartitionId) -> Option<(PartitionId, Option<Due>)> {
+    /// Processes the backlog until it is empty or `until` has passed. A partition whose command fails leaves the backlog, and
+    /// the next round visits it again.
+    async fn process_backlog(&self, data: &Data, backlog: &mut Backlog, until: Instant) {
+        while !backlog.partitions.is_empty() && data.now() < until {
+            let process = async |partition| {
+                (data.is_writable(partition) && self.run_command(data, partition).await).then_some(partition)
+            };
+            let unfinished = join_all(backlog.take_next(data.now()).into_iter().map(process)).await;
+            backlog.partitions.extend(unfinished.into_iter().flatten());
+        }
+        if backlog.partitions.is_empty() {
+            backlog.since = None;
+        }
+    }
+
+    /// Reads the next deadline of a partition, and sends one command if work is due. Also returns whether more is due.
+    /// Returns `None` if the partition isn't writable or the query fails.
+    async fn visit(&self, data: &Data, partition: PartitionId) -> Option<(PartitionId, Due, bool)> {
         if !data.is_writable(partition) {
             return None;
         }
@@ -101,15 +142,14 @@ impl MaintenanceTask {
         let result = data.query(partition, self.query.clone(), &options).await.ok()?;
         let at = (self.due)(&result.response)?;
         let left = at.map(|at| Duration::from_millis(at.0.saturating_sub(result.time.0)));
-        if left == Some(Duration::ZERO) {
-            self.run_command(data, partition).await;
-        }
+        let has_more = left == Some(Duration::ZERO) && self.run_command(data, partition).await;
         // The log's clock may run faster than real time to catch up with the wall clock.
         let at = left.map(|left| data.now() + left * 9 / 10);
-        Some((partition, Some(Due { applied: result.applied, at })))
+        Some((partition, Due { applied: result.applied, at }, has_more))
     }
 
-    async fn run_command(&self, data: &Data, partition: PartitionId) {
+    /// Returns true if the command has succeeded and more is due.
+    async fn run_command(&self, data: &Data, partition: PartitionId) -> bool {
         // The command needs no session: if it is applied twice, the second one processes what has become due
         // since.
         let options = WriteOptions {
@@ -119,12 +159,20 @@ impl MaintenanceTask {
             repeat: false,
             ..WriteOptions::default()
         };
-        for _ in 0..COMMANDS_PER_ROUND_MAX {
-            let written = data.write(partition, self.command.clone(), &options).await;
-            let response = written.ok().and_then(|written| written.response);
-            if !response.is_some_and(|response| (self.has_more)(&response)) {
-                return;
-            }
-        }
+        let written = data.write(partition, self.command.clone(), &options).await;
+        written.ok().and_then(|written| written.response).is_some_and(|response| (self.has_more)(&response))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lasting_backlog_gets_more_concurrent_commands() {
+        let mut backlog = Backlog { partitions: (0..22).map(PartitionId).collect(), since: None };
+        let counts = [0, 0, 1, 99, 99]
+            .map(|steps| backlog.take_next(Instant::default() + BACKLOG_SPEEDUP_EVERY * steps).len());
+        assert_eq!(counts, [1, 1, 2, PARTITIONS_AT_ONCE_MAX, 2]);
     }
 }

@@ -22,6 +22,8 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const IDLE_POLL_EVERY: Duration = Duration::from_millis(200);
 /// Maximum pause after a slow round.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Time after which a round begins no further step of building or deleting indexes. Deliveries wait meanwhile.
+const TICKS_TIME_MAX: Duration = Duration::from_secs(1);
 /// Timeout of a query or command to a partition that this node leads.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a delivery to another partition.
@@ -119,9 +121,15 @@ impl GraphStore {
         }
         let removals =
             acked.into_iter().map(|(from, acked)| self.finish(from, GraphCommand::Delivered(acked)));
-        let ticked = ticks.into_iter().map(|partition| self.finish(partition, GraphCommand::Tick));
-        let commands: Vec<_> = removals.chain(ticked).collect();
+        let commands: Vec<_> = removals.collect();
         stream::iter(commands).buffer_unordered(PARTITIONS_AT_ONCE_MAX).collect::<()>().await;
+        // One at a time, because all partitions share the threads that apply commands, and requests wait behind each tick.
+        let until = self.data.now() + TICKS_TIME_MAX;
+        for partition in ticks {
+            if self.data.now() < until {
+                self.finish(partition, GraphCommand::Tick).await;
+            }
+        }
         settled
     }
 
