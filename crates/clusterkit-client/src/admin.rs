@@ -1,5 +1,7 @@
 //! Status and administration of a cluster.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use clusterkit_api::access::{
     CertificateAuthority, CreatedToken, NewToken, RotateAuthority, TokenInfo, TokenList, UserRoles,
@@ -26,7 +28,7 @@ const NODE_HEADER: &str = "ck-topology";
 /// Status and administration of the cluster, through one node. Returned by [`Client::admin`](crate::Client::admin).
 ///
 /// To ask a certain node, or one whose cluster hasn't formed yet, create it with [`new`](Self::new). Each request is
-/// sent once, to this node, and has a timeout of 10 s.
+/// sent once, to this node, and has a [timeout](Self::timeout) of 10 s.
 ///
 /// Every call can fail with [`Error::Unavailable`] if the node doesn't respond, and with [`Error::Denied`] and
 /// [`Error::Protocol`]. Changes can also fail with [`Error::OutcomeUnknown`]. [`Error::may_have_taken_effect`] tells whether
@@ -35,6 +37,7 @@ const NODE_HEADER: &str = "ck-topology";
 pub struct Admin {
     pub(crate) http: Http,
     pub(crate) addr: String,
+    pub(crate) timeout: Duration,
 }
 
 impl Admin {
@@ -57,14 +60,24 @@ impl Admin {
         let invalid =
             || Error::invalid(format!("invalid node URL {url:?}; use a URL as in http://127.0.0.1:8080"));
         let addr = authority(url).ok_or_else(invalid)?.to_string();
-        Ok(Self { http: Http::new(&[url.to_owned()], options, ADMIN_CONNECT_TIMEOUT)?, addr })
+        Ok(Self {
+            http: Http::new(&[url.to_owned()], options, ADMIN_CONNECT_TIMEOUT)?,
+            addr,
+            timeout: ADMIN_TIMEOUT,
+        })
     }
 
     /// Returns an admin client for another node of the same cluster, with the same credentials. `addr` is its public
     /// address, as `host:port`.
     #[must_use]
     pub fn at(&self, addr: &str) -> Self {
-        Self { http: self.http.clone(), addr: addr.to_owned() }
+        Self { addr: addr.to_owned(), ..self.clone() }
+    }
+
+    /// Returns an admin client that waits up to `timeout` for each response. Default: 10 s.
+    #[must_use]
+    pub fn timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
     }
 
     /// Returns the URL of the node.
@@ -291,7 +304,7 @@ impl Admin {
     pub async fn stream(&self, mut request: Request<Bytes>) -> Result<EventStream, Error> {
         request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
         let (request, request_id) = numbered(request);
-        let opened = timeout(ADMIN_TIMEOUT, self.http.open(&self.addr, request)).await;
+        let opened = timeout(self.timeout, self.http.open(&self.addr, request)).await;
         let response = opened.unwrap_or(Err(AttemptError::TimedOut));
         let response = response.map_err(|cause| self.failed(cause, true, &request_id))?;
         if response.status() == StatusCode::OK && response.headers().contains_key(NODE_HEADER) {
@@ -310,7 +323,7 @@ impl Admin {
     pub async fn request(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let (request, request_id) = numbered(request);
-        self.checked(self.http.send(&self.addr, request, ADMIN_TIMEOUT).await, is_read, &request_id)
+        self.checked(self.http.send(&self.addr, request, self.timeout).await, is_read, &request_id)
     }
 
     /// Sends a request as [`request`](Self::request) does, and returns the JSON of the response.

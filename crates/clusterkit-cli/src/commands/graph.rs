@@ -194,7 +194,8 @@ async fn index(command: GraphIndex, to: &KvRemote) -> Result {
 async fn stats(to: &KvRemote) -> Result {
     let target = Target::new(to)?;
     let counts: GraphCounts = target.request(Method::GET, "/v1/graph/stats", EMPTY).await?;
-    let check: GraphCheck = target.request(Method::GET, "/v1/graph/check", EMPTY).await?;
+    let check: GraphCheck =
+        target.long_request(Method::GET, "/v1/graph/check?timeout=60s", "comparing edges").await?;
     let mut stats = json!(counts);
     stats["equal"] = check.equal.into();
     print(to.remote.output(), &stats, |_| {

@@ -18,6 +18,8 @@ pub(crate) mod top;
 pub(crate) mod transfer;
 
 use std::io::{self, Read};
+use std::pin::pin;
+use std::time::{Duration, Instant};
 
 use axum::http::{Method, Request, header};
 use bytes::Bytes;
@@ -29,7 +31,12 @@ use serde_json::json;
 
 use crate::cli::{Endpoint, Format, KvRemote, Output};
 use crate::failure::{Failure, Result};
-use crate::terminal;
+use crate::terminal::{self, Meter};
+
+/// Timeout of a request whose duration depends on the amount of data. The node limits each of its steps.
+const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Interval at which the elapsed time of such a request is shown.
+const ELAPSED_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) fn version(format: Format) -> Result {
     let version = env!("CARGO_PKG_VERSION");
@@ -78,6 +85,24 @@ impl Target {
         let request = Request::builder().method(method).uri(self.path(path));
         let request = request.header(header::CONTENT_TYPE, "application/json").body(body);
         Ok(self.admin.json(request.expect("an escaped path is valid")).await?)
+    }
+
+    /// Sends a request whose duration depends on the amount of data. Meanwhile, shows `activity` and the elapsed time.
+    async fn long_request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        activity: &str,
+    ) -> Result<T> {
+        let target = Self { admin: self.admin.timeout(LONG_TIMEOUT), ns: self.ns.clone() };
+        let mut response = pin!(target.request(method, path, EMPTY));
+        let (mut meter, begun) = (Meter::default(), Instant::now());
+        loop {
+            if let Ok(response) = tokio::time::timeout(ELAPSED_EVERY, &mut response).await {
+                return response;
+            }
+            meter.show(&format!("{activity}, {} s", begun.elapsed().as_secs()));
+        }
     }
 }
 

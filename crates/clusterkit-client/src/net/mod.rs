@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::admin::Admin;
 use crate::error::Error;
-use crate::limits::CONNECT_TIMEOUT;
+use crate::limits::{ADMIN_TIMEOUT, CONNECT_TIMEOUT};
 use crate::options::Options;
 use crate::token::Token;
 
@@ -87,7 +87,7 @@ impl Shared {
     }
 
     pub(crate) fn admin(&self) -> Admin {
-        Admin { http: self.http.clone(), addr: self.any_node(&[]) }
+        Admin { http: self.http.clone(), addr: self.any_node(&[]), timeout: ADMIN_TIMEOUT }
     }
 
     pub(crate) fn token(&self) -> Token {

@@ -10,6 +10,10 @@ use clusterkit_data::{COMMAND_BYTES_MAX, COMMAND_CHANGES_MAX};
 /// Maximum number of concurrent queries of a request that reads many keys. Each response may have up to
 /// [`READ_BYTES_MAX`].
 pub(super) const QUERIES_AT_ONCE_MAX: usize = 8;
+/// Maximum number of entries that the first command of a deletion by prefix removes from a partition.
+pub(super) const REMOVED_ENTRIES_FIRST: u32 = 8;
+/// Maximum number of partitions that get this first command concurrently.
+pub(super) const REMOVALS_AT_ONCE_MAX: usize = 16;
 /// Interval at which the leader checks for expired entries.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Maximum size of a value that is stored in the row of its entry, in bytes.

@@ -6,8 +6,12 @@ use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::LogTime;
 use clusterkit_data::{Data, QueryError, SessionId, WriteOptions};
 use futures_util::future::{AbortHandle, Abortable};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::limits::{KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVED_ENTRIES_MAX, SWEEP_EVERY, VALUE_BYTES_MAX};
+use super::limits::{
+    KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVALS_AT_ONCE_MAX, REMOVED_ENTRIES_FIRST, REMOVED_ENTRIES_MAX,
+    SWEEP_EVERY, VALUE_BYTES_MAX,
+};
 use super::multi_read::{Target, read_all};
 use super::{
     EntryInfo, KvCommand, KvQuery, KvQueryResult, KvRefusal, KvResponse, KvStats, Scan, ScanCursor,
@@ -206,17 +210,27 @@ impl KvStore {
     /// Fails if a partition doesn't confirm in time. Some entries may have been removed; a retry removes the
     /// rest.
     pub async fn delete_prefix(&self, prefix: &Bytes, options: &RequestOptions) -> Result<u64> {
-        let command =
-            KvCommand::DeletePrefix { prefix: prefix.clone(), entries_max: REMOVED_ENTRIES_MAX as u32 };
-        let mut count = 0;
-        for partition in self.partitions()? {
-            while let Some(KvResponse::PrefixDeleted { deleted, more }) =
-                self.run(partition, &command, options).await?.value
-            {
-                count += u64::from(deleted);
-                if !more {
-                    break;
+        let delete = async |partition, entries_max| {
+            let command = KvCommand::DeletePrefix { prefix: prefix.clone(), entries_max };
+            match self.run(partition, &command, options).await?.value {
+                Some(KvResponse::PrefixDeleted { deleted, more }) => {
+                    Ok((u64::from(deleted), more.then_some(partition)))
                 }
+                Some(_) => Err(UNEXPECTED),
+                None => Ok((0, None)),
+            }
+        };
+        // Small commands run concurrently, so that partitions with few keys take little time. Large commands run one at a
+        // time, because other requests wait behind them.
+        let first =
+            stream::iter(self.partitions()?).map(|partition| delete(partition, REMOVED_ENTRIES_FIRST));
+        let first: Vec<_> = first.buffer_unordered(REMOVALS_AT_ONCE_MAX).try_collect().await?;
+        let mut count = 0;
+        for (mut deleted, mut unfinished) in first {
+            count += deleted;
+            while let Some(partition) = unfinished {
+                (deleted, unfinished) = delete(partition, REMOVED_ENTRIES_MAX as u32).await?;
+                count += deleted;
             }
         }
         Ok(count)

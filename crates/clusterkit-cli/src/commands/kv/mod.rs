@@ -31,7 +31,9 @@ pub(crate) async fn run(Sent { command, to }: Sent<Kv>) -> Result {
         Kv::Del { key: None, prefix, all, .. } => {
             let query = Query::new().bytes("prefix", prefix.unwrap_or_default().as_bytes());
             let text = |gone: &KvDeleted| format!("{} removed", counted(gone.deleted as usize, "key"));
-            show(to, Method::DELETE, &query.flag("all", all).after("/v1/kv"), EMPTY, text).await
+            let path = query.flag("all", all).after("/v1/kv");
+            let deleted = Target::new(to)?.long_request(Method::DELETE, &path, "removing keys").await?;
+            print(to.remote.output(), &deleted, text)
         }
         Kv::Scan { prefix, limit, cursor, values } => {
             let query = Query::new().bytes("prefix", prefix.as_bytes()).set("limit", limit);
