@@ -255,3 +255,11 @@ fn a_graph_node_with_more_json_than_its_route_accepts_is_imported() {
     let import = plan.ask(&["graph", "import", file.to_str().expect("text")]);
     assert_eq!(import.stdout.trim(), "1 line imported", "{import:?}");
 }
+
+#[test]
+fn a_write_without_a_response_may_have_taken_effect() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || request(&listener.accept()?.0));
+    run(&["kv", "incr", "k", "--url", &addr]).assert_refused(3, "may have taken effect");
+}
