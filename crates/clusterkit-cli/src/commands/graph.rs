@@ -1,5 +1,7 @@
 //! `clusterkit graph ...`: creates, reads, queries, exports and imports nodes and edges.
 
+mod import;
+
 use std::fmt::Display;
 
 use axum::http::Method;
@@ -10,14 +12,13 @@ use clusterkit_api::graph::json::{
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::graph::{ChangedElement, Edge, ElementId, Node, Properties, PropertyIndex, QueryLimit};
 use clusterkit_api::text::{Query, escaped};
-use clusterkit_client::{Admin, Error};
-use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
+use clusterkit_client::Admin;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use self::import::{Importer, load};
 use super::table::{self, row};
-use super::transfer::{LineReader, LineWriter, import_lines};
+use super::transfer::{LineReader, LineWriter};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
 use crate::cli::{Freshness, Graph, GraphIndex, KvRemote, OneElement, OneIndex, Sent, value_name};
 use crate::failure::{Failure, Result};
@@ -25,10 +26,6 @@ use crate::terminal::counted;
 
 /// Number of nodes or edges per page of an export.
 const PAGE: u32 = 1_000;
-/// Number of lines that an import reads before it sends them.
-const LINES_AT_ONCE: usize = 512;
-/// Number of concurrent requests of an import.
-const REQUESTS_AT_ONCE: usize = 16;
 /// Describes a line of an import.
 const LINE: &str = "a node or edge from an export";
 /// Sample data: a few people, and the cities where they live.
@@ -242,53 +239,8 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     Ok(())
 }
 
-/// Creates the nodes and edges of an import. An export during writes can have an edge without its source, and an edge without
-/// its source's tag may belong to another partition in this cluster. Such an edge fails
-/// the import only at the end, so that all other lines are restored.
-async fn load(to: &KvRemote, input: LineReader) -> Result {
-    let (target, left_out) = (Target::new(to)?, Mutex::new(None));
-    let create = async |lines| {
-        let (stored, refused) = create_all(&target, lines).await?;
-        for edge in refused {
-            left_out.lock().get_or_insert((edge, 0)).1 += 1;
-        }
-        Ok(stored)
-    };
-    import_lines(input, LINES_AT_ONCE, create, "line", "already existed", to.remote.output()).await?;
-    left_out.into_inner().map_or(Ok(()), |(first, count)| Err(Failure::EdgesLeftOut { first, count }))
-}
-
 /// Creates the sample graph in the default namespace.
 pub(crate) async fn create_sample(admin: Admin) -> Result {
     let lines = SAMPLE.lines().map(|line| serde_json::from_str(line).expect("the sample is valid"));
-    create_all(&Target { admin, ns: None }, lines.collect()).await.map(drop)
-}
-
-/// Creates nodes, and then edges. Returns for each stored element whether it is new, and a description of each refused edge.
-async fn create_all(target: &Target, lines: Vec<Line>) -> Result<(Vec<bool>, Vec<String>)> {
-    let (nodes, edges): (Vec<_>, Vec<_>) =
-        lines.into_iter().partition(|line| matches!(line, Line::Node { .. }));
-    let (mut stored, mut left_out) = (Vec::new(), Vec::new());
-    for (lines, kind) in [(nodes, "node"), (edges, "edge")] {
-        let create = |line| async move {
-            // The JSON of the largest elements exceeds the limit of the routes for single elements.
-            let operations = json!({ "operations": [{ format!("create_{kind}"): json!(line)[kind] }] });
-            (target.request::<Value>(Method::POST, "/v1/graph/operations", body(&operations)).await, line)
-        };
-        let mut results = stream::iter(lines).map(create).buffer_unordered(REQUESTS_AT_ONCE);
-        while let Some(result) = results.next().await {
-            match result {
-                (Ok(_), _) => stored.push(true),
-                (Err(Failure::Client(Error::AlreadyExists { .. })), _) => stored.push(false),
-                (Err(Failure::Client(Error::NotFound { .. })), Line::Edge { id, .. }) => {
-                    left_out.push(format!("{id} (its source node is missing)"));
-                }
-                (Err(Failure::Client(error @ Error::InvalidArgument { .. })), Line::Edge { id, .. }) => {
-                    left_out.push(format!("{id} ({error})"));
-                }
-                (Err(failure), _) => return Err(failure),
-            }
-        }
-    }
-    Ok((stored, left_out))
+    Importer::new(Target { admin, ns: None }).await?.create_all(lines.collect()).await.map(drop)
 }

@@ -263,3 +263,20 @@ fn a_write_without_a_response_may_have_taken_effect() {
     thread::spawn(move || request(&listener.accept()?.0));
     run(&["kv", "incr", "k", "--url", &addr]).assert_refused(3, "may have taken effect");
 }
+
+#[test]
+fn a_graph_is_imported_in_batches_and_existing_nodes_stop_no_others() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let proxy = WithholdingProxy::new(&plan.http, "POST /v1/graph/operations", usize::MAX);
+    let file = home.path().join("graph.ndjson");
+    let import = |count: usize| {
+        let node = |number: usize| serde_json::json!({"node": {"id": format!("{{{}}}{number}", number % 2), "properties": {}}});
+        std::fs::write(&file, (0..count).map(|number| format!("{}\n", node(number))).collect::<String>())
+            .expect("a file");
+        run(&["graph", "import", file.to_str().expect("text"), "--url", &proxy.addr]).stdout
+    };
+    assert_eq!(import(20), "20 lines imported\n");
+    assert!(proxy.count() <= 2, "{} requests for two tags", proxy.count());
+    assert_eq!(import(30), "10 lines imported, 20 already existed\n");
+}
