@@ -93,8 +93,8 @@ pub const STATE_RECLAIM_ENTRIES_MAX: usize = 65_536;
 /// File size of a state store, in bytes, above which a file is compacted only when the disk is short of
 /// space. The file's replicas wait until the file system has freed the space.
 pub const STATE_COMPACT_BYTES_MAX: u64 = 256 << 20;
-/// Size of the remaining entries of a file of a state store, in bytes, above which the file is compacted only when the
-/// disk is short of space. The file's replicas wait while these entries are read several times.
+/// Size of the remaining entries of a file of a state store, in bytes, above which the file is compacted only when
+/// disk space is scarce. The file's replicas wait while these entries are read several times.
 pub const STATE_COMPACT_LIVE_BYTES_MAX: usize = 8 << 20;
 /// Minimum number of reclaimable bytes for compacting a file of a state store. At least a quarter of the file
 /// must be reclaimable, too.

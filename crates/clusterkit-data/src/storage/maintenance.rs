@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use clusterkit_storage::state_store::{Damage, ReplicaKey as StateKey, StateError};
+use clusterkit_storage::state_store::{Damage, DiskPressure, ReplicaKey as StateKey, StateError};
 
 use super::disk_space::{SpaceLevel, state_headroom};
 use super::limits::{COMPACT_FILES, RECLAIM_ENTRIES, SCRUB_PAUSE_STEPS, SCRUB_UNITS};
@@ -80,9 +80,13 @@ impl Maintenance {
 
     /// Returns the space of removed entries to the disk.
     fn compact(&self) -> Result<(), StateError> {
-        let is_short = self.shared.disk.space().level >= SpaceLevel::Low;
+        let pressure = match self.shared.disk.space().level {
+            SpaceLevel::Ample => DiskPressure::None,
+            SpaceLevel::Scarce => DiskPressure::Moderate,
+            SpaceLevel::Low | SpaceLevel::Exhausted => DiskPressure::High,
+        };
         for _ in 0..COMPACT_FILES {
-            if !self.shared.store.compact(is_short)? {
+            if !self.shared.store.compact(pressure)? {
                 break;
             }
         }

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use super::{
-    Change, Damage, DamageKind, Digest, DiskUse, EntryCollector, Install, Order, PrepareChanges, Query,
-    RangeResult, ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore,
-    StateView, WriteError, check_changes, check_entries, check_not_outdated, check_offset,
+    Change, Damage, DamageKind, Digest, DiskPressure, DiskUse, EntryCollector, Install, Order,
+    PrepareChanges, Query, RangeResult, ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot,
+    StateError, StateStore, StateView, WriteError, check_changes, check_entries, check_not_outdated,
+    check_offset,
 };
 use crate::limits::STATE_SCRUB_UNITS_MAX;
 
@@ -194,7 +195,7 @@ impl StateStore for MemoryStore {
         DiskUse::default()
     }
 
-    fn compact(&self, _is_disk_short: bool) -> Result<bool, StateError> {
+    fn compact(&self, _pressure: DiskPressure) -> Result<bool, StateError> {
         Ok(false)
     }
 

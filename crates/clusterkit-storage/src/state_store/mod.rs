@@ -129,12 +129,9 @@ pub trait StateStore: Send + Sync + fmt::Debug + 'static {
     /// entries of the store reuse this space. Returns true if a file was compacted; then call again.
     ///
     /// Requests to the replicas of the file wait while it is compacted, as long as reading its entries
-    /// several times takes. So, unless `is_disk_short`, a file is compacted only if the space has been free
-    /// for several checkpoints, since new entries might reuse it soon. Files above
-    /// [`STATE_COMPACT_BYTES_MAX`](crate::limits::STATE_COMPACT_BYTES_MAX) are also left alone, and so are files with more than
-    /// [`STATE_COMPACT_LIVE_BYTES_MAX`](crate::limits::STATE_COMPACT_LIVE_BYTES_MAX) of entries.
+    /// several times takes. So `pressure` decides which files are worth it.
     /// The next [`StateStore::checkpoint`] shortens the file.
-    fn compact(&self, is_disk_short: bool) -> Result<bool, StateError>;
+    fn compact(&self, pressure: DiskPressure) -> Result<bool, StateError>;
 
     /// Removes damaged data, so that other nodes can send it again. Afterwards, the damaged replica is
     /// missing; in a store on disk, all replicas in the same file are. Damage of a single entry or of a
@@ -343,6 +340,19 @@ impl Replicas {
         self.offsets.append(&mut more.offsets);
         self.damages.append(&mut more.damages);
     }
+}
+
+/// How urgently the disk needs the space of removed entries. See [`StateStore::compact`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskPressure {
+    /// Like [`Moderate`](Self::Moderate), but only for files with at most
+    /// [`STATE_COMPACT_LIVE_BYTES_MAX`](crate::limits::STATE_COMPACT_LIVE_BYTES_MAX) of entries.
+    None,
+    /// Files up to [`STATE_COMPACT_BYTES_MAX`](crate::limits::STATE_COMPACT_BYTES_MAX) are compacted, once their space
+    /// has been free for several checkpoints: new entries might reuse it soon.
+    Moderate,
+    /// Files of any size are compacted without delay.
+    High,
 }
 
 /// Disk usage of a store.

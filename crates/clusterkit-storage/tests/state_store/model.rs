@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::state_store::{
-    Change, Digest, OpenError, Options, Order, Query, RedbStore, ReplicaKey, Replicas, StateError, StateStore,
+    Change, Digest, DiskPressure, OpenError, Options, Order, Query, RedbStore, ReplicaKey, Replicas,
+    StateError, StateStore,
 };
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -154,7 +155,7 @@ pub(crate) fn take(store: &dyn StateStore, model: &Model, step: &Step) -> bool {
             }
             Err(_) => false,
         },
-        Step::Compact => store.compact(true).is_ok(),
+        Step::Compact => store.compact(DiskPressure::High).is_ok(),
         Step::Drop(replica) => store.drop_replica(*replica).is_ok(),
         Step::Install(replica, entries, ends) => install(store, model, *replica, entries, *ends),
         Step::Reclaim(entries) => store.reclaim(*entries).is_ok(),

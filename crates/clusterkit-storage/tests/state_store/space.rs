@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::Disk;
-use clusterkit_storage::state_store::{Change, Options, RedbStore, ReplicaKey, StateStore, WriteError};
+use clusterkit_storage::state_store::{
+    Change, DiskPressure, Options, RedbStore, ReplicaKey, StateStore, WriteError,
+};
 
 use crate::model::DIR;
 
@@ -112,10 +114,10 @@ fn compaction_returns_the_space_of_deleted_entries() {
     let disk = small_disk();
     let store = emptied(&disk);
     let before = used_bytes(&disk);
-    assert!(store.compact(false).unwrap());
+    assert!(store.compact(DiskPressure::None).unwrap());
     store.checkpoint().unwrap();
     assert!(used_bytes(&disk) < before / 4, "{before} bytes became {}", used_bytes(&disk));
-    assert!(!store.compact(false).unwrap(), "there is no more space to return");
+    assert!(!store.compact(DiskPressure::None).unwrap(), "there is no more space to return");
     drop(store);
     disk.crash_clean();
     let store = open(&disk);
@@ -123,8 +125,8 @@ fn compaction_returns_the_space_of_deleted_entries() {
 }
 
 #[test]
-fn a_file_with_many_entries_is_compacted_only_if_the_disk_is_short() {
-    for is_disk_short in [false, true] {
+fn a_file_with_many_entries_is_compacted_only_under_disk_pressure() {
+    for pressure in [DiskPressure::None, DiskPressure::Moderate] {
         let store = open(&SimDisk::new());
         let delete = |numbers: std::ops::Range<u64>| {
             let offset = 1_000 + numbers.end;
@@ -136,10 +138,10 @@ fn a_file_with_many_entries_is_compacted_only_if_the_disk_is_short() {
         (1..=250).for_each(|offset| store.apply(ONE, &[put(offset, VALUE_BYTES)], offset).unwrap());
         store.checkpoint().unwrap();
         delete(1..101);
-        assert!(!store.compact(false).unwrap(), "9 MB are left");
-        assert_eq!(store.compact(is_disk_short).unwrap(), is_disk_short);
+        assert!(!store.compact(DiskPressure::None).unwrap(), "9 MB are left");
+        assert_eq!(store.compact(pressure).unwrap(), pressure != DiskPressure::None);
         delete(101..250);
-        assert!(store.compact(false).unwrap(), "one entry is left");
+        assert!(store.compact(DiskPressure::None).unwrap(), "one entry is left");
     }
 }
 
@@ -155,9 +157,12 @@ fn space_that_is_soon_reused_is_not_compacted() {
             (0..20).map(|at| Change::Delete { key: put(at, 0).parts().0.clone() }).collect();
         store.apply(ONE, &deleted, offset + 20).unwrap();
         store.checkpoint().unwrap();
-        assert!(!store.compact(false).unwrap(), "round {round}");
+        assert!(!store.compact(DiskPressure::None).unwrap(), "round {round}");
     }
-    assert!(store.compact(true).unwrap(), "the file is compacted if the disk is short of space");
+    assert!(
+        store.compact(DiskPressure::High).unwrap(),
+        "the file is compacted if the disk is short of space"
+    );
 }
 
 #[test]
@@ -165,8 +170,8 @@ fn space_freed_by_an_earlier_process_is_compacted_if_the_disk_is_short() {
     let disk = small_disk();
     drop(emptied(&disk));
     let (store, before) = (open(&disk), used_bytes(&disk));
-    assert!(!store.compact(false).unwrap(), "new entries might reuse the space soon");
-    assert!(store.compact(true).unwrap());
+    assert!(!store.compact(DiskPressure::None).unwrap(), "new entries might reuse the space soon");
+    assert!(store.compact(DiskPressure::High).unwrap());
     store.checkpoint().unwrap();
     assert!(used_bytes(&disk) < before / 4, "{before} bytes became {}", used_bytes(&disk));
 }
@@ -178,7 +183,7 @@ fn space_freed_before_a_restart_is_returned_once() {
     for expect in [true, false] {
         let store = open(&disk);
         (0..6).for_each(|_| drop(store.checkpoint().unwrap()));
-        assert_eq!(store.compact(false).unwrap(), expect);
+        assert_eq!(store.compact(DiskPressure::None).unwrap(), expect);
     }
 }
 
@@ -187,10 +192,10 @@ fn a_file_with_a_snapshot_is_not_compacted() {
     let disk = small_disk();
     let store = emptied(&disk);
     let view = store.view(ONE).unwrap().unwrap();
-    assert!(!store.compact(false).unwrap());
+    assert!(!store.compact(DiskPressure::None).unwrap());
     assert_eq!(view.get(put(65, 0).parts().0).unwrap().unwrap().len(), VALUE_BYTES);
     drop(view);
-    assert!(store.compact(false).unwrap());
+    assert!(store.compact(DiskPressure::None).unwrap());
 }
 
 #[test]
@@ -206,6 +211,6 @@ fn the_space_of_values_that_were_replaced_during_a_snapshot_is_returned() {
     drop(snapshot);
     (40..47).for_each(overwrite);
     let before = store.disk_use().file_bytes;
-    assert!(store.compact(false).unwrap(), "{before} bytes");
+    assert!(store.compact(DiskPressure::None).unwrap(), "{before} bytes");
     assert!(store.disk_use().file_bytes < before / 2);
 }

@@ -4,7 +4,7 @@
 //! pages from the end of the file to free pages and truncates the file. redb does that in one go and with
 //! exclusive access, so requests to the file's replicas wait meanwhile. Therefore only one file is compacted
 //! at a time, and only if much space has stayed free for a while. redb reads all remaining pages several times, so
-//! a file with many entries is compacted only if the disk is short of space.
+//! a file with many entries is compacted only under [`DiskPressure`].
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::file::StateFile;
 use crate::limits::{
     STATE_COMPACT_BYTES_MAX, STATE_COMPACT_LIVE_BYTES_MAX, STATE_COMPACT_ROOM_BYTES, STATE_COMPACT_SLACK_MIN,
 };
-use crate::state_store::StateError;
+use crate::state_store::{DiskPressure, StateError};
 
 /// Maximum time that a compaction waits until existing snapshots of its file are dropped. New snapshots wait
 /// as well, so the time is short.
@@ -32,18 +32,17 @@ impl Inner {
     /// Compacts the file with the most reclaimable space, among those that are worth it and have no
     /// snapshots. The manifest is locked meanwhile, because a file can't be checkpointed and compacted at the
     /// same time.
-    pub(super) fn compact(&self, is_disk_short: bool) -> Result<bool, StateError> {
+    pub(super) fn compact(&self, pressure: DiskPressure) -> Result<bool, StateError> {
         self.health.check()?;
         let _manifest = self.manifest.lock();
         // A compaction writes all applied changes, like a checkpoint.
         if self.free_bytes()? < self.waiting_bytes().saturating_add(STATE_COMPACT_ROOM_BYTES) {
             return Ok(false);
         }
-        let mut worthwhile: Vec<_> =
-            self.files().filter(|file| file.is_worth_compacting(is_disk_short)).collect();
+        let mut worthwhile: Vec<_> = self.files().filter(|file| file.is_worth_compacting(pressure)).collect();
         worthwhile.sort_by_key(|file| Reverse(file.slack.now()));
         for file in worthwhile {
-            match file.compact(is_disk_short) {
+            match file.compact(pressure) {
                 Ok(false) => {}
                 Ok(true) => return Ok(true),
                 // The next checkpoint reports the damage.
@@ -55,8 +54,9 @@ impl Inner {
 }
 
 impl StateFile {
-    fn is_worth_compacting(&self, is_disk_short: bool) -> bool {
+    fn is_worth_compacting(&self, pressure: DiskPressure) -> bool {
         let file_bytes = self.pages.written_bytes();
+        let is_disk_short = pressure == DiskPressure::High;
         let is_small = file_bytes <= STATE_COMPACT_BYTES_MAX;
         if is_disk_short && is_small && !self.slack.is_known.load(Ordering::Relaxed) {
             return file_bytes > STATE_COMPACT_SLACK_MIN;
@@ -78,8 +78,8 @@ impl StateFile {
     }
 
     /// Compacts the file. Returns false if it has snapshots, or if requests would wait long without need.
-    fn compact(&self, is_disk_short: bool) -> Result<bool, StateError> {
-        if !is_disk_short && !self.is_nearly_empty()? {
+    fn compact(&self, pressure: DiskPressure) -> Result<bool, StateError> {
+        if pressure == DiskPressure::None && !self.is_nearly_empty()? {
             return Ok(false);
         }
         let Some(_closed) = self.gate.close(VIEWS_TIMEOUT) else { return Ok(false) };

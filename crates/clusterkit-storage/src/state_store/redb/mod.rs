@@ -43,9 +43,9 @@ use self::pages::{Identity, PageCheck, Pages};
 use self::space::{Unwritten, cost_bytes};
 use self::view::ReplicaView;
 use super::{
-    Change, Damage, DamageKind, Digest, DiskUse, Install, OpenError, PrepareChanges, Query, RangeResult,
-    ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore, StateView,
-    WriteError, check_changes,
+    Change, Damage, DamageKind, Digest, DiskPressure, DiskUse, Install, OpenError, PrepareChanges, Query,
+    RangeResult, ReclaimResult, ReplicaKey, Replicas, ScrubResult, Snapshot, StateError, StateStore,
+    StateView, WriteError, check_changes,
 };
 use crate::disk::{Disk, DiskError};
 use crate::limits::{
@@ -294,8 +294,8 @@ impl StateStore for RedbStore {
         DiskUse { file_bytes, unwritten_bytes: self.inner.waiting_bytes() }
     }
 
-    fn compact(&self, is_disk_short: bool) -> Result<bool, StateError> {
-        self.inner.compact(is_disk_short)
+    fn compact(&self, pressure: DiskPressure) -> Result<bool, StateError> {
+        self.inner.compact(pressure)
     }
 
     fn replace_damaged(&self, damage: &Damage) -> Result<(), StateError> {
