@@ -323,9 +323,12 @@ impl StateStore for RedbStore {
     }
 }
 
+/// Maximum number of garbage entries that one transaction removes. A write that has to flush the buffer waits for it.
+const RECLAIMED_AT_ONCE_MAX: usize = 1_024;
+
 fn reclaim_file(file: &StateFile, left: &mut usize, reclaimed: &mut ReclaimResult) -> Result<(), StateError> {
     while *left > 0 {
-        let Some(removed) = file.reclaim(*left)? else { break };
+        let Some(removed) = file.reclaim(RECLAIMED_AT_ONCE_MAX.min(*left))? else { break };
         reclaimed.entries += removed;
         // A generation without entries counts as one unit of work.
         *left -= removed.max(1);
