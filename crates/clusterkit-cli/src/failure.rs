@@ -288,7 +288,7 @@ fn describe(error: &Error) -> String {
             "cannot verify {node}: {reason}; pass the certificate of `clusterkit ca show` with --ca, and use a name or address that the node advertises"
         ),
         _ if matches!(error, Error::OutcomeUnknown { .. }) => format!(
-            "the request to {node} has failed: {reason}; a change may have taken effect, so check the result before you repeat it"
+            "the request to {node} has failed: {reason}; if it was a write, it may have taken effect, so check the result before you repeat it"
         ),
         _ => format!(
             "cannot reach {node}: {reason}; check that a node is running there, or set --url or CK_URL to another node"

@@ -192,7 +192,7 @@ async fn stats(to: &KvRemote) -> Result {
     let target = Target::new(to)?;
     let counts: GraphCounts = target.request(Method::GET, "/v1/graph/stats", EMPTY).await?;
     let check: GraphCheck =
-        target.long_request(Method::GET, "/v1/graph/check?timeout=60s", "comparing edges").await?;
+        target.long_request(Method::GET, "/v1/graph/check", EMPTY, "comparing edges").await?;
     let mut stats = json!(counts);
     stats["equal"] = check.equal.into();
     print(to.remote.output(), &stats, |_| {

@@ -33,8 +33,10 @@ use crate::cli::{Endpoint, Format, KvRemote, Output};
 use crate::failure::{Failure, Result};
 use crate::terminal::{self, Meter};
 
-/// Timeout of a request whose duration depends on the amount of data. The node limits each of its steps.
+/// Timeout of a request whose duration depends on the amount of data. The node limits the request, or each of its steps.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The longest `timeout` that a node accepts.
+const NODE_TIMEOUT_MAX: &str = "60s";
 /// Interval at which the elapsed time of such a request is shown.
 const ELAPSED_EVERY: Duration = Duration::from_secs(1);
 
@@ -92,10 +94,12 @@ impl Target {
         &self,
         method: Method,
         path: &str,
+        body: Bytes,
         activity: &str,
     ) -> Result<T> {
         let target = Self { admin: self.admin.timeout(LONG_TIMEOUT), ns: self.ns.clone() };
-        let mut response = pin!(target.request(method, path, EMPTY));
+        let path = &Query::new().set("timeout", NODE_TIMEOUT_MAX).after(path);
+        let mut response = pin!(target.request(method, path, body));
         let (mut meter, begun) = (Meter::default(), Instant::now());
         loop {
             if let Ok(response) = tokio::time::timeout(ELAPSED_EVERY, &mut response).await {

@@ -32,7 +32,8 @@ pub(crate) async fn run(Sent { command, to }: Sent<Kv>) -> Result {
             let query = Query::new().bytes("prefix", prefix.unwrap_or_default().as_bytes());
             let text = |gone: &KvDeleted| format!("{} removed", counted(gone.deleted as usize, "key"));
             let path = query.flag("all", all).after("/v1/kv");
-            let deleted = Target::new(to)?.long_request(Method::DELETE, &path, "removing keys").await?;
+            let deleted =
+                Target::new(to)?.long_request(Method::DELETE, &path, EMPTY, "removing keys").await?;
             print(to.remote.output(), &deleted, text)
         }
         Kv::Scan { prefix, limit, cursor, values } => {

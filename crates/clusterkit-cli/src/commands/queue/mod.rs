@@ -262,12 +262,16 @@ async fn dlq(command: Dlq, to: &KvRemote) -> Result {
         Dlq::Replay(Dead { queue, jobs }) => {
             let text = |done: &QueueReplayed| format!("{} requeued", jobs_are(done.replayed));
             let dead = body(&QueueDead { max_jobs: jobs });
-            show(to, Method::POST, &path(&queue, "/dlq/replay"), dead, text).await
+            let path = path(&queue, "/dlq/replay");
+            let done = Target::new(to)?.long_request(Method::POST, &path, dead, "requeuing jobs").await?;
+            print(to.remote.output(), &done, text)
         }
         Dlq::Purge(Dead { queue, jobs }) => {
             let text = |done: &QueueRemoved| format!("{} removed", jobs_are(done.removed));
             let dead = body(&QueueDead { max_jobs: jobs });
-            show(to, Method::POST, &path(&queue, "/dlq/purge"), dead, text).await
+            let path = path(&queue, "/dlq/purge");
+            let done = Target::new(to)?.long_request(Method::POST, &path, dead, "removing jobs").await?;
+            print(to.remote.output(), &done, text)
         }
     }
 }
