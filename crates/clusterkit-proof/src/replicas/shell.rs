@@ -401,9 +401,29 @@ impl World {
         self.cover_message(message);
         let arrivals = self.network.arrivals(&mut self.random, self.now, (from, to));
         let late = self.lateness(message);
+        let stale = self.stale_ack(from, to, message);
         for delay in arrivals.into_iter().flatten() {
-            let message = Box::new(message.clone());
-            self.after(delay + late, Event::Deliver { to, from, message });
+            for message in [message].into_iter().chain(&stale) {
+                self.after(delay + late, Event::Deliver { to, from, message: Box::new(message.clone()) });
+            }
+        }
+    }
+
+    /// Remembers acknowledgements. For an `Attach` after a restart, returns the last one of the earlier run, to be repeated
+    /// right behind the `Attach`. Random delays almost never give this order.
+    fn stale_ack(&mut self, from: usize, to: usize, message: &Message) -> Option<Message> {
+        let Message::Replica(message) = message else { return None };
+        let link = (from, to, message.partition);
+        match message.body {
+            ReplicaMessageBody::Ack { .. } => {
+                self.last_acks.insert(link, message.clone());
+                None
+            }
+            ReplicaMessageBody::Attach { .. } if !self.are_faults_stopped => {
+                let ack = self.last_acks.get(&link)?;
+                (ack.incarnation != message.incarnation).then(|| Message::Replica(ack.clone()))
+            }
+            _ => None,
         }
     }
 

@@ -7,14 +7,16 @@
 //! [`ControlState`]: clusterkit_core::control::ControlState
 
 use std::cmp::Ordering;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::control::Command;
 use clusterkit_core::id::{Epoch, Incarnation, PartitionId};
-use clusterkit_core::replica::{ControlPlaneRequest, FetchToken, Message, ReadId, Record, ReplicaKey};
+use clusterkit_core::replica::{
+    ControlPlaneRequest, FetchToken, Message, ReadId, Record, ReplicaKey, ReplicaMessage,
+};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 
@@ -174,6 +176,8 @@ pub(super) struct World {
     steps_at_once: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
+    /// The last acknowledgement of each sender, receiver and partition.
+    pub(super) last_acks: BTreeMap<(usize, usize, PartitionId), ReplicaMessage>,
     pub(super) control: Control,
     pub(super) controller: Controller,
     pub(super) clients: Vec<Client>,
@@ -208,6 +212,7 @@ impl World {
             steps_at_once: 0,
             nodes: (0..settings.nodes).map(|index| Node::new(index, &settings, &mut random)).collect(),
             network: Network::new(settings.latency, settings.jitter),
+            last_acks: BTreeMap::new(),
             control: Control::default(),
             controller: Controller::default(),
             clients: (0..settings.clients).map(|index| Client::new(index, settings.partitions)).collect(),
