@@ -3,6 +3,7 @@
 
 mod blocked_partitions;
 mod broken_disks;
+mod bulk_work;
 mod clocks;
 mod dead_partitions;
 mod deposed;

@@ -1,0 +1,80 @@
+//! Work on many entries, whose large commands must leave room for other requests.
+
+use std::time::Duration;
+
+use clusterkit::PartitionId;
+use clusterkit_api::graph::PropertyIndex;
+use clusterkit_api::kv::limits::REMOVED_ENTRIES_MAX;
+use clusterkit_api::kv::{Change, Deadline, Expiry, Write};
+use clusterkit_services::RequestOptions;
+use clusterkit_services::graph::GraphStore;
+use clusterkit_sim::cluster::Cluster;
+
+use super::{Node, start};
+
+const SYNC_TIME: Duration = Duration::from_millis(20);
+
+/// Starts a single node, and writes `keys` keys with the prefix `k`.
+fn filled(partitions: u32, keys: usize, expiry: Expiry) -> Cluster<Node> {
+    let mut cluster = Cluster::new(1, move |environment| {
+        start(environment.data(), environment.builder().partitions(partitions).replication_factor(1))
+    });
+    cluster.form(1);
+    let put = |number| Write::new(format!("k{number}"), Change::Put { value: "v".into(), expiry });
+    for writes in (0..keys).map(put).collect::<Vec<_>>().chunks(500).map(<[_]>::to_vec) {
+        let results = cluster
+            .run_on(1, |node| async move { node.kv.write_many(writes, &RequestOptions::default()).await });
+        assert!(results.unwrap().iter().all(Result::is_ok));
+    }
+    cluster.set_sync_time(1, SYNC_TIME);
+    cluster
+}
+
+/// Runs for three seconds. Returns the number of commands in each group that was applied together.
+fn bursts(cluster: &mut Cluster<Node>) -> Vec<u64> {
+    let data = cluster.node(1).unwrap().data;
+    let partitions = (0..data.partition_count().unwrap()).map(PartitionId);
+    let applied = || partitions.clone().filter_map(|partition| data.applied_offset(partition)).sum::<u64>();
+    let counts = (0..300).map(|_| {
+        let before = applied();
+        cluster.run_for(SYNC_TIME / 2);
+        applied() - before
+    });
+    counts.filter(|count| *count > 0).collect()
+}
+
+#[test]
+fn partitions_with_many_expired_keys_take_turns() {
+    // Each partition needs three commands, of which the first ones run concurrently.
+    let expiry = Expiry::Set(Deadline::After(Duration::from_millis(1)));
+    let mut cluster = filled(4, 9 * REMOVED_ENTRIES_MAX, expiry);
+    let _expiring = cluster.spawn_on(1, |node| async move { node.kv.expire().await });
+    let bursts = bursts(&mut cluster);
+    assert!(bursts.iter().sum::<u64>() >= 12 && bursts.ends_with(&[1; 8]), "{bursts:?}");
+}
+
+#[test]
+fn partitions_build_an_index_one_at_a_time() {
+    let mut cluster = filled(4, 0, Expiry::Never);
+    let created = cluster.run_on(1, |node| async move {
+        let index = PropertyIndex { label: None, property: "age".to_owned() };
+        GraphStore::new(node.data).set_index(&index, true, &RequestOptions::default()).await
+    });
+    created.unwrap().unwrap();
+    let _building = cluster.spawn_on(1, |node| async move { GraphStore::new(node.data).deliver().await });
+    assert_eq!(bursts(&mut cluster), [1; 4]);
+}
+
+#[test]
+fn a_deletion_by_prefix_does_not_wait_for_each_partition_in_turn() {
+    // A few partitions have more keys than the first command removes.
+    let mut cluster = filled(64, 320, Expiry::Never);
+    for expect in [320, 0] {
+        let begun = cluster.elapsed();
+        let deleted = cluster.run_on(1, |node| async move {
+            node.kv.delete_prefix(&"k".into(), &RequestOptions::default()).await
+        });
+        assert_eq!(deleted.unwrap().unwrap(), expect);
+        assert!(cluster.elapsed() - begun < 64 * SYNC_TIME, "{:?}", cluster.elapsed() - begun);
+    }
+}
