@@ -21,6 +21,15 @@ const PARTITIONS_AT_ONCE_MAX: usize = 16;
 /// node has started to lead.
 const FULL_ROUND_EVERY: Duration = Duration::from_secs(1);
 
+/// Runs a step of bulk work, and then pauses for half of its duration. A response shows only that the leader has applied a
+/// command. Without the pause, a slightly slower follower falls ever further behind, and the partitions that it leads wait.
+pub(crate) async fn paced<T>(data: &Data, step: impl Future<Output = T>) -> T {
+    let begun = data.now();
+    let result = step.await;
+    data.sleep(data.now().since(begun) / 2).await;
+    result
+}
+
 /// The background work of one service.
 #[derive(Debug, Clone)]
 pub(crate) struct MaintenanceTask {
@@ -124,7 +133,8 @@ impl MaintenanceTask {
             let process = async |partition| {
                 (data.is_writable(partition) && self.run_command(data, partition).await).then_some(partition)
             };
-            let unfinished = join_all(backlog.take_next(data.now()).into_iter().map(process)).await;
+            let unfinished =
+                paced(data, join_all(backlog.take_next(data.now()).into_iter().map(process))).await;
             backlog.partitions.extend(unfinished.into_iter().flatten());
         }
         if backlog.partitions.is_empty() {

@@ -17,7 +17,7 @@ use super::{
     EntryInfo, KvCommand, KvQuery, KvQueryResult, KvRefusal, KvResponse, KvStats, Scan, ScanCursor,
     ScanEntry, StoredValue, Write, WriteOutcome,
 };
-use crate::maintenance::MaintenanceTask;
+use crate::maintenance::{MaintenanceTask, paced};
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED, grouped, send_grouped};
 
 /// The keys and values of a cluster. Every node accepts requests for all keys and forwards them to the leader
@@ -229,7 +229,8 @@ impl KvStore {
         for (mut deleted, mut unfinished) in first {
             count += deleted;
             while let Some(partition) = unfinished {
-                (deleted, unfinished) = delete(partition, REMOVED_ENTRIES_MAX as u32).await?;
+                (deleted, unfinished) =
+                    paced(&self.data, delete(partition, REMOVED_ENTRIES_MAX as u32)).await?;
                 count += deleted;
             }
         }
