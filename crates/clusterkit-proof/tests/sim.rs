@@ -45,6 +45,7 @@ fn the_same_seed_gives_the_same_run() {
 fn planted_mistakes_are_detected() {
     let quick = [
         Mistake::AckBeforeDurable,
+        Mistake::AckOfAnyRun,
         Mistake::ApplyUncommitted,
         Mistake::AttachUnchecked,
         Mistake::CommitByMajority,
