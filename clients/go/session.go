@@ -16,6 +16,10 @@ type sessionPool struct {
 	sessions []*session
 	opening  bool
 	changed  signal
+	// admitted has an element for each write that holds or claims a number. Further writes wait in the order of their
+	// arrival; otherwise, new writes would take released numbers before waiting ones wake up.
+	admitted chan struct{}
+	once     sync.Once
 }
 
 type session struct {
@@ -33,6 +37,20 @@ type requestNumber struct {
 
 // claim returns a number. It calls open if it needs a new session, and waits while all numbers are in use.
 func (p *sessionPool) claim(ctx context.Context, open func() (string, error)) (*requestNumber, error) {
+	p.once.Do(func() { p.admitted = make(chan struct{}, sessionsPerPartitionMax*sessionWindow) })
+	select {
+	case p.admitted <- struct{}{}:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	number, err := p.claimAdmitted(ctx, open)
+	if err != nil {
+		<-p.admitted
+	}
+	return number, err
+}
+
+func (p *sessionPool) claimAdmitted(ctx context.Context, open func() (string, error)) (*requestNumber, error) {
 	for {
 		number, wait := p.tryClaim()
 		switch {
@@ -92,6 +110,7 @@ func (n *requestNumber) release(expired bool) {
 		n.pool.sessions = slices.DeleteFunc(n.pool.sessions, func(s *session) bool { return s == n.session })
 	}
 	n.pool.changed.broadcast()
+	<-n.pool.admitted
 }
 
 func (n *requestNumber) String() string {
