@@ -18,13 +18,12 @@ pub(crate) mod top;
 pub(crate) mod transfer;
 
 use std::io::{self, Read};
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use axum::http::{Method, Request, header};
 use bytes::Bytes;
 use clusterkit_api::text::Query;
-use clusterkit_client::Admin;
+use clusterkit_client::{Admin, AttemptError, Error, FailedAttempt, FailedAttempts};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -37,8 +36,15 @@ use crate::terminal::{self, Meter};
 const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The longest `timeout` that a node accepts.
 const NODE_TIMEOUT_MAX: &str = "60s";
-/// Interval at which the elapsed time of such a request is shown.
-const ELAPSED_EVERY: Duration = Duration::from_secs(1);
+/// Pause between two liveness probes during a long request.
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+/// Timeout of a liveness probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time without a response to probes after which a long request fails. A node that is stopping refuses connections, but
+/// has 10 s to finish its requests.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Number of probes in a row that must have failed as well. A single one can fail because this process was suspended.
+const PROBES_MISSED_MIN: u32 = 3;
 
 pub(crate) fn version(format: Format) -> Result {
     let version = env!("CARGO_PKG_VERSION");
@@ -90,6 +96,7 @@ impl Target {
     }
 
     /// Sends a request whose duration depends on the amount of data. Meanwhile, shows `activity` and the elapsed time.
+    /// Fails early if the node hangs.
     async fn long_request<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -99,13 +106,35 @@ impl Target {
     ) -> Result<T> {
         let target = Self { admin: self.admin.timeout(LONG_TIMEOUT), ns: self.ns.clone() };
         let path = &Query::new().set("timeout", NODE_TIMEOUT_MAX).after(path);
-        let mut response = pin!(target.request(method, path, body));
-        let (mut meter, begun) = (Meter::default(), Instant::now());
-        loop {
-            if let Ok(response) = tokio::time::timeout(ELAPSED_EVERY, &mut response).await {
-                return response;
+        let is_read = method == Method::GET;
+        tokio::select! {
+            biased;
+            response = target.request(method, path, body) => response,
+            reasons = self.probe_until_silent(activity) => {
+                Err(if is_read { Error::Unavailable { reasons } } else { Error::OutcomeUnknown { reasons } }.into())
             }
+        }
+    }
+
+    /// Shows progress until the node has stopped responding to liveness probes. Returns the error of the last probe.
+    async fn probe_until_silent(&self, activity: &str) -> Box<FailedAttempts> {
+        let (mut meter, begun) = (Meter::default(), Instant::now());
+        let (mut heard_at, mut missed) = (begun, 0);
+        let is_silent = |attempt: &FailedAttempt| {
+            matches!(attempt.cause, AttemptError::TimedOut | AttemptError::Unreachable(_))
+        };
+        loop {
+            tokio::time::sleep(PROBE_PAUSE).await;
             meter.show(&format!("{activity}, {} s", begun.elapsed().as_secs()));
+            match self.admin.timeout(PROBE_TIMEOUT).request(get_request("/livez")).await {
+                Err(Error::Unavailable { reasons }) if reasons.iter().any(is_silent) => {
+                    missed += 1;
+                    if missed >= PROBES_MISSED_MIN && heard_at.elapsed() >= SILENCE_MAX {
+                        return reasons;
+                    }
+                }
+                _ => (heard_at, missed) = (Instant::now(), 0),
+            }
         }
     }
 }

@@ -15,6 +15,7 @@ use rustix::process::Signal;
 
 use crate::harness::{DEADLINE, Finished, NodePlan, Running, clusterkit, run, signal};
 use crate::http::single;
+use crate::queue::call;
 
 /// Number of keys: enough for more than two pages of an export and four batches of an import.
 const KEYS: usize = 1_200;
@@ -102,6 +103,12 @@ fn request(stream: &TcpStream) -> io::Result<(String, Vec<u8>)> {
     let mut body = vec![0; bytes];
     reader.read_exact(&mut body)?;
     Ok((head, body))
+}
+
+/// Responds in place of a node.
+fn respond(mut stream: &TcpStream, status: u16, body: &str) -> io::Result<()> {
+    let headers = format!("ck-topology: 1\r\nconnection: close\r\ncontent-length: {}", body.len());
+    write!(stream, "HTTP/1.1 {status} \r\n{headers}\r\n\r\n{body}")
 }
 
 /// Starts a node with many keys, and returns them as lines of an export.
@@ -262,6 +269,55 @@ fn a_write_without_a_response_may_have_taken_effect() {
     let addr = listener.local_addr().expect("an address").to_string();
     thread::spawn(move || request(&listener.accept()?.0));
     run(&["kv", "incr", "k", "--url", &addr]).assert_refused(3, "may have taken effect");
+}
+
+#[test]
+fn a_long_request_waits_as_long_as_its_node_responds() {
+    let home = tempfile::tempdir().expect("a directory");
+    let start = |name| {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let addr = listener.local_addr().expect("an address").to_string();
+        let command =
+            Running::start(clusterkit(&["kv", "del", "--prefix", "k", "--url", &addr]), home.path(), name);
+        let (stream, _) = listener.accept().expect("a connection");
+        request(&stream).expect("a request");
+        (command, stream, listener)
+    };
+    let (mut busy, busy_stream, listener) = start("busy");
+    thread::spawn(move || {
+        for probe in listener.incoming().map_while(Result::ok).filter(|probe| request(probe).is_ok()) {
+            drop(respond(&probe, 200, "ok"));
+        }
+    });
+    let (refused, _refused_stream, _) = start("refused");
+    let (hung, _hung_stream, _listener) = start("hung");
+    for mut command in [refused, hung] {
+        assert_eq!(command.wait().code(), Some(3));
+        assert!(command.stderr().contains("may have taken effect"), "{}", command.stderr());
+    }
+    respond(&busy_stream, 200, r#"{"deleted": 7}"#).expect("the command still waits");
+    assert_eq!(busy.wait().code(), Some(0), "{}", busy.stderr());
+}
+
+#[test]
+fn a_graph_import_repeats_a_request_that_the_node_is_too_busy_for() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let topology = call(&plan.http, "GET", "/v1/topology", &serde_json::Value::Null).json().to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || {
+        for (status, body) in [(200, topology.as_str()), (429, r#"{"code": "too_busy"}"#), (200, "{}")] {
+            let (stream, _) = listener.accept()?;
+            request(&stream)?;
+            respond(&stream, status, body)?;
+        }
+        io::Result::Ok(())
+    });
+    let file = home.path().join("graph.ndjson");
+    std::fs::write(&file, r#"{"node": {"id": "a", "properties": {}}}"#).expect("a file");
+    let import = run(&["graph", "import", file.to_str().expect("text"), "--url", &addr]);
+    assert_eq!(import.stdout, "1 line imported\n", "{import:?}");
 }
 
 #[test]
