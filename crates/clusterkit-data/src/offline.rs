@@ -37,6 +37,8 @@ pub(crate) struct OfflineReader {
     recovered: BTreeMap<ReplicaKey, RecoveredReplica>,
     /// The replica that is applying committed records.
     applying: Option<ReplicaKey>,
+    /// Offset after the last record of its batch.
+    batch_end: u64,
     /// Replicas whose committed records can't be read. They answer from the state that they have.
     unreadable: BTreeSet<ReplicaKey>,
     damaged: BTreeSet<ReplicaKey>,
@@ -65,6 +67,7 @@ impl OfflineReader {
             node,
             recovered,
             applying: None,
+            batch_end: 0,
             unreadable: BTreeSet::new(),
             damaged: BTreeSet::new(),
             queries: BTreeMap::new(),
@@ -134,7 +137,7 @@ impl OfflineReader {
         match event {
             StorageEvent::Applied { key, end, .. } => {
                 self.change(key, |replica| replica.applied = end);
-                self.applying.take_if(|applying| *applying == key);
+                self.applying.take_if(|applying| *applying == key && end == self.batch_end);
             }
             StorageEvent::Damaged { key } => {
                 self.damaged.insert(key);
@@ -153,6 +156,9 @@ impl OfflineReader {
                 self.applying.take_if(|applying| *applying == key);
             }
             StorageEvent::Fetched { key, first, records, .. } => {
+                if self.applying == Some(key) {
+                    self.batch_end = first + records.len() as u64;
+                }
                 self.storage.states.push(StateInput::Apply(Batch::new(key, first, records)));
             }
             StorageEvent::Released { key, start } => self.change(key, |replica| replica.log_start = start),

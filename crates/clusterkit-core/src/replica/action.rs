@@ -35,8 +35,8 @@ pub enum Action {
         /// The problem.
         alarm: Alarm,
     },
-    /// Apply these committed records in order, then call `handle_applied`. The next batch for the same
-    /// replica follows only after that call.
+    /// Apply these committed records in order, then call `handle_applied`. Parts may be reported earlier. The next batch
+    /// for the same replica follows only after the last record is reported.
     Apply {
         /// Replica whose state changes.
         replica: ReplicaKey,

@@ -316,8 +316,7 @@ impl Replicas {
         self.with_key(now, wall_ms, key, |replica, cx| replica.handle_durable(cx, op));
     }
 
-    /// Handles the completion of an [`Action::Apply`]: the whole batch is applied. `end` is the offset after
-    /// the last record of the batch.
+    /// Handles the progress of an [`Action::Apply`]: its records below the offset `end` are applied.
     pub fn handle_applied(&mut self, now: Instant, wall_ms: u64, key: ReplicaKey, end: u64) {
         self.with_key(now, wall_ms, key, |replica, cx| replica.handle_applied(cx, end));
     }

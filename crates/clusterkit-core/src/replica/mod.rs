@@ -323,8 +323,9 @@ impl Replica {
     }
 
     fn handle_applied(&mut self, cx: &Context<'_>, end: u64) {
-        if self.applying == Some(end) && !self.is_fetching {
-            self.applying = None;
+        // A report from before a snapshot ends below `applied`.
+        if self.applying.is_some_and(|to| self.applied < end && end <= to) && !self.is_fetching {
+            self.applying.take_if(|to| *to == end);
             self.applied = end;
             self.report_applied(cx);
             self.advance(cx);

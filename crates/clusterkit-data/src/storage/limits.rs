@@ -80,8 +80,8 @@ pub(crate) const DAMAGES_MAX: usize = 1_024;
 pub(crate) const RECOVERY_BYTES: u64 = 1 << 20;
 /// Size of the changes after which a part of a batch is written to the state store, in bytes.
 pub(crate) const PART_BYTES: usize = 16 << 20;
-/// Number of changes after which a part of a batch is written to the state store.
-pub(crate) const PART_CHANGES: usize = 16_384;
+/// Number of changes or of records after which a part of a batch is written to the state store. Other replicas of the thread then get a turn.
+pub(crate) const PART_CHANGES: usize = 512;
 /// Maximum size of a record in the log without its payload, in bytes.
 pub(crate) const RECORD_HEADER_BYTES_MAX: usize = 42;
 /// Maximum size of a note, in bytes.

@@ -101,7 +101,7 @@ pub(crate) type EventSink = Arc<dyn Fn(StorageEvent) + Send + Sync>;
 /// An event of the storage.
 #[derive(Debug)]
 pub(crate) enum StorageEvent {
-    /// A batch of records was applied completely.
+    /// A batch of records, or its next part, was applied.
     Applied {
         /// Replica whose state changed.
         key: ReplicaKey,

@@ -12,7 +12,7 @@ use clusterkit_core::replica::{
 use clusterkit_storage::state_store::{Change, StateError, WriteError as StoreError};
 
 use super::codec::{UnknownFormat, decode_outcome, encode_outcome};
-use super::limits::{DIRECT_APPLY_BYTES_MAX, PART_BYTES, PART_CHANGES, SPACE_RETRY};
+use super::limits::{DIRECT_APPLY_BYTES_MAX, PART_BYTES, PART_CHANGES, SPACE_RETRY, STEP_BYTES_MAX};
 use super::memory_view::MemoryView;
 use super::rows::{Applied, session_changes};
 use super::shared::{Loaded, Shared, state_of};
@@ -52,14 +52,22 @@ impl StateInput {
 /// Applies records to the states of some of the replicas.
 pub(crate) struct StateWorker {
     shared: Arc<Shared>,
-    /// Batches that wait for disk space, in order. There is at most one per replica, because the next batch
+    /// Batches that wait for their next turn or for disk space. There is at most one per replica, because the next batch
     /// only comes after this one is applied.
     waiting: VecDeque<Batch>,
+    /// True while the first batch waits for disk space.
+    is_stalled: bool,
     machine: Arc<dyn StateMachine>,
     sessions: SessionConfig,
 }
 
-/// Why a batch was not applied completely.
+/// A batch that has records left after its turn.
+enum Unfinished {
+    Ready(Batch),
+    DiskFull(Batch),
+}
+
+/// Why a part of a batch was not applied.
 #[derive(Debug, thiserror::Error)]
 enum ApplyFailure {
     /// The store or the state machine failed.
@@ -78,23 +86,31 @@ pub(crate) struct Batch {
     /// nothing is done.
     first: u64,
     records: Vec<Record>,
-    /// Results of the records that are already in the state.
+    /// Results of the records that are already in the state, but not reported yet.
     outcome: Outcome,
+    has_had_turn: bool,
 }
 
 impl Batch {
     pub(crate) fn new(key: ReplicaKey, first: u64, records: Vec<Record>) -> Self {
-        Self { key, first, records, outcome: Outcome::default() }
+        Self { key, first, records, outcome: Outcome::default(), has_had_turn: false }
     }
 
     fn bytes(&self) -> usize {
         self.records.iter().map(Record::bytes).sum()
     }
 
-    /// Returns the event that reports the batch as applied.
-    fn into_event(self) -> StorageEvent {
-        let Self { key, first, records, outcome: Outcome { results, events } } = self;
-        StorageEvent::Applied { key, first, end: first + records.len() as u64, results, events }
+    fn is_complete(&self) -> bool {
+        self.outcome.results.len() == self.records.len()
+    }
+
+    /// Removes the applied records, and returns the event that reports them.
+    fn take_applied(&mut self) -> StorageEvent {
+        let (first, Outcome { results, events }) = (self.first, std::mem::take(&mut self.outcome));
+        self.records.drain(..results.len());
+        self.first += results.len() as u64;
+        self.has_had_turn = true;
+        StorageEvent::Applied { key: self.key, first, end: self.first, results, events }
     }
 }
 
@@ -119,12 +135,12 @@ struct Part<'a> {
 
 impl StateWorker {
     pub(super) fn new(shared: Arc<Shared>, machine: Arc<dyn StateMachine>, sessions: SessionConfig) -> Self {
-        Self { shared, waiting: VecDeque::new(), machine, sessions }
+        Self { shared, waiting: VecDeque::new(), is_stalled: false, machine, sessions }
     }
 
-    /// Carries out all inputs, in order and as far as the disk has room. Does nothing after a failure.
+    /// Accepts inputs, and applies one part of each batch, as far as the disk has room. So a busy replica delays the others
+    /// only by a part. Does nothing after a failure.
     pub(crate) fn step(&mut self, inputs: Vec<StateInput>) {
-        let was_stalled = !self.waiting.is_empty();
         for input in inputs {
             match input {
                 StateInput::Apply(batch) => self.waiting.push_back(batch),
@@ -134,26 +150,48 @@ impl StateWorker {
                 }
             }
         }
-        while let Some(batch) = self.waiting.pop_front() {
-            if let Some(batch) = self.apply(batch) {
-                self.waiting.push_front(batch);
-                break;
+        let was_stalled = self.is_stalled;
+        self.run_round();
+        // Further inputs must stay in the queue, whose size slows down writes.
+        while self.has_work() && self.waiting.iter().map(Batch::bytes).sum::<usize>() > STEP_BYTES_MAX {
+            self.run_round();
+        }
+        if self.is_stalled != was_stalled {
+            self.shared.note_stalled(self.is_stalled);
+        }
+    }
+
+    /// Gives each batch a turn. New batches go first, except after a full disk.
+    fn run_round(&mut self) {
+        if !std::mem::take(&mut self.is_stalled) {
+            self.waiting.make_contiguous().sort_by_key(|batch| batch.has_had_turn);
+        }
+        for _ in 0..self.waiting.len() {
+            match self.waiting.pop_front().and_then(|batch| self.apply(batch)) {
+                None => {}
+                Some(Unfinished::Ready(batch)) => self.waiting.push_back(batch),
+                Some(Unfinished::DiskFull(batch)) => {
+                    self.waiting.push_front(batch);
+                    self.is_stalled = true;
+                    return;
+                }
             }
         }
-        let is_stalled = !self.waiting.is_empty();
-        if is_stalled != was_stalled {
-            self.shared.note_stalled(is_stalled);
-        }
+    }
+
+    /// Returns true if the next step should run at once, even without inputs.
+    pub(super) fn has_work(&self) -> bool {
+        !self.is_stalled && !self.waiting.is_empty()
     }
 
     /// Returns how long to wait for inputs before the next step. `None` means without limit; there is a limit
     /// only while a batch waits for disk space.
     pub(super) fn timeout(&self) -> Option<Duration> {
-        (!self.waiting.is_empty()).then_some(SPACE_RETRY)
+        self.is_stalled.then_some(SPACE_RETRY)
     }
 
-    /// Applies a batch. Returns the batch if the disk has no room for all of it.
-    fn apply(&self, mut batch: Batch) -> Option<Batch> {
+    /// Applies and reports the next part of a batch. Returns `None` if the batch is complete or obsolete.
+    fn apply(&self, mut batch: Batch) -> Option<Unfinished> {
         let key = batch.key;
         let slot = self.shared.slot(key);
         let mut slot = slot.lock();
@@ -164,34 +202,37 @@ impl StateWorker {
         self.shared.load(key, &mut slot)?;
         // Taken out, so that it is read again after an error or a panic.
         let mut loaded = slot.take_if(|loaded| loaded.applied.end == next)?;
-        let applied = self.apply_records(&mut loaded, &mut batch);
+        let applied = self.apply_part(&mut loaded, &mut batch);
         *slot = applied.is_ok().then_some(loaded);
         drop(slot);
         match applied {
-            Ok(()) => self.shared.emit(batch.into_event()),
-            Err(ApplyFailure::Apply(StoreError::Full { .. })) => return Some(batch),
+            Ok(()) => {
+                self.shared.emit(batch.take_applied());
+                return (!batch.is_complete()).then_some(Unfinished::Ready(batch));
+            }
+            Err(ApplyFailure::Apply(StoreError::Full { .. })) => return Some(Unfinished::DiskFull(batch)),
             Err(ApplyFailure::Apply(StoreError::State(error))) => self.shared.note_state_error(key, error),
             Err(error) => self.shared.damage(key, &error),
         }
         None
     }
 
-    /// Applies the records of the batch that are not in the state yet.
-    fn apply_records(&self, loaded: &mut Loaded, batch: &mut Batch) -> Result<(), ApplyFailure> {
+    /// Writes the next part of a batch to the store, and adds its results to the batch.
+    fn apply_part(&self, loaded: &mut Loaded, batch: &mut Batch) -> Result<(), ApplyFailure> {
         let Batch { key, records, outcome, .. } = batch;
-        let (key, done) = (*key, outcome.results.len());
-        let view = View::new(&*self.shared.store, state_of(key));
-        let mut part = Part::new(view, loaded);
-        for record in &records[done..] {
-            let result = self.apply_record(key, loaded, record, &mut part)?;
+        let mut part = Part::new(View::new(&*self.shared.store, state_of(*key)), loaded);
+        for record in &records[outcome.results.len()..] {
+            let result = self.apply_record(*key, loaded, record, &mut part)?;
             part.end_record(loaded, record, result);
             if part.is_full(loaded) {
-                self.write(key, loaded, part, outcome)?;
-                part = Part::new(view, loaded);
+                break;
             }
         }
         if part.before.end < loaded.applied.end {
-            self.write(key, loaded, part, outcome)?;
+            let (changes, Outcome { results, events }) = part.finish(loaded);
+            self.shared.store.apply(state_of(*key), &changes, loaded.applied.end)?;
+            outcome.results.extend(results);
+            outcome.events.extend(events);
         }
         Ok(())
     }
@@ -233,21 +274,6 @@ impl StateWorker {
         outcome.map(|response| (response, false)).map_err(WriteError::EffectTooLarge)
     }
 
-    /// Writes a part to the store, and adds its results to `outcome`.
-    fn write(
-        &self,
-        key: ReplicaKey,
-        loaded: &mut Loaded,
-        part: Part<'_>,
-        outcome: &mut Outcome,
-    ) -> Result<(), ApplyFailure> {
-        let (changes, Outcome { results, events }) = part.finish(loaded);
-        self.shared.store.apply(state_of(key), &changes, loaded.applied.end)?;
-        outcome.results.extend(results);
-        outcome.events.extend(events);
-        Ok(())
-    }
-
     fn remove(&self, key: ReplicaKey) {
         if self.shared.has_failed() {
             return;
@@ -281,7 +307,7 @@ impl StateWorker {
             Ok(outcome) => batch.outcome = outcome.unwrap_or_default(),
             Err(_) => self.shared.fail(StorageError::Panicked),
         }
-        if batch.outcome.results.len() == batch.records.len() { Ok(batch.into_event()) } else { Err(batch) }
+        if batch.is_complete() { Ok(batch.take_applied()) } else { Err(batch) }
     }
 
     /// Applies the first records of a batch, and returns their results.
@@ -368,7 +394,8 @@ impl<'a> Part<'a> {
 
     fn is_full(&self, loaded: &Loaded) -> bool {
         let count = self.transaction.count() + loaded.sessions.changed_count();
-        self.transaction.bytes() + self.response_bytes >= PART_BYTES || count >= PART_CHANGES
+        self.transaction.bytes() + self.response_bytes >= PART_BYTES
+            || count.max(self.outcome.results.len()) >= PART_CHANGES
     }
 }
 

@@ -9,7 +9,7 @@ use clusterkit_storage::worker::IoMode;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::limits::{BACKGROUND_TASKS_MAX, CHECKPOINT_PAUSE, QUERY_THREADS};
+use super::limits::{BACKGROUND_TASKS_MAX, CHECKPOINT_PAUSE, QUERY_THREADS, STEP_INPUTS_MAX};
 use super::log_worker::ReadTask;
 use super::open::Workers;
 use super::queue::Queue;
@@ -197,11 +197,15 @@ fn dispatch(outputs: Vec<BackgroundTask>, queue: &Queue<LogInput>, tasks: &TaskQ
     }
 }
 
-async fn run_state(mut worker: StateWorker, inputs: Arc<Queue<StateInput>>, io: IoMode) {
-    while let Some(inputs) = inputs.wait(worker.timeout()).await {
+async fn run_state(mut worker: StateWorker, queue: Arc<Queue<StateInput>>, io: IoMode) {
+    while let Some(inputs) = queue.wait(worker.timeout()).await {
         // The state store may have to wait for a sync, so a leader can apply a record later than its followers.
         io.pass_syncs(1).await;
         worker.step(inputs);
+        while worker.has_work() {
+            io.pass_syncs(1).await;
+            worker.step(queue.take(STEP_INPUTS_MAX));
+        }
     }
 }
 

@@ -262,8 +262,16 @@ impl World {
         }
     }
 
-    fn begin_apply(&mut self, node: usize, key: ReplicaKey, first: u64, records: Vec<Record>) {
+    fn begin_apply(&mut self, node: usize, key: ReplicaKey, first: u64, mut records: Vec<Record>) {
         if self.random.permille(self.settings.slow_work) {
+            // The first half is reported at once, and the rest waits for its turn.
+            let part: Vec<_> = records.drain(..records.len() / 2).collect();
+            if !part.is_empty()
+                && let Some(end) = self.apply(node, key, first, &part)
+            {
+                self.tell_applied(node, key, end);
+            }
+            let first = first + part.len() as u64;
             let delay = self.random.millis(1, 300);
             let run = self.nodes[node].disk.run;
             return self.after(delay, Event::Applied { node, run, key, first, records });

@@ -6,11 +6,12 @@ use clusterkit::PartitionId;
 use clusterkit_api::graph::PropertyIndex;
 use clusterkit_api::kv::limits::REMOVED_ENTRIES_MAX;
 use clusterkit_api::kv::{Change, Deadline, Expiry, Write};
+use clusterkit_data::ReadConsistency;
 use clusterkit_services::RequestOptions;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_sim::cluster::Cluster;
 
-use super::{Node, start};
+use super::{Node, cluster, leader, put, start};
 
 const SYNC_TIME: Duration = Duration::from_millis(20);
 
@@ -77,4 +78,36 @@ fn a_deletion_by_prefix_does_not_wait_for_each_partition_in_turn() {
         assert_eq!(deleted.unwrap().unwrap(), expect);
         assert!(cluster.elapsed() - begun < 64 * SYNC_TIME, "{:?}", cluster.elapsed() - begun);
     }
+}
+
+#[test]
+fn a_power_cut_between_the_turns_of_a_batch_loses_and_repeats_nothing() {
+    const COMMANDS: usize = 8;
+    let mut cluster = cluster();
+    let old = leader(&cluster).unwrap();
+    let other = old % 3 + 1;
+    put(&mut cluster, other, "opens a session");
+    (1..=3).for_each(|node| cluster.set_sync_time(node, SYNC_TIME));
+    let append = |node: Node| async move {
+        let writes = (0..600).map(|key| Write::new(format!("k{key}"), Change::Append("v".into())));
+        node.kv.write_many(writes.collect(), &RequestOptions::default()).await
+    };
+    let _writing = [append; COMMANDS].map(|append| cluster.spawn_on(other, append));
+    let length = |cluster: &mut Cluster<Node>, node| {
+        let options = RequestOptions { read: ReadConsistency::Any, ..RequestOptions::default() };
+        let read = cluster.run_on(node, |node| async move { node.kv.read(&"k0".into(), &options).await });
+        read.unwrap().unwrap().value.map_or(0, |stored| stored.bytes.len())
+    };
+    let applied =
+        |cluster: &Cluster<Node>| cluster.node(old).unwrap().data.applied_offset(PartitionId(0)).unwrap();
+    let before = applied(&cluster);
+    cluster.wait_until("half of the commands are applied", |cluster| {
+        applied(cluster) >= before + COMMANDS as u64 / 2
+    });
+    assert_eq!(applied(&cluster) - before, COMMANDS as u64 / 2, "each turn is reported");
+    cluster.cut_power(old);
+    cluster.start(old);
+    cluster.wait_until_up(old);
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!([1, 2, 3].map(|node| length(&mut cluster, node)), [COMMANDS; 3]);
 }

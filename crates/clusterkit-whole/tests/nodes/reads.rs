@@ -170,6 +170,29 @@ fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
 }
 
 #[test]
+fn a_node_without_a_majority_applies_a_log_that_needs_several_turns() {
+    let mut cluster = Cluster::new(1, |seat| launch(seat.data(), seat.builder().partitions(1)));
+    cluster.form(NODES);
+    cluster
+        .wait_until("the cluster is healthy", |cluster| cluster.node(1).unwrap().kit.health().is_healthy());
+    // More than one read of the log returns.
+    for _ in 0..6 {
+        let writes = (0..600).map(|key| Write::put(key.to_string(), vec![1; 400])).collect();
+        let written = cluster
+            .run_on(1, |node| async move { node.kv.write_many(writes, &RequestOptions::default()).await });
+        assert!(written.unwrap().iter().all(Result::is_ok));
+    }
+    put(&mut cluster, 1, "last");
+    cluster.run_for(Duration::from_secs(2));
+    (1..=NODES).for_each(|node| cluster.cut_power(node));
+    cluster.set_sync_time(1, Duration::from_millis(5));
+    cluster.start(1);
+    cluster.wait_until_up(1);
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!(get(&mut cluster, 1, ReadConsistency::Any), "last");
+}
+
+#[test]
 fn watches_and_session_reads_go_around_a_broken_link() {
     for [one, other] in [[1, 2], [2, 3], [1, 3]] {
         let (mut cluster, first) = with_broken_link(one, other);

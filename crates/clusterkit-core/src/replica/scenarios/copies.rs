@@ -97,6 +97,29 @@ fn a_replica_joins_when_it_has_applied_the_records_that_it_missed() {
 }
 
 #[test]
+fn a_write_is_answered_before_the_rest_of_its_batch_is_applied() {
+    let mut lab = TestCluster::led_by("a", &["a", "b"]);
+    lab.hold_states("a");
+    let first = lab.status("a").applied;
+    let writes = ["x", "y"].map(|value| lab.write("a", value, Ack::InSync));
+    lab.settle();
+    let (now, key) = (lab.now(), lab.key("a"));
+    // Only the first report is within the rest of the batch.
+    for end in [first + 1, first, first + 3] {
+        lab.replicas("a").handle_applied(now, 0, key, end);
+        lab.settle();
+        assert_eq!(
+            (lab.status("a").applied, writes.each_ref().map(|write| lab.is_done(write))),
+            (first + 1, [true, false])
+        );
+    }
+    lab.release_states("a");
+    lab.settle();
+    assert!(lab.is_done(&writes[1]));
+    lab.assert_state(&["a"], &["x", "y"]);
+}
+
+#[test]
 fn a_replica_joins_although_its_report_of_applied_records_was_lost() {
     let mut lab = applying();
     lab.cut("c");

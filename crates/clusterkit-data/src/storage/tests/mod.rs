@@ -7,6 +7,7 @@ mod in_memory;
 mod sessions;
 mod space;
 mod threads;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -179,7 +180,11 @@ impl Node {
     }
 
     pub(super) fn state(&mut self, input: StateInput) {
-        self.workers.states[worker_of(input.key(), STATE_THREADS_MIN)].step(vec![input]);
+        let worker = &mut self.workers.states[worker_of(input.key(), STATE_THREADS_MIN)];
+        worker.step(vec![input]);
+        while worker.has_work() {
+            worker.step(Vec::new());
+        }
     }
 
     pub(super) fn apply(&mut self, key: ReplicaKey, first: u64, records: &[Record]) {

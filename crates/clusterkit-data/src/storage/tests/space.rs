@@ -89,7 +89,7 @@ fn a_replica_whose_log_waits_for_room_can_be_removed() {
 }
 
 #[test]
-fn a_batch_without_room_waits_and_is_reported_once_it_is_complete() {
+fn a_batch_without_room_waits_and_continues_after_its_last_part() {
     let disk = SimDisk::new();
     let mut node = open_small(&disk);
     node.create(key(1));
@@ -100,16 +100,16 @@ fn a_batch_without_room_waits_and_is_reported_once_it_is_complete() {
     node.events();
     node.apply(key(1), 0, &records);
     let told = node.events();
-    assert!(matches!(told[..], [StorageEvent::SpaceChanged]), "{told:?}");
+    assert!(matches!(told[..], [StorageEvent::Applied { end: 2, .. }, StorageEvent::SpaceChanged]));
     assert_eq!(node.digest(key(1)).unwrap().applied_offset, 2, "the first part had room");
     assert!(node.evaluate(key(1), "a", 0).is_some(), "queries are answered");
     disk.set_capacity_bytes(None);
     node.workers.states[worker_of(key(1), STATE_THREADS_MIN)].step(Vec::new());
     let told = node.events();
     assert!(
-        matches!(&told[..], [StorageEvent::SpaceChanged, StorageEvent::Applied { first: 0, end: 4, results, events, .. }]
-            | [StorageEvent::Applied { first: 0, end: 4, results, events, .. }, StorageEvent::SpaceChanged]
-            if results.len() == 4 && events.len() == 4),
+        matches!(&told[..], [StorageEvent::SpaceChanged, StorageEvent::Applied { first: 2, end: 4, results, events, .. }]
+            | [StorageEvent::Applied { first: 2, end: 4, results, events, .. }, StorageEvent::SpaceChanged]
+            if results.len() == 2 && events.len() == 2),
         "{told:?}"
     );
 }

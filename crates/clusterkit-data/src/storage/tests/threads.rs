@@ -93,6 +93,16 @@ fn pushed_inputs_are_carried_out_and_survive_a_restart() {
     assert_eq!((recovered[&key(1)].log_end, recovered[&key(1)].is_damaged()), (2, false));
 }
 
+#[test]
+fn a_long_batch_is_finished_without_further_inputs_even_during_a_stop() {
+    let (running, events) = start(&SimDisk::new(), Registers);
+    running.handles.states.push(turns::batch(1, turns::LONG, 1));
+    drop(running);
+    assert!(
+        matches!(events.try_iter().last(), Some(StorageEvent::Applied { end, .. }) if end == turns::LONG as u64)
+    );
+}
+
 /// A simulation uses tasks instead of threads, and determines how long a sync takes.
 #[tokio::test(start_paused = true)]
 async fn tasks_wait_for_the_simulated_duration_of_a_sync() {
