@@ -11,6 +11,7 @@
 //! | [`graph`] | nodes and edges with properties, found by property and along edges |
 //!
 //! The modules [`cluster`] and [`access`] have the JSON bodies about the cluster itself, which every program that embeds a node serves, too.
+//! The module [`code`] has all error codes.
 //!
 //! Each [`ServiceRequest`] is written to logs and sent between nodes. Within one version of the encoding,
 //! variants and fields keep their positions, and new ones are added at the end, so that existing log entries
@@ -19,6 +20,7 @@
 pub mod access;
 pub mod activity;
 pub mod cluster;
+pub mod code;
 pub mod codec;
 mod envelope;
 pub mod graph;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusterkit_api::code::{self, Code};
 use clusterkit_core::id::PartitionId;
 
 use crate::Version;
@@ -136,7 +137,8 @@ pub enum Error {
 }
 
 /// Codes of responses after which a change may have taken effect.
-const UNSURE: &[&str] = &["internal", "node_stopped", "outcome_unknown", "session_expired", "under_way"];
+const UNSURE: &[Code] =
+    &[code::INTERNAL, code::NODE_STOPPED, code::OUTCOME_UNKNOWN, code::SESSION_EXPIRED, code::UNDER_WAY];
 
 impl Error {
     /// Returns true if the same call may succeed later. If the call [may have taken
@@ -156,7 +158,7 @@ impl Error {
     pub fn may_have_taken_effect(&self) -> bool {
         match self {
             Self::OutcomeUnknown { .. } | Self::Protocol { .. } => true,
-            Self::Refused { problem } => UNSURE.contains(&problem.code()),
+            Self::Refused { problem } => problem.is_any_of(UNSURE),
             _ => false,
         }
     }
@@ -188,9 +190,9 @@ impl Error {
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
-            Self::OutcomeUnknown { .. } => "outcome_unknown",
-            Self::Overloaded { .. } => "overloaded",
-            Self::Unavailable { .. } => "unavailable",
+            Self::OutcomeUnknown { .. } => code::OUTCOME_UNKNOWN.name(),
+            Self::Overloaded { .. } => code::OVERLOADED.name(),
+            Self::Unavailable { .. } => code::UNAVAILABLE.name(),
             _ => self.problem().map_or("protocol", Problem::code),
         }
     }
@@ -209,11 +211,11 @@ impl Error {
     }
 
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
-        Self::InvalidArgument { problem: Box::new(Problem::here("invalid_value", detail)) }
+        Self::InvalidArgument { problem: Box::new(Problem::here(code::INVALID_VALUE, detail)) }
     }
 
     pub(crate) fn too_large(detail: impl Into<String>) -> Self {
-        Self::TooLarge { problem: Box::new(Problem::here("too_large", detail)) }
+        Self::TooLarge { problem: Box::new(Problem::here(code::TOO_LARGE, detail)) }
     }
 
     pub(crate) fn protocol(fault: ProtocolFault, request_id: &str) -> Self {
@@ -257,8 +259,14 @@ pub struct Problem {
 }
 
 impl Problem {
-    fn here(code: &str, detail: impl Into<String>) -> Self {
-        Self { body: ProblemBody { code: code.to_owned(), detail: detail.into(), ..ProblemBody::default() } }
+    fn here(code: Code, detail: impl Into<String>) -> Self {
+        let code = code.name().to_owned();
+        Self { body: ProblemBody { code, detail: detail.into(), ..ProblemBody::default() } }
+    }
+
+    /// Returns true if the problem has one of these codes.
+    pub(crate) fn is_any_of(&self, codes: &[Code]) -> bool {
+        codes.iter().any(|code| code.name() == self.code())
     }
 
     /// Returns a stable identifier of the reason for programs, such as `not_a_number`.

@@ -11,13 +11,13 @@ use clusterkit::PartitionId;
 use clusterkit::http::{Endpoint, Requirement, parse_json};
 use clusterkit::metrics::{Metric, MetricValue};
 use clusterkit::security::Verb;
+use clusterkit_api::code;
 use clusterkit_api::kv::{CountKeys, Get, Write};
 use clusterkit_api::queue::{Enqueue, JobHandle, ListQueues, NewJob, Pop, QueueName};
 use clusterkit_data::LogSize;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::code;
 use crate::kv;
 use crate::service::http::{HttpRequest, READ_CODES, Route, WRITE_CODES, delete, get, post};
 use crate::service::{CallError, Result, Server, invalid, missing, parse};

@@ -3,7 +3,6 @@
 //!
 //! `clusterkit-cli` configures, starts and stops a node.
 
-mod code;
 mod compat;
 mod graph;
 mod kv;

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::builder::styling::{AnsiColor, Style};
 use clusterkit_api::cluster::{Move, NodeStatus, PartitionCounts, Status};
+use clusterkit_api::code;
 use clusterkit_client::{Admin, Error};
 use tokio::time::sleep;
 
@@ -88,7 +89,7 @@ async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<S
 
 /// Returns true if the node can't check the token yet, because it lags or has no contact with a controller.
 fn is_starting(error: &Error) -> bool {
-    error.problem().is_some_and(|problem| problem.code() == clusterkit::http::code::NO_CONTROLLER.name())
+    error.problem().is_some_and(|problem| problem.code() == code::NO_CONTROLLER.name())
 }
 
 /// Shows the status until Ctrl-C. Continues while the node cannot be reached.

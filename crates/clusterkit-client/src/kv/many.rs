@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use clusterkit_api::OperationError;
+use clusterkit_api::code::{self, Code};
 use clusterkit_api::kv::json::{KvBatch, KvOperation, KvOperationKind, KvResult, KvResults};
 use hyper::{Method, StatusCode};
 use tokio::task::{JoinError, JoinSet};
@@ -217,7 +218,7 @@ fn finished<T>(done: Result<T, JoinError>) -> T {
 /// Converts the error of one operation of a batch.
 fn refused(error: OperationError, request_id: &str) -> Error {
     let problem = operation_problem(error, request_id);
-    if !PASSING.contains(&problem.code()) {
+    if !problem.is_any_of(PASSING) {
         return refusal(StatusCode::CONFLICT, problem, None, false);
     }
     let mut reasons = Box::new(FailedAttempts::new(request_id.to_owned()));
@@ -226,15 +227,15 @@ fn refused(error: OperationError, request_id: &str) -> Error {
 }
 
 /// Codes of temporary errors, after which a key of a batch is read again.
-const PASSING: &[&str] = &[
-    "internal",
-    "node_stopped",
-    "not_enough_replicas",
-    "node_starting",
-    "not_formed",
-    "not_leader",
-    "overloaded",
-    "unavailable",
+const PASSING: &[Code] = &[
+    code::INTERNAL,
+    code::NODE_STOPPED,
+    code::NOT_ENOUGH_REPLICAS,
+    code::NODE_STARTING,
+    code::NOT_FORMED,
+    code::NOT_LEADER,
+    code::OVERLOADED,
+    code::UNAVAILABLE,
 ];
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use clusterkit_api::OperationError;
+use clusterkit_api::{OperationError, code};
 use hyper::header::{ETAG, RETRY_AFTER};
 use hyper::{HeaderMap, Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -40,7 +40,7 @@ pub(super) fn classify(response: Response<Bytes>, must_be_missing: bool, request
         return AttemptOutcome::Again(result, problem);
     }
     if status == StatusCode::NOT_FOUND {
-        if problem.code() == "not_found" && !response.headers().contains_key("ck-partition") {
+        if problem.code() == code::NOT_FOUND.name() && !response.headers().contains_key("ck-partition") {
             return AttemptOutcome::Final(Err(Error::protocol(ProtocolFault::RouteMissing, &request_id)));
         }
         return AttemptOutcome::Final(Ok(Reply { response, request_id, missing: Some(problem) }));
@@ -56,18 +56,19 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
     match response.status() {
         StatusCode::GONE => Some(AttemptResult::SessionOver),
         // A node that doesn't know its name will refuse a retry, too.
-        StatusCode::MISDIRECTED_REQUEST if problem.code() != "unknown_host" => {
+        StatusCode::MISDIRECTED_REQUEST if problem.code() != code::UNKNOWN_HOST.name() => {
             Some(AttemptResult::Misdirected { is_leader_named: problem.body.leader.is_some() })
         }
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Some(not_done),
         StatusCode::SERVICE_UNAVAILABLE => {
             // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped in
             // the meantime can't know.
-            let is_unsure = matches!(problem.code(), UNKNOWN | "node_stopped" | "outcome_unknown");
+            let is_unsure =
+                problem.code() == UNKNOWN || problem.is_any_of(&[code::NODE_STOPPED, code::OUTCOME_UNKNOWN]);
             Some(if is_unsure { AttemptResult::Unknown } else { not_done })
         }
         // A retry doesn't help until an operator or user frees space, so fail at once.
-        StatusCode::INSUFFICIENT_STORAGE if problem.code() == "no_space" => None,
+        StatusCode::INSUFFICIENT_STORAGE if problem.code() == code::NO_SPACE.name() => None,
         status if status.is_server_error() => Some(AttemptResult::Unknown),
         _ => None,
     }
@@ -80,24 +81,28 @@ pub(crate) fn refusal(
     current: Option<Version>,
     must_be_missing: bool,
 ) -> Error {
-    match (status, problem.code()) {
-        (_, "not_a_number") => Error::NotANumber { problem },
-        (_, "permission_denied" | "tls_required" | "unauthenticated") => Error::Denied { problem },
+    match status {
+        _ if problem.is_any_of(&[code::NOT_A_NUMBER]) => Error::NotANumber { problem },
+        _ if problem.is_any_of(&[code::PERMISSION_DENIED, code::TLS_REQUIRED, code::UNAUTHENTICATED]) => {
+            Error::Denied { problem }
+        }
         // The response to `HEAD` has no body, and so no error code.
-        (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, UNKNOWN) => Error::Denied { problem },
-        (_, "no_space") => Error::NoSpace { problem },
-        (_, "number_overflow") => Error::NumberOverflow { problem },
-        (_, "invalid_value") => Error::InvalidArgument { problem },
-        (_, "too_large") => Error::TooLarge { problem },
-        (_, "not_found_job" | "stale_lease") => Error::LeaseLost { problem },
-        (_, "exists") => Error::AlreadyExists { current, problem },
-        (StatusCode::PRECONDITION_FAILED, _) if must_be_missing => Error::AlreadyExists { current, problem },
-        (StatusCode::PRECONDITION_FAILED, _) => Error::VersionMismatch { current, problem },
-        (StatusCode::NOT_FOUND, _) => Error::NotFound { problem },
-        (StatusCode::BAD_REQUEST, _) => Error::InvalidArgument { problem },
-        (StatusCode::PAYLOAD_TOO_LARGE | StatusCode::URI_TOO_LONG, _) => Error::TooLarge { problem },
-        (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, _) => Error::TooLarge { problem },
-        (status, _) if status.is_client_error() || status.is_server_error() => Error::Refused { problem },
+        StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED if problem.code() == UNKNOWN => {
+            Error::Denied { problem }
+        }
+        _ if problem.is_any_of(&[code::NO_SPACE]) => Error::NoSpace { problem },
+        _ if problem.is_any_of(&[code::NUMBER_OVERFLOW]) => Error::NumberOverflow { problem },
+        _ if problem.is_any_of(&[code::INVALID_VALUE]) => Error::InvalidArgument { problem },
+        _ if problem.is_any_of(&[code::TOO_LARGE]) => Error::TooLarge { problem },
+        _ if problem.is_any_of(&[code::JOB_NOT_FOUND, code::STALE_LEASE]) => Error::LeaseLost { problem },
+        _ if problem.is_any_of(&[code::EXISTS]) => Error::AlreadyExists { current, problem },
+        StatusCode::PRECONDITION_FAILED if must_be_missing => Error::AlreadyExists { current, problem },
+        StatusCode::PRECONDITION_FAILED => Error::VersionMismatch { current, problem },
+        StatusCode::NOT_FOUND => Error::NotFound { problem },
+        StatusCode::BAD_REQUEST => Error::InvalidArgument { problem },
+        StatusCode::PAYLOAD_TOO_LARGE | StatusCode::URI_TOO_LONG => Error::TooLarge { problem },
+        StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => Error::TooLarge { problem },
+        _ if status.is_client_error() || status.is_server_error() => Error::Refused { problem },
         _ => Error::protocol(ProtocolFault::Status, problem.request_id().unwrap_or_default()),
     }
 }

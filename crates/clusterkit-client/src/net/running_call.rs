@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use clusterkit_api::code;
 use clusterkit_api::kv::json::KvSession;
 use clusterkit_api::text::Query;
 use clusterkit_core::id::PartitionId;
@@ -329,7 +330,7 @@ impl RunningCall<'_> {
                 // The partition stores these responses, and repeats them for the same request number. But a queue with lanes
                 // doesn't, so an earlier attempt could still take effect under the old number.
                 self.wants_number =
-                    !self.policy.is_unknown && matches!(problem.code(), "rate_limited" | "too_busy");
+                    !self.policy.is_unknown && problem.is_any_of(&[code::RATE_LIMITED, code::TOO_BUSY]);
                 self.overload = is_overload.then_some(match result {
                     AttemptResult::NotDone { retry_after } => retry_after,
                     _ => None,

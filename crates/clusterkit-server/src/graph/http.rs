@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use clusterkit::PartitionId;
 use clusterkit::http::Endpoint;
 use clusterkit_api::Reply;
+use clusterkit_api::code;
 use clusterkit_api::graph::json::{
     GraphCheck, GraphCounts, GraphExecuted, GraphExplained, GraphHistory, GraphIndexes, GraphProperties,
     GraphResults, NewGraphEdge, NewGraphNode,
@@ -21,7 +22,6 @@ use clusterkit_api::graph::{
 use utoipa::ToSchema;
 
 use super::operations::{new_node_id, parse_query};
-use crate::code;
 use crate::service::http::{HttpRequest, Route, delete, get, json_at, post, put};
 use crate::service::{ReadParam, Result, Server, invalid, position_headers};
 

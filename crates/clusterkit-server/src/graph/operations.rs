@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit_api::Reply;
+use clusterkit_api::code;
 use clusterkit_api::graph::json::{GraphCheck, GraphCounts, GraphExplained, GraphIndexState, GraphResults};
 use clusterkit_api::graph::{
     ChangedElement, CheckEdges, Cid, CountElements, Edge, ElementId, Execute, ExplainQuery, Find, GetBlock,
@@ -12,7 +13,6 @@ use clusterkit_api::graph::{
 use clusterkit_data::{Ack, ReadConsistency};
 use clusterkit_services::ServiceError;
 
-use crate::code;
 use crate::service::{
     Call, CallError, Operation, OperationKind, ReadSize, Result, Server, check_json, invalid, missing,
     operations,

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
+use clusterkit_api::code;
 use clusterkit_api::kv::{KvEvent, KvRefusal};
 use clusterkit_api::{Namespace, ServiceRequest};
 use clusterkit_data::{Data, EventsLost, Watch, WatchPosition};
@@ -23,7 +24,6 @@ use super::limits::{
     SMALL_WATCH_PARTITIONS_MAX, WATCH_CONTACT_INTERVAL, WATCH_OPEN_TIMEOUT, WATCH_PARTITIONS_PER_CHANGE,
     WATCH_POSITION_INTERVAL, WATCHES_MAX,
 };
-use crate::code;
 use crate::service::{Call, CallError, Result, Server, invalid};
 
 /// The position of a client that doesn't know it: each partition is reported as `lost`, and watched from now on.

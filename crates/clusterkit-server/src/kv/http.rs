@@ -4,6 +4,7 @@ use axum::Json;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::Endpoint;
+use clusterkit_api::code;
 use clusterkit_api::kv::json::{
     KvBatch, KvDeleted, KvPage, KvResult, KvResults, KvSession, KvTtl, KvWritten,
 };
@@ -19,7 +20,6 @@ use utoipa::IntoParams;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, PAGE_LIMIT_DEFAULT};
 use super::{batch, parse_cursor, watch};
-use crate::code;
 use crate::service::http::{CK_ROUTE, HttpRequest, Route, WRITE_CODES, delete, get, json_at, post, put};
 use crate::service::{CallError, Result, Server, invalid, missing, position_headers};
 

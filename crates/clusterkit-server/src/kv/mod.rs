@@ -14,9 +14,9 @@ use std::future::ready;
 use axum::Router;
 use axum::routing::any;
 use clusterkit::http::Problem;
+use clusterkit_api::code;
 use clusterkit_api::kv::ScanCursor;
 
-use crate::code;
 use crate::service::{Result, invalid};
 
 pub(crate) use self::grpc::service;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit::security::Verb;
 use clusterkit_api::Reply;
+use clusterkit_api::code;
 use clusterkit_api::kv::limits::READ_BYTES_MAX;
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, Condition, CountKeys, DeletePrefix, EntryInfo, Get, GetInfo,
@@ -17,7 +18,6 @@ use clusterkit_services::{RequestOptions, ServiceError};
 use super::follow::{KeyWatch, WatchKeys, watch};
 use super::limits::{OPERATIONS_MAX, PAGE_LIMIT_MAX};
 use super::read::{read_many, read_one};
-use crate::code;
 use crate::service::{
     Access, Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations,
     session_name,

@@ -7,12 +7,12 @@ use axum::response::IntoResponse;
 use axum::response::sse::{Event as SseEvent, KeepAlive, Sse};
 use bytes::Bytes;
 use clusterkit::http::Endpoint;
+use clusterkit_api::code;
 use clusterkit_api::kv::json::KvChange;
 use futures_util::stream::{self, Stream, StreamExt};
 
 use super::follow::{KeyWatch, Keys, LOST_POSITION, WatchBatch, WatchKeys};
 use super::limits::{WATCH_BODY_BYTES_MAX, WATCH_KEEP_ALIVE, WATCH_RETRY};
-use crate::code;
 use crate::service::http::{HttpRequest, Route, get, post};
 use crate::service::{Result, Server, invalid, missing};
 

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use clusterkit::http::Code;
 use clusterkit::metrics::{DurationHistogram, Metric, MetricValue};
+use clusterkit_api::code;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::code;
 
 /// Number of past seconds whose requests a node remembers.
 pub(super) const SECONDS_KEPT: u64 = 300;

@@ -12,13 +12,13 @@ use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit::http::{Endpoint, Problem, Query};
 use clusterkit_api::activity::{Activity, ActivitySecond, NodeActivity};
+use clusterkit_api::code;
 use clusterkit_data::Data;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub(crate) use self::calls::{CallMetrics, FinishedCall};
 use self::calls::{SECONDS_KEPT, Second};
-use crate::code;
 use crate::service::Server;
 
 /// Maximum time to wait for another node.

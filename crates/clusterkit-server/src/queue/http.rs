@@ -7,6 +7,7 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::Endpoint;
 use clusterkit_api::OperationError;
+use clusterkit_api::code;
 use clusterkit_api::queue::json::{
     Queue, QueueAckJobs, QueueDead, QueueEnqueued, QueueEnqueuedJobs, QueueExtend, QueueExtendJobs,
     QueueHeldJob, QueueJob, QueueJobs, QueueLease, QueueLeased, QueueLeasedJob, QueueNack, QueueNackJobs,
@@ -23,7 +24,6 @@ use clusterkit_services::queue::JobPage;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, HELD_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, PAGE_LIMIT_DEFAULT};
 use super::{rate, settings};
-use crate::code;
 use crate::service::http::{HttpRequest, Route, delete, get, post, put};
 use crate::service::{CallError, Result, Server, invalid, parse};
 

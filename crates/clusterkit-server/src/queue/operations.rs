@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use clusterkit::PartitionId;
+use clusterkit_api::code;
 use clusterkit_api::queue::{
     CancelJobs, ChangeQueue, ConfigureQueue, CreateQueue, Enqueue, GetJob, GetQueue, GetQueueAttributes,
     HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAttributes, QueueLimit,
@@ -16,7 +17,6 @@ use clusterkit_services::{RequestOptions, ServiceError};
 use tokio::time::Instant;
 
 use super::wait::wait_for_job;
-use crate::code;
 use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, invalid, operations};
 
 impl From<QueueRefusal> for CallError {

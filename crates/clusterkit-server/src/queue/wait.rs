@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use clusterkit_api::Namespace;
+use clusterkit_api::code;
 use clusterkit_api::queue::{QueueName, QueueRefusal};
 use clusterkit_data::{QueryError, ReadConsistency};
 use clusterkit_services::queue::{Readiness, ReadyWatch};
@@ -16,7 +17,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::limits::{CHECK_TIMEOUT, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
-use crate::code;
 use crate::service::{Call, CallError, Result, Server};
 
 const UNAVAILABLE: ServiceError = ServiceError::Query(QueryError::Unavailable);

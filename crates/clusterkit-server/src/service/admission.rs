@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit::http::ClientId;
+use clusterkit_api::code;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::{CallError, Result};
-use crate::code;
 
 /// Maximum total size of the large reads of one client that run at the same time, in bytes. Forwarded requests of other
 /// clients wait behind this much data. A read that is larger runs alone.

@@ -10,6 +10,7 @@ use axum::http::Extensions;
 use clusterkit::PartitionId;
 use clusterkit::http::{ClientId, PortClosing, RequestMemory};
 use clusterkit::security::{Principal, Verb};
+use clusterkit_api::code;
 use clusterkit_api::kv::Batch;
 use clusterkit_data::SessionId;
 use clusterkit_services::RequestOptions;
@@ -21,7 +22,6 @@ use super::admission::{ReadSize, TURN_MAX};
 use super::error::{CallError, Result, invalid};
 use super::options::{grpc_options, session_signature};
 use super::{GrpcResult, Server};
-use crate::code;
 use crate::monitoring::{FinishedCall, unix_seconds};
 
 /// Maximum length of the details of a request in the audit log. They are logged before the request is validated.

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use clusterkit_api::code;
 use clusterkit_wire::grpc::FILE_DESCRIPTOR_SET;
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -14,7 +15,6 @@ use prost_types::{DescriptorProto, FileDescriptorSet};
 use serde::de::IgnoredAny;
 
 use super::{CallError, Result, invalid};
-use crate::code;
 
 /// Maximum estimated memory of a decoded request, without its texts and bytes.
 const DECODED_BYTES_MAX: usize = 64 << 20;

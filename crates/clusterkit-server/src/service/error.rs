@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use clusterkit::http::Problem;
 use clusterkit::{ClusterKit, Epoch, HealthReason, NodeId, PartitionId};
 use clusterkit_api::OperationError;
+use clusterkit_api::code::{self, Code};
 use clusterkit_api::graph::json::ReachedLimit;
 use clusterkit_api::graph::{QueryLimit, RefusedOperation};
 use clusterkit_api::kv::RefusedWrite;
@@ -20,7 +21,6 @@ use clusterkit_wire::grpc::kv::v1;
 use tonic::Status;
 
 use super::call::Redirect;
-use crate::code::{self, Code};
 
 /// The result of a call, or of a step towards it.
 pub(crate) type Result<T, E = CallError> = std::result::Result<T, E>;

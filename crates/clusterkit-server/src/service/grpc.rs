@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 use axum::body::Body;
 use axum::http::{HeaderMap, Request};
 use clusterkit::http::read_body;
+use clusterkit_api::code;
 use futures_util::stream;
 use tonic::Status;
 use tonic::codegen::Service;
@@ -12,7 +13,6 @@ use tonic::server::NamedService;
 
 use super::CallError;
 use super::decoded_size::{GRPC_HEADER_BYTES, check_grpc};
-use crate::code;
 
 /// Defines the function `service`, which returns a gRPC service. The first line has the trait and the server that were
 /// generated from the schema, and the maximum sizes of a request and of a response.
@@ -93,7 +93,7 @@ impl<S: Service<Request<Body>>> Service<Request<tonic::body::Body>> for CheckedS
         let checked = move |body| async move {
             let body = read_body(&HeaderMap::new(), Body::new(body), GRPC_HEADER_BYTES + bytes_max).await;
             let body = body.map_err(|problem| match problem.code() {
-                clusterkit::http::code::BODY_TOO_LARGE => {
+                code::BODY_TOO_LARGE => {
                     let detail = format!("the request has more than {bytes_max} bytes; send less");
                     CallError::new(code::TOO_LARGE, detail).into()
                 }

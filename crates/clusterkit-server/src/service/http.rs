@@ -18,6 +18,7 @@ use clusterkit::http::{
     ClientConnection, Endpoint, HttpMethod, Requirement, check_media_type, parse_json, parse_query, read_body,
 };
 use clusterkit_api::Reply;
+use clusterkit_api::code::{self, Code};
 use clusterkit_api::graph::{Direction, ElementId};
 use clusterkit_api::text::unescaped;
 use clusterkit_data::Ack;
@@ -31,8 +32,6 @@ use super::error::{CallError, Result, invalid, parse};
 use super::options::{AckParam, ReadParam, consistency, duration, namespace, session_request};
 use super::position::position_headers;
 use super::{Server, check_json};
-
-use crate::code::{self, Code};
 
 /// Header that is `direct` if the request must not be forwarded.
 pub(crate) const CK_ROUTE: &str = "ck-route";

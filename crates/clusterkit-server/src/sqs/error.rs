@@ -4,10 +4,10 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::Problem;
+use clusterkit_api::code;
 use serde_json::json;
 
 use super::MEDIA_TYPE;
-use crate::code;
 use crate::service::CallError;
 
 /// The result of an action.

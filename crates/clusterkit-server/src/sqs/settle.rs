@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clusterkit_api::code;
 use clusterkit_api::queue::{HeldJob, Settle, SettleAction};
 use futures_util::future::join_all;
 use serde::Deserialize;
@@ -12,7 +13,6 @@ use super::batch::{Batch, valid_only};
 use super::error::Result;
 use super::message::parse_receipt_handle;
 use super::settings::{VISIBILITY, VISIBILITY_MIN};
-use crate::code;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -77,7 +77,7 @@ impl Problem {
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         let body = ProblemBody {
             r#type: format!("{TYPE_PREFIX}{}", code.name()),
-            title: code.title,
+            title: code.title(),
             status: code.status().as_u16(),
             detail: shortened(detail.into()),
             code: code.name(),
@@ -192,7 +192,7 @@ fn bare(response: &Response, instance: &str) -> Option<Problem> {
         code::METHOD_NOT_ALLOWED => {
             format!("{instance} does not support this method; see the header `allow`")
         }
-        other => other.title.to_owned(),
+        other => other.title().to_owned(),
     };
     Some(Problem::new(code, detail))
 }

@@ -5,6 +5,7 @@ use std::slice;
 use std::time::Duration;
 
 use axum::http::Method;
+use clusterkit_api::code;
 use clusterkit_api::graph::Layout;
 use clusterkit_client::Error;
 use futures_util::{StreamExt, stream};
@@ -124,7 +125,7 @@ impl Importer {
         loop {
             match self.target.request::<Value>(Method::POST, "/v1/graph/operations", body.clone()).await {
                 Err(Failure::Client(Error::Refused { problem }))
-                    if problem.code() == "too_busy" && retries.next().is_some() =>
+                    if problem.code() == code::TOO_BUSY.name() && retries.next().is_some() =>
                 {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
