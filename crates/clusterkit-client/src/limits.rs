@@ -19,7 +19,7 @@ pub const REQUESTS_PER_NODE_DEFAULT: usize = 64;
 /// Maximum size of the body of a response, in bytes. A batch reads up to 32 MiB, and a graph query up to 64 MiB, before encoding.
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// Maximum and default number of entries in a page of a [`Scan`](crate::Scan).
-pub const PAGE_ENTRIES_MAX: usize = 1_000;
+pub const PAGE_ENTRIES_MAX: usize = clusterkit_api::kv::limits::PAGE_LIMIT_MAX as usize;
 /// Maximum number of keys in one request of [`Kv::get_many`](crate::Kv::get_many) and
 /// [`Kv::put_many`](crate::Kv::put_many). More keys are split into several requests.
 pub const BATCH_OPS_MAX: usize = 256;

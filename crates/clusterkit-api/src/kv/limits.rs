@@ -26,6 +26,8 @@ pub const OLD_VALUE_BYTES_MAX: usize = 16 << 10;
 pub const KEYS_MAX: usize = 1_024;
 /// Maximum number of entries in a page of a scan.
 pub const PAGE_ENTRIES_MAX: usize = 1_024;
+/// Maximum number of entries in a page that a client requests over HTTP or gRPC.
+pub const PAGE_LIMIT_MAX: u32 = 1_000;
 /// Maximum size of the keys and values in a response, in bytes. A single entry always fits.
 pub const READ_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of the values that a request reads from all partitions together, in bytes.
@@ -55,4 +57,5 @@ const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX <= BATCH_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX <= BATCH_WRITTEN_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX <= READ_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX <= GATHERED_BYTES_MAX);
-const _: () = assert!(PAGE_ENTRIES_MAX <= EXAMINED_ENTRIES_MAX);
+const _: () =
+    assert!(PAGE_LIMIT_MAX as usize <= PAGE_ENTRIES_MAX && PAGE_ENTRIES_MAX <= EXAMINED_ENTRIES_MAX);

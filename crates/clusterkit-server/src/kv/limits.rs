@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clusterkit_api::kv::limits::{BATCH_BYTES_MAX, GATHERED_BYTES_MAX, PAGE_ENTRIES_MAX};
+use clusterkit_api::kv::limits::{BATCH_BYTES_MAX, GATHERED_BYTES_MAX, PAGE_LIMIT_MAX};
 
 /// Smallest limit of the first attempt to read values, in bytes. Larger values take a second round trip to their node.
 pub(super) const FIRST_READ_BYTES_MIN: usize = 32 << 10;
@@ -20,8 +20,6 @@ pub(super) const OPERATIONS_MAX: usize = 4_096;
 pub(super) const GRPC_RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Default number of keys of a page.
 pub(super) const PAGE_LIMIT_DEFAULT: u32 = 100;
-/// Maximum number of keys of a page.
-pub(super) const PAGE_LIMIT_MAX: u32 = 1_000;
 
 /// Maximum number of watches of a node.
 pub(crate) const WATCHES_MAX: usize = 1_024;
@@ -44,7 +42,7 @@ pub(super) const WATCH_CONTACT_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for finding the first position of a watch in each partition.
 pub(super) const WATCH_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-const _: () = assert!(PAGE_LIMIT_DEFAULT <= PAGE_LIMIT_MAX && PAGE_LIMIT_MAX as usize <= PAGE_ENTRIES_MAX);
+const _: () = assert!(PAGE_LIMIT_DEFAULT <= PAGE_LIMIT_MAX);
 const _: () = assert!(BATCH_BYTES_MAX / 3 * 4 < BATCH_BODY_BYTES_MAX, "an atomic batch fits in base64");
 const _: () =
     assert!(2 * GATHERED_BYTES_MAX <= GRPC_RESPONSE_BYTES_MAX, "with room for the fields around values");

@@ -5,7 +5,7 @@ use clusterkit::PartitionId;
 use clusterkit::security::Verb;
 use clusterkit_api::Reply;
 use clusterkit_api::code;
-use clusterkit_api::kv::limits::READ_BYTES_MAX;
+use clusterkit_api::kv::limits::{PAGE_LIMIT_MAX, READ_BYTES_MAX};
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, Condition, CountKeys, DeletePrefix, EntryInfo, Get, GetInfo,
     KvQuery, KvRefusal, KvStats, ListKeys, OpenSession, RefusedWrite, Scan, StoredValue, Write, WriteAtomic,
@@ -16,7 +16,7 @@ use clusterkit_services::kv::ScanPage;
 use clusterkit_services::{RequestOptions, ServiceError};
 
 use super::follow::{KeyWatch, WatchKeys, watch};
-use super::limits::{OPERATIONS_MAX, PAGE_LIMIT_MAX};
+use super::limits::OPERATIONS_MAX;
 use super::read::{read_many, read_one};
 use crate::service::{
     Access, Call, CallError, Operation, OperationKind, ReadSize, Result, Server, invalid, operations,
