@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use clusterkit_client::{Error, Kv};
+use clusterkit_core::hash::{MIX_INCREMENT, mix};
 
 use crate::cli::BenchKv;
 
@@ -91,13 +92,9 @@ pub(super) fn run_id() -> u64 {
     RandomState::new().hash_one(())
 }
 
-/// Returns a pseudo-random number for `number`: the output function of SplitMix64 (Steele, Lea and Flood,
-/// 2014).
+/// Returns the pseudo-random number at position `number` of the SplitMix64 sequence.
 pub(super) fn mixed(number: u64) -> u64 {
-    let mut bits = number.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    bits ^ (bits >> 31)
+    mix(number.wrapping_mul(MIX_INCREMENT))
 }
 
 #[cfg(test)]

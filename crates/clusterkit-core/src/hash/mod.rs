@@ -129,10 +129,12 @@ pub(crate) fn big_endian(bytes: &[u8]) -> u64 {
 }
 
 /// Increment of the SplitMix64 state for each number.
-pub(crate) const MIX_INCREMENT: u64 = 0x9E37_79B9_7F4A_7C15;
+pub const MIX_INCREMENT: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Finaliser of SplitMix64: every bit of the input affects every bit of the output.
-pub(crate) fn mix(value: u64) -> u64 {
+/// Returns the next number of SplitMix64 (Steele, Lea and Flood, 2014) for the state `value`. Every bit of the
+/// input affects every bit of the output. Replicated state depends on the result, so it must never change.
+#[must_use]
+pub fn mix(value: u64) -> u64 {
     let value = value.wrapping_add(MIX_INCREMENT);
     let value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clusterkit_core::hash::{MIX_INCREMENT, mix};
 use clusterkit_core::replica::LogTime;
 
 use super::change::Changes;
@@ -144,10 +145,8 @@ fn backoff(failures: u32, seed: u64) -> Duration {
 
 /// Derives a random number for each job from the random number of the command (a step of SplitMix64).
 fn mixed(seed: u64, id: JobId) -> u64 {
-    let mut mixed = seed ^ id.entry.rotate_left(32) ^ u64::from(id.index);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+    // The result is replicated state, and is defined without the increment that `mix` adds.
+    mix((seed ^ id.entry.rotate_left(32) ^ u64::from(id.index)).wrapping_sub(MIX_INCREMENT))
 }
 
 #[cfg(test)]
