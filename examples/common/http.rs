@@ -266,24 +266,3 @@ impl RetryingClient {
         Err(HttpError::Status { status: reply.status })
     }
 }
-
-/// Percent-encodes `text` for a path or a query.
-#[must_use]
-pub fn escape(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-    let escaped =
-        |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    text.bytes().map(escaped).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reserved_characters_are_percent_encoded() {
-        let check = |text, expect: &str| assert_eq!(escape(text), expect);
-        check("user-1_a.b~c", "user-1_a.b~c");
-        check("a b&c=d/ü", "a%20b%26c%3Dd%2F%C3%BC");
-    }
-}

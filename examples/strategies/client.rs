@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use common::http::{Http, HttpResponse, escape};
+use clusterkit_api::text::escaped;
+use common::http::{Http, HttpResponse};
 use common::limits::RETRY_PAUSE;
 use common::store::{Entry, ValueVersion};
 use common::view::TopologyCache;
@@ -62,7 +63,7 @@ impl Client {
         if self.mode == Mode::Sync {
             return self.quorum.get(key).await;
         }
-        let path = format!("/kv/get?key={}", escape(key));
+        let path = format!("/kv/get?key={}", escaped(key));
         let deadline = Instant::now() + OP_PATIENCE;
         while Instant::now() < deadline {
             if let Some(addr) = self.reader_of(key)

@@ -15,8 +15,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use clusterkit::{Lease, Route};
+use clusterkit_api::text::escaped;
 use common::copies::CopyFrom;
-use common::http::{FORWARDED, HttpRequest, escape};
+use common::http::{FORWARDED, HttpRequest};
 use common::leader::WriteError;
 use common::limits::REQUEST_TIMEOUT;
 use common::serve::{self, ClusterConfig, Node, NodeArgs, NodeError, service_unavailable};
@@ -129,7 +130,7 @@ async fn get_from_leader(
             }
         }
         Route::Remote { leader, .. } => {
-            let path = format!("/kv/get?key={}", escape(&query.key));
+            let path = format!("/kv/get?key={}", escaped(&query.key));
             app.forward(HttpRequest::get(&leader.public_addr, &path), &headers).await
         }
         _ => service_unavailable("the partition has no leader; try again"),

@@ -175,18 +175,6 @@ fn more(stream: &mut TcpStream, bytes: &mut Vec<u8>, deadline: Instant) -> io::R
     Ok(())
 }
 
-/// Encodes bytes in Base64, according to RFC 4648.
-pub(crate) fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let digits = |part: &[u8]| {
-        let byte = |place: usize| part.get(place).copied().map_or(0, usize::from);
-        let (bits, count) = (byte(0) << 16 | byte(1) << 8 | byte(2), part.len() + 1);
-        let digit = move |place: usize| char::from(DIGITS[bits >> (18 - 6 * place) & 63]);
-        (0..4).map(move |place| if place < count { digit(place) } else { '=' })
-    };
-    bytes.chunks(3).flat_map(digits).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
@@ -236,16 +224,5 @@ mod tests {
         drop(listener);
         let answer = ask(addr, &Request::get("/"), Duration::from_secs(10));
         assert_eq!(answer.map(|answer| answer.status), Err(RequestError::Unsent));
-    }
-
-    #[test]
-    fn base64_matches_the_examples_of_rfc_4648() {
-        let check = |bytes: &str, expect| assert_eq!(base64(bytes.as_bytes()), expect);
-        check("", "");
-        check("f", "Zg==");
-        check("fo", "Zm8=");
-        check("foo", "Zm9v");
-        check("foobar", "Zm9vYmFy");
-        assert_eq!(base64(&[0xfb, 0xff]), "+/8=");
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -10,7 +11,7 @@ use super::client::Client;
 use super::outcome::{self, WriteOutcome};
 use super::{LedgerResult, LoadState, Pace};
 use crate::failure::Failure;
-use crate::http::{Connection, Request, RequestError, Response, base64};
+use crate::http::{Connection, Request, RequestError, Response};
 use crate::limits::{ANSWER_TIMEOUT, HEAL_TIMEOUT, PAGE_KEYS, REQUEST_TIMEOUT, RETRY_PAUSE};
 
 /// Number of puts in a batch.
@@ -189,7 +190,7 @@ fn judge(key: &str, put: Put, found: Option<&Found>, sum: &mut LedgerResult) {
         Put::Unknown => sum.unknown += 1,
     }
     // Each key was written with its own name as the value.
-    if let Some(found) = found.filter(|found| found.value_base64 != base64(key.as_bytes())) {
+    if let Some(found) = found.filter(|found| found.value_base64 != BASE64_STANDARD.encode(key.as_bytes())) {
         sum.wrong += 1;
         sum.findings
             .add(format!("{key} has a value that no client has written, in Base64 `{}`", found.value_base64));

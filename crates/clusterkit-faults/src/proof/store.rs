@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
-
-use crate::http::base64;
 
 /// First character of the ledger's keys that are written once.
 const LEDGER: char = 'p';
@@ -315,7 +314,7 @@ fn page(state: &State, query: &str) -> RawResponse {
     let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix=")).unwrap_or_default();
     let entries = state.entries.iter().filter(|(key, _)| key.starts_with(prefix));
     let item = |(key, entry): (&String, &Entry)| {
-        let value = base64(entry.value.as_bytes());
+        let value = BASE64_STANDARD.encode(entry.value.as_bytes());
         json!({ "key": key, "version": entry.version, "value_base64": value })
     };
     let items: Vec<Value> = entries.map(item).collect();
