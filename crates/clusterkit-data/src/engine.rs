@@ -767,7 +767,7 @@ impl Engine {
 
     fn send(&self, to: &NodeId, notice: Notice) {
         // A lost notice does no harm: the replicas repeat their messages until they get a response.
-        if let Err(error) = self.node.notify(to, Lane::Data, notice.into_bytes()) {
+        if let Err(error) = self.node.protocol().notify(to, Lane::Data, notice.into_bytes()) {
             tracing::debug!(target: "clusterkit::data", %to, %error, "could not send messages to a node");
         }
     }

@@ -23,7 +23,6 @@ use crate::messages::{self, Lane, MessageError};
 use crate::node::message::kind;
 use crate::node::{Phase, Shared, StartWait, StopReason};
 use crate::serving::ServerGuard;
-use crate::status::{Stats, Status};
 
 pub use self::protocol::Protocol;
 
@@ -258,14 +257,6 @@ impl ClusterKit {
         holders.filter_map(|id| topology.nodes.get(id).cloned()).collect()
     }
 
-    /// Returns the first `count` nodes that hold the partition of `key`, the leader first.
-    #[must_use]
-    pub fn nodes_for_key(&self, key: &[u8], count: usize) -> Vec<Arc<Node>> {
-        let mut nodes = self.partition(key).map(|partition| self.replicas(partition)).unwrap_or_default();
-        nodes.truncate(count);
-        nodes
-    }
-
     /// Returns the nodes that are alive.
     #[must_use]
     pub fn nodes(&self) -> Vec<Arc<Node>> {
@@ -292,38 +283,10 @@ impl ClusterKit {
         health.reasons.extend(self.shared.claims.health_warnings());
         Health::of(health.reasons)
     }
-
-    /// Returns all information that a status page shows.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let topology = self.topology();
-        Status {
-            ready: self.protocol().is_ready(),
-            health: self.health(),
-            control_plane: self.protocol().control_plane(),
-            stats: Stats::of(&topology),
-            topology,
-        }
-    }
 }
 
 // Connections to other nodes.
 impl ClusterKit {
-    /// Sends a one-way message to the program on node `to`, without waiting. See
-    /// [`messages`](crate::messages).
-    ///
-    /// `Ok` means that the message is queued. It is lost if the connection fails or the receiver does not
-    /// accept it. At most 1,024 messages and 64 MiB can be queued per receiver and lane.
-    ///
-    /// # Errors
-    ///
-    /// The reason why the message was not sent: [`UnknownNode`](MessageError::UnknownNode),
-    /// [`TooLarge`](MessageError::TooLarge) or [`NotSent`](MessageError::NotSent).
-    pub fn notify(&self, to: &NodeId, lane: Lane, body: Bytes) -> Result<(), MessageError> {
-        let target = messages::target(&self.shared, to)?;
-        self.shared.transport().notify(&target, lane.class(), kind::NOTICE, body).map_err(MessageError::of)
-    }
-
     /// Sends a request to the program on node `to` and waits for the response. `timeout` includes connecting
     /// and queueing, and is limited to one hour. See [`messages`](crate::messages).
     ///
@@ -379,7 +342,8 @@ impl ClusterKit {
         Admin { ck: self }
     }
 
-    /// Returns access to everything that only programs with a replication protocol of their own need.
+    /// Returns access to the details of this node, to one-way messages, and to everything that only programs
+    /// with a replication protocol of their own need.
     #[must_use]
     pub fn protocol(&self) -> Protocol<'_> {
         Protocol { ck: self }

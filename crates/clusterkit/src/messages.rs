@@ -1,7 +1,7 @@
 //! Messages between the programs that embed nodes, over the connections between the nodes.
 //!
 //! Pass a [`MessageHandler`] to [`Builder::messages`](crate::Builder::messages), and send with
-//! [`ClusterKit::notify`](crate::ClusterKit::notify) and [`ClusterKit::request`](crate::ClusterKit::request).
+//! [`Protocol::notify`](crate::Protocol::notify) and [`ClusterKit::request`](crate::ClusterKit::request).
 //! The program defines the contents of the messages.
 //!
 //! Guarantees:

@@ -209,7 +209,7 @@ impl Cluster {
             Ok(None) => panic!("node-{number} stopped while waiting for: {what}"),
             Err(_) => panic!(
                 "node-{number}: timeout after {PATIENCE:?} while waiting for: {what}; {:#?}",
-                node.status()
+                node.protocol().status()
             ),
         }
     }

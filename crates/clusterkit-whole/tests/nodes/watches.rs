@@ -16,7 +16,7 @@ fn a_watch_does_not_return_to_an_unreachable_leader_after_each_event() {
     let leader = number(&node.kit.leader(partition).unwrap().id);
     let holders: Vec<u32> = node.kit.replicas(partition).iter().map(|holder| number(&holder.id)).collect();
     // Both ends of the broken link have to reach the controller, or one of them is declared dead.
-    let controller = number(&node.kit.status().control_plane.controller.unwrap());
+    let controller = number(&node.kit.protocol().control_plane().controller.unwrap());
     let watcher = (1..=5).find(|node| !holders.contains(node) && *node != controller).unwrap();
     assert_ne!(leader, controller);
     cluster.block(watcher, leader);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clusterkit_core::control::{Applied, Command, DrainBlocker, InSyncProposal, Rejected};
 use clusterkit_core::handoff::StageStatus;
 use clusterkit_core::id::{Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, ReplicaUid, StoreId};
@@ -12,8 +13,10 @@ use clusterkit_core::topology::{ClusterConfig, HealthReason, Node, Partition, To
 use super::{ClusterKit, NotAdopted, Route};
 use crate::error::ChangeError;
 use crate::events::{ClusterEvent, EventId, Events};
+use crate::messages::{self, Lane, MessageError};
+use crate::node::message::kind;
 use crate::node::{Phase, StartWait};
-use crate::status::{ControlPlaneStatus, Stats};
+use crate::status::{ControlPlaneStatus, Stats, Status};
 
 /// Everything that a node knows and does beyond the methods of [`ClusterKit`]. Returned by
 /// [`ClusterKit::protocol`].
@@ -247,10 +250,47 @@ impl Protocol<'_> {
     pub fn has_controller(self) -> bool {
         self.ck.shared.has_controller()
     }
+
+    /// Returns the first `count` nodes that hold the partition of `key`, the leader first.
+    #[must_use]
+    pub fn nodes_for_key(self, key: &[u8], count: usize) -> Vec<Arc<Node>> {
+        let mut nodes =
+            self.ck.partition(key).map(|partition| self.ck.replicas(partition)).unwrap_or_default();
+        nodes.truncate(count);
+        nodes
+    }
+
+    /// Returns all information that a status page shows.
+    #[must_use]
+    pub fn status(self) -> Status {
+        let topology = self.ck.topology();
+        Status {
+            ready: self.is_ready(),
+            health: self.ck.health(),
+            control_plane: self.control_plane(),
+            stats: Stats::of(&topology),
+            topology,
+        }
+    }
 }
 
-// Proposals and reports about replicas.
+// Messages, proposals and reports about replicas.
 impl Protocol<'_> {
+    /// Sends a one-way message to the program on node `to`, without waiting. See
+    /// [`messages`](crate::messages).
+    ///
+    /// `Ok` means that the message is queued. It is lost if the connection fails or the receiver does not
+    /// accept it. At most 1,024 messages and 64 MiB can be queued per receiver and lane.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the message was not sent: [`UnknownNode`](MessageError::UnknownNode),
+    /// [`TooLarge`](MessageError::TooLarge) or [`NotSent`](MessageError::NotSent).
+    pub fn notify(self, to: &NodeId, lane: Lane, body: Bytes) -> Result<(), MessageError> {
+        let target = messages::target(&self.ck.shared, to)?;
+        self.ck.shared.transport().notify(&target, lane.class(), kind::NOTICE, body).map_err(MessageError::of)
+    }
+
     /// Returns the record of `partition` for a change, which is rejected if there is no such partition.
     pub(crate) fn record(self, partition: PartitionId) -> Result<Arc<Partition>, Rejected> {
         self.partition_info(partition).ok_or(Rejected::UnknownPartition { partition })

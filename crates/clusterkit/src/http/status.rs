@@ -37,7 +37,7 @@ pub(super) fn partition_counts(stats: &Stats) -> PartitionCounts {
 }
 
 async fn status(State(api): State<Api>) -> Json<cluster::Status> {
-    let status = api.ck.status();
+    let status = api.ck.protocol().status();
     let (topology, control_plane) = (&status.topology, &status.control_plane);
     let movement = |record: &Arc<Partition>| {
         let movement = Movement::new(record.replica_move.as_ref()?, record.hook_awaited_by_move());

@@ -27,7 +27,7 @@ async fn a_single_node_forms_a_cluster() {
     assert!(matches!(route, Route::Local(_)), "{route:?}");
     assert!(matches!(node.route(b"key"), Route::Local(_)));
     assert_eq!(node.replicas(partition).len(), 1);
-    assert_eq!(node.nodes_for_key(b"key", 3).len(), 1);
+    assert_eq!(node.protocol().nodes_for_key(b"key", 3).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -56,7 +56,7 @@ async fn founders_that_cannot_vote_join_as_learners() {
     for number in 1..=7 {
         cluster.until(number, "seven healthy nodes", healthy_with(7)).await;
     }
-    assert_eq!(cluster.node(7).status().control_plane.voters.len(), 5);
+    assert_eq!(cluster.node(7).protocol().control_plane().voters.len(), 5);
     agree(&cluster).await;
 }
 
@@ -124,7 +124,7 @@ async fn surviving_nodes_lead_every_partition_after_any_one_of_three_is_killed()
 #[tokio::test(start_paused = true)]
 async fn a_killed_node_is_declared_dead_before_the_heartbeat_timeout() {
     let mut cluster = Cluster::start(3).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let victim = (1..=3).find(|number| id(*number) != controller).unwrap();
     let witness = (1..=3).find(|number| *number != victim).unwrap();
     let start = tokio::time::Instant::now();
@@ -138,7 +138,7 @@ async fn a_killed_controller_is_replaced_before_the_heartbeat_timeout() {
     for _ in 0..5 {
         let mut cluster = Cluster::start(5).await;
         cluster.until(1, "healthy", healthy).await;
-        let controller = cluster.node(1).status().control_plane.controller.unwrap();
+        let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
         let victim = (1..=5).find(|number| id(*number) == controller).unwrap();
         let witness = (1..=5).find(|number| *number != victim).unwrap();
         let start = tokio::time::Instant::now();
@@ -176,7 +176,7 @@ async fn a_wiped_node_comes_back_as_new_replicas() {
     for (old, new) in before.partitions.iter().zip(&after.partitions) {
         assert!(new.replica(&id(3)).unwrap().uid > old.replica(&id(3)).unwrap().uid);
     }
-    let voters = |cluster: &Cluster| cluster.node(1).status().control_plane.voters;
+    let voters = |cluster: &Cluster| cluster.node(1).protocol().control_plane().voters;
     let mut watch = cluster.node(1).watch();
     while voters(&cluster).len() != 3 {
         tokio::select! {
@@ -312,7 +312,7 @@ async fn a_minority_decides_nothing_and_heals_by_itself() {
 async fn a_controller_that_is_cut_off_is_replaced() {
     let cluster = Cluster::start(3).await;
     cluster.until(1, "healthy", healthy).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let number = (1..=3).find(|number| id(*number) == controller).unwrap();
     let witness = (1..=3).find(|other| *other != number).unwrap();
     let start = tokio::time::Instant::now();
@@ -331,7 +331,7 @@ async fn a_controller_that_is_cut_off_is_replaced() {
 async fn a_controller_that_can_send_but_not_receive_is_replaced() {
     let cluster = Cluster::start(3).await;
     cluster.until(1, "healthy", healthy).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let deaf = (1..=3).find(|number| id(*number) == controller).unwrap();
     let others: Vec<_> = (1..=3).filter(|other| *other != deaf).collect();
     let start = tokio::time::Instant::now();
@@ -354,7 +354,7 @@ async fn a_controller_that_can_send_but_not_receive_is_replaced() {
 async fn a_node_that_can_receive_but_not_send_is_replaced() {
     let cluster = Cluster::start(3).await;
     cluster.until(1, "healthy", healthy).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let mute = (1..=3).find(|number| id(*number) != controller).unwrap();
     let witness = (1..=3).find(|number| id(*number) == controller).unwrap();
     for other in (1..=3).filter(|other| *other != mute) {
@@ -369,7 +369,7 @@ async fn a_node_that_can_receive_but_not_send_is_replaced() {
 async fn a_node_can_leave_even_if_it_is_the_controller() {
     let mut cluster = Cluster::start(4).await;
     cluster.until(1, "healthy", healthy_with(4)).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     // Drain the controller, which is the most difficult case.
     let number = (1..=4).find(|number| id(*number) == controller).unwrap();
     let witness = (1..=4).find(|other| *other != number).unwrap();
@@ -378,7 +378,7 @@ async fn a_node_can_leave_even_if_it_is_the_controller() {
     let left = |topology: &Topology| status(number, NodeStatus::Left)(topology) && healthy(topology);
     let topology = cluster.until(witness, "the node has left and the cluster is healthy", left).await;
     assert_eq!(replicas(&topology, number), 0);
-    let voters = cluster.node(witness).status().control_plane.voters;
+    let voters = cluster.node(witness).protocol().control_plane().voters;
     assert!(!voters.contains(&controller), "{voters:?}");
     cluster.kill(number).await;
     assert_eq!(
@@ -391,7 +391,7 @@ async fn a_node_can_leave_even_if_it_is_the_controller() {
 async fn a_node_that_was_removed_stops_and_says_why() {
     let cluster = Cluster::start(4).await;
     cluster.until(1, "healthy", healthy_with(4)).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let number = (1..=4).find(|number| id(*number) != controller).unwrap();
     let witness = (1..=4).find(|other| *other != number).unwrap();
     let removed = cluster.node(number).clone();
@@ -417,7 +417,7 @@ async fn the_last_node_cannot_leave_and_continues_to_serve() {
 async fn a_controller_that_stops_hands_over_without_an_election_timeout() {
     let mut cluster = Cluster::start(3).await;
     cluster.until(1, "healthy", healthy).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let number = (1..=3).find(|number| id(*number) == controller).unwrap();
     let witness = (1..=3).find(|other| *other != number).unwrap();
     let start = tokio::time::Instant::now();
@@ -434,16 +434,16 @@ async fn voters_are_at_most_five_and_are_replaced() {
         cluster.ready(number).await.unwrap();
     }
     cluster.until(1, "seven nodes", healthy_with(7)).await;
-    assert_eq!(cluster.node(1).status().control_plane.voters.len(), 5);
-    assert_eq!(cluster.node(1).status().control_plane.learners.len(), 2);
+    assert_eq!(cluster.node(1).protocol().control_plane().voters.len(), 5);
+    assert_eq!(cluster.node(1).protocol().control_plane().learners.len(), 2);
     cluster.kill(5).await;
     let mut waited = Duration::ZERO;
-    while cluster.node(1).status().control_plane.voters.contains(&id(5)) {
+    while cluster.node(1).protocol().control_plane().voters.contains(&id(5)) {
         tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
         waited += Duration::from_secs(1);
-        assert!(waited < Duration::from_secs(90), "{:?}", cluster.node(1).status().control_plane);
+        assert!(waited < Duration::from_secs(90), "{:?}", cluster.node(1).protocol().control_plane());
     }
-    assert_eq!(cluster.node(1).status().control_plane.voters.len(), 5);
+    assert_eq!(cluster.node(1).protocol().control_plane().voters.len(), 5);
     cluster
         .until(1, "replicas replaced", |topology| replicas(topology, 5) == 0 && led_without(5)(topology))
         .await;

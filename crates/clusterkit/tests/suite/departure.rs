@@ -21,7 +21,7 @@ async fn within<T>(work: impl Future<Output = T>) -> T {
 /// Returns the number of the controller and that of another node.
 pub(crate) fn controller_and_another(cluster: &Cluster) -> (u32, u32) {
     let running = cluster.running();
-    let controller = cluster.node(running[0]).status().control_plane.controller.expect("a controller");
+    let controller = cluster.node(running[0]).protocol().control_plane().controller.expect("a controller");
     let of = |wanted: bool| running.iter().copied().find(|number| (id(*number) == controller) == wanted);
     (of(true).expect("controller runs"), of(false).expect("another node runs"))
 }
@@ -114,7 +114,7 @@ async fn a_drained_controller_does_not_hand_over_to_a_silent_voter() {
             })
             .await;
         settle().await;
-        assert_eq!(cluster.node(other).status().control_plane.controller, Some(id(other)));
+        assert_eq!(cluster.node(other).protocol().control_plane().controller, Some(id(other)));
     }
 }
 
@@ -123,7 +123,7 @@ async fn a_stopping_controller_does_not_hand_over_to_a_silent_voter() {
     for index in 0..2 {
         let (mut cluster, controller, other) = with_a_silent_voter(index).await;
         cluster.stop(controller).await;
-        assert_eq!(cluster.node(other).status().control_plane.controller, Some(id(other)));
+        assert_eq!(cluster.node(other).protocol().control_plane().controller, Some(id(other)));
     }
 }
 

@@ -63,7 +63,7 @@ async fn a_moved_node_is_accepted_immediately_if_its_old_address_refuses_connect
 async fn a_moved_node_with_a_silent_old_address_is_accepted_once_it_is_declared_dead() {
     let mut cluster = Cluster::start(3).await;
     cluster.until(1, "healthy", healthy).await;
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let number = (1..=3).find(|number| id(*number) != controller).unwrap();
     let witness = (1..=3).find(|other| *other != number).unwrap();
     let others: Vec<_> =

@@ -91,7 +91,7 @@ async fn requests_are_answered_on_both_lanes() {
 async fn notices_come_in_the_order_in_which_they_were_sent() {
     let (cluster, mut heard) = two().await;
     for number in 0..MANY {
-        cluster.node(1).notify(&id(2), Lane::Data, number.to_be_bytes().to_vec().into()).unwrap();
+        cluster.node(1).protocol().notify(&id(2), Lane::Data, number.to_be_bytes().to_vec().into()).unwrap();
     }
     for number in 0..MANY {
         let (from, body) = within(heard.recv()).await.unwrap();
@@ -103,7 +103,7 @@ async fn notices_come_in_the_order_in_which_they_were_sent() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_sent_to_unknown_nodes() {
     let (cluster, _heard) = two().await;
-    let told = cluster.node(1).notify(&id(9), Lane::Data, Bytes::new()).unwrap_err();
+    let told = cluster.node(1).protocol().notify(&id(9), Lane::Data, Bytes::new()).unwrap_err();
     let asked = ask(&cluster, 1, 9, "").await.unwrap_err();
     for error in [told, asked] {
         assert!(matches!(&error, MessageError::UnknownNode { node } if *node == id(9)), "{error}");
@@ -125,7 +125,7 @@ async fn a_panic_in_a_message_handler_does_not_close_the_connection() {
     let error = ask(&cluster, 1, 2, "panic").await.unwrap_err();
     assert!(matches!(error, MessageError::Failed), "{error}");
     for body in ["panic", "after"] {
-        cluster.node(1).notify(&id(2), Lane::Data, Bytes::from_static(body.as_bytes())).unwrap();
+        cluster.node(1).protocol().notify(&id(2), Lane::Data, Bytes::from_static(body.as_bytes())).unwrap();
     }
     assert_eq!(within(heard.recv()).await.unwrap(), (id(1), Bytes::from_static(b"after")));
 }
@@ -143,7 +143,8 @@ async fn errors_of_oversized_messages_say_whether_the_request_was_carried_out() 
     let largest = Lane::Data.body_bytes_max();
     let answer = ask_on(&cluster, Lane::Bulk, vec![0; largest + 1].into()).await.unwrap();
     assert_eq!(answer.len(), largest + 1 + "node-1: ".len());
-    let error = cluster.node(1).notify(&id(2), Lane::Data, vec![0; largest + 1].into()).unwrap_err();
+    let error =
+        cluster.node(1).protocol().notify(&id(2), Lane::Data, vec![0; largest + 1].into()).unwrap_err();
     let MessageError::TooLarge { bytes, bytes_max } = error else { panic!("{error}") };
     assert_eq!((bytes, bytes_max), (largest + 1, largest));
     let error = ask(&cluster, 1, 2, "too much").await.unwrap_err();
@@ -175,6 +176,6 @@ async fn an_error_says_whether_the_request_was_sent() {
 async fn a_node_that_is_not_registered_sends_nothing() {
     let mut cluster = Cluster::new();
     cluster.launch([1], |builder| builder.expect(2)).await;
-    let error = cluster.node(1).notify(&id(2), Lane::Data, Bytes::new()).unwrap_err();
+    let error = cluster.node(1).protocol().notify(&id(2), Lane::Data, Bytes::new()).unwrap_err();
     assert!(matches!(&error, MessageError::NotSent { reason: NotSent::NotReady }), "{error:?}");
 }

@@ -68,7 +68,7 @@ async fn a_founder_that_is_no_longer_a_voter_can_rejoin() {
     cluster.kill(1).await;
     // The node loses its vote after 30 s, and idle links are closed a minute later.
     tokio::time::sleep(Duration::from_secs(120)).await; // tidy: the clock is paused
-    assert!(!cluster.node(2).status().control_plane.voters.contains(&id(1)));
+    assert!(!cluster.node(2).protocol().control_plane().voters.contains(&id(1)));
     cluster.wipe(1);
     cluster.launch([1], alone).await;
     ready(&cluster, 1).await;

@@ -179,13 +179,13 @@ async fn a_replaced_controller_does_not_call_a_new_token_unknown() {
     cluster.launch(1..=3, build).await;
     let statuses = (1..=3).map(|number| status_with_token(cluster.node(number), founding.reveal()));
     assert_eq!(join_all(statuses).await, [StatusCode::OK; 3]);
-    let controller = cluster.node(1).status().control_plane.controller.unwrap();
+    let controller = cluster.node(1).protocol().control_plane().controller.unwrap();
     let old = (1..=3).find(|number| controller.as_str() == format!("node-{number}")).unwrap();
     let others: Vec<String> =
         (1..=3).filter(|number| *number != old).map(|it| format!("node-{it}")).collect();
     cluster.net().partition(&[&[controller.as_str()], &[&others[0], &others[1]]]);
     let other = cluster.node(old % 3 + 1);
-    let is_replaced = || other.status().control_plane.controller.is_some_and(|new| new != controller);
+    let is_replaced = || other.protocol().control_plane().controller.is_some_and(|new| new != controller);
     let mut polls = interval(Duration::from_millis(50));
     let election = async {
         while !is_replaced() {

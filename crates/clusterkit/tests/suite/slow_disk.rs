@@ -52,10 +52,10 @@ async fn slow_syncs_only_delay_changes_and_cause_no_election() {
         for number in 1..=3 {
             cluster.ready(number).await.unwrap();
         }
-        let before = cluster.node(1).status().control_plane;
+        let before = cluster.node(1).protocol().control_plane();
         slow.send_replace(Duration::from_millis(sync_millis));
         change_every_20_ms(&cluster, 5).await;
-        let after = cluster.node(1).status().control_plane;
+        let after = cluster.node(1).protocol().control_plane();
         assert_eq!((after.term, after.controller), (before.term, before.controller));
     }
 }
@@ -125,11 +125,11 @@ async fn three_nodes() -> (Cluster, watch::Sender<Duration>) {
 async fn elections_after_a_kill(sync_millis: u64) -> u64 {
     let (mut cluster, slow) = three_nodes().await;
     let (controller, witness) = controller_and_another(&cluster);
-    let before = cluster.node(witness).status().control_plane.term;
+    let before = cluster.node(witness).protocol().control_plane().term;
     slow.send_replace(Duration::from_millis(sync_millis));
     cluster.kill(controller).await;
     cluster.until(witness, "the controller is dead", status(controller, NodeStatus::Dead)).await;
-    cluster.node(witness).status().control_plane.term - before
+    cluster.node(witness).protocol().control_plane().term - before
 }
 
 /// The second connection breaks, and the second voter's turn comes, while a vote is being synced.
