@@ -416,16 +416,16 @@ mod tests {
 
     #[test]
     fn refused_changes_with_an_unknown_outcome_may_have_taken_effect() {
-        let check = |code: &'static str, expect: bool| {
+        let check = |code: Code, expect: bool| {
             let error = Error::Refused { problem: Box::new(Problem::here(code, "")) };
-            assert_eq!(error.may_have_taken_effect(), expect, "{code}");
+            assert_eq!(error.may_have_taken_effect(), expect, "{code:?}");
         };
-        check("under_way", true);
-        check("outcome_unknown", true);
-        check("internal", true);
-        check("node_stopped", true);
-        check("refused", false);
-        check("no_controller", false);
+        check(code::UNDER_WAY, true);
+        check(code::OUTCOME_UNKNOWN, true);
+        check(code::INTERNAL, true);
+        check(code::NODE_STOPPED, true);
+        check(code::REFUSED, false);
+        check(code::NO_CONTROLLER, false);
     }
 
     #[test]

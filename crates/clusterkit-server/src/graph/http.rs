@@ -7,8 +7,6 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use clusterkit::PartitionId;
 use clusterkit::http::Endpoint;
-use clusterkit_api::Reply;
-use clusterkit_api::code;
 use clusterkit_api::graph::json::{
     GraphCheck, GraphCounts, GraphExecuted, GraphExplained, GraphHistory, GraphIndexes, GraphProperties,
     GraphResults, NewGraphEdge, NewGraphNode,
@@ -19,6 +17,7 @@ use clusterkit_api::graph::{
     ExplainQuery, Find, FindEdges, GetBlock, GetEdge, GetHistory, GetNode, GraphOperation, ListIndexes, Node,
     PropertyIndex, RunQuery, SetIndex,
 };
+use clusterkit_api::{Reply, code};
 use utoipa::ToSchema;
 
 use super::operations::{new_node_id, parse_query};

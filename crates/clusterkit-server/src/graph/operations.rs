@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use clusterkit::PartitionId;
-use clusterkit_api::Reply;
-use clusterkit_api::code;
 use clusterkit_api::graph::json::{GraphCheck, GraphCounts, GraphExplained, GraphIndexState, GraphResults};
 use clusterkit_api::graph::{
     ChangedElement, CheckEdges, Cid, CountElements, Edge, ElementId, Execute, ExplainQuery, Find, GetBlock,
     GetEdge, GetHistory, GetNode, GraphOperation, GraphQuery, GraphRefusal, InvalidQuery, ListIndexes, Node,
     RunQuery, SetIndex,
 };
+use clusterkit_api::{Reply, code};
 use clusterkit_data::{Ack, ReadConsistency};
 use clusterkit_services::ServiceError;
 

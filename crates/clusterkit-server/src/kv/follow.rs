@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
-use clusterkit_api::code;
 use clusterkit_api::kv::{KvEvent, KvRefusal};
-use clusterkit_api::{Namespace, ServiceRequest};
+use clusterkit_api::{Namespace, ServiceRequest, code};
 use clusterkit_data::{Data, EventsLost, Watch, WatchPosition};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};

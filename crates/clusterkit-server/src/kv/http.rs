@@ -4,7 +4,6 @@ use axum::Json;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::Endpoint;
-use clusterkit_api::code;
 use clusterkit_api::kv::json::{
     KvBatch, KvDeleted, KvPage, KvResult, KvResults, KvSession, KvTtl, KvWritten,
 };
@@ -14,7 +13,7 @@ use clusterkit_api::kv::{
     ListKeys, OpenSession, StoredValue, Version, Write, WriteAtomic, WriteOutcome,
 };
 use clusterkit_api::time::{format_duration, parse_duration, rfc3339};
-use clusterkit_api::{LogPosition, Reply};
+use clusterkit_api::{LogPosition, Reply, code};
 use clusterkit_data::{Ack, LogTime};
 use utoipa::IntoParams;
 

@@ -3,14 +3,13 @@
 use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit::security::Verb;
-use clusterkit_api::Reply;
-use clusterkit_api::code;
 use clusterkit_api::kv::limits::{PAGE_LIMIT_MAX, READ_BYTES_MAX};
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, Condition, CountKeys, DeletePrefix, EntryInfo, Get, GetInfo,
     KvQuery, KvRefusal, KvStats, ListKeys, OpenSession, RefusedWrite, Scan, StoredValue, Write, WriteAtomic,
     WriteOutcome,
 };
+use clusterkit_api::{Reply, code};
 use clusterkit_data::{Ack, LogTime};
 use clusterkit_services::kv::ScanPage;
 use clusterkit_services::{RequestOptions, ServiceError};

@@ -6,8 +6,6 @@ use axum::Json;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clusterkit::http::Endpoint;
-use clusterkit_api::OperationError;
-use clusterkit_api::code;
 use clusterkit_api::queue::json::{
     Queue, QueueAckJobs, QueueDead, QueueEnqueued, QueueEnqueuedJobs, QueueExtend, QueueExtendJobs,
     QueueHeldJob, QueueJob, QueueJobs, QueueLease, QueueLeased, QueueLeasedJob, QueueNack, QueueNackJobs,
@@ -20,6 +18,7 @@ use clusterkit_api::queue::{
     QueueSetting, QueueStatus, Settle, SettleAction, WaitForJob,
 };
 use clusterkit_api::text::{from_base64, to_base64_url};
+use clusterkit_api::{OperationError, code};
 use clusterkit_services::queue::JobPage;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, HELD_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, PAGE_LIMIT_DEFAULT};

@@ -6,9 +6,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use clusterkit_api::Namespace;
-use clusterkit_api::code;
 use clusterkit_api::queue::{QueueName, QueueRefusal};
+use clusterkit_api::{Namespace, code};
 use clusterkit_data::{QueryError, ReadConsistency};
 use clusterkit_services::queue::{Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
