@@ -119,9 +119,9 @@ fn main() -> ExitCode {
         ["test", "--long"] => run_long_tests(root),
         ["tidy"] => check_rules(root),
         ["loc"] => count_lines(root),
-        ["model", options @ ..] => optimised(root, ("clusterkit-proof", "model"), options),
-        ["sim", "--whole", options @ ..] => optimised(root, ("clusterkit-whole", "whole"), options),
-        ["sim", options @ ..] => optimised(root, ("clusterkit-proof", "sim"), options),
+        ["model", options @ ..] => optimised(root, "clusterkit-proof", "model", options),
+        ["sim", "--whole", options @ ..] => optimised(root, "clusterkit-whole", "whole", options),
+        ["sim", options @ ..] => optimised(root, "clusterkit-proof", "sim", options),
         ["faults", options @ ..] => return exit_code_of(run_faults(root, options)),
         ["lin", options @ ..] => return exit_code_of(run_fault_program(root, "lin", options)),
         ["sdk", "figures"] => with_server(root, routing::measure),
@@ -348,7 +348,7 @@ fn count_lines(root: &Path) -> Outcome {
 }
 
 /// Runs a program of the workspace in release mode, since it takes millions of steps.
-fn optimised(root: &Path, (package, program): (&str, &str), options: &[&str]) -> Outcome {
+fn optimised(root: &Path, package: &str, program: &str, options: &[&str]) -> Outcome {
     let mut command = cargo_command(root, "run --release --package");
     Ok(command.args([package, "--bin", program, "--"]).args(options).status()?.success())
 }

@@ -141,7 +141,7 @@ fn fail_node(state: &ControlState, dead: &NodeId) -> Failover {
                 let positions = partitions.keys().map(|partition| (*partition, Some(position))).collect();
                 let incarnation = state.topology.nodes[&node].incarnation;
                 begun = WallInstant::now();
-                controller.handle_positions(now, (&node, incarnation), &partitions, &positions);
+                controller.handle_positions(now, &node, incarnation, &partitions, &positions);
             }
             Action::Probe { node, token } => {
                 begun = WallInstant::now();

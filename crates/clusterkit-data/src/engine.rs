@@ -406,7 +406,7 @@ impl Engine {
                 return false;
             }
             StorageEvent::Fetched { key, token, first, records } => {
-                self.replicas.handle_fetched(now, wall_ms, key, token, (first, records));
+                self.replicas.handle_fetched(now, wall_ms, key, token, first, records);
             }
             StorageEvent::Released { key, start } => self.replicas.handle_released(key, start),
             StorageEvent::SpaceChanged => self.update_disks(),

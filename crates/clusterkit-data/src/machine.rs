@@ -84,12 +84,7 @@ pub struct LogEntry<'a> {
 impl<'a> LogEntry<'a> {
     /// Creates an entry, for tests of a state machine.
     #[must_use]
-    pub fn new(
-        partition: PartitionId,
-        (epoch, offset): (Epoch, u64),
-        time: LogTime,
-        command: &'a Bytes,
-    ) -> Self {
+    pub fn new(partition: PartitionId, epoch: Epoch, offset: u64, time: LogTime, command: &'a Bytes) -> Self {
         Self { partition, offset, epoch, time, command }
     }
 }

@@ -395,12 +395,12 @@ impl Faults {
             | Fault::DiskLost
             | Fault::Kill
             | Fault::KillController
-            | Fault::AddressChange => (end_process(fault, (number, &others), scene), None),
+            | Fault::AddressChange => (end_process(fault, number, &others, scene), None),
             Fault::ReplicationFactor | Fault::DiskAway | Fault::DisksFull | Fault::MachineLost => {
-                self.change_machines(fault, (number, &others), scene)?
+                self.change_machines(fault, number, &others, scene)?
             }
             Fault::Delay | Fault::PacketLoss | Fault::Reset => {
-                self.disturb_network(fault, (number, &others), scene)?
+                self.disturb_network(fault, number, &others, scene)?
             }
             Fault::Drain | Fault::Join | Fault::Leave | Fault::Stop => {
                 if matches!(fault, Fault::Drain | Fault::Leave) {
@@ -429,7 +429,8 @@ impl Faults {
     fn change_machines(
         &mut self,
         fault: Fault,
-        (number, others): (u32, &[u32]),
+        number: u32,
+        others: &[u32],
         scene: &mut FaultTargets<'_>,
     ) -> Option<(String, Option<End>)> {
         Some(match fault {
@@ -471,7 +472,8 @@ impl Faults {
     fn disturb_network(
         &mut self,
         fault: Fault,
-        (number, others): (u32, &[u32]),
+        number: u32,
+        others: &[u32],
         scene: &mut FaultTargets<'_>,
     ) -> Option<(String, Option<End>)> {
         match fault {
@@ -564,7 +566,7 @@ fn disturb_time(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (Str
     }
 }
 
-fn end_process(fault: Fault, (number, others): (u32, &[u32]), scene: &mut FaultTargets<'_>) -> String {
+fn end_process(fault: Fault, number: u32, others: &[u32], scene: &mut FaultTargets<'_>) -> String {
     let FaultTargets { cluster, supervisor, random, .. } = scene;
     let all: Vec<u32> = others.iter().copied().chain([number]).collect();
     let hit = if fault == Fault::CutPowerOfAll { all } else { vec![number] };

@@ -132,7 +132,7 @@ impl Load {
         let Some(number) = random.pick(&up) else { return };
         let key = self.keys.start + random.below(KEYS);
         let ask = self.draw_request(random, key);
-        self.send(cluster, (client, number), ask);
+        self.send(cluster, client, number, ask);
     }
 
     fn draw_request(&mut self, random: &mut Random, key: u64) -> Request {
@@ -151,7 +151,7 @@ impl Load {
         Request { key, input, version }
     }
 
-    fn send(&mut self, cluster: &Cluster<Node>, (client, number): (u32, u32), ask: Request) {
+    fn send(&mut self, cluster: &Cluster<Node>, client: u32, number: u32, ask: Request) {
         let (process, invoked) = (Process(client), self.now());
         let invocation = Invocation { process, key: Key(ask.key), invoked, input: ask.input.clone() };
         let operation = self.recorder.invoke(invocation);

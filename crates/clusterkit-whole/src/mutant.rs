@@ -92,7 +92,7 @@ impl PlantedMistake {
     }
 
     /// Returns true if node `number` has to ignore `command`, which is at `offset` of a log.
-    pub(crate) fn forgets(self, (number, offset): (u32, u64), command: &[u8]) -> bool {
+    pub(crate) fn forgets(self, number: u32, offset: u64, command: &[u8]) -> bool {
         let is_meant = match self {
             Self::ForgetsGraph => graph::GraphCommand::decode(command).is_ok(),
             Self::ForgetsJobs => queue::QueueCommand::decode(command).is_ok(),

@@ -74,7 +74,7 @@ impl Supervisor {
     ) -> Result<Vec<String>, UnexplainedFailure> {
         let mut said = Vec::new();
         for (number, watched) in &mut self.nodes {
-            said.extend(watched.step((*number, faults), cluster)?);
+            said.extend(watched.step(*number, faults, cluster)?);
         }
         Ok(said)
     }
@@ -83,7 +83,8 @@ impl Supervisor {
 impl Watched {
     fn step(
         &mut self,
-        (number, faults): (u32, &Faults),
+        number: u32,
+        faults: &Faults,
         cluster: &mut Cluster<Node>,
     ) -> Result<Option<String>, UnexplainedFailure> {
         let now = cluster.elapsed();
@@ -111,18 +112,19 @@ impl Watched {
                 cluster.erase_disk(number);
                 return Ok(Some(format!("node {number} has left, and starts again with an empty disk")));
             }
-            return self.refused((number, faults), cluster, &why).map(Some);
+            return self.refused(number, faults, cluster, &why).map(Some);
         }
         if cluster.node(number).is_none() {
             return Ok(None);
         }
-        self.look_after((number, faults), cluster)
+        self.look_after(number, faults, cluster)
     }
 
     /// Handles a program that failed to start. Replaces its disk if the disk may be the cause.
     fn refused(
         &mut self,
-        (number, faults): (u32, &Faults),
+        number: u32,
+        faults: &Faults,
         cluster: &mut Cluster<Node>,
         why: &str,
     ) -> Result<String, UnexplainedFailure> {
@@ -144,7 +146,8 @@ impl Watched {
     /// Checks whether a program that was up has stopped.
     fn look_after(
         &mut self,
-        (number, faults): (u32, &Faults),
+        number: u32,
+        faults: &Faults,
         cluster: &mut Cluster<Node>,
     ) -> Result<Option<String>, UnexplainedFailure> {
         self.failures = 0;

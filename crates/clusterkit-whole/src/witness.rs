@@ -88,7 +88,7 @@ impl StateMachine for Machine {
     fn apply(&self, entry: &LogEntry<'_>, state: &mut Transaction<'_>) -> Result<Bytes, StateError> {
         let answer = Services::new().apply(entry, state)?;
         self.witness.applied().add((entry.partition, entry.offset), entry.command, &answer);
-        if self.mutant.is_some_and(|mutant| mutant.forgets((self.number, entry.offset), entry.command)) {
+        if self.mutant.is_some_and(|mutant| mutant.forgets(self.number, entry.offset, entry.command)) {
             state.rollback();
         }
         Ok(answer)

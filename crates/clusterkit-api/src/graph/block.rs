@@ -87,7 +87,8 @@ pub fn node_block(id: &ElementId, properties: &Properties) -> Bytes {
 pub fn edge_block(
     id: &ElementId,
     label: &str,
-    (from, to): (&ElementId, &ElementId),
+    from: &ElementId,
+    to: &ElementId,
     properties: &Properties,
 ) -> Bytes {
     write(id, properties, [("from", from.as_str()), ("label", label), ("to", to.as_str())])
@@ -208,7 +209,7 @@ mod tests {
         let expect = Node { id: id("ann"), cid: Cid::of(&node), properties, depth: None };
         assert_eq!(block, Block::Node(expect));
 
-        let edge = edge_block(&id("{ann}1"), "KNOWS", (&id("ann"), &id("ben")), &Properties::new());
+        let edge = edge_block(&id("{ann}1"), "KNOWS", &id("ann"), &id("ben"), &Properties::new());
         let expect = "a5626964667b616e6e7d3162746f6362656e6466726f6d63616e6e656c6162656c654b4e4f57536a70726f70657274696573a0";
         assert_eq!(to_hex(&edge), expect);
         let Some(Block::Edge(read)) = Block::read(&edge) else { panic!("an edge") };

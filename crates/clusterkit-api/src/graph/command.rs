@@ -137,7 +137,7 @@ impl GraphOperation {
             | Self::UpdateNode { id, properties, .. }
             | Self::UpdateEdge { id, properties, .. } => node_block(id, properties),
             Self::CreateEdge { id, label, from, to, properties } => {
-                edge_block(id, label, (from, to), properties)
+                edge_block(id, label, from, to, properties)
             }
         };
         Ok(check_block(block)?.len())

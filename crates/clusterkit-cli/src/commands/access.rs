@@ -34,9 +34,9 @@ pub(crate) async fn role(Sent { command, to }: Sent<cli::Role, Remote>) -> Resul
         }
         cli::Role::Set { name, allow } => {
             let permissions = allow.iter().map(ToString::to_string).collect();
-            change(&to, ("role", &name), Method::PUT, body(&RolePermissions { permissions }), "set").await
+            change(&to, "role", &name, Method::PUT, body(&RolePermissions { permissions }), "set").await
         }
-        cli::Role::Delete { name } => change(&to, ("role", &name), Method::DELETE, EMPTY, "deleted").await,
+        cli::Role::Delete { name } => change(&to, "role", &name, Method::DELETE, EMPTY, "deleted").await,
     }
 }
 
@@ -50,9 +50,9 @@ pub(crate) async fn user(Sent { command, to }: Sent<cli::User, Remote>) -> Resul
             show(&to, Method::GET, "/v1/users", EMPTY, text).await
         }
         cli::User::Set { name, role } => {
-            change(&to, ("user", &name), Method::PUT, body(&UserRoles { roles: role }), "set").await
+            change(&to, "user", &name, Method::PUT, body(&UserRoles { roles: role }), "set").await
         }
-        cli::User::Delete { name } => change(&to, ("user", &name), Method::DELETE, EMPTY, "deleted").await,
+        cli::User::Delete { name } => change(&to, "user", &name, Method::DELETE, EMPTY, "deleted").await,
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn token(Sent { command, to }: Sent<cli::Token, Remote>) -> Res
     match command {
         cli::Token::List => show(&to, Method::GET, "/v1/tokens", EMPTY, tokens_text).await,
         cli::Token::Create(options) => create_token(options, &to).await,
-        cli::Token::Revoke { id } => change(&to, ("token", &id), Method::DELETE, EMPTY, "revoked").await,
+        cli::Token::Revoke { id } => change(&to, "token", &id, Method::DELETE, EMPTY, "revoked").await,
     }
 }
 
@@ -136,7 +136,7 @@ fn tokens_text(list: &TokenList) -> String {
 }
 
 /// Changes the role, user or token with a name. `done` describes the result.
-async fn change(to: &Remote, (noun, name): (&str, &str), method: Method, body: Bytes, done: &str) -> Result {
+async fn change(to: &Remote, noun: &str, name: &str, method: Method, body: Bytes, done: &str) -> Result {
     let path = format!("/v1/{noun}s/{}", escaped(name));
     show(to, method, &path, body, |_: &Changed| format!("{noun} {name} is {done}")).await
 }

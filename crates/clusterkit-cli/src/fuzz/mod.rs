@@ -89,7 +89,7 @@ fn commands(input: &[u8]) {
     for (offset, bytes) in (0..).zip(split(input, b"\n\n").map(Bytes::copy_from_slice)) {
         let (time, view) = (LogTime(offset * 10_000), || View::new(&store, REPLICA));
         let mut state = Transaction::new(view());
-        let entry = LogEntry::new(partition, (clusterkit::Epoch(1), offset), time, &bytes);
+        let entry = LogEntry::new(partition, clusterkit::Epoch(1), offset, time, &bytes);
         services.apply(&entry, &mut state).expect("memory can be read");
         store.apply(REPLICA, &state.into_changes(), offset + 1).expect("the changes are within the limits");
         services

@@ -264,7 +264,8 @@ impl Controller {
     pub fn handle_positions(
         &mut self,
         now: Instant,
-        (node, answered_by): (&NodeId, Incarnation),
+        node: &NodeId,
+        answered_by: Incarnation,
         asked: &BTreeMap<PartitionId, PartitionVersion>,
         positions: &BTreeMap<PartitionId, Option<Position>>,
     ) {

@@ -329,7 +329,8 @@ impl Replicas {
         wall_ms: u64,
         key: ReplicaKey,
         token: FetchToken,
-        (first, records): (u64, Vec<Record>),
+        first: u64,
+        records: Vec<Record>,
     ) {
         self.with_key(now, wall_ms, key, |replica, cx| replica.handle_fetched(cx, token, first, records));
     }

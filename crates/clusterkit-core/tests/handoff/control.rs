@@ -221,7 +221,7 @@ impl World {
             ControllerEvent::Learn => seat.controller.handle_state(now, state),
             ControllerEvent::Ask(..) | ControllerEvent::Probe(..) => {}
             ControllerEvent::Positions((node, run), asked, positions) => {
-                seat.controller.handle_positions(now, (&node, run), &asked, &positions);
+                seat.controller.handle_positions(now, &node, run, &asked, &positions);
             }
             ControllerEvent::Probed(node, token, outcome) => {
                 seat.controller.handle_probe(now, &node, token, outcome);

@@ -126,7 +126,7 @@ impl World {
                 let delay = self.random.millis(50, 1_500);
                 self.tell_process(delay, node, ProcessEvent::Store(StoreEvent::Store(request)));
             } else {
-                self.tell_store((node, holder), StoreEvent::Store(request));
+                self.tell_store(node, holder, StoreEvent::Store(request));
             }
         }
         let ends = match pace {
@@ -161,11 +161,11 @@ impl World {
         }
         place.epoch = place.epoch.max(epoch);
         place.writes.insert(write, epoch);
-        self.tell_store((node, from), StoreEvent::Stored(write, node));
+        self.tell_store(node, from, StoreEvent::Stored(write, node));
     }
 
     /// Sends a message between the storages of two nodes. It is lost if they can't reach each other.
-    fn tell_store(&mut self, (from, to): (usize, usize), event: StoreEvent) {
+    fn tell_store(&mut self, from: usize, to: usize, event: StoreEvent) {
         if self.reach(from, to) {
             let delay = self.latency(0, 12);
             self.tell_process(delay, to, ProcessEvent::Store(event));

@@ -25,7 +25,8 @@ pub(super) fn run(
     traffic: &LoadState,
     keys: &Keys,
     mut random: Random,
-    (process, node): (u32, usize),
+    process: u32,
+    node: usize,
 ) -> Vec<Operation> {
     let mut connection = Connection::new(traffic.nodes[node].addr);
     let mut operations = Vec::new();

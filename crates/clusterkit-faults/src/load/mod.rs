@@ -282,7 +282,7 @@ impl Load {
 
     fn add_direct(&mut self, process: u32, node: usize) {
         let (traffic, keys, random) = (self.traffic.clone(), self.keys.clone(), self.random.fork());
-        self.registers.push(thread::spawn(move || direct::run(&traffic, &keys, random, (process, node))));
+        self.registers.push(thread::spawn(move || direct::run(&traffic, &keys, random, process, node)));
     }
 
     /// Stops all clients, and returns the responses that they have recorded.

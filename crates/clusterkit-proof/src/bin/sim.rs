@@ -176,7 +176,7 @@ fn seeds(arguments: &Arguments) -> bool {
     let (start, next, sum) = (Instant::now(), AtomicU64::new(seeds.start), Mutex::new(Sum::default()));
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads {
-            scope.spawn(|| work(&next, seeds.end, &options, (arguments.twice, &sum)));
+            scope.spawn(|| work(&next, seeds.end, &options, arguments.twice, &sum));
         }
     });
     let sum = sum.into_inner().expect("panics are caught within each run");
@@ -191,7 +191,7 @@ fn seeds(arguments: &Arguments) -> bool {
     sum.breaches.is_empty() && sum.differing.is_empty() && sum.invalid.is_empty()
 }
 
-fn work(next: &AtomicU64, end: u64, options: &Options, (twice, sum): (bool, &Mutex<Sum>)) {
+fn work(next: &AtomicU64, end: u64, options: &Options, twice: bool, sum: &Mutex<Sum>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= end {

@@ -37,7 +37,7 @@ impl ModelState {
         self.leaders[partition][node] = leader;
         self.leading[partition] = self.leading[partition].with(node);
         if self.is_enabled(Rule::NoOpOnElection) {
-            self.append(node, partition, (0, 0));
+            self.append(node, partition, 0, 0);
         }
         self.touch(node, partition);
     }
@@ -55,14 +55,14 @@ impl ModelState {
         if seq == 0 || is_repeated && self.is_enabled(Rule::DeduplicateOnAppend) {
             return false;
         }
-        if !self.append(node, partition, (client, seq)) {
+        if !self.append(node, partition, client, seq) {
             return false;
         }
         self.ghosts[partition].seq[usize::from(client)] = seq;
         true
     }
 
-    fn append(&mut self, node: usize, partition: usize, (client, seq): (u8, u8)) -> bool {
+    fn append(&mut self, node: usize, partition: usize, client: u8, seq: u8) -> bool {
         let parent = self.replicas[partition][node].tip;
         let len = self.records[partition].len(parent) + 1;
         if len > LOG_MAX || self.records[partition].is_full() {

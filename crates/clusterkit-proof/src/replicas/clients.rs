@@ -252,12 +252,12 @@ impl World {
         let Some(operation) = self.clients[client].under_way.get(&answer.op).cloned() else { return };
         match answer.outcome {
             Outcome::Done { epoch, offset, effect } => {
-                self.hear_done(client, answer, (&operation, SessionId { epoch, offset }, effect));
+                self.hear_done(client, answer, &operation, SessionId { epoch, offset }, effect);
             }
-            Outcome::Known { first } => self.hear_known(client, answer, (&operation, first)),
-            Outcome::Refused { leader } => self.hear_refused(client, answer, (&operation, leader)),
+            Outcome::Known { first } => self.hear_known(client, answer, &operation, first),
+            Outcome::Refused { leader } => self.hear_refused(client, answer, &operation, leader),
             Outcome::Unknown => self.ask_again(client, answer.op),
-            Outcome::Value { applied } => self.hear_value(client, answer, (&operation, applied)),
+            Outcome::Value { applied } => self.hear_value(client, answer, &operation, applied),
             Outcome::Written { offset } => {
                 self.end(client, answer, &operation);
                 let _ = offset;
@@ -281,7 +281,9 @@ impl World {
         &mut self,
         client: usize,
         answer: &ClientResponse,
-        (operation, place_in_log, effect): (&RunningOperation, SessionId, Option<Effect>),
+        operation: &RunningOperation,
+        place_in_log: SessionId,
+        effect: Option<Effect>,
     ) {
         self.end(client, answer, operation);
         let partition = operation.partition;
@@ -301,7 +303,8 @@ impl World {
         &mut self,
         client: usize,
         answer: &ClientResponse,
-        (operation, first): (&RunningOperation, u64),
+        operation: &RunningOperation,
+        first: u64,
     ) {
         self.end(client, answer, operation);
         self.check_known(operation.partition, answer.op, first);
@@ -312,7 +315,8 @@ impl World {
         &mut self,
         client: usize,
         answer: &ClientResponse,
-        (operation, leader): (&RunningOperation, Option<usize>),
+        operation: &RunningOperation,
+        leader: Option<usize>,
     ) {
         if answer.attempt != operation.attempt {
             return;
@@ -338,7 +342,8 @@ impl World {
         &mut self,
         client: usize,
         answer: &ClientResponse,
-        (operation, applied): (&RunningOperation, u64),
+        operation: &RunningOperation,
+        applied: u64,
     ) {
         self.end(client, answer, operation);
         let ClientOperation::Read { consistency, .. } = operation.asked else { return };

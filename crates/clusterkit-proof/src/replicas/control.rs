@@ -123,8 +123,7 @@ impl World {
     }
 
     fn send_registered(&mut self, node: usize, run: u64, incarnation: Incarnation) {
-        for delay in self.network.arrivals(&mut self.random, self.now, (CONTROL, node)).into_iter().flatten()
-        {
+        for delay in self.network.arrivals(&mut self.random, self.now, CONTROL, node).into_iter().flatten() {
             self.after(delay, Event::Registered { node, run, incarnation });
         }
     }
@@ -197,8 +196,7 @@ impl World {
     fn show_topology_to_shard(&mut self, node: usize, partition: PartitionId) {
         let lag_max = if self.chance_of_lag() { 400 } else { 8 };
         let lag = self.random.millis(0, lag_max);
-        for delay in self.network.arrivals(&mut self.random, self.now, (CONTROL, node)).into_iter().flatten()
-        {
+        for delay in self.network.arrivals(&mut self.random, self.now, CONTROL, node).into_iter().flatten() {
             let topology = Arc::clone(&self.control.topology);
             self.after(delay + lag, Event::Topology { node, partition, topology });
         }
@@ -217,8 +215,7 @@ impl World {
             self.tell(Some(requested_partition(request)), || format!("n{from} requests {request:?}"));
         }
         self.cover(Step::ControlRequest);
-        for delay in self.network.arrivals(&mut self.random, self.now, (from, CONTROL)).into_iter().flatten()
-        {
+        for delay in self.network.arrivals(&mut self.random, self.now, from, CONTROL).into_iter().flatten() {
             self.after(delay, Event::ControlRequest { from, request: request.clone() });
         }
     }
@@ -241,7 +238,7 @@ impl World {
                 Command::SetInSync(proposal)
             }
             ControlPlaneRequest::Stalled { partition, version, epoch } => {
-                return self.hear_stalled(from, partition, (version, epoch));
+                return self.hear_stalled(from, partition, version, epoch);
             }
         };
         self.propose_commands(vec![command]);

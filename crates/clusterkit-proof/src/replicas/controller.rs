@@ -213,7 +213,7 @@ impl World {
         let election = Election { epoch, asked_at: self.now, votes: BTreeMap::new() };
         self.controller.elections.insert(partition, election);
         for node in candidates.iter().map(index) {
-            let arrivals = self.network.arrivals(&mut self.random, self.now, (CONTROL, node));
+            let arrivals = self.network.arrivals(&mut self.random, self.now, CONTROL, node);
             for delay in arrivals.into_iter().flatten() {
                 self.after(delay, Event::AskPosition { node, term, partition, epoch });
             }
@@ -234,7 +234,7 @@ impl World {
             return self.refresh(node);
         }
         let vote = PositionReport { node, incarnation, partition, epoch, position };
-        if let [Some(delay), _] = self.network.arrivals(&mut self.random, self.now, (node, CONTROL)) {
+        if let [Some(delay), _] = self.network.arrivals(&mut self.random, self.now, node, CONTROL) {
             self.after(delay, Event::Position { term, vote: Box::new(vote) });
         }
     }
@@ -299,7 +299,8 @@ impl World {
         &mut self,
         from: usize,
         partition: PartitionId,
-        (version, epoch): (PartitionVersion, Epoch),
+        version: PartitionVersion,
+        epoch: Epoch,
     ) {
         self.cover(Step::Stalled);
         self.controller.avoided.insert((partition, from), self.now + AVOID_TIME);

@@ -47,7 +47,7 @@ impl RegisterMachine {
         let verdict = self.sessions.decide(config, offset, record);
         let effect = match (verdict, &record.entry) {
             (SessionDecision::Apply, Operation::Write { request, payload }) => {
-                self.write(config, offset, (*request, payload))
+                self.write(config, offset, *request, payload)
             }
             (SessionDecision::Repeated(answer), _) => Effect::Repeated { first: number(&answer) },
             (SessionDecision::SessionExpired, _) => Effect::Expired,
@@ -64,7 +64,8 @@ impl RegisterMachine {
         &mut self,
         config: &SessionConfig,
         offset: u64,
-        (request, payload): (Option<SessionRequest>, &Bytes),
+        request: Option<SessionRequest>,
+        payload: &Bytes,
     ) -> Effect {
         let (op, key) = decode(payload);
         self.values[key] = op;

@@ -60,7 +60,8 @@ impl Network {
         &self,
         random: &mut Random,
         now: Instant,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
     ) -> [Option<Duration>; 2] {
         if !self.is_open(now, from, to) || random.permille(self.loss_permille) {
             return [None, None];

@@ -51,17 +51,17 @@ impl World {
             return self.answer_later(node, &request, Outcome::Refused { leader: None });
         }
         match request.asked.clone() {
-            ClientOperation::Open { ack } => self.propose(node, request, (Operation::OpenSession, ack)),
+            ClientOperation::Open { ack } => self.propose(node, request, Operation::OpenSession, ack),
             ClientOperation::Read { consistency, .. } => {
                 if consistency != ReadConsistency::Linearizable || !self.begin_direct_read(node, &request) {
                     self.begin_read(node, request, consistency);
                 }
             }
-            ClientOperation::Write { entry, ack } => self.write(node, request, (entry, ack)),
+            ClientOperation::Write { entry, ack } => self.write(node, request, entry, ack),
         }
     }
 
-    fn write(&mut self, node: usize, request: Request, (entry, ack): (Operation, Ack)) {
+    fn write(&mut self, node: usize, request: Request, entry: Operation, ack: Ack) {
         if let Operation::Write { request: Some(session), .. } = &entry
             && ack != Ack::Leader
             && self.random.permille(500)
@@ -69,7 +69,7 @@ impl World {
         {
             return self.answer_later(node, &request, Outcome::Known { first });
         }
-        self.propose(node, request, (entry, ack));
+        self.propose(node, request, entry, ack);
     }
 
     /// Returns the offset at which a request took effect, if the leader knows it. Then the request need not
@@ -84,7 +84,7 @@ impl World {
         process.machines.get(&self.status(node, request.partition)?.key)?.answer(session)
     }
 
-    fn propose(&mut self, node: usize, request: Request, (entry, ack): (Operation, Ack)) {
+    fn propose(&mut self, node: usize, request: Request, entry: Operation, ack: Ack) {
         let (local, wall_ms) = self.clocks(node);
         let partition = request.partition;
         let Some(process) = self.nodes[node].process.as_mut() else { return };
@@ -242,17 +242,17 @@ impl World {
         let Some(request) = process.requests.remove(&id) else { return };
         let outcome = match outcome {
             WriteOutcome::Unknown => Outcome::Unknown,
-            WriteOutcome::Done { epoch, offset } => self.done(node, &request, (epoch, offset)),
+            WriteOutcome::Done { epoch, offset } => self.done(node, &request, epoch, offset),
         };
         self.answer_later(node, &request, outcome);
     }
 
-    fn done(&mut self, node: usize, request: &Request, (epoch, offset): (Epoch, u64)) -> Outcome {
+    fn done(&mut self, node: usize, request: &Request, epoch: Epoch, offset: u64) -> Outcome {
         self.cover(Step::Reply);
         if request.ack() == Some(Ack::Leader) {
             return Outcome::Written { offset };
         }
-        self.check_acknowledged(node, request, (epoch, offset));
+        self.check_acknowledged(node, request, epoch, offset);
         Outcome::Done { epoch, offset, effect: self.ghosts[request.partition.index()].effect(offset) }
     }
 

@@ -139,15 +139,9 @@ impl World {
         }
     }
 
-    pub(super) fn applied(
-        &mut self,
-        node: usize,
-        run: u64,
-        key: ReplicaKey,
-        (first, records): (u64, Vec<Record>),
-    ) {
+    pub(super) fn applied(&mut self, node: usize, run: u64, key: ReplicaKey, first: u64, records: &[Record]) {
         if self.nodes[node].runs(run)
-            && let Some(end) = self.apply(node, key, first, &records)
+            && let Some(end) = self.apply(node, key, first, records)
         {
             self.act(node, key.partition, |replicas, now, wall_ms| {
                 replicas.handle_applied(now, wall_ms, key, end);
@@ -160,16 +154,18 @@ impl World {
         node: usize,
         run: u64,
         key: ReplicaKey,
-        (token, first, records): (FetchToken, u64, Vec<Record>),
+        token: FetchToken,
+        first: u64,
+        records: Vec<Record>,
     ) {
         if self.nodes[node].runs(run) {
             self.act(node, key.partition, |replicas, now, wall_ms| {
-                replicas.handle_fetched(now, wall_ms, key, token, (first, records));
+                replicas.handle_fetched(now, wall_ms, key, token, first, records);
             });
         }
     }
 
-    pub(super) fn take_snapshot(&mut self, to: usize, (from, run): (usize, u64), package: &Rc<Snapshot>) {
+    pub(super) fn take_snapshot(&mut self, to: usize, from: usize, run: u64, package: &Rc<Snapshot>) {
         let header = &package.header;
         let partition = header.partition;
         let key = ReplicaKey { partition, uid: header.uid };
@@ -186,7 +182,7 @@ impl World {
         }
         self.cover(if installs == Some(true) { Step::Install } else { Step::SnapshotRefused });
         let taken = (installs == Some(true)).then_some(header.end);
-        self.end_snapshot((from, run), package.of, to, taken);
+        self.end_snapshot(from, run, package.of, to, taken);
     }
 
     pub(super) fn salvaged(&mut self, node: usize, run: u64, package: &Rc<Snapshot>) {
@@ -205,14 +201,15 @@ impl World {
 
     /// Tells the sender of a snapshot the end of the installed state, or that the snapshot was not
     /// installed.
-    fn end_snapshot(&mut self, (node, run): (usize, u64), key: ReplicaKey, to: usize, taken: Option<u64>) {
+    fn end_snapshot(&mut self, node: usize, run: u64, key: ReplicaKey, to: usize, taken: Option<u64>) {
         let delay = self.random.millis(1, 50);
         self.after(delay, Event::SnapshotEnded { node, run, key, to, taken });
     }
 
     pub(super) fn snapshot_ended(
         &mut self,
-        (node, run): (usize, u64),
+        node: usize,
+        run: u64,
         key: ReplicaKey,
         to: usize,
         taken: Option<u64>,
@@ -234,7 +231,7 @@ impl World {
             Action::Apply { replica, first, records } => self.begin_apply(node, replica, first, records),
             Action::FailRead { read, error } => self.fail_read(node, read, &error),
             Action::Fetch { replica, token, range, bytes_max } => {
-                self.fetch(node, replica, token, (range.start, range.end, bytes_max));
+                self.fetch(node, replica, token, range.start, range.end, bytes_max);
             }
             Action::Log { replica, op, change } => self.change_log(node, replica, op, change),
             Action::PublishLease { replica, lease } => self.publish_lease(node, replica, lease),
@@ -293,7 +290,7 @@ impl World {
         }
     }
 
-    pub(super) fn told_applied(&mut self, node: usize, run: u64, (key, end): (ReplicaKey, u64)) {
+    pub(super) fn told_applied(&mut self, node: usize, run: u64, key: ReplicaKey, end: u64) {
         if self.nodes[node].runs(run) {
             self.tell_applied(node, key, end);
             self.run_actions(node, Some(key.partition));
@@ -318,8 +315,15 @@ impl World {
         Some(end)
     }
 
-    fn fetch(&mut self, node: usize, key: ReplicaKey, token: FetchToken, range: (u64, u64, usize)) {
-        let (first, end, bytes_max) = range;
+    fn fetch(
+        &mut self,
+        node: usize,
+        key: ReplicaKey,
+        token: FetchToken,
+        first: u64,
+        end: u64,
+        bytes_max: usize,
+    ) {
         let disk = &self.nodes[node].disk;
         let records = disk.store(key).map(|store| store.read(first, end, bytes_max)).unwrap_or_default();
         let run = disk.run;
@@ -333,7 +337,7 @@ impl World {
             self.tell(Some(key.partition), || format!("n{node} log {} {change:?}", key.uid));
         }
         match change {
-            LogChange::Append { first, records } => self.append(node, key, op, (first, records)),
+            LogChange::Append { first, records } => self.append(node, key, op, first, records),
             LogChange::Create => self.nodes[node].disk.create(key, op),
             LogChange::Install(_) => self.install(node, key, op),
             LogChange::Truncate { end } => self.truncate(node, key, op, end),
@@ -349,13 +353,7 @@ impl World {
         }
     }
 
-    fn append(
-        &mut self,
-        node: usize,
-        key: ReplicaKey,
-        op: LogChangeId,
-        (first, records): (u64, Vec<Record>),
-    ) {
+    fn append(&mut self, node: usize, key: ReplicaKey, op: LogChangeId, first: u64, records: Vec<Record>) {
         let end = first + records.len() as u64;
         let last_time = self.nodes[node].disk.store(key).and_then(Store::time_of_last);
         let heads: Vec<_> = records.iter().map(|record| (record.epoch, record.time)).collect();
@@ -363,7 +361,7 @@ impl World {
             let text = || format!("n{node} appends at {first}, which is not the end of its log");
             return self.violate("I5", Some(key.partition), text);
         }
-        self.check_appended(node, key, (first, end), (last_time, &heads));
+        self.check_appended(node, key, first, end, last_time, &heads);
     }
 
     fn truncate(&mut self, node: usize, key: ReplicaKey, op: LogChangeId, end: u64) {
@@ -407,7 +405,7 @@ impl World {
 
     fn send(&mut self, from: usize, to: usize, message: &Message) {
         self.cover_message(message);
-        let arrivals = self.network.arrivals(&mut self.random, self.now, (from, to));
+        let arrivals = self.network.arrivals(&mut self.random, self.now, from, to);
         let late = self.lateness(message);
         let stale = self.stale_ack(from, to, message);
         for delay in arrivals.into_iter().flatten() {
@@ -464,10 +462,10 @@ impl World {
         let run = self.nodes[node].disk.run;
         let package = self.package(node, key, &name);
         self.cover(Step::Snapshot);
-        let Some(package) = package else { return self.end_snapshot((node, run), key, to, None) };
+        let Some(package) = package else { return self.end_snapshot(node, run, key, to, None) };
         let travel =
             if self.are_faults_stopped { self.random.millis(5, 50) } else { self.random.millis(5, 1_500) };
-        let arrivals = self.network.arrivals(&mut self.random, self.now, (node, to));
+        let arrivals = self.network.arrivals(&mut self.random, self.now, node, to);
         if arrivals == [None, None] {
             let patience = Duration::from_secs(1);
             return self.after(patience, Event::SnapshotEnded { node, run, key, to, taken: None });

@@ -286,9 +286,9 @@ impl World {
     fn dispatch(&mut self, event: Event) {
         match event {
             Event::ClientResponse { client, answer } => self.hear_answer(client, &answer),
-            Event::AppliedReported { node, run, key, end } => self.told_applied(node, run, (key, end)),
+            Event::AppliedReported { node, run, key, end } => self.told_applied(node, run, key, end),
             Event::Applied { node, run, key, first, records } => {
-                self.applied(node, run, key, (first, records));
+                self.applied(node, run, key, first, &records);
             }
             Event::Ask { node, request } => self.serve(node, *request),
             Event::AskPosition { node, term, partition, epoch } => {
@@ -302,7 +302,7 @@ impl World {
             Event::Evaluate { node, run, key, read } => self.evaluate(node, run, key, read),
             Event::Fault => self.inject_fault(),
             Event::Fetched { node, run, key, token, first, records } => {
-                self.fetched(node, run, key, (token, first, records));
+                self.fetched(node, run, key, token, first, records);
             }
             Event::Finish { node, run, read, evaluated } => self.finish(node, run, read, &evaluated),
             Event::Position { term, vote } => self.hear_position(term, &vote),
@@ -310,9 +310,9 @@ impl World {
             Event::Register { node, run } => self.register(node, run),
             Event::Registered { node, run, incarnation } => self.registered(node, run, incarnation),
             Event::Salvaged { node, run, package } => self.salvaged(node, run, &package),
-            Event::Snapshot { to, from, run, package } => self.take_snapshot(to, (from, run), &package),
+            Event::Snapshot { to, from, run, package } => self.take_snapshot(to, from, run, &package),
             Event::SnapshotEnded { node, run, key, to, taken } => {
-                self.snapshot_ended((node, run), key, to, taken);
+                self.snapshot_ended(node, run, key, to, taken);
             }
             Event::Start(node) => self.start(node),
             Event::Synced { node, run } => self.synced(node, run),

@@ -85,14 +85,14 @@ impl Writer<'_, '_> {
             }
             GraphOperation::DeleteNode { id, expect } => self.delete_node(id, *expect),
             GraphOperation::CreateEdge { id, label, from, to, properties } => {
-                self.create_edge(id, label, (from, to), properties)
+                self.create_edge(id, label, from, to, properties)
             }
             GraphOperation::UpdateEdge { id, properties, expect } => {
                 let (head, before) = self.find(ElementKind::Edge, id, *expect)?;
                 let Edge { label, from, to, properties: before, .. } = edge_of(before);
-                let block = check_block(edge_block(id, &label, (&from, &to), properties))?;
+                let block = check_block(edge_block(id, &label, &from, &to, properties))?;
                 self.reindex(Some(&label), id, Some(&before), Some(properties));
-                Ok(self.set_edge(id, &label, (&from, &to), block, Some(&head)))
+                Ok(self.set_edge(id, &label, &from, &to, block, Some(&head)))
             }
             GraphOperation::DeleteEdge { id, expect } => {
                 let (head, before) = self.find(ElementKind::Edge, id, *expect)?;
@@ -189,7 +189,8 @@ impl Writer<'_, '_> {
         &mut self,
         id: &ElementId,
         label: &Label,
-        (from, to): (&ElementId, &ElementId),
+        from: &ElementId,
+        to: &ElementId,
         properties: &Properties,
     ) -> Result<Cid, Abort> {
         if self.layout.of(id) != self.layout.of(from) {
@@ -202,8 +203,8 @@ impl Writer<'_, '_> {
         self.must_be_missing(ElementKind::Edge, id)?;
         self.stats.edges += 1;
         self.reindex(Some(label), id, None, Some(properties));
-        let block = check_block(edge_block(id, label, (from, to), properties))?;
-        Ok(self.set_edge(id, label, (from, to), block, None))
+        let block = check_block(edge_block(id, label, from, to, properties))?;
+        Ok(self.set_edge(id, label, from, to, block, None))
     }
 
     /// Stores a new block of an edge, and sends a copy to the partition of the target node.
@@ -211,7 +212,8 @@ impl Writer<'_, '_> {
         &mut self,
         id: &ElementId,
         label: &Label,
-        (from, to): (&ElementId, &ElementId),
+        from: &ElementId,
+        to: &ElementId,
         block: Bytes,
         before: Option<&ElementRow>,
     ) -> Cid {

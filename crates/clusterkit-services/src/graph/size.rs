@@ -46,7 +46,7 @@ mod tests {
     fn only_blocks_with_many_small_items_count_more_than_their_size() {
         let sizes = |value: PropertyValue| {
             let (id, list) = ("a".parse().expect("an id"), PropertyValue::Array(vec![value; 100]));
-            let block = edge_block(&id, "L", (&id, &id), &named([("list", list)]));
+            let block = edge_block(&id, "L", &id, &id, &named([("list", list)]));
             (of_block(&block), block.len())
         };
         // The content of these bytes looks like the heads of maps.

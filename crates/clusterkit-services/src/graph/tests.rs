@@ -34,7 +34,7 @@ impl Lab {
         let store = &self.stores[partition.0 as usize];
         let mut state = Transaction::new(View::new(store, REPLICA));
         let bytes = command.encode(&Namespace::default());
-        let entry = LogEntry::new(partition, (Epoch(1), self.offset), LogTime(0), &bytes);
+        let entry = LogEntry::new(partition, Epoch(1), self.offset, LogTime(0), &bytes);
         self.offset += 1;
         let answer = Services::new().apply(&entry, &mut state).expect("reading from memory doesn't fail");
         let changes = state.into_changes();
@@ -463,7 +463,7 @@ fn invalid_requests_and_messages_are_harmless() {
     assert!(matches!(answer, GraphResponse::Refused(_)));
     let (namespace, label) = ("default".to_owned(), "L".repeat(300));
     let stamp = |index| MessageId { epoch: Epoch(1), offset: 1, index };
-    let block = edge_block(&id("{a}1"), &label, (&id("a"), &id("b")), &Properties::new());
+    let block = edge_block(&id("{a}1"), &label, &id("a"), &id("b"), &Properties::new());
     let messages = vec![
         (
             stamp(0),

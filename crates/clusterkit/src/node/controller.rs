@@ -312,7 +312,7 @@ impl ControllerTerm<'_> {
         let now = self.shared.now();
         match done {
             ControllerTaskResult::Positions { node, asked, reported } => {
-                controller.handle_positions(now, (&node, reported.incarnation), &asked, &reported.positions);
+                controller.handle_positions(now, &node, reported.incarnation, &asked, &reported.positions);
             }
             ControllerTaskResult::Probe { node, token, outcome } => {
                 controller.handle_probe(now, &node, token, outcome);

@@ -35,14 +35,14 @@ fn asking(world: &World) -> (Controller, PartitionVersion) {
 /// Reports the position of a replica to the controller, as the incarnation `incarnation` of a node.
 fn say(
     controller: &mut Controller,
-    (number, incarnation): (u64, Incarnation),
+    number: u64,
+    incarnation: Incarnation,
     version: PartitionVersion,
     position: Option<Position>,
 ) {
     let asked = BTreeMap::from([(P, version)]);
     let positions = BTreeMap::from([(P, position)]);
-    let of_run = (&node(number), incarnation);
-    controller.handle_positions(Instant::ORIGIN, of_run, &asked, &positions);
+    controller.handle_positions(Instant::ORIGIN, &node(number), incarnation, &asked, &positions);
 }
 
 fn proposed(controller: &mut Controller) -> Vec<Command> {
@@ -59,7 +59,7 @@ fn f2_the_only_candidate_is_asked_too() {
     world.report(3, Liveness::Dead);
     world.report(2, Liveness::Dead);
     let (mut controller, version) = asking(&world);
-    say(&mut controller, (1, world.incarnation(1)), version, Some(damaged(1, 9)));
+    say(&mut controller, 1, world.incarnation(1), version, Some(damaged(1, 9)));
     assert!(
         matches!(proposed(&mut controller)[..], [Command::Taint { .. }]),
         "a damaged replica does not lead"
@@ -71,9 +71,9 @@ fn f2_a_status_counts_only_for_the_incarnation_that_sent_it() {
     let mut world = leaderless();
     let (mut controller, version) = asking(&world);
     let earlier = Incarnation(world.incarnation(2).0 - 1);
-    say(&mut controller, (2, earlier), version, Some(position(9, 9)));
-    say(&mut controller, (1, world.incarnation(1)), version, Some(position(1, 5)));
-    say(&mut controller, (3, world.incarnation(3)), version, Some(position(1, 6)));
+    say(&mut controller, 2, earlier, version, Some(position(9, 9)));
+    say(&mut controller, 1, world.incarnation(1), version, Some(position(1, 5)));
+    say(&mut controller, 3, world.incarnation(3), version, Some(position(1, 6)));
     assert_eq!(proposed(&mut controller), [], "the incarnation that was asked has not responded");
     // The node responds and restarts before a leader is elected, so the new incarnation is asked again.
     let registration = Registration { boot: BootId(555), reports_position: true, ..registration(2, 2) };
@@ -81,10 +81,10 @@ fn f2_a_status_counts_only_for_the_incarnation_that_sent_it() {
     world.report(2, Liveness::Alive);
     controller.handle_state(Instant::ORIGIN, world.state.clone());
     assert_eq!(asked(&mut controller).len(), 3);
-    say(&mut controller, (2, Incarnation(earlier.0 + 1)), version, Some(position(9, 9)));
+    say(&mut controller, 2, Incarnation(earlier.0 + 1), version, Some(position(9, 9)));
     assert_eq!(proposed(&mut controller), []);
     for (number, log_end) in [(1, 5), (2, 4), (3, 6)] {
-        say(&mut controller, (number, world.incarnation(number)), version, Some(position(1, log_end)));
+        say(&mut controller, number, world.incarnation(number), version, Some(position(1, log_end)));
     }
     assert_eq!(elections_of(&mut controller), [node(3)]);
 }
@@ -106,12 +106,12 @@ fn f2_a_status_counts_only_for_the_epoch_in_which_it_was_requested() {
     controller.handle_state(Instant::ORIGIN, world.state.clone());
     assert_eq!(asked(&mut controller).len(), 3);
     for number in 1..=3 {
-        say(&mut controller, (number, world.incarnation(number)), version, Some(position(1, number)));
+        say(&mut controller, number, world.incarnation(number), version, Some(position(1, number)));
     }
     assert_eq!(proposed(&mut controller), []);
     for number in 1..=3 {
         let version = world.record(0).version;
-        say(&mut controller, (number, world.incarnation(number)), version, Some(position(2, 9 - number)));
+        say(&mut controller, number, world.incarnation(number), version, Some(position(2, 9 - number)));
     }
     assert_eq!(elections_of(&mut controller), [node(1)]);
 }
@@ -120,10 +120,10 @@ fn f2_a_status_counts_only_for_the_epoch_in_which_it_was_requested() {
 fn f2_a_new_controller_asks_all_candidates_again() {
     let world = leaderless();
     let (mut controller, version) = asking(&world);
-    say(&mut controller, (1, world.incarnation(1)), version, Some(position(1, 5)));
+    say(&mut controller, 1, world.incarnation(1), version, Some(position(1, 5)));
     let (mut next, _) = asking(&world);
     for number in [2, 3] {
-        say(&mut next, (number, world.incarnation(number)), version, Some(position(1, 4)));
+        say(&mut next, number, world.incarnation(number), version, Some(position(1, 4)));
     }
     assert_eq!(proposed(&mut next), []);
 }
@@ -133,7 +133,7 @@ fn f2_a_damaged_member_is_tainted_and_not_elected() {
     let mut world = leaderless();
     let (mut controller, version) = asking(&world);
     for (number, status) in [(1, damaged(9, 9)), (2, damaged(8, 8)), (3, position(1, 1))] {
-        say(&mut controller, (number, world.incarnation(number)), version, Some(status));
+        say(&mut controller, number, world.incarnation(number), version, Some(status));
     }
     apply_all(&mut world, &mut controller, Instant::ORIGIN);
     let record = world.record(0);
@@ -154,7 +154,7 @@ fn f5_if_all_members_are_damaged_the_best_one_leads_after_an_operator_accepts_th
     let (mut controller, version) = asking(&world);
     let all_damaged = [(1, damaged(1, 5)), (2, damaged(1, 7)), (3, damaged(1, 6))];
     for (number, status) in all_damaged {
-        say(&mut controller, (number, world.incarnation(number)), version, Some(status));
+        say(&mut controller, number, world.incarnation(number), version, Some(status));
     }
     apply_all(&mut world, &mut controller, Instant::ORIGIN);
     assert_eq!(world.record(0).leader, None);
@@ -162,7 +162,7 @@ fn f5_if_all_members_are_damaged_the_best_one_leads_after_an_operator_accepts_th
     controller.handle_state(Instant::ORIGIN, world.state.clone());
     let version = world.record(0).version;
     for (number, status) in all_damaged {
-        say(&mut controller, (number, world.incarnation(number)), version, Some(status));
+        say(&mut controller, number, world.incarnation(number), version, Some(status));
     }
     apply_all(&mut world, &mut controller, Instant::ORIGIN);
     let record = world.record(0);
@@ -209,10 +209,10 @@ fn f5_an_unclean_election_waits_for_the_status_of_every_live_replica() {
     let mut controller = controller(&world);
     assert_eq!(asked(&mut controller).keys().cloned().collect::<Vec<_>>(), [node(1), node(2), node(3)]);
     let version = world.record(0).version;
-    say(&mut controller, (1, world.incarnation(1)), version, Some(position(1, 3)));
-    say(&mut controller, (2, world.incarnation(2)), version, Some(position(1, 9)));
+    say(&mut controller, 1, world.incarnation(1), version, Some(position(1, 3)));
+    say(&mut controller, 2, world.incarnation(2), version, Some(position(1, 9)));
     assert_eq!(proposed(&mut controller), []);
-    say(&mut controller, (3, world.incarnation(3)), version, Some(position(2, 1)));
+    say(&mut controller, 3, world.incarnation(3), version, Some(position(2, 1)));
     apply_all(&mut world, &mut controller, Instant::ORIGIN);
     assert_eq!(world.record(0).leader, Some(node(3)), "a later epoch ranks higher");
     assert_eq!(
@@ -226,9 +226,9 @@ fn f5_an_unclean_election_waits_for_the_status_of_every_live_replica() {
 fn f5_a_replica_without_data_ranks_last() {
     let mut world = all_tainted();
     let (mut controller, version) = asking(&world);
-    say(&mut controller, (1, world.incarnation(1)), version, None);
-    say(&mut controller, (2, world.incarnation(2)), version, None);
-    say(&mut controller, (3, world.incarnation(3)), version, Some(position(0, 0)));
+    say(&mut controller, 1, world.incarnation(1), version, None);
+    say(&mut controller, 2, world.incarnation(2), version, None);
+    say(&mut controller, 3, world.incarnation(3), version, Some(position(0, 0)));
     apply_all(&mut world, &mut controller, Instant::ORIGIN);
     assert_eq!(world.record(0).leader, Some(node(3)));
 }
@@ -377,9 +377,9 @@ fn f2_a_status_counts_only_for_the_replica_uid_that_was_asked() {
     world.apply(&again).unwrap();
     controller.handle_state(Instant::ORIGIN, world.state.clone());
     assert_eq!(asked(&mut controller).len(), 3, "all candidates are asked again");
-    say(&mut controller, (3, leaving), before, Some(position(9, 9)));
+    say(&mut controller, 3, leaving, before, Some(position(9, 9)));
     [1, 2].iter().for_each(|other| {
-        say(&mut controller, (*other, world.incarnation(*other)), before, Some(position(1, 1)));
+        say(&mut controller, *other, world.incarnation(*other), before, Some(position(1, 1)));
     });
     assert_eq!(proposed(&mut controller), []);
 }

@@ -321,8 +321,7 @@ fn an_election_waits_for_all_responses_until_its_timeout() {
     assert_eq!(actions(&mut waits), [ask(1), ask(2), ask(3)]);
     let answer = |controller: &mut Controller, number, log_end| {
         let positions = BTreeMap::from([(P, Some(position(1, log_end)))]);
-        let of_run = (&node(number), world.incarnation(number));
-        controller.handle_positions(now, of_run, &asked, &positions);
+        controller.handle_positions(now, &node(number), world.incarnation(number), &asked, &positions);
         elections(actions(controller))
     };
     assert_eq!(answer(&mut waits, 1, 5), []);

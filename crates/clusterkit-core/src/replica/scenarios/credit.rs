@@ -99,7 +99,7 @@ impl Leader {
             Action::Fetch { replica, token, range, .. } => {
                 let log = &self.logs[&replica.partition];
                 let records = log[range.start as usize..(range.start as usize + 1)].to_vec();
-                self.replicas.handle_fetched(now, 0, replica, token, (range.start, records));
+                self.replicas.handle_fetched(now, 0, replica, token, range.start, records);
             }
             Action::Log { replica, op, change } => {
                 if let LogChange::Append { records, .. } = change {

@@ -379,7 +379,7 @@ impl TestCluster {
             },
             Action::Fetch { replica, token, range, .. } => {
                 let records = machine.records(range.clone());
-                machine.replicas.handle_fetched(now, 0, replica, token, (range.start, records));
+                machine.replicas.handle_fetched(now, 0, replica, token, range.start, records);
             }
             Action::Log { replica, op, change } => machine.change_log(now, replica, op, change),
             Action::PublishLease { lease, .. } => machine.lease = lease,

@@ -445,7 +445,7 @@ fn node_that_keeps_all(disk: &SimDisk) -> Node {
 
 /// Writes and applies records of this size, with a checkpoint after each. Returns where the logs of the
 /// replicas start, if they released any records.
-fn write_on(node: &mut Node, key: ReplicaKey, (count, bytes): (u64, usize)) -> BTreeMap<ReplicaKey, u64> {
+fn write_on(node: &mut Node, key: ReplicaKey, count: u64, bytes: usize) -> BTreeMap<ReplicaKey, u64> {
     let records = [record(1, 1, set([b"a=", &vec![0; bytes][..]].concat()))];
     let mut starts = BTreeMap::new();
     for first in 0..count {
@@ -470,7 +470,7 @@ fn records_that_are_kept_below_checkpoints_never_fill_the_log() {
     let mut starts = BTreeMap::new();
     for uid in 0..12 {
         node.create(key(uid));
-        starts.extend(write_on(&mut node, key(uid), (100, 8 << 10)));
+        starts.extend(write_on(&mut node, key(uid), 100, 8 << 10));
     }
     let quiet: Vec<_> = (0..11).filter(|uid| !starts.contains_key(&key(*uid))).collect();
     assert!(quiet.is_empty(), "{quiet:?} released nothing: {starts:?}");
@@ -501,7 +501,7 @@ fn the_log_after_a_snapshot_that_is_sent_is_kept_while_there_is_room() {
     let mut node = node_that_keeps_all(&SimDisk::new());
     node.create(key(1));
     let _tail = node.workers.snapshots.keep_tail(key(1));
-    assert!(write_on(&mut node, key(1), (1_000, 8 << 10)).contains_key(&key(1)));
+    assert!(write_on(&mut node, key(1), 1_000, 8 << 10).contains_key(&key(1)));
 }
 
 #[test]
@@ -533,7 +533,7 @@ fn records_below_checkpoints_are_released_when_the_disk_is_full() {
     let mut node = node_that_keeps_all(&disk);
     node.create(key(1));
     disk.set_capacity_bytes(Some(20 * (16 << 10)));
-    let starts = write_on(&mut node, key(1), (900, 1 << 10));
+    let starts = write_on(&mut node, key(1), 900, 1 << 10);
     assert!(starts.contains_key(&key(1)));
 }
 

@@ -13,10 +13,12 @@ impl World {
         &mut self,
         node: usize,
         key: ReplicaKey,
-        (first, end): (u64, u64),
-        (last_time, heads): (Option<LogTime>, &[(Epoch, LogTime)]),
+        first: u64,
+        end: u64,
+        last_time: Option<LogTime>,
+        heads: &[(Epoch, LogTime)],
     ) {
-        self.check_times_grow(node, key, (last_time, heads));
+        self.check_times_grow(node, key, last_time, heads);
         let Some(store) = self.nodes[node].disk.store(key) else { return };
         let ghost = &mut self.ghosts[key.partition.index()];
         let hashes = (first..end)

@@ -17,7 +17,8 @@ impl World {
         &mut self,
         node: usize,
         request: &Request,
-        (epoch, offset): (Epoch, u64),
+        epoch: Epoch,
+        offset: u64,
     ) {
         let partition = request.partition;
         if offset >= self.ghosts[partition.index()].end() {

@@ -12,7 +12,8 @@ impl World {
         &mut self,
         node: usize,
         key: ReplicaKey,
-        (last, heads): (Option<LogTime>, &[(Epoch, LogTime)]),
+        last: Option<LogTime>,
+        heads: &[(Epoch, LogTime)],
     ) {
         let times = last.into_iter().chain(heads.iter().map(|(_, time)| *time));
         if !times.is_sorted() {

@@ -26,16 +26,17 @@ impl ReferenceModel {
         &mut self,
         namespace: &Namespace,
         command: &KvCommand,
-        (offset, now): (u64, u64),
+        offset: u64,
+        now: u64,
     ) -> KvResponse {
         let name = namespace.as_str();
         match command {
-            KvCommand::Batch(writes) => match self.write_all(name, writes, (offset + 1, now)) {
+            KvCommand::Batch(writes) => match self.write_all(name, writes, offset + 1, now) {
                 Ok(outcomes) => KvResponse::BatchWritten(outcomes),
                 Err(refused) => KvResponse::Refused(refused),
             },
             KvCommand::Write(write) => {
-                match self.write_all(name, std::slice::from_ref(write), (offset + 1, now)) {
+                match self.write_all(name, std::slice::from_ref(write), offset + 1, now) {
                     Ok(outcomes) => KvResponse::Written(outcomes[0].clone()),
                     Err(refused) => KvResponse::Refused(refused),
                 }
@@ -68,7 +69,8 @@ impl ReferenceModel {
         &mut self,
         name: &str,
         writes: &[Write],
-        (version, now): (u64, u64),
+        version: u64,
+        now: u64,
     ) -> Result<Vec<WriteOutcome>, RefusedWrite> {
         let at = |position: usize, refusal| RefusedWrite {
             position: u32::try_from(position).expect("few"),
@@ -81,7 +83,7 @@ impl ReferenceModel {
         let before = self.entries.clone();
         let mut outcomes = Vec::new();
         for (position, write) in writes.iter().enumerate() {
-            match self.write(name, write, (version, now)) {
+            match self.write(name, write, version, now) {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(refusal) => {
                     self.entries = before;
@@ -108,7 +110,8 @@ impl ReferenceModel {
         &mut self,
         name: &str,
         write: &Write,
-        (version, now): (u64, u64),
+        version: u64,
+        now: u64,
     ) -> Result<WriteOutcome, KvRefusal> {
         let current = self.live(name, &write.key, now).cloned();
         let version = Version(version);

@@ -122,7 +122,7 @@ fn random_commands_match_the_reference_model() {
             (Lab::default(), ReferenceModel::default(), Watcher::default());
         for (offset, (namespace, now, command)) in (0..).zip(Generator::story(seed)) {
             let answer = lab.batch(&[(now, command.encode(&namespace))]).remove(0);
-            let expect = model.apply(&namespace, &command, (offset, now));
+            let expect = model.apply(&namespace, &command, offset, now);
             assert_eq!(KvResponse::decode(&answer), Ok(expect), "seed {seed}, offset {offset}: {command:?}");
             lab.events.drain(..).for_each(|(namespace, event)| watcher.see(&namespace, &event));
             assert_eq!(watcher.entries, model.entries, "seed {seed}, offset {offset}: {command:?}");

@@ -38,7 +38,7 @@ impl Lab {
         let mut state = Transaction::new(View::new(&self.store, REPLICA));
         let mut answers = Vec::new();
         for (time, command) in commands {
-            let entry = LogEntry::new(PARTITION, (Epoch(1), self.offset), LogTime(*time), command);
+            let entry = LogEntry::new(PARTITION, Epoch(1), self.offset, LogTime(*time), command);
             answers
                 .push(Services::new().apply(&entry, &mut state).expect("reading from memory doesn't fail"));
             let events = state.take_events();

@@ -99,7 +99,7 @@ impl ReferenceModel {
                 if jobs.iter().any(|job| job.group.is_some()) {
                     self.advance(now);
                 }
-                Ok(QueueResponse::Enqueued(self.enqueue(queue, jobs, (entry, now))))
+                Ok(QueueResponse::Enqueued(self.enqueue(queue, jobs, entry, now)))
             }
             QueueCommand::Extend { jobs, visibility } => Ok(self.each(jobs, |job, is_behind| {
                 if is_behind {
@@ -116,7 +116,7 @@ impl ReferenceModel {
                 };
                 self.advance(now);
                 let until = now + millis::of(visibility.expect("the random commands always set this").0);
-                Err(self.lease(queue, *jobs_max as usize, (entry, until)))
+                Err(self.lease(queue, *jobs_max as usize, entry, until))
             }
             QueueCommand::Nack { jobs, delay, .. } => Ok(self.each(jobs, |job, _| {
                 let delay = millis::of(delay.expect("the random commands always set this").0);
@@ -185,7 +185,7 @@ impl ReferenceModel {
         QueueId(entry)
     }
 
-    fn enqueue(&mut self, queue: QueueId, jobs: &[NewJob], (entry, now): (u64, u64)) -> Vec<EnqueuedJob> {
+    fn enqueue(&mut self, queue: QueueId, jobs: &[NewJob], entry: u64, now: u64) -> Vec<EnqueuedJob> {
         let (mut index, mut enqueued) = (0, Vec::new());
         for new in jobs {
             let is_own = |known: &&(QueueId, Bytes, JobId, u64)| {
@@ -219,7 +219,7 @@ impl ReferenceModel {
         enqueued
     }
 
-    fn lease(&mut self, queue: QueueId, jobs_max: usize, (lease, until): (u64, u64)) -> Vec<JobId> {
+    fn lease(&mut self, queue: QueueId, jobs_max: usize, lease: u64, until: u64) -> Vec<JobId> {
         let is_ready = |job: &&mut Job| job.id.queue == queue && matches!(job.at, At::Ready(_));
         let mut ready: Vec<&mut Job> = self.jobs.iter_mut().filter(is_ready).collect();
         ready.sort_by_key(|job| (u8::MAX - job.new.priority, job.at, job.id));
