@@ -12,7 +12,7 @@ use common::view::TopologyCache;
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
-use crate::node::{Mode, SetAnswer, SetBody};
+use crate::node::{Mode, SetBody, SetResponse};
 use crate::quorum::QuorumClient;
 
 /// Total time a client keeps retrying one operation.
@@ -48,7 +48,7 @@ impl Client {
         while Instant::now() < deadline {
             if let Some(addr) = self.writer_of(key)
                 && let Ok(reply) = self.http.post(&addr, "/kv/set", &body).await
-                && let Ok(answer) = reply.success::<SetAnswer>()
+                && let Ok(answer) = reply.success::<SetResponse>()
             {
                 return Some(answer.version);
             }

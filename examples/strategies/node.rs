@@ -86,7 +86,7 @@ pub(crate) struct SetBody {
 
 /// Response body of `POST /kv/set`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct SetAnswer {
+pub(crate) struct SetResponse {
     pub(crate) version: ValueVersion,
 }
 
@@ -151,7 +151,7 @@ impl App {
             Mode::Sync | Mode::ServerSide => self.node.leader.write(lease, key, change).await,
         };
         match written {
-            Ok(entry) => Json(SetAnswer { version: entry.version }).into_response(),
+            Ok(entry) => Json(SetResponse { version: entry.version }).into_response(),
             Err(error) => error.into_response(),
         }
     }

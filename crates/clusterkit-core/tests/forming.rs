@@ -73,7 +73,7 @@ impl Plan {
 
 #[derive(Debug)]
 enum Event {
-    Answer { to: usize, run: u32, from_addr: String, greeting: Greeting },
+    Response { to: usize, run: u32, from_addr: String, greeting: Greeting },
     Crash(usize),
     Durable { node: usize, run: u32, vote: Vote },
     Heal,
@@ -205,7 +205,7 @@ impl World {
 
     fn step(&mut self, event: Event) {
         match event {
-            Event::Answer { to, run, from_addr, greeting } => {
+            Event::Response { to, run, from_addr, greeting } => {
                 self.tell(to, run, |machine, now| machine.handle_greeting(now, &from_addr, greeting));
             }
             Event::Crash(node) => self.crash(node),
@@ -277,7 +277,7 @@ impl World {
         let to_run = self.nodes[to].run;
         self.tell(to, to_run, |machine, now| machine.handle_greeting(now, "client:1", greeting));
         let greeting = self.greeting(to);
-        self.send(Event::Answer { to: from, run, from_addr: addr(to), greeting });
+        self.send(Event::Response { to: from, run, from_addr: addr(to), greeting });
     }
 
     /// Returns the greeting of a node. A node that has joined a cluster reports that cluster.
@@ -399,9 +399,12 @@ impl World {
 impl Event {
     fn doubled(&self) -> Self {
         match self {
-            Self::Answer { to, run, from_addr, greeting } => {
-                Self::Answer { to: *to, run: *run, from_addr: from_addr.clone(), greeting: greeting.clone() }
-            }
+            Self::Response { to, run, from_addr, greeting } => Self::Response {
+                to: *to,
+                run: *run,
+                from_addr: from_addr.clone(),
+                greeting: greeting.clone(),
+            },
             Self::Request { to, from, run, greeting } => {
                 Self::Request { to: *to, from: *from, run: *run, greeting: greeting.clone() }
             }

@@ -10,16 +10,16 @@ use crate::harness::{
 
 const SHAPE: [&str; 4] = ["--partitions", "8", "--log-format", "text"];
 
-struct Answer {
+struct HttpResponse {
     status: u16,
     closes: bool,
     text: String,
 }
 
-fn get(addr: &str, path: &str) -> Option<Answer> {
+fn get(addr: &str, path: &str) -> Option<HttpResponse> {
     let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
     let mut answer = agent.get(format!("http://{addr}{path}")).call().ok()?;
-    Some(Answer {
+    Some(HttpResponse {
         status: answer.status().as_u16(),
         closes: answer.headers().get("connection").is_some_and(|value| value == "close"),
         text: answer.body_mut().read_to_string().ok()?,

@@ -142,7 +142,7 @@ async fn responses_become_the_errors_of_the_shared_vectors(language: Language) {
     let reaction =
         |case: &Value| match (case["status"].as_u64().unwrap() as u16, case["code"].as_str().unwrap()) {
             (status, "") => {
-                Reaction::Answer(status, Vec::new(), "<html>".into()).with("location", "/elsewhere")
+                Reaction::Respond(status, Vec::new(), "<html>".into()).with("location", "/elsewhere")
             }
             (status, code) => Reaction::problem(status, code, ""),
         };
@@ -653,7 +653,7 @@ async fn batches_of_large_values_fit_into_the_limits(language: Language) {
 
 async fn a_refusal_without_a_body_is_denied(language: Language) {
     for status in [401, 403] {
-        let cluster = Cluster::playing([Reaction::Answer(status, Vec::new(), String::new())]).await;
+        let cluster = Cluster::playing([Reaction::Respond(status, Vec::new(), String::new())]).await;
         connect(&language, &cluster).await.fails("exists", json!({"key": "a"}), "denied").await;
     }
 }

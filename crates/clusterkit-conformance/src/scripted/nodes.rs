@@ -25,7 +25,7 @@ type Body = BoxBody<Bytes, Reaction>;
 #[derive(Debug, Clone)]
 pub(crate) enum Reaction {
     /// Responds with a status, headers and a body.
-    Answer(u16, Vec<(&'static str, String)>, String),
+    Respond(u16, Vec<(&'static str, String)>, String),
     /// Closes the connection without a response.
     Cut,
     /// Sends the head and a part of the body of a successful response, and then closes the connection.
@@ -36,21 +36,21 @@ pub(crate) enum Reaction {
 
 impl Reaction {
     pub(crate) fn json(body: &str) -> Self {
-        Self::Answer(200, Vec::new(), body.to_owned())
+        Self::Respond(200, Vec::new(), body.to_owned())
     }
 
     pub(crate) fn problem(status: u16, code: &str, more: &str) -> Self {
         let body = format!(r#"{{"code":"{code}","detail":"it is {code}","request_id":"r1"{more}}}"#);
-        Self::Answer(status, Vec::new(), body)
+        Self::Respond(status, Vec::new(), body)
     }
 
     pub(crate) fn put(version: u64) -> Self {
         let body = format!(r#"{{"version":{version},"replaced":false}}"#);
-        Self::Answer(200, Vec::new(), body).with("etag", &format!("\"{version}\""))
+        Self::Respond(200, Vec::new(), body).with("etag", &format!("\"{version}\""))
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: &str) -> Self {
-        if let Self::Answer(_, headers, _) = &mut self {
+        if let Self::Respond(_, headers, _) = &mut self {
             headers.push((name, value.to_owned()));
         }
         self
@@ -221,7 +221,7 @@ impl Node {
             (if is_opening(&seen) { None } else { Some((self.script)(&seen, before - 1)) }, opened)
         };
         match act.unwrap_or_else(|| Reaction::json(&format!(r#"{{"session":"1.{opened}"}}"#))) {
-            Reaction::Answer(status, headers, body) => {
+            Reaction::Respond(status, headers, body) => {
                 let mut answer = Response::builder().status(status);
                 for (name, value) in headers {
                     answer = answer.header(name, value);

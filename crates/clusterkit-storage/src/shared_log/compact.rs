@@ -52,7 +52,7 @@ impl SharedLog {
                         progress.done = true;
                         break;
                     }
-                    if self.relocate(stream, offset)? {
+                    if self.move_record(stream, offset)? {
                         progress.moved_bytes += location.bytes();
                     } else {
                         progress.lost_count += 1;
@@ -121,12 +121,12 @@ impl SharedLog {
 
     /// Moves a record and returns true. If the record is damaged, gives it up and returns false: its stream
     /// is marked as damaged, and the other records of the segment can still be moved.
-    fn relocate(&mut self, stream: StreamId, offset: u64) -> Result<bool, CompactError> {
+    fn move_record(&mut self, stream: StreamId, offset: u64) -> Result<bool, CompactError> {
         let pending = self.plan_read(stream, offset..offset + 1, 0);
         let mut records = match pending.run() {
             Ok(records) => records,
             Err(ReadError::Torn { .. }) => {
-                self.index.relocate(stream, offset, EntryLocation::LOST);
+                self.index.set_location(stream, offset, EntryLocation::LOST);
                 return Ok(false);
             }
             Err(error) => return Err(CompactError::Read(error)),

@@ -67,7 +67,7 @@ impl Index {
             EntryKind::Append => self.append(id, location),
             EntryKind::Create => self.create(id, offset),
             EntryKind::Lose => self.lose(id, StreamLoss::from_bits(offset)),
-            EntryKind::Move => self.relocate(id, offset, location),
+            EntryKind::Move => self.set_location(id, offset, location),
             // Copied: otherwise the note would keep a large buffer in memory.
             EntryKind::Note => self.note(id, Bytes::copy_from_slice(payload)),
             EntryKind::Release => self.release(id, offset),
@@ -179,7 +179,7 @@ impl Index {
     }
 
     /// Changes the location of a record, if the stream still has it.
-    pub(super) fn relocate(&mut self, id: StreamId, offset: u64, location: EntryLocation) {
+    pub(super) fn set_location(&mut self, id: StreamId, offset: u64, location: EntryLocation) {
         let stream = self.stream_mut(id);
         let Some(slot) = stream.locations.get_mut(offset.wrapping_sub(stream.start) as usize) else {
             return;

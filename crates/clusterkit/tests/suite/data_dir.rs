@@ -241,7 +241,7 @@ async fn a_joining_node_starts_after_a_power_failure_at_any_write() {
 }
 
 /// Adds a step to the builder that creates a file and returns `outcome`.
-fn opening(builder: Builder, disk: &SimDisk, outcome: Result<(), &'static str>) -> Builder {
+fn with_open_storage(builder: Builder, disk: &SimDisk, outcome: Result<(), &'static str>) -> Builder {
     let disk = disk.clone();
     builder.open_storage(move |data_dir, _| {
         write(&disk, &data_dir.join("opened"), b"");
@@ -260,17 +260,17 @@ async fn program_storage_is_opened_only_in_a_checked_and_locked_directory() {
     let mut cluster = Cluster::new();
     drop(cluster.builder(1));
     let disk = cluster.disk(1).clone();
-    let wrong = opening(cluster.builder(1), &disk, Ok(())).expect(0);
+    let wrong = with_open_storage(cluster.builder(1), &disk, Ok(())).expect(0);
     assert!(matches!(refused(wrong).await, StartError::Settings(_)));
     cluster.launch([1], |builder| builder.expect(1)).await;
-    let second = opening(cluster.builder(1), &disk, Ok(()));
+    let second = with_open_storage(cluster.builder(1), &disk, Ok(()));
     assert!(matches!(refused(second).await, StartError::DataDir(_)));
     assert!(
         !disk.exists(opened).expect("disk access"),
         "the program's storage is not opened in the directory of another run"
     );
     cluster.stop(1).await;
-    let third = opening(cluster.builder(1), &disk, Err("it is worn out"));
+    let third = with_open_storage(cluster.builder(1), &disk, Err("it is worn out"));
     let error = refused(third).await;
     assert_eq!(error.to_string(), "cannot open the storage in the data directory: it is worn out");
     assert!(disk.exists(opened).expect("disk access"));
