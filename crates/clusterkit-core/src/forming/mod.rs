@@ -226,7 +226,7 @@ impl ClusterFormation {
             Unreachable::Declined { reason } => self.report(now, SearchProblem::Declined { addr, reason }),
             Unreachable::ConnectFailed { .. } | Unreachable::Refused | Unreachable::TimedOut => {
                 if failing_since.is_some_and(|since| self.is_overdue(now, since)) {
-                    self.report(now, SearchProblem::NoAnswer { addr });
+                    self.report(now, SearchProblem::NoResponse { addr });
                 }
             }
         }

@@ -63,7 +63,7 @@ pub enum SearchProblem {
     /// A seed, or an address reported by another node, doesn't respond. Check the address and the network.
     /// There is nothing to do if the node just hasn't started yet.
     #[error("no response from {addr}; start that node, or check the address and the network")]
-    NoAnswer {
+    NoResponse {
         /// Address that doesn't respond.
         addr: String,
     },

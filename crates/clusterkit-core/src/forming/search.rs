@@ -171,14 +171,14 @@ impl MemberSearch {
     }
 
     /// Handles the response to a greeting that was sent to `addr`.
-    pub fn handle_answer(&mut self, now: Instant, addr: &str, answer: &Greeting) -> SearchResult {
+    pub fn handle_response(&mut self, now: Instant, addr: &str, response: &Greeting) -> SearchResult {
         self.contacts.greet_at(now + BACKOFF_MAX / 2, addr);
-        if answer.candidate.is_same_node(&self.config.me) {
+        if response.candidate.is_same_node(&self.config.me) {
             return SearchResult::Nothing;
         }
-        match answer.formed {
-            Some(cluster) if cluster == self.config.cluster => self.handle_member(now, answer),
-            Some(cluster) => self.handle_stranger(now, cluster, answer),
+        match response.formed {
+            Some(cluster) if cluster == self.config.cluster => self.handle_member(now, response),
+            Some(cluster) => self.handle_stranger(now, cluster, response),
             None => SearchResult::Nothing,
         }
     }
@@ -335,8 +335,8 @@ mod tests {
         let mut search = search(None);
         search.handle_members(at(0), ControllerContact::Lost, &missing(&["b"]));
         search.poll_greets(at(0));
-        let answer = Greeting { known: vec![candidate("c")], ..greeting("b", Some(OURS), None) };
-        assert_eq!(search.handle_answer(at(1), "b:1", &answer), SearchResult::Member);
+        let response = Greeting { known: vec![candidate("c")], ..greeting("b", Some(OURS), None) };
+        assert_eq!(search.handle_response(at(1), "b:1", &response), SearchResult::Member);
         search.handle_members(at(200), ControllerContact::Lost, &missing(&["b"]));
         assert_eq!(search.poll_greets(at(200)), ["c:1"]);
     }
@@ -380,8 +380,8 @@ mod tests {
         search.handle_members(at(0), ControllerContact::IsController, &missing(&["b"]));
         let problem =
             SearchProblem::MemberElsewhere { cluster: THEIRS, node: node("b"), addr: "b:1".to_string() };
-        let answer = greeting("b", Some(THEIRS), None);
-        assert_eq!(search.handle_answer(at(0), "b:1", &answer), SearchResult::Report(problem));
+        let response = greeting("b", Some(THEIRS), None);
+        assert_eq!(search.handle_response(at(0), "b:1", &response), SearchResult::Report(problem));
     }
 
     #[test]
@@ -389,19 +389,19 @@ mod tests {
         let mut search = search(None);
         search.handle_members(at(0), ControllerContact::Lost, &missing(&["b"]));
         let stranger = greeting("x", Some(THEIRS), None);
-        assert_eq!(search.handle_answer(at(0), "seed:1", &stranger), SearchResult::Nothing);
-        assert_eq!(search.handle_answer(at(4_999), "seed:1", &stranger), SearchResult::Nothing);
+        assert_eq!(search.handle_response(at(0), "seed:1", &stranger), SearchResult::Nothing);
+        assert_eq!(search.handle_response(at(4_999), "seed:1", &stranger), SearchResult::Nothing);
         // One of the seeds is this node itself; its response is ignored.
         assert_eq!(
-            search.handle_answer(at(4_999), "seed:1", &greeting("a", Some(OURS), None)),
+            search.handle_response(at(4_999), "seed:1", &greeting("a", Some(OURS), None)),
             SearchResult::Nothing
         );
         assert_eq!(
-            search.handle_answer(at(4_999), "b:1", &greeting("b", Some(OURS), None)),
+            search.handle_response(at(4_999), "b:1", &greeting("b", Some(OURS), None)),
             SearchResult::Member
         );
-        assert_eq!(search.handle_answer(at(5_000), "seed:1", &stranger), SearchResult::Nothing);
+        assert_eq!(search.handle_response(at(5_000), "seed:1", &stranger), SearchResult::Nothing);
         let other = SearchResult::OtherCluster { cluster: THEIRS };
-        assert_eq!(search.handle_answer(at(10_000), "seed:1", &stranger), other);
+        assert_eq!(search.handle_response(at(10_000), "seed:1", &stranger), other);
     }
 }

@@ -641,7 +641,7 @@ fn unreachable_seed_is_greeted_less_and_less_often_and_reported() {
     for pause in &pauses[5..] {
         assert!((1_000..=2_300).contains(&pause.as_millis()), "{pauses:?}");
     }
-    assert_eq!(reports, [Action::Report(SearchProblem::NoAnswer { addr: addr('b') })]);
+    assert_eq!(reports, [Action::Report(SearchProblem::NoResponse { addr: addr('b') })]);
 }
 
 #[test]

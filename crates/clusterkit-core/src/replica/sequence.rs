@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn the_oldest_number_in_use_limits_the_newest() {
-        assert!((SESSION_WINDOW as usize) < SessionConfig::ANSWERS_MAX_DEFAULT);
+        assert!((SESSION_WINDOW as usize) < SessionConfig::RESPONSES_MAX_DEFAULT);
         let mut numbers = SequenceNumbers::default();
         (1..=SESSION_WINDOW).for_each(|expect| assert_eq!(numbers.claim(), Some(expect)));
         (2..=SESSION_WINDOW).for_each(|sequence| numbers.release(sequence));

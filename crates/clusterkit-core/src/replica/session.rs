@@ -30,11 +30,11 @@ pub struct SessionConfig {
     pub sessions_max: usize,
     /// Maximum number of responses that a session keeps, and thus the maximum number of concurrent requests
     /// of a client. Default 64.
-    pub answers_max: usize,
+    pub responses_max: usize,
     /// Maximum size of all responses together, in bytes. Default 4 MiB. Above this size, the least recently
     /// used sessions end, at most [`SESSIONS_ENDED_MAX`] per record; if only one session is left, its
     /// oldest responses are removed. Every snapshot contains all responses.
-    pub answers_bytes_max: usize,
+    pub responses_bytes_max: usize,
     /// Minimum time for which an unused session is kept, measured by the timestamps of records. Default 10
     /// min.
     pub idle_max: Duration,
@@ -44,8 +44,8 @@ pub struct SessionConfig {
 }
 
 impl SessionConfig {
-    /// Default of `answers_max`.
-    pub const ANSWERS_MAX_DEFAULT: usize = 64;
+    /// Default of `responses_max`.
+    pub const RESPONSES_MAX_DEFAULT: usize = 64;
 
     /// Returns true if a session that was last used at `used_at` has expired by `now`.
     fn is_idle(&self, used_at: LogTime, now: LogTime) -> bool {
@@ -58,8 +58,8 @@ impl Default for SessionConfig {
     fn default() -> Self {
         Self {
             sessions_max: 4_096,
-            answers_max: Self::ANSWERS_MAX_DEFAULT,
-            answers_bytes_max: 4 << 20,
+            responses_max: Self::RESPONSES_MAX_DEFAULT,
+            responses_bytes_max: 4 << 20,
             idle_max: Duration::from_mins(10),
             mistakes: DisabledRules::default(),
         }
@@ -71,13 +71,13 @@ impl Default for SessionConfig {
 /// Invariants:
 /// - the table depends only on the records that were applied;
 /// - `by_use` contains every session once, under the time of its last use;
-/// - `answers_bytes` is the total size of all responses;
+/// - `responses_bytes` is the total size of all responses;
 /// - a session keeps only responses above `floor`, and every request up to `floor` was answered or refused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sessions {
     sessions: BTreeMap<SessionId, Session>,
     by_use: BTreeSet<(LogTime, SessionId)>,
-    answers_bytes: usize,
+    responses_bytes: usize,
     /// Rows that changed since they were last written. `None` if changes aren't tracked.
     #[serde(skip)]
     touched: Option<DirtyRows>,
@@ -87,7 +87,7 @@ pub struct Sessions {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct DirtyRows {
     sessions: BTreeSet<SessionId>,
-    answers: BTreeSet<(SessionId, u64)>,
+    responses: BTreeSet<(SessionId, u64)>,
 }
 
 /// Row of a session, without its responses.
@@ -106,20 +106,20 @@ pub struct SessionChanges {
     /// Changed sessions.
     pub sessions: BTreeMap<SessionId, Option<SessionRow>>,
     /// Changed responses, by session and request number.
-    pub answers: BTreeMap<(SessionId, u64), Option<Bytes>>,
+    pub responses: BTreeMap<(SessionId, u64), Option<Bytes>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Session {
     row: SessionRow,
-    answers: BTreeMap<u64, Bytes>,
+    responses: BTreeMap<u64, Bytes>,
 }
 
 /// Decision about a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SessionDecision {
     /// Apply the payload. If the record has a request id, store the response with
-    /// [`Sessions::note_answer`].
+    /// [`Sessions::note_response`].
     Apply,
     /// Don't apply the record: the request already took effect. Contains the response of the first
     /// execution.
@@ -142,17 +142,17 @@ impl Sessions {
     #[must_use]
     pub fn restored(
         sessions: impl IntoIterator<Item = (SessionId, SessionRow)>,
-        answers: impl IntoIterator<Item = ((SessionId, u64), Bytes)>,
+        responses: impl IntoIterator<Item = ((SessionId, u64), Bytes)>,
     ) -> Self {
         let mut restored = Self { touched: Some(DirtyRows::default()), ..Self::default() };
         for (id, row) in sessions {
             restored.by_use.insert((row.used_at, id));
-            restored.sessions.insert(id, Session { row, answers: BTreeMap::new() });
+            restored.sessions.insert(id, Session { row, responses: BTreeMap::new() });
         }
-        for ((id, sequence), answer) in answers {
+        for ((id, sequence), response) in responses {
             if let Some(session) = restored.sessions.get_mut(&id) {
-                restored.answers_bytes += answer.len();
-                session.answers.insert(sequence, answer);
+                restored.responses_bytes += response.len();
+                session.responses.insert(sequence, response);
             }
         }
         restored
@@ -165,20 +165,20 @@ impl Sessions {
             return SessionChanges::default();
         };
         let session = |id: SessionId| (id, self.sessions.get(&id).map(|session| session.row));
-        let answer = |(id, sequence): (SessionId, u64)| {
-            let answers = self.sessions.get(&id).map(|session| &session.answers);
-            ((id, sequence), answers.and_then(|answers| answers.get(&sequence)).cloned())
+        let response = |(id, sequence): (SessionId, u64)| {
+            let responses = self.sessions.get(&id).map(|session| &session.responses);
+            ((id, sequence), responses.and_then(|responses| responses.get(&sequence)).cloned())
         };
         SessionChanges {
             sessions: touched.sessions.into_iter().map(session).collect(),
-            answers: touched.answers.into_iter().map(answer).collect(),
+            responses: touched.responses.into_iter().map(response).collect(),
         }
     }
 
     /// Returns the number of rows that [`take_changes`](Self::take_changes) would return.
     #[must_use]
     pub fn changed_count(&self) -> usize {
-        self.touched.as_ref().map_or(0, |touched| touched.sessions.len() + touched.answers.len())
+        self.touched.as_ref().map_or(0, |touched| touched.sessions.len() + touched.responses.len())
     }
 
     /// Decides what to do with the next record, which is at `offset`.
@@ -208,7 +208,7 @@ impl Sessions {
         let Operation::Write { request, .. } = &record.entry else { return false };
         let Some(SessionRequest { session, sequence }) = request else { return true };
         self.sessions.get(session).is_some_and(|session| {
-            let is_new = *sequence > session.row.floor && !session.answers.contains_key(sequence);
+            let is_new = *sequence > session.row.floor && !session.responses.contains_key(sequence);
             is_new && !config.is_idle(session.row.used_at, record.time)
         })
     }
@@ -220,7 +220,7 @@ impl Sessions {
             self.end(oldest);
         }
         let row = SessionRow { used_at: time, floor: 0 };
-        self.sessions.insert(id, Session { row, answers: BTreeMap::new() });
+        self.sessions.insert(id, Session { row, responses: BTreeMap::new() });
         self.by_use.insert((time, id));
         self.touch(id, []);
         SessionDecision::SessionOpened(id)
@@ -236,45 +236,47 @@ impl Sessions {
         self.by_use.remove(&(session.row.used_at, request.session));
         session.row.used_at = time;
         self.by_use.insert((time, request.session));
-        match session.answers.get(&request.sequence) {
-            Some(answer) => SessionDecision::Repeated(answer.clone()),
+        match session.responses.get(&request.sequence) {
+            Some(response) => SessionDecision::Repeated(response.clone()),
             None if request.sequence <= session.row.floor => SessionDecision::TooOld,
             None => SessionDecision::Apply,
         }
     }
 
     /// Stores the response to a request that was just applied.
-    pub fn note_answer(&mut self, config: &SessionConfig, request: SessionRequest, answer: Bytes) {
+    pub fn note_response(&mut self, config: &SessionConfig, request: SessionRequest, response: Bytes) {
         let Some(session) = self.sessions.get_mut(&request.session) else { return };
-        self.answers_bytes += answer.len();
-        if let Some(before) = session.answers.insert(request.sequence, answer) {
-            self.answers_bytes -= before.len();
+        self.responses_bytes += response.len();
+        if let Some(before) = session.responses.insert(request.sequence, response) {
+            self.responses_bytes -= before.len();
         }
         self.touch(request.session, [request.sequence]);
-        self.forget_answers(request.session, |session, _| session.answers.len() > config.answers_max.max(1));
+        self.forget_responses(request.session, |session, _| {
+            session.responses.len() > config.responses_max.max(1)
+        });
         for _ in 0..SESSIONS_ENDED_MAX {
             let oldest = self.by_use.iter().map(|(_, id)| *id).find(|id| *id != request.session);
-            let Some(oldest) = oldest.filter(|_| self.answers_bytes > config.answers_bytes_max) else {
+            let Some(oldest) = oldest.filter(|_| self.responses_bytes > config.responses_bytes_max) else {
                 break;
             };
             self.end(oldest);
         }
         if self.sessions.len() == 1 {
-            self.forget_answers(request.session, |session, bytes| {
-                bytes > config.answers_bytes_max && session.answers.len() > 1
+            self.forget_responses(request.session, |session, bytes| {
+                bytes > config.responses_bytes_max && session.responses.len() > 1
             });
         }
     }
 
     /// Removes the oldest responses of a session while `too_many` returns true for the session and the
     /// total size.
-    fn forget_answers(&mut self, id: SessionId, too_many: impl Fn(&Session, usize) -> bool) {
+    fn forget_responses(&mut self, id: SessionId, too_many: impl Fn(&Session, usize) -> bool) {
         while let Some(session) =
-            self.sessions.get_mut(&id).filter(|session| too_many(session, self.answers_bytes))
-            && let Some((sequence, answer)) = session.answers.pop_first()
+            self.sessions.get_mut(&id).filter(|session| too_many(session, self.responses_bytes))
+            && let Some((sequence, response)) = session.responses.pop_first()
         {
             session.row.floor = session.row.floor.max(sequence);
-            self.answers_bytes -= answer.len();
+            self.responses_bytes -= response.len();
             self.touch(id, [sequence]);
         }
     }
@@ -282,23 +284,23 @@ impl Sessions {
     fn end(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             self.by_use.remove(&(session.row.used_at, id));
-            self.answers_bytes -= session.answers.values().map(Bytes::len).sum::<usize>();
-            self.touch(id, session.answers.into_keys());
+            self.responses_bytes -= session.responses.values().map(Bytes::len).sum::<usize>();
+            self.touch(id, session.responses.into_keys());
         }
     }
 
-    fn touch(&mut self, id: SessionId, answers: impl IntoIterator<Item = u64>) {
+    fn touch(&mut self, id: SessionId, responses: impl IntoIterator<Item = u64>) {
         if let Some(touched) = &mut self.touched {
             touched.sessions.insert(id);
-            touched.answers.extend(answers.into_iter().map(|sequence| (id, sequence)));
+            touched.responses.extend(responses.into_iter().map(|sequence| (id, sequence)));
         }
     }
 
     /// Returns the response to a request if the request is known to have taken effect. The leader need not
     /// log such a request again.
     #[must_use]
-    pub fn answer(&self, request: SessionRequest) -> Option<&Bytes> {
-        self.sessions.get(&request.session)?.answers.get(&request.sequence)
+    pub fn response(&self, request: SessionRequest) -> Option<&Bytes> {
+        self.sessions.get(&request.session)?.responses.get(&request.sequence)
     }
 
     fn expire(&mut self, config: &SessionConfig, now: LogTime) {
@@ -323,7 +325,7 @@ mod tests {
 
     impl Table {
         fn new() -> Self {
-            let config = SessionConfig { sessions_max: 2, answers_max: 2, ..SessionConfig::default() };
+            let config = SessionConfig { sessions_max: 2, responses_max: 2, ..SessionConfig::default() };
             Self { config, sessions: Sessions::default(), offset: 0 }
         }
 
@@ -338,7 +340,7 @@ mod tests {
             let payload = Bytes::new();
             let verdict = self.judge(time, Operation::Write { request: Some(request), payload });
             if verdict == SessionDecision::Apply {
-                self.sessions.note_answer(
+                self.sessions.note_response(
                     &self.config,
                     request,
                     Bytes::from(sequence.to_be_bytes().to_vec()),
@@ -352,7 +354,7 @@ mod tests {
         SessionId { epoch: Epoch(1), offset }
     }
 
-    fn answer(sequence: u64) -> SessionDecision {
+    fn response(sequence: u64) -> SessionDecision {
         SessionDecision::Repeated(Bytes::from(sequence.to_be_bytes().to_vec()))
     }
 
@@ -361,7 +363,7 @@ mod tests {
         let mut table = Table::new();
         assert_eq!(table.judge(0, Operation::OpenSession), SessionDecision::SessionOpened(id(0)));
         assert_eq!(table.request(0, 0, 1), SessionDecision::Apply);
-        assert_eq!(table.request(0, 0, 1), answer(1));
+        assert_eq!(table.request(0, 0, 1), response(1));
     }
 
     #[test]
@@ -372,13 +374,13 @@ mod tests {
         assert_eq!(table.request(0, 0, 1), SessionDecision::Apply);
         assert_eq!(table.request(0, 0, 3), SessionDecision::Apply);
         assert_eq!(table.request(0, 0, 1), SessionDecision::TooOld);
-        assert_eq!(table.request(0, 0, 2), answer(2));
+        assert_eq!(table.request(0, 0, 2), response(2));
     }
 
     #[test]
     fn the_oldest_responses_are_removed_when_they_take_too_much_space() {
         let mut table = Table::new();
-        table.config.answers_bytes_max = 12;
+        table.config.responses_bytes_max = 12;
         for _ in 0..2 {
             table.judge(0, Operation::OpenSession);
         }
@@ -390,7 +392,7 @@ mod tests {
         );
         assert_eq!(table.request(0, 0, 1), SessionDecision::SessionExpired);
         assert_eq!(table.request(0, 1, 2), SessionDecision::Apply);
-        assert_eq!((table.request(0, 1, 1), table.request(0, 1, 2)), (SessionDecision::TooOld, answer(2)));
+        assert_eq!((table.request(0, 1, 1), table.request(0, 1, 2)), (SessionDecision::TooOld, response(2)));
     }
 
     #[test]
@@ -419,14 +421,14 @@ mod tests {
         assert_eq!(table.request(1, 0, 1), SessionDecision::Apply);
         table.judge(2, Operation::OpenSession);
         assert_eq!(table.request(3, 1, 1), SessionDecision::SessionExpired);
-        assert_eq!((table.request(3, 0, 1), table.sessions.sessions.len()), (answer(1), 2));
+        assert_eq!((table.request(3, 0, 1), table.sessions.sessions.len()), (response(1), 2));
     }
 
     /// Stored rows of a table, kept up to date by writing all changes.
     #[derive(Default)]
     struct Rows {
         sessions: BTreeMap<SessionId, SessionRow>,
-        answers: BTreeMap<(SessionId, u64), Bytes>,
+        responses: BTreeMap<(SessionId, u64), Bytes>,
     }
 
     impl Rows {
@@ -437,23 +439,23 @@ mod tests {
                     None => self.sessions.remove(&id),
                 };
             }
-            for (key, answer) in changes.answers {
-                let _ = match answer {
-                    Some(answer) => self.answers.insert(key, answer),
-                    None => self.answers.remove(&key),
+            for (key, response) in changes.responses {
+                let _ = match response {
+                    Some(response) => self.responses.insert(key, response),
+                    None => self.responses.remove(&key),
                 };
             }
         }
 
         fn restored(&self) -> Sessions {
-            Sessions::restored(self.sessions.clone(), self.answers.clone())
+            Sessions::restored(self.sessions.clone(), self.responses.clone())
         }
     }
 
     #[test]
     fn a_table_restored_from_its_rows_equals_the_original() {
         let (mut table, mut rows) = (Table::new(), Rows::default());
-        table.config = SessionConfig { sessions_max: 3, answers_bytes_max: 40, ..table.config };
+        table.config = SessionConfig { sessions_max: 3, responses_bytes_max: 40, ..table.config };
         table.sessions = rows.restored();
         let mut number = 7_u64;
         for step in 0..2_000 {

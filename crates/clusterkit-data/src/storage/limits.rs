@@ -103,7 +103,7 @@ const _: () =
 const _: () = assert!(PART_CHANGES + COMMAND_CHANGES_MAX + SESSION_ROWS + 4 <= STATE_CHANGES_MAX);
 const _: () = assert!((PART_CHANGES + SESSION_ROWS) * SESSION_ROW_BYTES < ROWS_BYTES);
 /// Number of rows of the sessions that one record can end, with the default number of responses each.
-const SESSION_ROWS: usize = 2 * SESSIONS_ENDED_MAX * (1 + SessionConfig::ANSWERS_MAX_DEFAULT);
+const SESSION_ROWS: usize = 2 * SESSIONS_ENDED_MAX * (1 + SessionConfig::RESPONSES_MAX_DEFAULT);
 /// Size of the row of a session, or of a response without its content, in bytes.
 const SESSION_ROW_BYTES: usize = 64;
 /// Size of the library's rows in a batch, without the content of responses, in bytes.

@@ -109,8 +109,8 @@ pub(crate) fn session_changes(changes: SessionChanges) -> Vec<Change> {
         key.put_u64(sequence);
         Change::new(key.freeze(), response)
     };
-    let SessionChanges { sessions, answers } = changes;
-    sessions.into_iter().map(session).chain(answers.into_iter().map(response)).collect()
+    let SessionChanges { sessions, responses } = changes;
+    sessions.into_iter().map(session).chain(responses.into_iter().map(response)).collect()
 }
 
 fn session_key(prefix: u8, id: SessionId) -> BytesMut {

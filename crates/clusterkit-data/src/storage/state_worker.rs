@@ -269,7 +269,7 @@ impl StateWorker {
             // effect.
             let kept = encode_outcome(&outcome);
             part.response_bytes += kept.len();
-            loaded.sessions.note_answer(&self.sessions, request, kept);
+            loaded.sessions.note_response(&self.sessions, request, kept);
         }
         outcome.map(|response| (response, false)).map_err(WriteError::EffectTooLarge)
     }

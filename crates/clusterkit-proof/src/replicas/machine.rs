@@ -70,7 +70,7 @@ impl RegisterMachine {
         let (op, key) = decode(payload);
         self.values[key] = op;
         if let Some(request) = request {
-            self.sessions.note_answer(config, request, Bytes::copy_from_slice(&offset.to_be_bytes()));
+            self.sessions.note_response(config, request, Bytes::copy_from_slice(&offset.to_be_bytes()));
         }
         Effect::Applied { op, key, request }
     }
@@ -82,7 +82,7 @@ impl RegisterMachine {
 
     /// Returns the offset at which a request took effect, if that is still known.
     pub(super) fn answer(&self, request: SessionRequest) -> Option<u64> {
-        self.sessions.answer(request).map(number)
+        self.sessions.response(request).map(number)
     }
 }
 

@@ -81,7 +81,7 @@ impl Settings {
             partitions,
             copies,
             config: config(random),
-            sessions: SessionConfig { answers_max: 8, ..SessionConfig::default() },
+            sessions: SessionConfig { responses_max: 8, ..SessionConfig::default() },
             clients: random.between(2, 4) as usize,
             pause: if random.permille(300) { random.millis(20, 100) } else { random.millis(100, 900) },
             reads_percent: random.between(20, 60),

@@ -105,7 +105,7 @@ impl Search {
                 }
                 Some((addr, answer)) = self.outcomes.recv() => match answer {
                     Some(answer) => {
-                        let heard = self.core.handle_answer(clock.now(), &addr, &answer);
+                        let heard = self.core.handle_response(clock.now(), &addr, &answer);
                         self.take(heard, &answer).await?;
                     }
                     None => self.core.handle_unreachable(clock.now(), &addr),

@@ -644,7 +644,7 @@ async fn unreachable_seeds_are_listed_in_the_error() {
     let addr = "nowhere:7000".to_owned();
     let expect = [
         FormingProblem::Unreachable { addr: addr.clone(), reason: Unreachable::Refused },
-        FormingProblem::Candidates(SearchProblem::NoAnswer { addr }),
+        FormingProblem::Candidates(SearchProblem::NoResponse { addr }),
     ];
     assert_eq!(*problems, expect);
     let text = "found no cluster within 20 s: nowhere:7000: nothing listens there; \

@@ -94,7 +94,7 @@ pub(super) fn options() -> Options {
 }
 
 pub(super) fn sessions() -> SessionConfig {
-    SessionConfig { sessions_max: 3, answers_max: 2, answers_bytes_max: 64, ..SessionConfig::default() }
+    SessionConfig { sessions_max: 3, responses_max: 2, responses_bytes_max: 64, ..SessionConfig::default() }
 }
 
 pub(super) fn open(disk: &SimDisk) -> Result<Opened, OpenError> {
