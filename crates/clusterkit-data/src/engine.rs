@@ -521,7 +521,7 @@ impl Engine {
             ProposeError::NotEnoughReplicas => {
                 WriteError::NotEnoughReplicas { missing: self.missing(partition) }
             }
-            ProposeError::SessionNeedsQuorum => WriteError::SessionNeedsQuorum,
+            ProposeError::SessionNeedsInSync => WriteError::SessionNeedsInSync,
             ProposeError::TooLarge { bytes, limit } => WriteError::TooLarge { bytes, limit },
             ProposeError::HandingOver => {
                 let epoch =

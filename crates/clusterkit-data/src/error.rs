@@ -67,8 +67,8 @@ pub enum WriteError {
     #[error("the session has expired or does not exist; open a new one")]
     SessionExpired,
     /// A session can't be opened with [`Ack::Leader`](clusterkit_core::replica::Ack::Leader).
-    #[error("a session can only be opened with ack level quorum or all")]
-    SessionNeedsQuorum,
+    #[error("a session can't be opened with Ack::Leader; use Ack::InSync or Ack::All")]
+    SessionNeedsInSync,
     /// The session has answered many later requests and no longer keeps the response to this one.
     #[error("the session no longer keeps the response to this request; read the data before you write again")]
     SessionTooOld,

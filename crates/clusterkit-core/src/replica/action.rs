@@ -279,8 +279,8 @@ pub enum ProposeError {
     Overloaded,
     /// A session can't be opened with [`Ack::Leader`], because it could be lost with the leader. Use
     /// [`Ack::InSync`] or [`Ack::All`].
-    #[error("a session can't be opened with ack leader; use ack quorum or all")]
-    SessionNeedsQuorum,
+    #[error("a session can't be opened with Ack::Leader; use Ack::InSync or Ack::All")]
+    SessionNeedsInSync,
     /// The payload exceeds the size limit. Split it.
     #[error("the payload has {bytes} bytes, but the limit is {limit}; send less data")]
     TooLarge {

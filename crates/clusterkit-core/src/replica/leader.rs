@@ -183,7 +183,7 @@ impl Replica {
             return Err(ProposeError::TooLarge { bytes: payload.len(), limit: PAYLOAD_BYTES_MAX });
         }
         if write.entry == Operation::OpenSession && write.ack == Ack::Leader {
-            return Err(ProposeError::SessionNeedsQuorum);
+            return Err(ProposeError::SessionNeedsInSync);
         }
         if !leader.step_down.accepts_writes() {
             return Err(ProposeError::HandingOver);

@@ -712,7 +712,7 @@ fn a_record_is_applied_only_once_it_is_durable_on_the_same_node() {
 #[test]
 fn a_session_cannot_be_opened_with_ack_leader() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
-    assert_eq!(lab.open_session("a", Ack::Leader), Err(ProposeError::SessionNeedsQuorum));
+    assert_eq!(lab.open_session("a", Ack::Leader), Err(ProposeError::SessionNeedsInSync));
     assert!(lab.open_session("a", Ack::InSync).is_ok());
 }
 

@@ -259,7 +259,13 @@ impl From<WriteError> for CallError {
             }
             WriteError::Overloaded => code::OVERLOADED,
             WriteError::SessionExpired | WriteError::SessionTooOld => code::SESSION_EXPIRED,
-            WriteError::SessionNeedsQuorum => code::INVALID_VALUE,
+            // HTTP and gRPC call the in-sync level `quorum`.
+            WriteError::SessionNeedsInSync => {
+                return Self::new(
+                    code::INVALID_VALUE,
+                    "a session can only be opened with ack level quorum or all",
+                );
+            }
             WriteError::Stopped => code::NODE_STOPPED,
             WriteError::EffectTooLarge(_) | WriteError::TooLarge { .. } => code::TOO_LARGE,
             WriteError::Unavailable => code::UNAVAILABLE,
