@@ -58,8 +58,8 @@ async fn run_demo(
     let mut cluster = Processes::start(Program::this(["node"])?, NODES).await?;
     println!("{NODES} nodes are running; each partition has {copies} replicas");
     let client = RetryingClient::new(Http::new(), cluster.addrs());
-    let told = timeout(STORY_TIMEOUT, story(&mut cluster, &client)).await;
-    told.map_err(|_| DemoError::TooLong(STORY_TIMEOUT))??;
+    let outcome = timeout(STORY_TIMEOUT, story(&mut cluster, &client)).await;
+    outcome.map_err(|_| DemoError::TooLong(STORY_TIMEOUT))??;
     if stay {
         cluster.nodes().iter().for_each(|node| println!("{} serves http://{}", node.id, node.public_addr));
         tokio::signal::ctrl_c().await?;

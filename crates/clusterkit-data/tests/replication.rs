@@ -417,7 +417,7 @@ async fn write_all(writer: &Data, numbers: std::ops::Range<u32>) -> BTreeSet<(Pa
 
 /// Watches all partitions from now on, and returns the events once `count` of them have arrived.
 async fn follow_all(data: &Data, count: usize) -> JoinHandle<Vec<(PartitionId, u64, Bytes)>> {
-    let (sender, mut told) = mpsc::channel(16);
+    let (sender, mut received) = mpsc::channel(16);
     for partition in (0..PARTITIONS).map(PartitionId) {
         let (sender, mut watch) = (sender.clone(), data.watch_from_now(partition));
         within(watch.position()).await.unwrap();
@@ -432,7 +432,7 @@ async fn follow_all(data: &Data, count: usize) -> JoinHandle<Vec<(PartitionId, u
     tokio::spawn(async move {
         let mut heard = Vec::new();
         while heard.len() < count {
-            heard.extend(told.recv().await.unwrap());
+            heard.extend(received.recv().await.unwrap());
         }
         heard
     })
@@ -529,8 +529,8 @@ async fn a_watch_of_a_quiet_partition_continues_after_a_restart() {
     let node = start(dir.path(), 1, &[]).await;
     let mut watch = node.data.watch(partition, written.offset + 1);
     let write = async { node.data.write(partition, "b", &write_options()).await.unwrap() };
-    let (written, told) = within(Box::pin(async { tokio::join!(write, watch.next()) })).await;
-    assert_eq!(told, Some(Ok(vec![(written.offset, Bytes::from("b"))])));
+    let (written, received) = within(Box::pin(async { tokio::join!(write, watch.next()) })).await;
+    assert_eq!(received, Some(Ok(vec![(written.offset, Bytes::from("b"))])));
     stop(node).await;
 }
 
@@ -593,8 +593,8 @@ async fn a_watch_reports_undone_commands_even_if_their_offsets_are_used_again() 
     let lost = within(watch.next()).await.unwrap().unwrap_err();
     assert_eq!((lost.partition, lost.from), (partition, place.offset));
     let written = within(node.data.write(partition, "f", &write_options())).await.unwrap();
-    let told = within(watch.next()).await.unwrap().unwrap();
-    assert_eq!(told, [(written.offset, Bytes::from("f"))]);
+    let received = within(watch.next()).await.unwrap().unwrap();
+    assert_eq!(received, [(written.offset, Bytes::from("f"))]);
     stop(node).await;
 }
 

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     /// Sends a request to a server that responds with the pieces of `answer` and closes the connection.
-    fn told(answer: &'static [&'static str]) -> Result<(u16, String, String), RequestError> {
+    fn ask_scripted_server(answer: &'static [&'static str]) -> Result<(u16, String, String), RequestError> {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let addr = listener.local_addr().expect("an address");
         let server = thread::spawn(move || {
@@ -207,14 +207,17 @@ mod tests {
     #[test]
     fn a_response_in_several_pieces_is_complete() {
         let pieces = &["HTTP/1.1 200 OK\r\nETag: \"7\"\r", "\ncontent-length: 5\r\n\r\nva", "lue"];
-        assert_eq!(told(pieces), Ok((200, "\"7\"".to_owned(), "value".to_owned())));
+        assert_eq!(ask_scripted_server(pieces), Ok((200, "\"7\"".to_owned(), "value".to_owned())));
     }
 
     #[test]
     fn an_incomplete_response_is_an_error() {
-        assert_eq!(told(&["HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nva"]), Err(RequestError::Unanswered));
-        assert_eq!(told(&["HTTP/1.1 200 OK\r\n"]), Err(RequestError::Unanswered));
-        assert_eq!(told(&[]), Err(RequestError::Unanswered));
+        assert_eq!(
+            ask_scripted_server(&["HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nva"]),
+            Err(RequestError::Unanswered)
+        );
+        assert_eq!(ask_scripted_server(&["HTTP/1.1 200 OK\r\n"]), Err(RequestError::Unanswered));
+        assert_eq!(ask_scripted_server(&[]), Err(RequestError::Unanswered));
     }
 
     #[test]

@@ -84,11 +84,11 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     let struck = strike(plan.strikes, fault.as_mut(), &mut stage, report);
     (report.seconds, report.writes) = (begun.elapsed().as_secs_f64(), traffic.answered().0);
     report.direct = traffic.all_answered_directly();
-    let mut told = load.stop();
+    let mut recorded = load.stop();
     report.notes.extend(fault.remarks());
-    let settled = struck.and_then(|()| settle(&mut cluster, &mut story, &mut told, report));
+    let settled = struck.and_then(|()| settle(&mut cluster, &mut story, &mut recorded, report));
     // Histories are also checked if the run has stopped early.
-    let history = judge_histories(told.operations, report);
+    let history = judge_histories(recorded.operations, report);
     // A few faults may have had no effect by chance.
     if let Some(why) =
         fault.reason_without_effect().filter(|_| settled.is_ok() && report.strikes >= STRIKES_TELLING)
@@ -140,10 +140,10 @@ fn strike(
         let longest = fault.write_gap_max(stage.cluster.sites.len()).filter(|_| is_own);
         if let Some(longest) = longest.filter(|longest| gap > longest.as_secs_f64()) {
             let what = fault.variant().map(|shape| format!(" ({shape})")).unwrap_or_default();
-            let told = format!(
+            let reason = format!(
                 "no failover within {longest:?}: a partition acknowledged no write for {gap:.1} s{what}"
             );
-            report.set_worse_verdict(Verdict::Failed, told);
+            report.set_worse_verdict(Verdict::Failed, reason);
         }
         stage.cluster.check_alive()?;
     }
@@ -154,12 +154,12 @@ fn strike(
 fn settle(
     cluster: &mut Cluster,
     story: &mut FaultLog,
-    told: &mut RecordedResponses,
+    recorded: &mut RecordedResponses,
     report: &mut Report,
 ) -> Result<(), Failure> {
     report.healed_seconds = cluster.wait_until_recovered()?.as_secs_f64();
     story.tell("all replicas are in sync");
-    let sum = told.check_ledger(report.fault.asks_copies())?;
+    let sum = recorded.check_ledger(report.fault.asks_copies())?;
     report.copies = sum.copies;
     if report.fault.asks_copies() && sum.copies == 0 {
         report.set_worse_verdict(Verdict::Invalid, "no node could be asked for its own replicas");
@@ -220,10 +220,10 @@ fn judge_rest(cluster: &Cluster, report: &mut Report) -> Result<(), Failure> {
 fn judge_load(floor: f64, report: &mut Report) {
     report.writes_per_second = report.writes as f64 / report.seconds;
     if report.writes_per_second < floor {
-        let told = format!(
+        let reason = format!(
             "only {:.0} writes per second; a valid run needs at least {floor:.0}",
             report.writes_per_second
         );
-        report.set_worse_verdict(Verdict::Invalid, told);
+        report.set_worse_verdict(Verdict::Invalid, reason);
     }
 }

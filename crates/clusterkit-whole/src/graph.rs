@@ -74,17 +74,17 @@ impl Graphs {
         random: &mut Random,
         ends: bool,
     ) -> Result<Vec<String>, String> {
-        let mut told = Vec::new();
+        let mut trace_lines = Vec::new();
         for client in 0..CLIENTS {
             if let Some((ask, reply)) = self.hear(client) {
-                told.push(format!("graph client {client}: {ask:?} -> {reply:?}"));
+                trace_lines.push(format!("graph client {client}: {ask:?} -> {reply:?}"));
                 self.note(ask, &reply)?;
             }
             if self.clients[client].is_none() && !ends && random.permille(ASKS_PERMILLE) {
                 self.ask(cluster, random, client);
             }
         }
-        Ok(told)
+        Ok(trace_lines)
     }
 
     fn hear(&mut self, client: usize) -> Option<(Request, Response)> {

@@ -121,21 +121,21 @@ impl Jobs {
         random: &mut Random,
         ends: bool,
     ) -> Result<Vec<String>, String> {
-        let mut told = Vec::new();
+        let mut trace_lines = Vec::new();
         for client in 0..CLIENTS as usize {
             if let Some((ask, reply)) = self.hear(client) {
                 let said = match &reply {
                     Response::Refused(why) => format!("refused: {why}"),
                     other => format!("{other:?}"),
                 };
-                told.push(format!("worker {client}: {ask:?} -> {said}"));
+                trace_lines.push(format!("worker {client}: {ask:?} -> {said}"));
                 self.note(&ask, &reply)?;
             }
             if self.clients[client].is_none() && !ends && random.permille(ASKS_PERMILLE) {
                 self.ask(cluster, random, client);
             }
         }
-        Ok(told)
+        Ok(trace_lines)
     }
 
     fn hear(&mut self, client: usize) -> Option<(Request, Response)> {

@@ -81,15 +81,15 @@ impl Load {
         random: &mut Random,
         ends: bool,
     ) -> Vec<CompletedRequest> {
-        let mut told = Vec::new();
+        let mut completed = Vec::new();
         for client in 0..CLIENTS {
-            told.extend(self.hear(client));
+            completed.extend(self.hear(client));
             let is_idle = self.clients[client as usize].is_none();
             if is_idle && !ends && random.permille(ASKS_PERMILLE) {
                 self.ask(cluster, random, client);
             }
         }
-        told
+        completed
     }
 
     fn hear(&mut self, client: u32) -> Option<CompletedRequest> {

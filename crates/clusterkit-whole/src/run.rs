@@ -204,12 +204,12 @@ impl Simulation {
         let looked_after = self.supervisor.step(&mut self.cluster, &self.faults);
         let said = looked_after.map_err(|failed| format!("node {} {}", failed.number, failed.what))?;
         said.iter().for_each(|line| self.trace(line));
-        let told = self.load.step(&self.cluster, &mut self.random, ends);
-        told.iter().for_each(|told| self.note(told));
-        let told = self.jobs.step(&self.cluster, &mut self.random, ends)?;
-        told.iter().for_each(|line| self.trace(line));
-        let told = self.graphs.step(&self.cluster, &mut self.random, ends)?;
-        told.iter().for_each(|line| self.trace(line));
+        let completed = self.load.step(&self.cluster, &mut self.random, ends);
+        completed.iter().for_each(|request| self.note(request));
+        let trace_lines = self.jobs.step(&self.cluster, &mut self.random, ends)?;
+        trace_lines.iter().for_each(|line| self.trace(line));
+        let trace_lines = self.graphs.step(&self.cluster, &mut self.random, ends)?;
+        trace_lines.iter().for_each(|line| self.trace(line));
         self.witness.breach().map_or(Ok(()), Err)
     }
 
@@ -255,8 +255,8 @@ impl Simulation {
         format!("running nodes: {:?}; {}", self.cluster.running(), health.collect::<Vec<_>>().join("; "))
     }
 
-    fn note(&mut self, told: &CompletedRequest) {
-        let CompletedRequest { client, ask, reply } = told;
+    fn note(&mut self, completed: &CompletedRequest) {
+        let CompletedRequest { client, ask, reply } = completed;
         self.trace(&format!("client {client}, key {}: {} -> {reply}", ask.key, ask.input));
     }
 

@@ -102,12 +102,12 @@ fn run(options: &Options) -> Result<bool, StoryError> {
 async fn tell(options: &Options) -> Result<Outcome, StoryError> {
     let home = tempfile::Builder::new().prefix("clusterkit-fencing-").tempdir()?;
     let mut processes = Processes::default();
-    let told = tokio::select! {
-        told = Box::pin(story::tell(home.path(), options, &mut processes)) => told,
+    let outcome = tokio::select! {
+        outcome = Box::pin(story::tell(home.path(), options, &mut processes)) => outcome,
         interrupted = interruption() => Err(interrupted.map_or_else(StoryError::Io, |()| StoryError::Interrupted)),
     };
     processes.end().await;
-    told
+    outcome
 }
 
 async fn interruption() -> io::Result<()> {

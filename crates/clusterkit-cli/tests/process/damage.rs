@@ -192,10 +192,10 @@ impl Drop for World {
             for (plan, node) in self.plans.iter().zip(&self.nodes) {
                 eprintln!("--- {}, process {}\n{}", plan.http, node.pid(), node.stderr());
                 for target in ["/v1/topology", "/v1/metrics"] {
-                    let told = try_ask(&plan.http, "GET", target, &[], "");
+                    let outcome = try_ask(&plan.http, "GET", target, &[], "");
                     eprintln!(
                         "{target}: {}",
-                        told.map_or_else(|error| error.to_string(), |reply| reply.body)
+                        outcome.map_or_else(|error| error.to_string(), |reply| reply.body)
                     );
                 }
             }

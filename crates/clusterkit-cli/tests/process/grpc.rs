@@ -264,8 +264,8 @@ async fn a_watch_reports_each_change_once_and_can_be_resumed() {
     assert_eq!(next(&mut watch).await.partition, None);
     fine(client.put(put("other", "x"))).await;
     fine(client.put(put("user:1", "a"))).await;
-    let (told, resume) = values(&mut watch, 1).await;
-    assert_eq!(told, ["a"]);
+    let (watched, resume) = values(&mut watch, 1).await;
+    assert_eq!(watched, ["a"]);
     drop(watch);
     fine(client.put(put("user:1", "b"))).await;
     fine(client.delete(v1::DeleteRequest { key: "user:1".into(), ..Default::default() })).await;

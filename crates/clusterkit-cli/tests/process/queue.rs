@@ -316,9 +316,9 @@ async fn a_worker_completes_jobs_whose_handlers_fail_panic_or_exceed_the_lease()
     queue.enqueue_many(["fine", "fails", "panics", "slow"]).await.expect("enqueued");
     let ended: Arc<Mutex<BTreeMap<String, u32>>> = Arc::default();
     let all = Arc::new(Notify::new());
-    let (told, woken) = (ended.clone(), all.clone());
+    let (ended_shared, woken) = (ended.clone(), all.clone());
     let handler = move |job: Job| {
-        let (ended, all) = (told.clone(), woken.clone());
+        let (ended, all) = (ended_shared.clone(), woken.clone());
         async move {
             let name = String::from_utf8_lossy(&job.payload).into_owned();
             match (name.as_str(), job.tries) {

@@ -27,8 +27,8 @@ fn get(addr: &str, path: &str) -> Option<HttpResponse> {
 }
 
 fn events(plan: &NodePlan) -> Vec<Value> {
-    let told = plan.ask(&["events", "-o", "json"]);
-    told.stdout.lines().map(|line| serde_json::from_str(line).expect("an event")).collect()
+    let output = plan.ask(&["events", "-o", "json"]);
+    output.stdout.lines().map(|line| serde_json::from_str(line).expect("an event")).collect()
 }
 
 #[test]
@@ -38,16 +38,16 @@ fn a_clean_stop_hands_over_leadership_without_a_failure() {
     let mut nodes = formed(&plans);
     let before = events(&plans[0]).len();
     assert_eq!(nodes[1].terminate().code(), Some(0), "{}", nodes[1].stderr());
-    let told = eventually("node-1 knows of the stop", || {
-        let told = events(&plans[0]).split_off(before);
-        told.iter().any(|event| event["kind"] == "node_stopped").then_some(told)
+    let recent = eventually("node-1 knows of the stop", || {
+        let recent = events(&plans[0]).split_off(before);
+        recent.iter().any(|event| event["kind"] == "node_stopped").then_some(recent)
     });
-    let kinds: Vec<_> = told.iter().map(|event| event["kind"].as_str().expect("a kind")).collect();
+    let kinds: Vec<_> = recent.iter().map(|event| event["kind"].as_str().expect("a kind")).collect();
     assert!(kinds.contains(&"node_stopping"), "{kinds:?}");
     assert!(!kinds.contains(&"node_failed") && !kinds.contains(&"leader_lost"), "{kinds:?}");
-    let elected = told.iter().filter(|event| event["kind"] == "leader_elected");
+    let elected = recent.iter().filter(|event| event["kind"] == "leader_elected");
     assert!(elected.clone().count() > 0, "the stopped node led partitions: {kinds:?}");
-    assert!(elected.into_iter().all(|event| event["origin"] == "handover"), "{told:?}");
+    assert!(elected.into_iter().all(|event| event["origin"] == "handover"), "{recent:?}");
 }
 
 #[test]

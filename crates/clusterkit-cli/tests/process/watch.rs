@@ -20,8 +20,8 @@ fn put(plan: &NodePlan, key: &str) {
 
 /// Returns how often a watch has reported a change of a key.
 fn count(watch: &Running, key: &str) -> usize {
-    let told = watch.stdout();
-    let changes = told.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    let printed = watch.stdout();
+    let changes = printed.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     changes.filter(|change| change["key"] == key).count()
 }
 

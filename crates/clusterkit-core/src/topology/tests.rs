@@ -225,18 +225,18 @@ fn a_handover_without_a_move_reports_no_progress_of_a_move() {
 fn a_late_hook_is_reported_once_and_again_when_it_ends() {
     let late = |node: &str, stage| Some(LateHook { node: id(node), stage });
     let mut record = Record::new();
-    let told = record.change(|record| record.overrun = late("n2", handoff::Stage::Prepare));
-    assert_eq!(told, ["hook_overran n2 prepare"]);
+    let reported = record.change(|record| record.overrun = late("n2", handoff::Stage::Prepare));
+    assert_eq!(reported, ["hook_overran n2 prepare"]);
     assert_eq!(
         record.awaited(),
         ["n2 prepare"],
         "a late hook is awaited even if nothing else in the record shows it"
     );
     assert!(record.change(|record| record.version = record.version.next()).is_empty());
-    let told = record.change(|record| record.overrun = late("n2", handoff::Stage::CatchUp));
-    assert_eq!(told, ["hook_overran n2 catch_up"]);
-    let told = record.change(|record| record.overrun = late("n3", handoff::Stage::Release));
-    assert_eq!(told, ["hook_on_time n2", "hook_overran n3 release"]);
+    let reported = record.change(|record| record.overrun = late("n2", handoff::Stage::CatchUp));
+    assert_eq!(reported, ["hook_overran n2 catch_up"]);
+    let reported = record.change(|record| record.overrun = late("n3", handoff::Stage::Release));
+    assert_eq!(reported, ["hook_on_time n2", "hook_overran n3 release"]);
     assert_eq!(record.change(|record| record.overrun = None), ["hook_on_time n3"]);
 }
 

@@ -81,12 +81,12 @@ impl Counter {
                     return;
                 }
                 End::Unanswered => {
-                    let told = format!(
+                    let finding = format!(
                         "an increment of counter {} was not acknowledged within {} s",
                         self.number,
                         REPEAT_TIMEOUT.as_secs()
                     );
-                    client.traffic.find(told);
+                    client.traffic.find(finding);
                     self.unknown += 1;
                     return;
                 }

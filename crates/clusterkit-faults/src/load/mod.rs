@@ -317,8 +317,9 @@ impl RecordedResponses {
         if asks_copies {
             puts::check_copies(&self.traffic, &self.puts, &mut sum);
         }
-        let told = std::mem::take(&mut *self.traffic.findings.lock().unwrap_or_else(PoisonError::into_inner));
-        sum.findings.extend(told);
+        let found =
+            std::mem::take(&mut *self.traffic.findings.lock().unwrap_or_else(PoisonError::into_inner));
+        sum.findings.extend(found);
         Ok(sum)
     }
 }

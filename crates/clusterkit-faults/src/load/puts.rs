@@ -86,10 +86,10 @@ pub(super) fn run(mut client: Client, writer: u32, mut pace: Pace) -> Puts {
         if answer.as_ref().is_err_and(|silence| *silence == RequestError::Unsent) {
             continue;
         }
-        let told = told(&client, answer.as_ref());
-        let written = told.iter().filter(|put| matches!(put, Put::Acknowledged { .. })).count();
+        let outcomes = puts_of(&client, answer.as_ref());
+        let written = outcomes.iter().filter(|put| matches!(put, Put::Acknowledged { .. })).count();
         client.note_written(written as u64);
-        puts.puts.extend(told);
+        puts.puts.extend(outcomes);
     }
     puts
 }
@@ -106,12 +106,12 @@ impl Puts {
     }
 }
 
-fn told(client: &Client, answer: Result<&Response, &RequestError>) -> Vec<Put> {
+fn puts_of(client: &Client, answer: Result<&Response, &RequestError>) -> Vec<Put> {
     let all = |put| vec![put; BATCH as usize];
     let Ok(answer) = answer else { return all(Put::Unknown) };
     let results = answer.json::<Results>().filter(|_| answer.is_ok());
-    match results.filter(|told| told.results.len() == BATCH as usize) {
-        Some(told) => told.results.iter().map(|result| put_of(client, result)).collect(),
+    match results.filter(|parsed| parsed.results.len() == BATCH as usize) {
+        Some(parsed) => parsed.results.iter().map(|result| put_of(client, result)).collect(),
         None => all(refusal(client, &answer.code())),
     }
 }
@@ -172,8 +172,9 @@ pub(super) fn check_copies(traffic: &LoadState, all: &[Puts], sum: &mut LedgerRe
                     Ok(answer) if answer.is_ok() && answer.body == key.as_bytes() => sum.copies += 1,
                     Ok(answer) if answer.is_ok() || answer.status == 404 => {
                         let found = String::from_utf8_lossy(&answer.body).into_owned();
-                        let told = format!("{} returns `{found}` for the acknowledged key {key}", node.addr);
-                        sum.findings.add(told);
+                        let finding =
+                            format!("{} returns `{found}` for the acknowledged key {key}", node.addr);
+                        sum.findings.add(finding);
                     }
                     // The node has no replica of the partition.
                     Ok(_) | Err(_) => {}

@@ -155,9 +155,9 @@ fn recorded(mistake: Mistake, seed: u64) -> Result<Case, Failure> {
     let load = Load::start(&[store.addr()], &shape, &mut random)?;
     until_asked(&store, &load.traffic)?;
     store.behave();
-    let mut told = load.stop();
-    let sum = told.check_ledger(false)?;
-    let history = History::new(told.operations).map_err(std::io::Error::other)?;
+    let mut responses = load.stop();
+    let sum = responses.check_ledger(false)?;
+    let history = History::new(responses.operations).map_err(std::io::Error::other)?;
     let (planted, found) = (store.planted(), noticed(mistake, &sum, &history));
     let is_well = match mistake {
         Mistake::None => found == 0,

@@ -205,8 +205,8 @@ fn work(next: &AtomicU64, end: u64, options: &Options, twice: bool, sum: &Mutex<
 
 fn show_breaches(sum: &Sum, options: &Options) {
     for (seed, report) in sum.breaches.iter().take(SHOWN_MAX) {
-        let told = run(*seed, &Options { traces: true, ..options.clone() });
-        if let Some(breach) = told.breach {
+        let traced = run(*seed, &Options { traces: true, ..options.clone() });
+        if let Some(breach) = traced.breach {
             breach.story.iter().for_each(|line| println!("{line}"));
             println!("seed {seed} violates {} at {:?}: {}\n", breach.invariant, report.time, breach.text);
         }

@@ -290,7 +290,7 @@ impl World {
         }
     }
 
-    pub(super) fn told_applied(&mut self, node: usize, run: u64, key: ReplicaKey, end: u64) {
+    pub(super) fn applied_reported(&mut self, node: usize, run: u64, key: ReplicaKey, end: u64) {
         if self.nodes[node].runs(run) {
             self.tell_applied(node, key, end);
             self.run_actions(node, Some(key.partition));

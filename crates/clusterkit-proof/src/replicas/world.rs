@@ -286,7 +286,7 @@ impl World {
     fn dispatch(&mut self, event: Event) {
         match event {
             Event::ClientResponse { client, answer } => self.hear_answer(client, &answer),
-            Event::AppliedReported { node, run, key, end } => self.told_applied(node, run, key, end),
+            Event::AppliedReported { node, run, key, end } => self.applied_reported(node, run, key, end),
             Event::Applied { node, run, key, first, records } => {
                 self.applied(node, run, key, first, &records);
             }

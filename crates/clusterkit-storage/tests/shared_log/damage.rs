@@ -673,14 +673,14 @@ fn a_record_damaged_after_opening_does_not_stop_compaction() {
 fn an_unreadable_page_is_reported_or_fails_the_opening() {
     let (disk, streams) = closed();
     let segments = files(&disk).into_iter().filter(|path| path.extension().is_some_and(|name| name == "seg"));
-    let (mut told, mut refused) = (0, 0);
+    let (mut reported, mut refused) = (0, 0);
     for segment in segments {
         for page in 0..length(&disk, &segment) / PAGE_BYTES as u64 {
             let bad = BadPage { disk: disk.clone(), path: segment.clone(), page: page * PAGE_BYTES as u64 };
             let context = format!("{} page {page}", segment.display());
             match SharedLog::open(Arc::new(bad), Path::new(DIR), &options()) {
                 Ok((log, recovery)) => {
-                    told += 1;
+                    reported += 1;
                     let damage = recovery.damage.unwrap_or_else(|| panic!("{context}: damage is reported"));
                     let mut expected = streams.clone();
                     damage.streams.iter().for_each(|stream| drop(expected.remove(&stream.0)));
@@ -691,7 +691,7 @@ fn an_unreadable_page_is_reported_or_fails_the_opening() {
             }
         }
     }
-    assert!(told > 3 && refused > 3, "{told} reported, {refused} refused");
+    assert!(reported > 3 && refused > 3, "{reported} reported, {refused} refused");
 }
 
 /// A disk with a page that always fails to be read.

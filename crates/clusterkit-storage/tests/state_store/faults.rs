@@ -128,7 +128,7 @@ fn data_lost_by_a_failed_sync_is_reported() {
         let Ok(store) = open(&disk) else { continue };
         let applied = store.applied_offset(ONE).unwrap().unwrap();
         store.apply(ONE, &[put(3, 100)], applied + 1).unwrap();
-        if store.checkpoint().is_ok_and(|told| told.damages.is_empty()) {
+        if store.checkpoint().is_ok_and(|checkpoint| checkpoint.damages.is_empty()) {
             let expected = contents(&store);
             disk.crash(seed);
             drop(store);

@@ -52,9 +52,9 @@ fn a_damaged_file_does_not_stop_checkpoints_of_other_files() {
     let mut left = without_damaged(&sample);
     apply(&store, &mut left, WHOLE.0, &[put(1, 77)]);
     let applied = || left.iter().map(|(replica, held)| (*replica, held.applied));
-    for told in [store.checkpoint().unwrap(), store.replicas().unwrap()] {
-        assert!(applied().eq(told.offsets));
-        assert_eq!((told.damages.len(), &told.damages[0].path), (1, &damage.path));
+    for reported in [store.checkpoint().unwrap(), store.replicas().unwrap()] {
+        assert!(applied().eq(reported.offsets));
+        assert_eq!((reported.damages.len(), &reported.damages[0].path), (1, &damage.path));
     }
     store.drop_replica(ReplicaKey(3)).unwrap();
     let reclaimed = store.reclaim(10_000).unwrap();

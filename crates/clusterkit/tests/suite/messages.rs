@@ -103,9 +103,9 @@ async fn notices_come_in_the_order_in_which_they_were_sent() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_sent_to_unknown_nodes() {
     let (cluster, _heard) = two().await;
-    let told = cluster.node(1).protocol().notify(&id(9), Lane::Data, Bytes::new()).unwrap_err();
+    let notified = cluster.node(1).protocol().notify(&id(9), Lane::Data, Bytes::new()).unwrap_err();
     let asked = ask(&cluster, 1, 9, "").await.unwrap_err();
-    for error in [told, asked] {
+    for error in [notified, asked] {
         assert!(matches!(&error, MessageError::UnknownNode { node } if *node == id(9)), "{error}");
         assert!(!error.was_sent());
     }

@@ -68,13 +68,13 @@ fn story() -> Vec<(Operation, ApplyResult)> {
 
 /// Returns the results of the commands, and the offsets of those that emitted an event.
 fn heard(node: &Node) -> (Vec<ApplyResult>, Vec<u64>) {
-    let (mut results, mut told) = (Vec::new(), Vec::new());
+    let (mut results, mut emitted) = (Vec::new(), Vec::new());
     for event in node.events() {
         let StorageEvent::Applied { results: given, events, .. } = event else { panic!("{event:?}") };
         results.extend(given.into_iter().map(|(_, answer)| answer));
-        told.extend(events.into_iter().map(|(offset, _)| offset));
+        emitted.extend(events.into_iter().map(|(offset, _)| offset));
     }
-    (results, told)
+    (results, emitted)
 }
 
 #[test]
@@ -94,9 +94,9 @@ fn replicas_refuse_the_same_commands_however_they_are_batched() {
         for (first, batch) in (0..).step_by(size).zip(records.chunks(size)) {
             node.apply(replica, first, batch);
         }
-        let (results, told) = heard(&node);
+        let (results, emitted) = heard(&node);
         assert!(results == expect, "batches of {size}");
-        assert_eq!(told, tellers, "batches of {size}");
+        assert_eq!(emitted, tellers, "batches of {size}");
         digests.push(node.digest(replica));
     }
     assert!(digests[0].is_some() && digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");

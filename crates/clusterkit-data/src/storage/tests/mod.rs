@@ -203,8 +203,8 @@ impl Node {
     }
 
     pub(super) fn maintain(&mut self) {
-        let told = self.workers.maintenance.step(Vec::new());
-        self.log(told);
+        let reported = self.workers.maintenance.step(Vec::new());
+        self.log(reported);
     }
 
     pub(super) fn fetch(&mut self, key: ReplicaKey, range: std::ops::Range<u64>) -> Vec<Record> {
@@ -278,11 +278,11 @@ fn a_record_is_applied_once_and_queries_see_it() {
     node.apply(key(1), 0, &records);
     let results: [(u64, ApplyResult); 3] =
         [(0, Ok((Bytes::new(), false))), (1, Ok((Bytes::new(), false))), (2, Ok((Bytes::from("1"), false)))];
-    let told = [(1, Bytes::from("a=1")), (2, Bytes::from("a=2"))];
+    let emitted = [(1, Bytes::from("a=1")), (2, Bytes::from("a=2"))];
     let applied = node.events();
     assert!(
         matches!(&applied[..], [StorageEvent::Applied { end: 3, results: given, events, .. }]
-        if given[..] == results && events[..] == told),
+        if given[..] == results && events[..] == emitted),
         "{applied:?}"
     );
     node.apply(key(1), 0, &records);
@@ -560,8 +560,8 @@ fn only_changes_of_the_same_replica_wait_for_an_installation() {
     assert_eq!(ops, [key(2)]);
     tasks.retain(|task| matches!(task, BackgroundTask::Install(_)));
     let Some(BackgroundTask::Install(installation)) = tasks.pop() else { panic!("expected an installation") };
-    let told = node.workers.maintenance.step(vec![installation]);
-    node.log(told);
+    let reported = node.workers.maintenance.step(vec![installation]);
+    node.log(reported);
     assert_eq!(durable(&node), [key(1), key(1)]);
     assert_eq!(node.fetch(key(1), end..end + 1), [record(1, 9, set("a=2"))]);
 }
@@ -582,8 +582,8 @@ fn a_replica_that_is_removed_during_an_installation_stays_removed() {
     });
     node.events();
     node.log(vec![LogInput::Remove { key: key(1) }]);
-    let told = node.workers.maintenance.step(install.into_iter().collect());
-    node.log(told);
+    let reported = node.workers.maintenance.step(install.into_iter().collect());
+    node.log(reported);
     node.state(StateInput::Remove { key: key(1) });
     assert!(node.events().is_empty(), "a removed replica cannot be damaged");
     drop(node);

@@ -82,7 +82,7 @@ impl Lab {
     }
 
     /// Returns the events since the last call as text: key, kind and version.
-    pub(super) fn told(&mut self) -> Vec<String> {
+    pub(super) fn take_events(&mut self) -> Vec<String> {
         let short = |(_, event): (Namespace, KvEvent)| {
             let kind = format!("{:?}", event.kind);
             let kind = kind.split([' ', '(']).next().expect("a word").to_owned();

@@ -11,7 +11,7 @@ fn lab() -> Lab {
     }
     let other = KvCommand::Write(put_until("o", "1", 15)).encode(&Namespace::new("other").expect("a name"));
     lab.batch(&[(0, other)]);
-    lab.told();
+    lab.take_events();
     lab
 }
 
@@ -22,9 +22,9 @@ fn a_sweep_removes_entries_in_the_order_of_expiry_and_reports_more() {
     let sweep = KvCommand::Sweep { entries_max: 2 };
     assert_eq!(lab.ask(&KvQuery::ExpiryDue), KvQueryResult::ExpiryDue(Some(LogTime(10))));
     assert_eq!(lab.run(&sweep), KvResponse::Swept { expired: 2, more: true });
-    assert_eq!(lab.told(), ["b Expired 5", "o Expired 5"]);
+    assert_eq!(lab.take_events(), ["b Expired 5", "o Expired 5"]);
     assert_eq!(lab.run(&sweep), KvResponse::Swept { expired: 1, more: false });
-    assert_eq!(lab.told(), ["c Expired 6"]);
+    assert_eq!(lab.take_events(), ["c Expired 6"]);
     assert_eq!(lab.run(&sweep), KvResponse::Swept { expired: 0, more: false });
     assert_eq!(lab.ask(&KvQuery::ExpiryDue), KvQueryResult::ExpiryDue(Some(LogTime(30))));
     assert_eq!(lab.ask(&KvQuery::Stats), KvQueryResult::Stats(KvStats { keys: 1, value_bytes: 1 }));
@@ -51,7 +51,7 @@ fn a_prefix_is_deleted_by_several_commands() {
     (lab.now, lab.events) = (10, Vec::new());
     let delete = KvCommand::DeletePrefix { prefix: "b/".into(), entries_max: 2 };
     assert_eq!(lab.run(&delete), KvResponse::PrefixDeleted { deleted: 1, more: true });
-    assert_eq!(lab.told(), ["b/0 Expired 7", "b/1 Deleted 7"]);
+    assert_eq!(lab.take_events(), ["b/0 Expired 7", "b/1 Deleted 7"]);
     assert_eq!(lab.run(&delete), KvResponse::PrefixDeleted { deleted: 2, more: false });
     assert_eq!(lab.run(&delete), KvResponse::PrefixDeleted { deleted: 0, more: false });
     assert_eq!(lab.ask(&KvQuery::Stats), KvQueryResult::Stats(KvStats { keys: 2, value_bytes: 2 }));

@@ -66,7 +66,7 @@ fn a_delete_returns_whether_the_entry_existed() {
     lab.write(Write::put("a", "1"));
     assert_eq!(lab.write(Write::delete("a")), KvResponse::Written(WriteOutcome::Deleted { existed: true }));
     assert_eq!(lab.write(Write::delete("a")), KvResponse::Written(WriteOutcome::Deleted { existed: false }));
-    assert_eq!(lab.told(), ["a Put 1", "a Deleted 2"]);
+    assert_eq!(lab.take_events(), ["a Put 1", "a Deleted 2"]);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn an_expired_entry_is_missing_and_its_event_precedes_the_next_entry() {
         lab.write(put),
         KvResponse::Written(WriteOutcome::Put { replaced: false, version: version(3) })
     );
-    assert_eq!(lab.told(), ["a Put 1", "a Expired 3", "a Put 3"]);
+    assert_eq!(lab.take_events(), ["a Put 1", "a Expired 3", "a Put 3"]);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_batch_is_atomic() {
         number(1),
     ];
     assert_eq!(lab.run(&KvCommand::Batch(writes)), KvResponse::BatchWritten(outcomes));
-    assert_eq!(lab.told(), ["a Put 1", "a Put 3", "c Put 3"]);
+    assert_eq!(lab.take_events(), ["a Put 1", "a Put 3", "c Put 3"]);
 }
 
 #[test]

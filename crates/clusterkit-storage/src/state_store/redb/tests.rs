@@ -199,9 +199,9 @@ fn a_damaged_row_does_not_stop_checkpoints() {
     store.apply(ReplicaKey(1), &[], 1).unwrap();
     store.apply(ReplicaKey(2), &[], 5).unwrap();
     store.inner.file_of(ReplicaKey(1)).corrupt_row(ReplicaKey(1)).unwrap();
-    for told in [store.checkpoint().unwrap(), store.replicas().unwrap()] {
-        assert_eq!(told.offsets.into_iter().collect::<Vec<_>>(), [(ReplicaKey(2), 5)]);
-        let [damage] = &told.damages[..] else { panic!("{:?}", told.damages) };
+    for reported in [store.checkpoint().unwrap(), store.replicas().unwrap()] {
+        assert_eq!(reported.offsets.into_iter().collect::<Vec<_>>(), [(ReplicaKey(2), 5)]);
+        let [damage] = &reported.damages[..] else { panic!("{:?}", reported.damages) };
         assert_eq!((damage.kind, damage.replica), (DamageKind::Row, Some(ReplicaKey(1))));
     }
     let Err(StateError::Damaged(damage)) = store.drop_replica(ReplicaKey(1)) else {

@@ -81,7 +81,7 @@ async fn requests_of_one_connection_are_handled_in_order() {
         a.transport.notify(&target("b"), TrafficClass::Data, kinds::TELL, body(number)).unwrap();
     }
     for number in 0..500 {
-        assert_eq!(b.told.recv().await.unwrap(), body(number));
+        assert_eq!(b.notices.recv().await.unwrap(), body(number));
     }
 }
 
@@ -98,9 +98,9 @@ async fn a_one_way_message_that_waits_or_panics_does_not_delay_the_next() {
     for (kind, body) in messages {
         a.transport.notify(&target("b"), TrafficClass::Data, kind, body.into()).unwrap();
     }
-    assert_eq!(b.told.recv().await.unwrap(), "first");
+    assert_eq!(b.notices.recv().await.unwrap(), "first");
     b.gate.send(true).unwrap();
-    assert_eq!(b.told.recv().await.unwrap(), "second");
+    assert_eq!(b.notices.recv().await.unwrap(), "second");
     assert!(a.losses.is_empty());
 }
 
@@ -207,8 +207,8 @@ async fn stopped_transport_sends_nothing_and_ends_every_task() {
     let (unanswered, ()) = tokio::join!(a.call("b", kinds::GATED, ""), stopping);
     assert_matches!(unanswered, Err(CallError::Lost));
     assert_matches!(a.echo("b").await, Err(CallError::NotSent { reason: NotSent::Stopping }));
-    let told = a.transport.notify(&target("b"), TrafficClass::Data, kinds::TELL, Bytes::new());
-    assert_matches!(told, Err(CallError::NotSent { reason: NotSent::Stopping }));
+    let notified = a.transport.notify(&target("b"), TrafficClass::Data, kinds::TELL, Bytes::new());
+    assert_matches!(notified, Err(CallError::NotSent { reason: NotSent::Stopping }));
     a.transport.shared.options.tracker.close();
     timeout(SECOND, a.transport.shared.options.tracker.wait()).await.unwrap();
     assert_eq!(b.loss().await, name("a"));
@@ -255,6 +255,6 @@ async fn unanswered_requests_do_not_delay_one_way_messages() {
             .unwrap();
         calls.await;
         a.transport.notify(&to, TrafficClass::Data, kinds::TELL, "ack".into()).unwrap();
-        assert_eq!(tokio::time::timeout(SECOND, b.told.recv()).await.unwrap().unwrap(), "ack");
+        assert_eq!(tokio::time::timeout(SECOND, b.notices.recv()).await.unwrap().unwrap(), "ack");
     }
 }

@@ -43,8 +43,8 @@ async fn timeout_before_sending_is_reported_as_not_sent() {
     assert_matches!(error, CallError::NotSent { reason: NotSent::TimedOut });
     net.heal();
     a.call("b", kinds::TELL, "told").await.unwrap();
-    assert_eq!(b.told.recv().await.unwrap(), "told");
-    assert!(b.told.is_empty());
+    assert_eq!(b.notices.recv().await.unwrap(), "told");
+    assert!(b.notices.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,7 +54,7 @@ async fn one_way_block_does_not_affect_the_other_direction() {
     assert_echo(a.echo("b").await);
     net.block("b", "a");
     assert_matches!(a.call("b", kinds::TELL, "heard").await, Err(CallError::TimedOut));
-    assert_eq!(b.told.recv().await.unwrap(), "heard");
+    assert_eq!(b.notices.recv().await.unwrap(), "heard");
 }
 
 #[tokio::test(start_paused = true)]

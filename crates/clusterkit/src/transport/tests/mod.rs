@@ -45,15 +45,15 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 struct TestService {
     gate: watch::Receiver<bool>,
-    told: mpsc::Sender<Bytes>,
+    notices: mpsc::Sender<Bytes>,
 }
 
 impl Service for TestService {
     fn call(&self, peer: Peer, kind: u8, body: Bytes) -> BoxFuture<'static, ServiceResult> {
-        let (mut gate, told) = (self.gate.clone(), self.told.clone());
+        let (mut gate, notices) = (self.gate.clone(), self.notices.clone());
         match kind {
             kinds::PANIC_AT_ONCE => panic!("at once"),
-            kinds::TELL => self.told.try_send(body.clone()).unwrap(),
+            kinds::TELL => self.notices.try_send(body.clone()).unwrap(),
             _ => {}
         }
         Box::pin(async move {
@@ -63,7 +63,7 @@ impl Service for TestService {
                 kinds::PANIC_LATER => panic!("later"),
                 kinds::TELL_LATER => {
                     gate.wait_for(|open| *open).await.unwrap();
-                    told.try_send(body.clone()).unwrap();
+                    notices.try_send(body.clone()).unwrap();
                 }
                 kinds::TOO_MUCH => return Ok(vec![0; TrafficClass::Control.frame_bytes_max()].into()),
                 kinds::WHO => return Ok(format!("{} {:?}", peer.identity.node, peer.cluster).into()),
@@ -83,7 +83,7 @@ struct Node {
     transport: Transport,
     identity: watch::Sender<Identity>,
     gate: watch::Sender<bool>,
-    told: mpsc::Receiver<Bytes>,
+    notices: mpsc::Receiver<Bytes>,
     losses: broadcast::Receiver<NodeId>,
     stop: CancellationToken,
 }
@@ -125,14 +125,14 @@ async fn start_with(
 ) -> Node {
     let (identity, identity_seen) = watch::channel(identity);
     let (gate, gate_seen) = watch::channel(false);
-    let (tell, told) = mpsc::channel(4_096);
+    let (tell, notices) = mpsc::channel(4_096);
     let stop = CancellationToken::new();
     let options = Options {
         net,
         tls,
         listen_addr: listen_addr.to_owned(),
         identity: identity_seen,
-        service: Arc::new(TestService { gate: gate_seen, told: tell }),
+        service: Arc::new(TestService { gate: gate_seen, notices: tell }),
         tracker: TaskTracker::new(),
         stop: stop.clone(),
         limits,
@@ -140,7 +140,7 @@ async fn start_with(
     };
     let transport = Transport::start(options).await.unwrap();
     let losses = transport.connection_losses();
-    Node { transport, identity, gate, told, losses, stop }
+    Node { transport, identity, gate, notices, losses, stop }
 }
 
 /// Starts a node on the host with the same name.

@@ -65,7 +65,7 @@ async fn call_for_another_node_is_not_sent() {
     assert_matches!(error, CallError::NotSent { reason: NotSent::OtherNode { found } } if *found == name("b"));
     let any = Target { addr: "b:7000".into(), node: None };
     a.transport.call(&any, TrafficClass::Data, kinds::TELL, "told".into(), SECOND).await.unwrap();
-    assert_eq!(b.told.recv().await.unwrap(), "told");
+    assert_eq!(b.notices.recv().await.unwrap(), "told");
 }
 
 #[tokio::test(start_paused = true)]

@@ -264,7 +264,7 @@ async fn damaged_frame_closes_the_connection_and_is_not_handled() {
     guest.write_all(&bytes).await.unwrap();
     bytes_until_closed(&mut guest).await;
     assert_eq!(b.loss().await, name("stranger"));
-    assert!(b.told.is_empty());
+    assert!(b.notices.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

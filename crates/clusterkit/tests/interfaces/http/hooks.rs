@@ -14,15 +14,15 @@ use super::node::{TestNode, is_whole, launch_with, single, wait_for};
 /// Handler that copies a part of the data, and the rest when the test tells it to.
 #[derive(Debug, Clone)]
 struct Slow {
-    told: watch::Receiver<bool>,
+    may_finish: watch::Receiver<bool>,
 }
 
 impl PartitionHandler for Slow {
     async fn catch_up(&self, stage: CatchUp) -> HookResult {
         stage.context.progress(10, Some(40));
-        let mut told = self.told.clone();
+        let mut may_finish = self.may_finish.clone();
         // An error means that the test is over.
-        drop(told.wait_for(|told| *told).await);
+        drop(may_finish.wait_for(|may_finish| *may_finish).await);
         Ok(())
     }
 }
@@ -30,11 +30,11 @@ impl PartitionHandler for Slow {
 /// Starts a node that holds all partitions, and a second one that copies them until the test tells it to
 /// finish.
 async fn copying() -> (TestNode, TestNode, watch::Sender<bool>) {
-    let (tell, told) = watch::channel(false);
+    let (tell, may_finish) = watch::channel(false);
     let first = single().await;
     let hooks = HookConfig { catch_up_deadline: Duration::from_millis(50), ..HookConfig::default() };
     let configure =
-        |builder: clusterkit::Builder| builder.handler(Arc::new(Slow { told })).hook_config(hooks);
+        |builder: clusterkit::Builder| builder.handler(Arc::new(Slow { may_finish })).hook_config(hooks);
     let second = launch_with("node-2", &[first.ck.protocol().node_addr()], configure).await;
     second.ck.ready().await.expect("node is ready");
     for node in [&first, &second] {

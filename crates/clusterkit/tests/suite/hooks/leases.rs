@@ -156,10 +156,10 @@ async fn a_resigning_leader_stops_writing_before_it_gets_the_response() {
             cluster.net().delay(node(other).as_str(), node(source).as_str(), Duration::from_millis(250));
         }
         let leaving = cluster.node(source).clone();
-        let told = tokio::spawn(async move { leaving.protocol().report_stalled(P).await });
+        let reporting = tokio::spawn(async move { leaving.protocol().report_stalled(P).await });
         led_after(&cluster, &mut seen, lease.epoch()).await;
         assert!(permit.confirm().is_err(), "another node may have written since");
-        told.await.expect("no panic").expect("resignation accepted");
+        reporting.await.expect("no panic").expect("resignation accepted");
         for other in others {
             cluster.net().delay(node(other).as_str(), node(source).as_str(), Duration::ZERO);
         }

@@ -62,10 +62,10 @@ async fn on_partition_change_is_called_on_every_node_for_each_copy() {
     let copied = |topology: &Topology| topology.partitions[0].in_sync.contains(&node(free));
     cluster.until(leader, "the replica has moved", copied).await;
     cluster.node(follower).stopped().await.expect("node leaves");
-    let mut told = calls.take();
-    told.sort();
+    let mut recorded = calls.take();
+    recorded.sort();
     let expect = [1, 2, 3].map(|number| format!("node-{number}: {P} from node-{leader} to node-{free}"));
-    assert_eq!(told, expect);
+    assert_eq!(recorded, expect);
 }
 
 /// Returns hooks that record their calls.
