@@ -9,6 +9,8 @@
 //! - [`graph`]: nodes and edges with properties, found by property and along edges.
 //! - [`queue`]: jobs that workers lease, with priorities, delays, retries and a dead-letter queue.
 
+#[cfg(test)]
+mod golden;
 pub mod graph;
 pub mod kv;
 mod maintenance;

@@ -1,5 +1,7 @@
 //! Tests that compare a graph on several partitions with a simple model in memory.
 
+mod encoding;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -494,7 +496,7 @@ fn invalid_requests_and_messages_are_harmless() {
 
 /// Logs contain these bytes, so they must not change.
 #[test]
-fn the_encoding_of_commands_is_stable() {
+fn the_header_of_commands_is_stable() {
     let operation = GraphOperation::CreateNode { id: id("a"), properties: named([("p", 1)]) };
     let command = GraphCommand::Execute { operations: vec![operation], layout: LAYOUT };
     let bytes = command.encode(&Namespace::default());

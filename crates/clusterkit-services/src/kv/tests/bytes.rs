@@ -76,9 +76,9 @@ fn the_encoding_of_responses_is_stable() {
         KvResponse::Written(WriteOutcome::Expires { expires_at: LogTime(5), version: version(1) }),
         "04030501",
     );
-    check(KvResponse::Written(WriteOutcome::Persisted { changed: true, version: version(1) }), "04040101");
-    check(KvResponse::Written(WriteOutcome::Number { value: -1, version: version(1) }), "04050101");
-    check(KvResponse::Written(WriteOutcome::Put { replaced: true, version: version(1) }), "04060101");
+    check(KvResponse::Written(WriteOutcome::Persisted { changed: true, version: version(7) }), "04040107");
+    check(KvResponse::Written(WriteOutcome::Number { value: -1, version: version(7) }), "04050107");
+    check(KvResponse::Written(WriteOutcome::Put { replaced: true, version: version(7) }), "04060107");
     let old_value = Some("v".into());
     check(KvResponse::Written(WriteOutcome::GetSet { old_value, version: version(1) }), "040701017601");
     let refused = |refusal| KvResponse::Refused(RefusedWrite { position: 2, refusal });
