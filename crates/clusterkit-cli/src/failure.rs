@@ -31,7 +31,7 @@ pub(crate) type Result<T = (), E = Failure> = std::result::Result<T, E>;
 pub(crate) enum Failure {
     /// An export or import was interrupted. Its results so far are kept, and the command `resume` continues
     /// it.
-    #[error("{source}; continue with {resume}")]
+    #[error("{}; continue with {resume}", interruption(source))]
     Resumable { resume: String, source: Box<Failure> },
     /// A request to a node failed or was refused.
     #[error("{}", describe(.0))]
@@ -107,7 +107,7 @@ pub(crate) enum Failure {
     File { verb: &'static str, file: PathBuf, source: io::Error },
     /// A line of an import has a format that no export writes. Earlier lines are imported. The next line starts at
     /// the offset `behind`.
-    #[error("line {line} is not {what}: {source}")]
+    #[error("{}; correct or remove the line, and import again", invalid_line(*line, what, source))]
     ImportLine { line: u64, behind: u64, what: &'static str, source: InvalidLine },
     /// The command has printed a negative result, such as a degraded cluster. There is no message.
     #[error("")]
@@ -268,6 +268,18 @@ pub(crate) fn is_unreachable(error: &Error) -> bool {
     matches!(error, Error::OutcomeUnknown { .. } | Error::Protocol { .. } | Error::Unavailable { .. })
 }
 
+/// Describes why an export or import ended. Omits advice that the command to continue replaces.
+fn interruption(failure: &Failure) -> String {
+    match failure {
+        Failure::ImportLine { line, what, source, .. } => invalid_line(*line, what, source),
+        _ => failure.to_string(),
+    }
+}
+
+fn invalid_line(line: u64, what: &str, reason: &InvalidLine) -> String {
+    format!("line {line} is not {what}: {reason}")
+}
+
 /// Describes the error of a request to a node.
 fn describe(error: &Error) -> String {
     if let Some(problem) = error.problem() {
@@ -312,13 +324,26 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// Returns what to do if the files of the partitions are damaged. The node has not changed them.
+/// Returns what to do if the files of the partitions are damaged or can't be accessed. The node has not changed damaged
+/// files. Empty for other errors, whose messages have their own advice.
 fn remedy(error: &StartError) -> &'static str {
+    let StartError::OpenStorage { source } = error else { return "" };
+    let Some(error) = source.downcast_ref::<OpenError>() else { return "" };
+    let cause: &(dyn std::error::Error + 'static) = error;
+    let mut causes = std::iter::successors(Some(cause), |error| error.source());
+    let is_io = causes.any(|cause| cause.downcast_ref::<io::Error>().is_some());
     match error {
-        StartError::OpenStorage { source }
-            if source.downcast_ref::<OpenError>().is_some_and(OpenError::is_damage) =>
-        {
+        _ if error.is_damage() => {
             "; if other nodes have replicas, move the directory away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md"
+        }
+        OpenError::Disk(_)
+        | OpenError::Identity(_)
+        | OpenError::Log(_)
+        | OpenError::State(_)
+        | OpenError::StateOpen(_)
+            if is_io =>
+        {
+            "; check the disk, its free space and the permissions of the files, then start the node again"
         }
         _ => "",
     }

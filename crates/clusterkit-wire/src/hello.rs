@@ -213,7 +213,9 @@ impl Refused {
 pub enum Refusal {
     /// The nodes belong to different clusters. Connecting again doesn't help: one of the addresses or data
     /// directories is wrong.
-    #[error("the node belongs to another cluster, {name:?} ({cluster})")]
+    #[error(
+        "the node belongs to another cluster, {name:?} ({cluster}); check the address and the data directories"
+    )]
     OtherCluster {
         /// Cluster of the accepting node.
         cluster: ClusterId,
@@ -229,7 +231,7 @@ pub enum Refusal {
         max: u16,
     },
     /// Two nodes with different data directories use the same node id. Give one of them another id.
-    #[error("node id {node} is in use by {addr}")]
+    #[error("node id {node} is in use by {addr}; use another node id")]
     NodeIdClash {
         /// The duplicate node id.
         node: NodeId,
@@ -240,10 +242,10 @@ pub enum Refusal {
     #[error("the node has too many connections; try again later")]
     Busy,
     /// The node could not decode the hello.
-    #[error("the node could not decode the hello message")]
+    #[error("the node could not decode the hello message; run compatible releases")]
     Malformed,
     /// The hello exceeded its maximum size.
-    #[error("the hello message is too large")]
+    #[error("the hello message is too large; run compatible releases")]
     MessageTooLarge,
     /// The connection comes from another machine without TLS, or its certificate is that of another node. The identity in
     /// the refusal says nothing about the refusing node.

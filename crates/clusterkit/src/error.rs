@@ -199,10 +199,14 @@ fn unreachable_text(reason: &Unreachable) -> Cow<'static, str> {
 }
 
 fn in_one_line(problems: &[FormingProblem]) -> String {
+    const ADVICE: &str = "start the other nodes, or check the seeds and the network";
     if problems.is_empty() {
-        return "waiting for more nodes".to_owned();
+        return format!("waiting for more nodes; {ADVICE}");
     }
-    problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+    let line = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    // A problem of the search has its own advice. An address that responds wrongly always causes such a problem.
+    let has_advice = problems.iter().any(|problem| matches!(problem, FormingProblem::Candidates(_)));
+    if has_advice { line } else { format!("{line}; {ADVICE}") }
 }
 
 /// The control plane of a node cannot start, or has failed. It writes nothing more; acknowledged changes are
@@ -214,13 +218,13 @@ pub enum ControlPlaneError {
     #[error("the Raft group ended unexpectedly; see the log and restart the node")]
     Ended,
     /// The Raft group failed or panicked.
-    #[error("{source}")]
+    #[error("{source}; see the log and restart the node")]
     Group {
         /// The failure.
         source: Box<dyn Error + Send + Sync>,
     },
     /// The files of the control plane can no longer be read or written.
-    #[error("{}", Chain(source))]
+    #[error("{}; fix the cause, then restart the node", Chain(source))]
     Log {
         /// The first failure; nothing was written after it.
         source: Arc<io::Error>,

@@ -125,10 +125,9 @@ pub enum MessageError {
     #[error("the other node is not ready for messages from this node; retry shortly")]
     NotReady,
     /// Nothing was sent. The reason says whether to retry.
-    #[error("the message was not sent")]
+    #[error("the message was not sent: {reason}")]
     NotSent {
         /// Reason why the message was not sent.
-        #[source]
         reason: NotSent,
     },
     /// The request arrived, but was not executed: the program on the other node has no message handler. Do

@@ -13,14 +13,16 @@ use crate::changes::Admin;
 #[non_exhaustive]
 pub enum StopObstacle {
     /// Copies of these partitions on the node are catching up and would have to start again.
-    #[error("{} replicas on it are still catching up and would have to start again", partitions.len())]
+    #[error("{} replicas on the node are still catching up and would have to start again; wait until they are in sync", partitions.len())]
     CatchingUp {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// The control plane would lose its majority, or has already lost it, so that the topology could not be
     /// changed.
-    #[error("only {alive} of {voters} voters would be left, so the cluster could not be changed")]
+    #[error(
+        "only {alive} of {voters} voters would be left, so the cluster could not be changed; first start any voter that is down, or add nodes"
+    )]
     ControlPlane {
         /// Number of voters.
         voters: usize,
@@ -28,25 +30,25 @@ pub enum StopObstacle {
         alive: usize,
     },
     /// The node is handing these partitions over. Their new leaders would have to be elected instead.
-    #[error("it is handing over {} partitions; wait until this is done", partitions.len())]
+    #[error("the node is handing over {} partitions; wait until this is done", partitions.len())]
     HandingOver {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// These partitions would have no replica that can lead, although there is one now.
-    #[error("{} partitions would have no leader", partitions.len())]
+    #[error("{} partitions would have no leader; wait until another replica is in sync, or drain the node first", partitions.len())]
     Leaderless {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// These partitions accept writes now, but would not without the node.
-    #[error("{} partitions would reject writes until another replica is back", partitions.len())]
+    #[error("{} partitions would reject writes; wait until more replicas are in sync, or drain the node first", partitions.len())]
     LosesQuorum {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// The responding node has no connection to a controller, so its topology may be outdated.
-    #[error("no controller is reachable; this check may be outdated")]
+    #[error("no controller is reachable; this check may be outdated; retry, or ask another node")]
     NoController,
 }
 

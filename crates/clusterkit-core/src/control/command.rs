@@ -444,7 +444,9 @@ pub enum Rejected {
     },
     /// The replica can't lead, because it is not in sync, is tainted, or is on a node that is down. If it was
     /// the target of a leadership handover, the handover is cancelled, so that the stopped leader resumes.
-    #[error("{node} cannot lead {partition}: its replica must be in sync and untainted, and the node alive")]
+    #[error(
+        "{node} cannot lead {partition}: its replica must be in sync and untainted, and the node alive; choose another node, or retry later"
+    )]
     NotElectable {
         /// The partition.
         partition: PartitionId,
@@ -472,7 +474,7 @@ pub enum Rejected {
     },
     /// The proposed in-sync set violates a rule. The record gets a new version, so that a repeated proposal
     /// can't succeed later.
-    #[error("the in-sync set proposed for {partition} violates a rule")]
+    #[error("the in-sync set proposed for {partition} violates a rule; read the topology again")]
     ProposalRefused {
         /// The partition.
         partition: PartitionId,

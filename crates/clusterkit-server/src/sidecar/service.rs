@@ -156,12 +156,10 @@ fn encode(kind: Kind) -> Bytes {
 }
 
 fn not_answered(error: &MessageError) -> Status {
-    match error {
-        MessageError::NotSent { reason } => Status::unavailable(format!("{error}: {reason}")),
-        _ if error.was_sent() && !matches!(error, MessageError::NotReady) => {
-            Status::unknown(error.to_string())
-        }
-        _ => Status::unavailable(error.to_string()),
+    if error.was_sent() && !matches!(error, MessageError::NotReady) {
+        Status::unknown(error.to_string())
+    } else {
+        Status::unavailable(error.to_string())
     }
 }
 

@@ -41,12 +41,12 @@ pub struct HttpClient {
 #[non_exhaustive]
 pub enum RequestError {
     /// Nothing was sent: there is no such node, the request is invalid, or no connection could be opened.
-    #[error("the request to node {node} was not sent")]
+    #[error("the request to node {node} was not sent: {reason}")]
     NotSent {
         /// Requested node.
         node: NodeId,
         /// Why nothing was sent.
-        source: BoxError,
+        reason: BoxError,
     },
     /// The timeout expired, the connection was lost, or the response is larger than
     /// [`CLIENT_RESPONSE_BYTES_MAX`]. The node may have carried out the request.
@@ -125,6 +125,7 @@ impl HttpClient {
         node: &NodeId,
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, RequestError> {
+        const ADVICE: &str = "check the node and the network, then retry";
         let no_response = |source| RequestError::NoResponse { node: node.clone(), source };
         let request = self.address(node, request).map_err(|error| not_sent(node, error))?;
         let addr = request.uri().authority().expect("`address` sets the authority").clone();
@@ -133,7 +134,9 @@ impl HttpClient {
             let _permit = permits.acquire().await.expect("the semaphore is never closed");
             let response =
                 self.connections.request(request).await.map_err(|error| match error.is_connect() {
-                    true => not_sent(node, format!("cannot connect to {addr}: {}", reason_of(&error))),
+                    true => {
+                        not_sent(node, format!("cannot connect to {addr}: {}; {ADVICE}", reason_of(&error)))
+                    }
                     false => no_response(error.into()),
                 })?;
             let (head, body) = response.into_parts();
@@ -152,7 +155,7 @@ impl HttpClient {
     fn address(&self, node: &NodeId, request: Request<Bytes>) -> Result<Request<Full<Bytes>>, BoxError> {
         let (mut head, body) = request.into_parts();
         let path = head.uri.path_and_query().filter(|path| head.uri.authority().is_none() && *path != "*");
-        let path = path.ok_or("the URI is not a path")?.clone();
+        let path = path.ok_or("the URI is not a path; pass a path such as /v1/status")?.clone();
         let topology = self.topology.borrow();
         let node = topology.node(node).ok_or("there is no such node in the cluster; check the topology")?;
         let uri = Uri::builder().scheme(Scheme::HTTP).authority(node.public_addr.as_str());
@@ -182,5 +185,5 @@ impl fmt::Debug for HttpClient {
 }
 
 fn not_sent(node: &NodeId, error: impl Into<BoxError>) -> RequestError {
-    RequestError::NotSent { node: node.clone(), source: error.into() }
+    RequestError::NotSent { node: node.clone(), reason: error.into() }
 }

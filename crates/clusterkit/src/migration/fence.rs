@@ -102,7 +102,9 @@ impl Fence {
     pub(super) fn check_meant(&self, asked: &NodeId, me: &NodeId, topology: &Topology) -> Result<(), Status> {
         self.check_cluster(topology)?;
         if asked != me {
-            let message = format!("the copy is for {asked}, but this node is {me}");
+            let message = format!(
+                "the copy is for {asked}, but this node is {me}; check the public address of {asked}"
+            );
             return Err(Status::failed_precondition(message));
         }
         let record = topology.partition(self.partition);
@@ -114,8 +116,10 @@ impl Fence {
         if cluster.id == self.cluster {
             return Ok(());
         }
-        let message =
-            format!("the copy is for cluster {}, but this node belongs to another cluster", self.cluster);
+        let message = format!(
+            "the copy is for cluster {}, but this node belongs to another cluster; check the public addresses of the nodes",
+            self.cluster
+        );
         Err(Status::failed_precondition(message))
     }
 

@@ -8,7 +8,7 @@ use tonic::Status;
 use crate::error::Chain;
 
 pub(super) fn no_such_partition(partition: PartitionId) -> Status {
-    Status::not_found(format!("this cluster has no {partition}"))
+    Status::not_found(format!("this cluster has no {partition}; use a partition of the current topology"))
 }
 
 /// This node has not adopted the record on which the copy is based, or permits of older versions are still
@@ -27,7 +27,7 @@ pub(super) fn not_held(partition: PartitionId, node: &NodeId) -> Status {
 
 /// The target is no longer to hold a copy, is to hold another replica, or has restarted since.
 pub(super) fn not_wanted(partition: PartitionId, node: &NodeId) -> Status {
-    Status::aborted(format!("{node} is no longer assigned this copy of {partition}"))
+    Status::aborted(format!("{node} is no longer assigned this copy of {partition}; read the topology again"))
 }
 
 pub(super) fn stopping() -> Status {

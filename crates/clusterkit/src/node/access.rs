@@ -25,7 +25,7 @@ use super::message::{self, Enrol, EnrolResponse, kind};
 use super::notes::StoredRecord;
 use super::shared::{CONTROLLER_TIMEOUT, Shared, node_of_store};
 use crate::coordinator::raft::RaftGroup;
-use crate::error::{BoxError, ChangeError, StartError};
+use crate::error::{BoxError, ChangeError, StartError, reason_of};
 use crate::security::{
     AUDIT_LOG, CertificateError, JoinSecret, JoinToken, RELOAD_INTERVAL, Tls, create_authority, hash_token,
     log_denial, random_secret,
@@ -273,7 +273,11 @@ async fn replaced(shared: &Shared, known: Option<Arc<Access>>) -> Option<()> {
 
 /// Sends the join token to the seeds in turn, until one accepts it. Returns what each seed has answered otherwise.
 async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Result<Arc<Access>, String> {
-    let JoinSecret::Pin(pin) = token.secret else { return Err("the CA has been rotated".to_owned()) };
+    let JoinSecret::Pin(pin) = token.secret else {
+        return Err(
+            "the CA has been rotated; create a join token with `clusterkit token create --join`".to_owned()
+        );
+    };
     let request = Enrol { token: token.reveal().to_owned(), node: shared.node.clone(), store: shared.store };
     let (request, mut deadline) = (message::encode(&request), Instant::now() + patience);
     let ask = async |addr: &str| shared.transport().enrol(addr, pin, request.clone(), REQUEST_TIMEOUT).await;
@@ -297,8 +301,14 @@ async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Re
             let problem = match response {
                 Ok(Ok(EnrolResponse::Accepted(access))) => return Ok(access),
                 Ok(Ok(EnrolResponse::Refused)) => AccessRefusal::JoinToken.to_string(),
-                Ok(_) => "the node has no controller, or lags behind it".to_owned(),
-                Err(error) => crate::error::reason_of(&error),
+                Ok(_) => "the node has no controller, or lags behind it; retry later".to_owned(),
+                Err(error @ CallError::NotSent { reason: NotSent::Tls(_) }) => {
+                    format!("{}; check that the token is for the cluster of this seed", reason_of(&error))
+                }
+                Err(error @ (CallError::Lost | CallError::TimedOut)) => {
+                    format!("{error}; check the node and the network")
+                }
+                Err(error) => reason_of(&error),
             };
             problems.push(format!("{seed}: {problem}"));
         }

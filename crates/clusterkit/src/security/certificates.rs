@@ -29,7 +29,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// A certificate can't be created or used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertificateError {
-    #[error("cannot create a certificate: {0}")]
+    #[error("cannot create a certificate: {0}; retry, and report a bug if it fails again")]
     Create(#[from] rcgen::Error),
     #[error("{} has expired or is not valid yet; renew the certificate, or check the clock", file.display())]
     Dates { file: PathBuf },
@@ -37,7 +37,7 @@ pub(crate) enum CertificateError {
     File { file: PathBuf, source: io::Error },
     #[error("{} has no {what} in PEM format; check the file", file.display())]
     Pem { file: PathBuf, what: &'static str },
-    #[error("the operating system returned no random bytes: {0}")]
+    #[error("the operating system returned no random bytes: {0}; check that getrandom is allowed")]
     Random(#[from] getrandom::Error),
     #[error("{} is not a certificate of this node; it needs the subject alternative name URI:{uri}", file.display())]
     Role { file: PathBuf, uri: String },

@@ -76,7 +76,7 @@ pub enum NotSent {
         reason: Refusal,
     },
     /// This node is stopping. Do not retry.
-    #[error("this node is stopping")]
+    #[error("this node is stopping; send from another node")]
     Stopping,
     /// There was no connection in time, or the message was still queued when the timeout expired. Retry.
     #[error("could not connect in time; check the node and the network")]
@@ -87,8 +87,8 @@ pub enum NotSent {
     Tls(Arc<io::Error>),
     /// The connection could not be established. Retry; this node tries to connect again after at most one
     /// second.
-    #[error("could not connect")]
-    Unreachable(#[source] Arc<io::Error>),
+    #[error("could not connect: {0}; check the node and the network")]
+    Unreachable(Arc<io::Error>),
 }
 
 impl From<NotSent> for CallError {

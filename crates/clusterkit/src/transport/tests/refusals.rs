@@ -22,7 +22,7 @@ async fn nodes_of_two_clusters_refuse_each_other() {
     assert_matches!(error, CallError::NotSent { reason: NotSent::Refused { reason: found } } if *found == reason);
     assert_eq!(
         error.to_string(),
-        r#"the message was not sent: the node refused the connection: the node belongs to another cluster, "other" (0000000000000002)"#
+        r#"the message was not sent: the node refused the connection: the node belongs to another cluster, "other" (0000000000000002); check the address and the data directories"#
     );
     assert_matches!(b.echo("a").await, Err(CallError::NotSent { reason: NotSent::Refused { .. } }));
     assert_eq!(a.probe("b:7000").await, ProbeOutcome::OtherCluster(other));
@@ -75,7 +75,7 @@ async fn node_with_an_id_in_use_is_refused() {
     let twin = Identity { store: StoreId(99), ..identity("a") };
     let twin = start(Arc::new(net.host("elsewhere")), ":7000", twin, Limits::DEFAULT).await;
     let reason = Refusal::NodeIdClash { node: name("a"), addr: "a:7000".into() };
-    assert_eq!(reason.to_string(), "node id a is in use by a:7000");
+    assert_eq!(reason.to_string(), "node id a is in use by a:7000; use another node id");
     let refused = twin.echo("a").await.unwrap_err();
     assert_matches!(refused, CallError::NotSent { reason: NotSent::Refused { reason: found } } if *found == reason);
     assert_eq!(twin.probe("a:7000").await, ProbeOutcome::Answered(identity("a")));

@@ -79,7 +79,7 @@ async fn connection_errors_report_that_nothing_was_sent() {
     let program = Program::start_at(&addr).await;
     let error = program.refusal(&program.ck.http(), "/").await;
     assert!(!error.was_sent(), "{error:?}");
-    assert!(source_of(&error).starts_with(&format!("cannot connect to {addr}: ")), "{error:?}");
+    assert!(error.to_string().contains(&format!("was not sent: cannot connect to {addr}: ")), "{error:?}");
 }
 
 #[tokio::test]
