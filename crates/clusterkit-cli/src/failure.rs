@@ -140,8 +140,11 @@ pub(crate) enum Failure {
         "the keys of the benchmark could not be removed; remove them with clusterkit kv del --ns {namespace} --prefix {prefix}"
     )]
     KeysLeft { namespace: &'static str, prefix: String },
-    /// A request of a demo, a benchmark or a queue worker failed.
+    /// A request of a demo failed. A demo starts its own cluster, so advice about `--url` and `--ca` doesn't apply.
     #[error("cannot use the cluster: {0}")]
+    Demo(Error),
+    /// A request of a benchmark or a queue worker failed.
+    #[error("cannot use the cluster: {}", describe(.0))]
     Load(Error),
     /// The log level is invalid.
     #[error("--log-level {text:?}: {reason}")]
@@ -222,6 +225,7 @@ impl Failure {
             | Self::InteractiveJson
             | Self::LogLevel { .. }
             | Self::NoTerminal
+            | Self::Demo(Error::InvalidArgument { .. })
             | Self::Load(Error::InvalidArgument { .. })
             | Self::RawClientsOfKeys
             | Self::TooFewNodes { .. }
@@ -232,9 +236,10 @@ impl Failure {
             // The argument was refused before a request was sent.
             Self::Client(Error::InvalidArgument { problem }) if problem.request_id().is_none() => EXIT_USAGE,
             Self::Client(error) if is_unreachable(error) => EXIT_UNREACHABLE,
-            Self::Event(_) | Self::EventsEnded { .. } | Self::Load(Error::Unavailable { .. }) => {
-                EXIT_UNREACHABLE
-            }
+            Self::Event(_)
+            | Self::EventsEnded { .. }
+            | Self::Demo(Error::Unavailable { .. })
+            | Self::Load(Error::Unavailable { .. }) => EXIT_UNREACHABLE,
             Self::Interrupted => EXIT_INTERRUPTED,
             Self::Negative(exit) | Self::WaitTimedOut { exit, .. } => *exit,
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => 0,
@@ -346,5 +351,25 @@ fn remedy(error: &StartError) -> &'static str {
             "; check the disk, its free space and the permissions of the files, then start the node again"
         }
         _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use clusterkit_client::{Client, Options};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_worker_that_cannot_connect_gets_advice_about_the_url() {
+        let options = Options::default().deadline(Duration::from_secs(1));
+        let Err(error) = Client::connect(["127.0.0.1:1"], options).await else {
+            panic!("nothing listens on port 1")
+        };
+        let failure = Failure::Load(error);
+        assert!(failure.to_string().ends_with("set --url or CK_URL to another node"), "{failure}");
+        assert_eq!(failure.exit_code(), EXIT_UNREACHABLE);
     }
 }

@@ -19,8 +19,8 @@ pub(super) async fn check(ledger: &Ledger, client: &Client) -> Result<Verdict> {
     let (graph, mut verdict) = (client.graph(), Verdict::default());
     for ((tag, number), outcome) in &ledger.writes {
         if verdict.count(*outcome) {
-            let node = graph.node(&node(tag, *number)).await.map_err(Failure::Load)?;
-            let edge = graph.edge(&edge(tag, *number)).await.map_err(Failure::Load)?;
+            let node = graph.node(&node(tag, *number)).await.map_err(Failure::Demo)?;
+            let edge = graph.edge(&edge(tag, *number)).await.map_err(Failure::Demo)?;
             let number = i64::from(*number).into();
             let is_there = node.is_some_and(|node| node.properties.get("number") == Some(&number));
             verdict.lost += u64::from(!is_there || edge.is_none());
@@ -28,7 +28,7 @@ pub(super) async fn check(ledger: &Ledger, client: &Client) -> Result<Verdict> {
     }
     let begun = Instant::now();
     loop {
-        let GraphCheck { equal, out, incoming } = graph.check().await.map_err(Failure::Load)?;
+        let GraphCheck { equal, out, incoming } = graph.check().await.map_err(Failure::Demo)?;
         if equal || begun.elapsed() > SETTLE_TIMEOUT {
             return Ok(Verdict { edges_out: out, edges_in: incoming, edges_differ: !equal, ..verdict });
         }

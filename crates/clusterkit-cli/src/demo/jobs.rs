@@ -67,7 +67,7 @@ impl Workers {
     pub(super) fn start(&mut self, client: &Client, rate: u32, partitions: u32) -> Result<Load> {
         let names = names(client, partitions, |number| format!("jobs-{number}"));
         let queues = names.iter().map(|(_, name)| client.queue(name));
-        self.queues = queues.collect::<Result<_, _>>().map_err(Failure::Load)?;
+        self.queues = queues.collect::<Result<_, _>>().map_err(Failure::Demo)?;
         for queue in self.queues.iter().cycle().take(self.queues.len() * WORKERS) {
             self.tasks.spawn(work(queue.clone(), Arc::clone(&self.seen), self.stop.clone()));
         }

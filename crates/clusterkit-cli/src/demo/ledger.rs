@@ -115,12 +115,12 @@ impl Ledger {
         }
         for keys in keys.chunks(KEYS_PER_READ) {
             for (key, found) in keys.iter().zip(kv.get_many(keys).await) {
-                let found = found.map_err(Failure::Load)?;
+                let found = found.map_err(Failure::Demo)?;
                 verdict.lost += u64::from(found.is_none_or(|entry| entry.value != key.as_bytes()));
             }
         }
         for (tag, Verdict { acked, unknown, .. }) in counters {
-            let found = kv.get(format!("{tag}.count")).await.map_err(Failure::Load)?;
+            let found = kv.get(format!("{tag}.count")).await.map_err(Failure::Demo)?;
             let text = found.map(|entry| entry.value).unwrap_or_default();
             let value: u64 = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
             verdict.acked += acked;

@@ -76,7 +76,7 @@ async fn trial(options: &cli::Demo, scenario: Scenario, nodes: u32, number: u32)
     };
     let mut fleet = LocalCluster::start(&cluster).await?;
     let (seeds, settings) = fleet.client_settings().await?;
-    let client = Client::connect(seeds, settings.deadline(REQUEST_DEADLINE)).await.map_err(Failure::Load)?;
+    let client = Client::connect(seeds, settings.deadline(REQUEST_DEADLINE)).await.map_err(Failure::Demo)?;
     let partitions = if scenario == Scenario::MoveHot { 1 } else { PARTITIONS };
     let after = Duration::from_secs(options.seconds);
     let (service, rate) = (options.service, options.rate);

@@ -96,8 +96,8 @@ impl<'a> Shell<'a> {
     async fn new(cluster: &'a mut LocalCluster, options: &cli::Demo) -> Result<Self> {
         let (seeds, settings) = cluster.client_settings().await?;
         let client =
-            Client::connect(seeds, settings.deadline(REQUEST_DEADLINE)).await.map_err(Failure::Load)?;
-        add_keys_and_jobs(&client).await.map_err(Failure::Load)?;
+            Client::connect(seeds, settings.deadline(REQUEST_DEADLINE)).await.map_err(Failure::Demo)?;
+        add_keys_and_jobs(&client).await.map_err(Failure::Demo)?;
         graph::create_sample(cluster.admin(0)?).await?;
         print(&format!("\n ✓ sample data loaded    {SAMPLE_KEYS} keys, 2 queues, 1 graph"))?;
         let mut traffic = Traffic::new(client, PARTITIONS, options.rate);

@@ -52,7 +52,7 @@ impl Traffic {
         if self.rate > 0 && self.finished.len() < ROUNDS_MAX {
             self.round_count += 1;
             let kv =
-                self.client.kv().namespace(&format!("load-{}", self.round_count)).map_err(Failure::Load)?;
+                self.client.kv().namespace(&format!("load-{}", self.round_count)).map_err(Failure::Demo)?;
             self.running = Some((kv.clone(), write_keys(&self.client, kv, self.rate, self.partitions)));
         }
         if let Some((kv, load)) = previous {
