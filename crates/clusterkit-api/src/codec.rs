@@ -16,7 +16,7 @@ pub fn write<T: Serialize>(value: &T, into: Vec<u8>) -> Vec<u8> {
     postcard::to_io(value, into).expect("every value here knows its lengths")
 }
 
-/// Decodes a value; none if the bytes are malformed or continue after the value.
+/// Decodes a value; `None` if the bytes are malformed or continue after the value.
 #[must_use]
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     match postcard::take_from_bytes(bytes) {

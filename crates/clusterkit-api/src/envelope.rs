@@ -98,7 +98,7 @@ services! {
     SERVICE_GRAPH: [GraphCommand, GraphPartitionQuery] -> [GraphResponse, GraphPartitionResult];
 }
 
-/// Returns the number of the service that an encoded request is for; none if the request is too short.
+/// Returns the number of the service that an encoded request is for; `None` if the request is too short.
 #[must_use]
 pub fn service(request: &[u8]) -> Option<u8> {
     request.get(1).copied()

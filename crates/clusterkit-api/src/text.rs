@@ -31,7 +31,7 @@ pub fn to_base64_url(bytes: &[u8]) -> String {
     FOR_URLS.encode(bytes)
 }
 
-/// Decodes base64 of either alphabet, with or without padding; none if the text is not base64.
+/// Decodes base64 of either alphabet, with or without padding; `None` if the text is not base64.
 #[must_use]
 pub fn from_base64(text: &str) -> Option<Bytes> {
     // A search for one character uses memchr; a search for a set looks at each character.
@@ -61,7 +61,7 @@ pub fn key_path(key: &[u8]) -> String {
     format!("/v1/kv/{first}{}", escaped(key.get(1..).unwrap_or_default()))
 }
 
-/// Decodes the escapes of a path segment or a query parameter; none if a `%` isn't followed by two hexadecimal digits.
+/// Decodes the escapes of a path segment or a query parameter; `None` if a `%` isn't followed by two hexadecimal digits.
 #[must_use]
 pub fn unescaped(text: &str) -> Option<Bytes> {
     let is_escape =

@@ -204,7 +204,7 @@ impl LocalCluster {
         self.plans.iter().map(NodePlan::url).collect()
     }
 
-    /// Returns all nodes with their process ids; none for nodes that aren't running.
+    /// Returns all nodes with their process ids; `None` for nodes that aren't running.
     pub(crate) fn pids(&self) -> Vec<(&NodePlan, Option<u32>)> {
         let pid = |index| self.nodes.get(&index)?.child.id();
         self.plans.iter().enumerate().map(|(index, plan)| (plan, pid(index))).collect()

@@ -203,7 +203,7 @@ impl Admin {
         self.send(Method::PUT, "/v1/cluster/replication_factor", &body).await
     }
 
-    /// Sets how many in-sync replicas a write needs. None for half of the replicas, rounded up.
+    /// Sets how many in-sync replicas a write needs. `None` for half of the replicas, rounded up.
     ///
     /// # Errors
     ///

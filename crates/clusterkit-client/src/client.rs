@@ -93,7 +93,7 @@ impl Client {
         self.shared.cache.routes().version
     }
 
-    /// Returns the partition of a key in the key-value store. None if this client doesn't support the
+    /// Returns the partition of a key in the key-value store. `None` if this client doesn't support the
     /// cluster's hash function; requests then go to any node, which forwards them.
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> Option<PartitionId> {

@@ -127,7 +127,7 @@ pub enum Error {
     /// decide again.
     #[error("nothing was written: {problem}")]
     VersionMismatch {
-        /// The current version of the key. None if the key doesn't exist, or if the node didn't report the
+        /// The current version of the key. `None` if the key doesn't exist, or if the node didn't report the
         /// version.
         current: Option<Version>,
         /// The description from the node.
@@ -161,7 +161,7 @@ impl Error {
         }
     }
 
-    /// Returns the description of a refused call. None if no node has refused it for good.
+    /// Returns the description of a refused call. `None` if no node has refused it for good.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
         match self {
@@ -195,7 +195,7 @@ impl Error {
         }
     }
 
-    /// Returns the request id, to find the call in the logs of the nodes. None if the call failed before a
+    /// Returns the request id, to find the call in the logs of the nodes. `None` if the call failed before a
     /// request was sent.
     #[must_use]
     pub fn request_id(&self) -> Option<&str> {
@@ -273,7 +273,7 @@ impl Problem {
         &self.body.detail
     }
 
-    /// Returns the request id, to find the call in the logs of the node. None if no request was sent.
+    /// Returns the request id, to find the call in the logs of the node. `None` if no request was sent.
     #[must_use]
     pub fn request_id(&self) -> Option<&str> {
         self.body.request_id.as_deref()

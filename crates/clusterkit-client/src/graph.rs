@@ -55,7 +55,7 @@ impl Graph {
         Ok(self.scope.json::<GraphExecuted>(&call).await?.changed)
     }
 
-    /// Returns a node. None if it doesn't exist.
+    /// Returns a node. `None` if it doesn't exist.
     ///
     /// # Errors
     ///
@@ -64,7 +64,7 @@ impl Graph {
         self.element("nodes", id).await
     }
 
-    /// Returns an edge. None if it doesn't exist.
+    /// Returns an edge. `None` if it doesn't exist.
     ///
     /// # Errors
     ///

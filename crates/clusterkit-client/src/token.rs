@@ -24,7 +24,7 @@ impl Token {
         }
     }
 
-    /// Returns the log offset in `partition`. None if nothing was written or read there.
+    /// Returns the log offset in `partition`. `None` if nothing was written or read there.
     #[must_use]
     pub fn offset(&self, partition: PartitionId) -> Option<u64> {
         self.offsets.get(&partition).copied()

@@ -30,7 +30,7 @@ pub(crate) fn etag(text: &str) -> Option<u64> {
     text.strip_prefix('"')?.strip_suffix('"')?.parse().ok()
 }
 
-/// Converts an entry of a page; none if a field is malformed.
+/// Converts an entry of a page; `None` if a field is malformed.
 pub(crate) fn scan_entry(entry: KvEntry) -> Option<ScanEntry> {
     Some(ScanEntry {
         key: bytes_of("key", entry.key, entry.key_base64.as_deref()).ok()??,
@@ -41,7 +41,7 @@ pub(crate) fn scan_entry(entry: KvEntry) -> Option<ScanEntry> {
     })
 }
 
-/// Converts the result of a `get`; the outer option is none if a field is malformed.
+/// Converts the result of a `get`; the outer option is `None` if a field is malformed.
 pub(crate) fn found_entry(found: KvFound) -> Option<Option<Entry>> {
     if !found.found {
         return Some(None);

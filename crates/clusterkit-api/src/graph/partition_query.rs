@@ -66,7 +66,7 @@ pub enum GraphPartitionQuery {
     /// Returns the size of the namespace in this partition.
     Stats,
     /// Returns checksums of the outgoing and incoming edges of a namespace, to verify the copies of edges. Has
-    /// the cursor of the previous page; none for the first page.
+    /// the cursor of the previous page; `None` for the first page.
     Sums(Option<Bytes>),
     /// Returns the undelivered messages, and whether [`Tick`](super::GraphCommand::Tick) has something to do. Skips
     /// messages to these partitions, because they don't respond at the moment.
@@ -78,7 +78,7 @@ pub enum GraphPartitionQuery {
 pub struct ElementSelection {
     /// Nodes or edges.
     pub kind: ElementKind,
-    /// Label of the edges. None for any label.
+    /// Label of the edges. `None` for any label.
     pub label: Option<Label>,
     /// Condition on the properties.
     pub filter: Option<Filter>,
@@ -87,7 +87,7 @@ pub struct ElementSelection {
 /// A page of a result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionPage {
-    /// Cursor of the previous page. None for the first page.
+    /// Cursor of the previous page. `None` for the first page.
     pub behind: Option<Bytes>,
     /// Maximum number of results.
     pub limit: u32,
@@ -102,11 +102,11 @@ pub enum GraphPartitionResult {
     Blocks {
         /// Cursor and block of each. May be empty although there are more pages.
         blocks: Vec<(Bytes, Bytes)>,
-        /// Cursor of the next page. None after the last page.
+        /// Cursor of the next page. `None` after the last page.
         cursor: Option<Bytes>,
         /// Number of examined rows.
         examined: u32,
-        /// The index that was used. None for a full scan.
+        /// The index that was used. `None` for a full scan.
         index: Option<PropertyIndex>,
     },
     /// The cursor is invalid: it belongs to another query, or the index that it refers to was deleted.
@@ -115,7 +115,7 @@ pub enum GraphPartitionResult {
     Counted {
         /// The count for each value of the property. Without a property, a single count with the value null.
         groups: Vec<(PropertyValue, u64)>,
-        /// Cursor of the next page. None after the last page.
+        /// Cursor of the next page. `None` after the last page.
         cursor: Option<Bytes>,
         /// Number of examined rows.
         examined: u32,
@@ -127,7 +127,7 @@ pub enum GraphPartitionResult {
     History(Vec<Cid>),
     /// Indexes of the namespace, each with true if it is complete.
     Indexes(Vec<(PropertyIndex, bool)>),
-    /// The node or edge that the block belongs to. None if the partition doesn't know the block.
+    /// The node or edge that the block belongs to. `None` if the partition doesn't know the block.
     Owner(Option<(ElementKind, ElementId)>),
     /// The size of the namespace in this partition.
     Stats {
@@ -142,7 +142,7 @@ pub enum GraphPartitionResult {
         out: (u64, u64),
         /// Number of incoming edges, and the sum of their hashes.
         incoming: (u64, u64),
-        /// Cursor of the next page. None after the last page.
+        /// Cursor of the next page. `None` after the last page.
         cursor: Option<Bytes>,
     },
     /// Work for the leader of the partition.

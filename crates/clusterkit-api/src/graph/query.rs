@@ -54,11 +54,11 @@ pub enum Find {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FindNodes {
-    /// Condition on the properties. None for all nodes.
+    /// Condition on the properties. `None` for all nodes.
     pub filter: Option<Filter>,
     /// Maximum number of nodes in a page, at most [`PAGE_MAX`]. Default: [`PAGE_DEFAULT`](super::limits::PAGE_DEFAULT).
     pub limit: Option<u32>,
-    /// Cursor of the previous page. None for the first page.
+    /// Cursor of the previous page. `None` for the first page.
     pub cursor: Option<String>,
 }
 
@@ -66,17 +66,17 @@ pub struct FindNodes {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FindEdges {
-    /// Label of the edges. None for any label.
+    /// Label of the edges. `None` for any label.
     pub label: Option<Label>,
-    /// Source node. None for any node.
+    /// Source node. `None` for any node.
     pub from: Option<ElementId>,
-    /// Target node. None for any node.
+    /// Target node. `None` for any node.
     pub to: Option<ElementId>,
-    /// Condition on the properties. None for any properties.
+    /// Condition on the properties. `None` for any properties.
     pub filter: Option<Filter>,
     /// Maximum number of edges in a page, at most [`PAGE_MAX`]. Default: [`PAGE_DEFAULT`](super::limits::PAGE_DEFAULT).
     pub limit: Option<u32>,
-    /// Cursor of the previous page. None for the first page.
+    /// Cursor of the previous page. `None` for the first page.
     pub cursor: Option<String>,
 }
 
@@ -144,7 +144,7 @@ pub struct Path {
 pub struct Count {
     /// Elements to count.
     pub of: Counted,
-    /// Condition on the properties. None to count all.
+    /// Condition on the properties. `None` to count all.
     pub filter: Option<Filter>,
     /// Property by which the count is grouped. Elements without this property aren't counted.
     pub by: Option<String>,
@@ -158,7 +158,7 @@ pub enum Counted {
     Nodes,
     /// Edges.
     Edges {
-        /// Label of the edges. None for any label.
+        /// Label of the edges. `None` for any label.
         label: Option<Label>,
     },
 }

@@ -17,7 +17,7 @@ const AT_KEY: u8 = 1;
 pub struct ScanCursor {
     /// The partition.
     pub partition: PartitionId,
-    /// The last key that was returned; none at the beginning of the partition.
+    /// The last key that was returned; `None` at the beginning of the partition.
     pub key: Option<Bytes>,
 }
 

@@ -36,7 +36,7 @@ pub enum KvEventKind {
     Put {
         /// The current value.
         value: EventValue,
-        /// Time at which the entry expires. None if it never does.
+        /// Time at which the entry expires. `None` if it never does.
         expires_at: Option<LogTime>,
     },
 }

@@ -59,7 +59,7 @@ impl KvQuery {
 pub struct Scan {
     /// Start of the keys. An empty prefix matches every key.
     pub prefix: Bytes,
-    /// Cursor of the previous page. None for the first page.
+    /// Cursor of the previous page. `None` for the first page.
     pub cursor: Option<Bytes>,
     /// Maximum number of entries, from 1 to [`PAGE_ENTRIES_MAX`](super::limits::PAGE_ENTRIES_MAX). Other
     /// values are clamped.
@@ -99,26 +99,26 @@ fn check_keys(keys: &[Bytes]) -> Result<(), KvRefusal> {
 /// The result of a [`KvQuery`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvQueryResult {
-    /// The result for each key, in the order of the request; none for missing keys.
+    /// The metadata of each key, in the order of the request; `None` for missing keys.
     Described {
         /// Version, size and expiry of each entry.
         entries: Vec<Option<EntryInfo>>,
         /// The current time of the partition's log, to calculate the remaining time to live.
         now: LogTime,
     },
-    /// The time at which the first entry that hasn't been swept expires; may be in the past. None if no entry
+    /// The time at which the first entry that hasn't been swept expires; may be in the past. `None` if no entry
     /// expires.
     ExpiryDue(Option<LogTime>),
     /// A page of a scan.
     Page {
         /// The entries, in the order of keys. May be empty although there are more pages.
         entries: Vec<ScanEntry>,
-        /// Cursor of the next page. None if the scan is complete.
+        /// Cursor of the next page. `None` if the scan is complete.
         cursor: Option<Bytes>,
     },
-    /// The entry. None if the key doesn't exist.
+    /// The entry. `None` if the key doesn't exist.
     Read(Option<StoredValue>),
-    /// Several entries, in the order of the request; none for missing keys. The list may be shorter than the
+    /// Several entries, in the order of the request; `None` for missing keys. The list may be shorter than the
     /// request, to limit its size, but has at least one element: send another request for the remaining keys.
     ReadMany(Vec<Option<StoredValue>>),
     /// The query was refused.
@@ -132,14 +132,14 @@ pub enum KvQueryResult {
 pub struct EntryInfo {
     /// Version of the entry.
     pub version: Version,
-    /// Time at which the entry expires. None if it never does.
+    /// Time at which the entry expires. `None` if it never does.
     pub expires_at: Option<LogTime>,
     /// Size of the value, in bytes.
     pub value_bytes: u32,
 }
 
 impl EntryInfo {
-    /// Returns the remaining time to live. None if the entry never expires.
+    /// Returns the remaining time to live. `None` if the entry never expires.
     #[must_use]
     pub fn ttl(&self, now: LogTime) -> Option<Duration> {
         self.expires_at.map(|at| Duration::from_millis(at.0.saturating_sub(now.0)))
@@ -153,7 +153,7 @@ pub struct StoredValue {
     pub bytes: Bytes,
     /// Version of the entry.
     pub version: Version,
-    /// Time at which the entry expires. None if it never does.
+    /// Time at which the entry expires. `None` if it never does.
     pub expires_at: Option<LogTime>,
 }
 

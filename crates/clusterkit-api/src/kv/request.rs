@@ -46,7 +46,7 @@ impl BatchOperation {
 /// The result of one operation of a [`Batch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchOutcome {
-    /// The entry; none if the key doesn't exist.
+    /// The entry; `None` if the key doesn't exist.
     Read(Option<StoredValue>),
     /// The result of the write.
     Written(WriteOutcome),
@@ -57,7 +57,7 @@ pub enum BatchOutcome {
 pub struct ListKeys {
     /// The start of the keys. An empty prefix lists all keys of the namespace.
     pub prefix: Bytes,
-    /// The position after the previous page; none for the first page.
+    /// The position after the previous page; `None` for the first page.
     pub cursor: Option<ScanCursor>,
     /// Maximum number of keys of the page.
     pub limit: u32,

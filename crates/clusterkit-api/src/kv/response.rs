@@ -79,7 +79,7 @@ pub enum WriteOutcome {
     },
     /// The value was set, and the old value is returned.
     GetSet {
-        /// The replaced value. None if the entry didn't exist.
+        /// The replaced value. `None` if the entry didn't exist.
         old_value: Option<Bytes>,
         /// New version of the entry.
         version: Version,
@@ -87,7 +87,7 @@ pub enum WriteOutcome {
 }
 
 impl WriteOutcome {
-    /// Returns the version of the entry after the write. None if the write deleted the entry or only checked
+    /// Returns the version of the entry after the write. `None` if the write deleted the entry or only checked
     /// a condition.
     #[must_use]
     pub fn version(&self) -> Option<Version> {
@@ -162,7 +162,7 @@ pub enum KvRefusal {
     /// The entry doesn't have the expected version. Read the entry and decide again.
     #[error("{}", mismatch(*current))]
     VersionMismatch {
-        /// Current version of the entry. None if it doesn't exist.
+        /// Current version of the entry. `None` if it doesn't exist.
         current: Option<Version>,
     },
 }

@@ -56,7 +56,7 @@ pub enum QueueCommand {
         queue: QueueName,
         /// Maximum number of jobs. 0 counts as 1.
         jobs_max: u32,
-        /// Duration of the leases, at most [`VISIBILITY_MAX`]. None for the default of the queue.
+        /// Duration of the leases, at most [`VISIBILITY_MAX`]. `None` for the default of the queue.
         visibility: Option<Millis>,
         /// Number of lanes that the sender assumes, as in [`Enqueue`](Self::Enqueue).
         lanes: Option<u32>,
@@ -68,7 +68,7 @@ pub enum QueueCommand {
         jobs: Vec<JobLease>,
         /// The error, which is shown with dead jobs.
         reason: String,
-        /// Delay before the retry, at most [`DELAY_MAX`]. None for exponential backoff.
+        /// Delay before the retry, at most [`DELAY_MAX`]. `None` for exponential backoff.
         delay: Option<Millis>,
         /// Random number of the sender, for the jitter of the backoff.
         random: u64,
@@ -126,7 +126,7 @@ pub struct Millis(#[serde(with = "millis")] pub Duration);
 pub enum QueueSetting {
     /// True to pause the queue: jobs can be added, but not leased.
     Paused(bool),
-    /// Rate limit for new jobs. None for no limit.
+    /// Rate limit for new jobs. `None` for no limit.
     Rate(Option<RateLimit>),
     /// Number of retries after a failure, for jobs that don't set their own.
     RetriesMax(u32),

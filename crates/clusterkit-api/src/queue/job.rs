@@ -126,7 +126,7 @@ pub struct NewJob {
     #[serde(with = "millis")]
     pub delay: Duration,
     /// Maximum number of retries after a failure, or [`RETRIES_UNLIMITED`](super::limits::RETRIES_UNLIMITED). Expired
-    /// leases don't count. None for the default of the queue.
+    /// leases don't count. `None` for the default of the queue.
     pub retries_max: Option<u32>,
     /// Idempotency key. For [`KEY_LIFETIME`](super::limits::KEY_LIFETIME), no other job with this key is
     /// added to the queue, even if the job is acknowledged or dead. Cancelling or purging the job releases
@@ -277,7 +277,7 @@ pub struct JobInfo {
     pub retries_max: u32,
     /// Time at which the job was added.
     pub enqueued_at: LogTime,
-    /// The group. None if the job has no group.
+    /// The group. `None` if the job has no group.
     pub group: Option<Bytes>,
 }
 

@@ -13,7 +13,7 @@ pub enum QueueQuery {
     /// Returns when the next [`Tick`](super::QueueCommand::Tick) is due, in any namespace.
     Due,
     /// Lists the queues of all namespaces in this partition, in the order in which they were created, after the
-    /// last queue of the previous page; none for the first page. Ignores the namespace of the request.
+    /// last queue of the previous page; `None` for the first page. Ignores the namespace of the request.
     Everything(Option<QueueId>),
     /// Reads a job.
     Job(JobId),
@@ -25,7 +25,7 @@ pub enum QueueQuery {
         page: PeekRequest,
     },
     /// Lists the queues of the namespace in this partition, sorted by name, after the last queue of the previous
-    /// page; none for the first page.
+    /// page; `None` for the first page.
     Queues(Option<QueueName>),
     /// Returns whether a job of a queue can be leased now.
     Ready(QueueName),
@@ -56,14 +56,14 @@ pub struct PeekRequest {
     /// Maximum number of jobs, from 1 to [`PAGE_JOBS_MAX`](super::limits::PAGE_JOBS_MAX). Other values are
     /// clamped.
     pub jobs_max: u32,
-    /// Cursor of the previous page. None for the first page.
+    /// Cursor of the previous page. `None` for the first page.
     pub cursor: Option<Bytes>,
 }
 
 /// The result of a [`QueueQuery`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueQueryResult {
-    /// The time of the next tick, which may have passed. None if nothing is going to be due.
+    /// The time of the next tick, which may have passed. `None` if nothing is going to be due.
     Due(Option<LogTime>),
     /// Queues of all namespaces.
     Everything {
@@ -72,13 +72,13 @@ pub enum QueueQueryResult {
         /// True if there are more queues after the last one.
         more: bool,
     },
-    /// A job. None if it doesn't exist.
+    /// A job. `None` if it doesn't exist.
     Job(Option<JobInfo>),
     /// A page of jobs.
     Page {
         /// The jobs, in the selected order. May be empty although there are more pages.
         jobs: Vec<JobInfo>,
-        /// Cursor of the next page. None after the last page.
+        /// Cursor of the next page. `None` after the last page.
         cursor: Option<Bytes>,
     },
     /// The queues of a namespace.
@@ -112,7 +112,7 @@ pub struct QueueStatus {
     pub counts: JobCounts,
     /// Number of operations on jobs since the queue was created.
     pub totals: JobTotals,
-    /// Time at which the oldest ready job became ready. None if no job is ready.
+    /// Time at which the oldest ready job became ready. `None` if no job is ready.
     pub ready_since: Option<LogTime>,
     /// The current time of the partition's log, to calculate how long the job has waited.
     pub now: LogTime,
@@ -147,7 +147,7 @@ impl QueueStatus {
 pub struct QueueSettings {
     /// True if the queue is paused: jobs can be added, but not leased.
     pub is_paused: bool,
-    /// Rate limit for new jobs. None for no limit.
+    /// Rate limit for new jobs. `None` for no limit.
     pub rate: Option<RateLimit>,
     /// Default number of retries after a failure.
     pub retries_max: u32,

@@ -22,7 +22,7 @@ pub struct Lease {
     pub queue: QueueName,
     /// Maximum number of jobs.
     pub jobs_max: u32,
-    /// Duration of the leases; the default of the queue if none.
+    /// Duration of the leases; `None` for the default of the queue.
     pub visibility: Option<Duration>,
     /// How long to wait if no job is ready.
     pub wait: Duration,

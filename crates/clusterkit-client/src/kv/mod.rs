@@ -38,7 +38,7 @@ pub struct Entry {
     pub value: Bytes,
     /// The version of the entry, for [`Kv::compare_and_set`] and [`Kv::delete_version`].
     pub version: Version,
-    /// When the entry expires, by the clocks of the nodes. None if it doesn't expire.
+    /// When the entry expires, by the clocks of the nodes. `None` if it doesn't expire.
     pub expires_at: Option<SystemTime>,
 }
 
@@ -112,7 +112,7 @@ impl Kv {
         self.scope.client.shared.token()
     }
 
-    /// Returns the value of `key`. None if the key doesn't exist.
+    /// Returns the value of `key`. `None` if the key doesn't exist.
     ///
     /// # Errors
     ///

@@ -18,13 +18,13 @@ use crate::wire::scan_entry;
 pub struct ScanEntry {
     /// The key.
     pub key: Bytes,
-    /// The value. None if the scan returns [only keys](Scan::keys_only).
+    /// The value. `None` if the scan returns [only keys](Scan::keys_only).
     pub value: Option<Bytes>,
     /// Size of the value, in bytes.
     pub value_bytes: u64,
     /// The version of the entry.
     pub version: Version,
-    /// When the entry expires, by the clocks of the nodes. None if it doesn't expire.
+    /// When the entry expires, by the clocks of the nodes. `None` if it doesn't expire.
     pub expires_at: Option<SystemTime>,
 }
 
@@ -41,7 +41,7 @@ pub struct Scan {
     prefix: Bytes,
     limit: usize,
     with_values: bool,
-    /// The start of the next page. None before the first page and after the last one.
+    /// The start of the next page. `None` before the first page and after the last one.
     cursor: Option<String>,
     is_done: bool,
 }
@@ -62,7 +62,7 @@ impl Scan {
         self
     }
 
-    /// Returns the next page. None after the last page. A page can be empty even if more pages follow.
+    /// Returns the next page. `None` after the last page. A page can be empty even if more pages follow.
     ///
     /// # Errors
     ///

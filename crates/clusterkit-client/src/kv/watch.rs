@@ -45,11 +45,11 @@ pub enum WatchEvent {
     Put {
         /// The key.
         key: Bytes,
-        /// The value; none if it is larger than 64 KiB. Read the key then.
+        /// The value; `None` if it is larger than 64 KiB. Read the key then.
         value: Option<Bytes>,
         /// The new version.
         version: Version,
-        /// The time at which the key expires, by the clocks of the nodes; none if it doesn't.
+        /// The time at which the key expires, by the clocks of the nodes; `None` if it doesn't.
         expires_at: Option<SystemTime>,
     },
 }

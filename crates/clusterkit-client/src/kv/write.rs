@@ -20,14 +20,14 @@ use crate::wire::optional;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PutOptions {
-    /// Time to live of the entry, in whole milliseconds. None if the entry doesn't expire, or keeps its
+    /// Time to live of the entry, in whole milliseconds. `None` if the entry doesn't expire, or keeps its
     /// expiry because of `keep_ttl`.
     pub ttl: Option<Duration>,
     /// If true, the entry keeps its previous expiry. Can't be combined with `ttl`.
     pub keep_ttl: bool,
     /// Condition for the write. If it doesn't hold, nothing is written.
     pub condition: PutCondition,
-    /// When the write is acknowledged. None for the setting of the [`Kv`].
+    /// When the write is acknowledged. `None` for the setting of the [`Kv`].
     pub ack: Option<Ack>,
 }
 
@@ -113,7 +113,7 @@ impl Kv {
         self.scope.run(&call).await?.done()?.version()
     }
 
-    /// Sets the value of `key`, and returns the old value. None if the key didn't exist. Removes the expiry.
+    /// Sets the value of `key`, and returns the old value. `None` if the key didn't exist. Removes the expiry.
     ///
     /// # Errors
     ///

@@ -74,7 +74,7 @@ impl Cache {
         }
     }
 
-    /// Returns the address of the leader of `partition`. None if it is unknown.
+    /// Returns the address of the leader of `partition`. `None` if it is unknown.
     pub(crate) fn leader(&self, partition: PartitionId) -> Option<String> {
         let learned = self.learned.lock().get(&partition).map(|learned| learned.leader.clone());
         learned.or_else(|| self.routes().leader(partition).map(ToOwned::to_owned))

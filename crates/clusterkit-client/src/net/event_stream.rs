@@ -42,7 +42,7 @@ impl EventStream {
         Self { body, parser: Parser::default(), broken_at: None }
     }
 
-    /// Waits for the next event. Returns none if the stream has ended, or the node has sent nothing for 40 s; a working
+    /// Waits for the next event. Returns `None` if the stream has ended, or the node has sent nothing for 40 s; a working
     /// node sends something every 15 s. Dropping the future loses no event.
     pub async fn next(&mut self) -> Option<StreamEvent> {
         loop {
@@ -129,7 +129,7 @@ struct Parser {
 }
 
 impl Parser {
-    /// Adds bytes; none if an event is too large.
+    /// Adds bytes; `None` if an event is too large.
     fn push(&mut self, bytes: &[u8]) -> Option<()> {
         self.buffer.extend_from_slice(bytes);
         (self.buffer.len() <= EVENT_BYTES_MAX).then_some(())

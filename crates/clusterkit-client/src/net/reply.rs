@@ -49,7 +49,7 @@ pub(super) fn classify(response: Response<Bytes>, must_be_missing: bool, request
     AttemptOutcome::Final(Err(refusal(status, problem, current.map(Version), must_be_missing)))
 }
 
-/// Returns the result of an attempt with this response. None if the response is final.
+/// Returns the result of an attempt with this response. `None` if the response is final.
 fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<AttemptResult> {
     let retry_after = text(response.headers(), RETRY_AFTER.as_str()).and_then(|seconds| seconds.parse().ok());
     let not_done = AttemptResult::NotDone { retry_after: retry_after.map(Duration::from_secs) };
@@ -132,7 +132,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 impl Reply {
-    /// Returns none if the key doesn't exist.
+    /// Returns `None` if the key doesn't exist.
     pub(crate) fn unless_missing(self) -> Option<Self> {
         self.missing.is_none().then_some(self)
     }
@@ -158,7 +158,7 @@ impl Reply {
         version.ok_or_else(|| Error::protocol(ProtocolFault::Header, &self.request_id))
     }
 
-    /// Returns when the entry expires. None if it doesn't expire.
+    /// Returns when the entry expires. `None` if it doesn't expire.
     pub(crate) fn expires_at(&self) -> Result<Option<SystemTime>, Error> {
         let Some(at) = text(self.response.headers(), "ck-expires-at") else { return Ok(None) };
         wire::time(at).map(Some).ok_or_else(|| Error::protocol(ProtocolFault::Header, &self.request_id))

@@ -160,7 +160,7 @@ impl Shared {
 }
 
 impl RunningCall<'_> {
-    /// Makes attempts until there is a final response. Returns none if the call is given up.
+    /// Makes attempts until there is a final response. Returns `None` if the call is given up.
     async fn retry(&mut self) -> Option<Result<Reply, Error>> {
         let Self { shared, call, deadline, .. } = *self;
         let mut number: Option<RequestNumber> = None;
@@ -209,7 +209,7 @@ impl RunningCall<'_> {
         }
     }
 
-    /// Waits before a retry, and longer if the retry budget is empty. Returns none if the deadline is
+    /// Waits before a retry, and longer if the retry budget is empty. Returns `None` if the deadline is
     /// earlier.
     async fn pause(&mut self, wait: Duration) -> Option<()> {
         if wait >= self.deadline.saturating_duration_since(Instant::now()) {

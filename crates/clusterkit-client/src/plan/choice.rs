@@ -25,7 +25,7 @@ pub(crate) struct Candidates {
 /// is probably the cause, and any node may respond. `random` is a random number that decides between equal
 /// nodes.
 ///
-/// Returns none if there are no candidates.
+/// Returns `None` if there are no candidates.
 pub(crate) fn choose(
     candidates: &Candidates,
     failed: &[String],

@@ -13,7 +13,7 @@ pub(crate) struct Routes {
     pub(crate) version: u64,
     /// The id of the cluster.
     pub(crate) cluster: String,
-    /// The hash function and the number of partitions. None if this client doesn't support the function, or
+    /// The hash function and the number of partitions. `None` if this client doesn't support the function, or
     /// gets other results than the cluster.
     hash: Option<(KeyHash, u32)>,
     /// Public addresses, by node name.
@@ -28,7 +28,7 @@ pub(crate) struct Routes {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) epoch: u64,
-    /// Name of the leader. None during an election.
+    /// Name of the leader. `None` during an election.
     pub(crate) leader: Option<String>,
     /// Names of the nodes with a replica.
     pub(crate) holders: Vec<String>,
@@ -90,7 +90,7 @@ impl Routes {
         self.nodes.get(node).map(String::as_str)
     }
 
-    /// Returns the public address of the leader of `partition`. None if it is unknown.
+    /// Returns the public address of the leader of `partition`. `None` if it is unknown.
     pub(crate) fn leader(&self, partition: PartitionId) -> Option<&str> {
         self.addr(self.route(partition)?.leader.as_deref()?)
     }
@@ -106,7 +106,7 @@ impl Routes {
     }
 }
 
-/// Returns the hash function and the number of partitions. None if this client doesn't support the function, or
+/// Returns the hash function and the number of partitions. `None` if this client doesn't support the function, or
 /// gets other results than the cluster.
 fn supported_hash(config: &HashConfig) -> Option<(KeyHash, u32)> {
     let hash: KeyHash = config.algorithm.parse().ok()?;

@@ -75,7 +75,7 @@ impl SessionNumbers {
         Claim::Open
     }
 
-    /// Adds the session that was opened; none if that failed.
+    /// Adds the session that was opened; `None` if that failed.
     pub(crate) fn opened(&mut self, id: Option<SessionId>) {
         self.is_opening = false;
         self.open.extend(id.map(|id| (id, SequenceNumbers::default())));

@@ -23,7 +23,7 @@ pub struct NewJob {
     pub priority: u8,
     /// Time until the job becomes ready, at most 366 days.
     pub delay: Duration,
-    /// Maximum number of retries after failures. Expired leases don't count. None for the setting of the
+    /// Maximum number of retries after failures. Expired leases don't count. `None` for the setting of the
     /// queue, which is 3 by default.
     pub retries_max: Option<u32>,
     /// A key of at most 256 bytes that prevents duplicates for 24 hours: if a job with the same key was added
@@ -121,7 +121,7 @@ impl From<NewJob> for QueueNewJob {
 pub struct LeaseOptions {
     /// Maximum number of jobs, from 1 to 1,024. Default: 1.
     pub jobs_max: u32,
-    /// Duration of the lease, at most 12 hours. None for the setting of the queue, which is 30 s by default.
+    /// Duration of the lease, at most 12 hours. `None` for the setting of the queue, which is 30 s by default.
     pub visibility: Option<Duration>,
 }
 
@@ -171,7 +171,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// Converts the JSON of a leased job. Returns none if a field is malformed.
+    /// Converts the JSON of a leased job. Returns `None` if a field is malformed.
     pub(super) fn parse(job: QueueLeasedJob) -> Option<Self> {
         Some(Self {
             id: job.id.parse().ok()?,

@@ -28,7 +28,7 @@ impl Maintenance {
     }
 
     /// Installs snapshots, makes all states durable, and does a part of the other maintenance. Returns inputs
-    /// for the log worker, or none after a failure.
+    /// for the log worker, or an empty list after a failure.
     pub(crate) fn step(&mut self, installations: Vec<Installation>) -> Vec<LogInput> {
         if self.shared.has_failed() {
             return Vec::new();

@@ -55,7 +55,7 @@ fn condition(operation: &mut KvOperation) -> Result<Condition> {
     }
 }
 
-/// Returns the change of a write; none for a `get`.
+/// Returns the change of a write; `None` for a `get`.
 fn change(operation: &mut KvOperation) -> Result<Option<Change>> {
     let change = match operation.op {
         KvOperationKind::Get => return Ok(None),

@@ -218,7 +218,7 @@ impl KeyWatch {
         self.positions.len() <= SMALL_WATCH_PARTITIONS_MAX
     }
 
-    /// Waits for the next changes. Returns none when the node stops or is cut off; don't call it again then.
+    /// Waits for the next changes. Returns `None` when the node stops or is cut off; don't call it again then.
     ///
     /// A batch without changes only reports the position. Otherwise a client that reconnects after many changes of other keys would
     /// resume from a position that is no longer available.

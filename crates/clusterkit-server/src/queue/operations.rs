@@ -173,7 +173,7 @@ async fn cancel(jobs: Vec<JobHandle>, call: Call<'_>) -> Result<Vec<Result<()>>>
     Ok(settled(call.server, jobs.into_iter(), outcomes))
 }
 
-/// Returns the partition of the jobs; none if there are no jobs, or they are in several partitions.
+/// Returns the partition of the jobs; `None` if there are no jobs, or they are in several partitions.
 fn common_partition(mut jobs: impl Iterator<Item = JobHandle>) -> Option<PartitionId> {
     let first = jobs.next()?.partition;
     jobs.all(|job| job.partition == first).then_some(first)

@@ -101,7 +101,7 @@ impl LeasePermits {
     }
 }
 
-/// Waits until a job is ready, and returns the permit to lease it. Returns none if the time is up before, or the port closes.
+/// Waits until a job is ready, and returns the permit to lease it. Returns `None` if the time is up before, or the port closes.
 pub(super) async fn wait_for_job(
     call: Call<'_>,
     queue: &QueueName,

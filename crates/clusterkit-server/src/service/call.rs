@@ -131,12 +131,12 @@ pub(crate) trait Operation: Send + Sized + 'static {
     /// Returns the permission that the request needs, including all its parts.
     fn needs(&self) -> Access;
 
-    /// Returns how much the request can read; none if it reads little, or calls [`Call::admit`] itself.
+    /// Returns how much the request can read; `None` if it reads little, or calls [`Call::admit`] itself.
     fn read_size(&self) -> Option<ReadSize> {
         None
     }
 
-    /// Returns the partition that the request is for; none if it is for several or for none.
+    /// Returns the partition that the request is for; `None` if it is for several or no partitions.
     fn partition(&self, _server: &Server) -> Option<PartitionId> {
         None
     }

@@ -116,7 +116,7 @@ fn check_protobuf(path: &str, message: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the number and the content of the next field; numbers have no content. Returns none if the field is malformed.
+/// Returns the number and the content of the next field; numbers have no content. Returns `None` if the field is malformed.
 fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, Option<&'a [u8]>)> {
     let (number, wire_type) = decode_key(message).ok()?;
     if wire_type == WireType::LengthDelimited {

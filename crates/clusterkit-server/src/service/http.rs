@@ -238,7 +238,7 @@ struct Handler {
     /// True for the routes of `compat`, which aren't below `/v1`. They ignore `ck-route` and `ck-request`, and reads
     /// without parameters ignore a query that names no namespace.
     is_compat: bool,
-    /// Maximum size of the body; none if the route has no body.
+    /// Maximum size of the body; `None` if the route has no body.
     body_limit: Option<usize>,
     run: Run,
 }

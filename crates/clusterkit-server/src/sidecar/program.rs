@@ -79,7 +79,7 @@ impl Default for Program {
 }
 
 impl Program {
-    /// Returns the calls for the program; none if a program has attached before.
+    /// Returns the calls for the program; `None` if a program has attached before.
     pub(super) fn attach(&self) -> Option<mpsc::Receiver<Call>> {
         self.attached.cancel();
         self.stream.lock().take()

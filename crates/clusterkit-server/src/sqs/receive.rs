@@ -84,7 +84,7 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
     Ok(json!({}))
 }
 
-/// Returns the removal of a message that is too old, or the move of a message that was received too often; none for other
+/// Returns the removal of a message that is too old, or the move of a message that was received too often; `None` for other
 /// messages. Its result is false if the message must be delivered nevertheless. After a temporary error, the message comes
 /// back when its lease ends.
 fn retire(

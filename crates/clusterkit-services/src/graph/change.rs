@@ -236,7 +236,7 @@ impl Writer<'_, '_> {
         self.send(self.layout.of(&to), &Message::EdgeGone { namespace, to, label, id });
     }
 
-    /// Updates the indexes after a change of properties. `label` is that of an edge; none for a node.
+    /// Updates the indexes after a change of properties. `label` is that of an edge; `None` for a node.
     fn reindex(
         &mut self,
         label: Option<&Label>,

@@ -75,7 +75,7 @@ struct Reader<'a> {
 struct RowCost {
     /// Number of bytes that were read to examine the row.
     read_bytes: usize,
-    /// Number of bytes that the row adds to the response. None if it isn't a result.
+    /// Number of bytes that the row adds to the response. `None` if it isn't a result.
     taken: Option<usize>,
 }
 

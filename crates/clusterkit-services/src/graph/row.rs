@@ -44,7 +44,7 @@ impl ElementRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct IndexRow {
     pub(super) index: PropertyIndex,
-    /// The last row that was added while building the index. Empty at the start, and none once the index is
+    /// The last row that was added while building the index. Empty at the start, and `None` once the index is
     /// complete.
     pub(super) building: Option<Bytes>,
 }

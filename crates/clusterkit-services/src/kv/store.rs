@@ -32,7 +32,7 @@ pub struct KvStore {
 pub struct ScanPage {
     /// The entries. May be empty although there are more pages.
     pub entries: Vec<ScanEntry>,
-    /// Cursor of the next page. None if the scan is complete.
+    /// Cursor of the next page. `None` if the scan is complete.
     pub cursor: Option<ScanCursor>,
 }
 

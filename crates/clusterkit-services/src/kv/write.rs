@@ -44,12 +44,12 @@ struct Draft<'a, 'b, 's> {
 /// An entry before and after the writes.
 struct Slot {
     stored: Option<EntryInfo>,
-    /// The entry after the writes so far. It may have expired. None if it doesn't exist.
+    /// The entry after the writes so far. It may have expired. `None` if it doesn't exist.
     entry: Option<Entry>,
 }
 
 struct Entry {
-    /// The value. None if it is the stored value and large.
+    /// The value. `None` if it is the stored value and large.
     value: Option<Bytes>,
     version: Version,
     expires_at: Option<LogTime>,

@@ -54,7 +54,7 @@ pub(super) struct Bucket {
 pub(super) struct Job {
     pub(super) state: JobState,
     pub(super) priority: u8,
-    /// The latest lease. None if the job was returned since.
+    /// The latest lease. `None` if the job was returned since.
     pub(super) lease: Option<LeaseId>,
     /// Number of leases.
     pub(super) tries: u32,

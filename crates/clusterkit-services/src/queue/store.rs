@@ -39,7 +39,7 @@ pub struct QueueStore {
 pub struct JobPage {
     /// The jobs, in order. May be empty although there are more pages.
     pub jobs: Vec<(JobHandle, JobInfo)>,
-    /// Cursor of the next page. None after the last page.
+    /// Cursor of the next page. `None` after the last page.
     pub cursor: Option<Bytes>,
 }
 
@@ -48,7 +48,7 @@ pub struct JobPage {
 pub struct LeaseRequest {
     /// Maximum number of jobs.
     pub jobs_max: u32,
-    /// Duration of the leases. None for the default of the queue.
+    /// Duration of the leases. `None` for the default of the queue.
     pub visibility: Option<Duration>,
 }
 

@@ -230,7 +230,7 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self
     }
 
-    /// Returns the maximum size of the request body; none if the route has no body.
+    /// Returns the maximum size of the request body; `None` if the route has no body.
     #[must_use]
     pub fn body_limit(&self) -> Option<usize> {
         self.operation.request_body.as_ref().map(|_| self.body_bytes_max)

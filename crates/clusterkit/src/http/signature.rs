@@ -46,7 +46,7 @@ pub(super) struct Signature {
 }
 
 impl Signature {
-    /// Returns the signature of a request; none if the request has no well-formed one.
+    /// Returns the signature of a request; `None` if the request has no well-formed one.
     pub(super) fn of(request: &Request, action_header: &'static str) -> Option<Self> {
         let fields = request.headers().get(AUTHORIZATION)?.to_str().ok()?.strip_prefix(ALGORITHM)?;
         let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));
@@ -60,7 +60,7 @@ impl Signature {
         })
     }
 
-    /// Returns the hashes of the tokens that the access key can belong to; none if it isn't a key of ClusterKit.
+    /// Returns the hashes of the tokens that the access key can belong to; `None` if it isn't a key of ClusterKit.
     pub(super) fn tokens(&self) -> Option<RangeInclusive<TokenHash>> {
         let start = from_hex(self.key_id.strip_prefix(ID_PREFIX)?).filter(|start| start.len() == ID_BYTES)?;
         let filled = |byte| TokenHash(std::array::from_fn(|index| start.get(index).copied().unwrap_or(byte)));

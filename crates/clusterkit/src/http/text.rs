@@ -11,7 +11,7 @@ pub(super) fn rfc3339(at: WallTime) -> String {
     time::rfc3339(LogTime(at.0))
 }
 
-/// Decodes hexadecimal digits of either case; none unless there are two for each byte.
+/// Decodes hexadecimal digits of either case; `None` unless there are two for each byte.
 pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     let byte = |pair: &[u8]| match pair {

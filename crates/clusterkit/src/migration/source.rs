@@ -67,7 +67,7 @@ impl Source {
         batches.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten()
     }
 
-    /// Reads the next entries. Returns none at the end of the partition.
+    /// Reads the next entries. Returns an empty list at the end of the partition.
     async fn batch(&mut self) -> Result<Vec<Entry>, Status> {
         let copier = self.fence.check(&self.node.topology())?;
         let partition = self.fence.partition;

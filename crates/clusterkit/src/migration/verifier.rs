@@ -47,7 +47,7 @@ impl StreamVerifier {
         Self { partition, checksum: 0, keys: 0, key_last, batch, batch_bytes, is_complete: false }
     }
 
-    /// Verifies a message. Returns the entries that have to be stored now; none if the batch isn't full yet.
+    /// Verifies a message. Returns the entries that have to be stored now; empty if the batch isn't full yet.
     pub(super) fn take(&mut self, message: v1::KeyValue) -> Result<Vec<Entry>, StreamError> {
         if message.partition != self.partition.0 {
             return Err(StreamError::OtherPartition);

@@ -28,7 +28,7 @@ use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 /// The results of one partition for a page.
 pub(super) struct Page {
     pub(super) blocks: Vec<(Bytes, Bytes)>,
-    /// Cursor of the remaining results. None if there are no more.
+    /// Cursor of the remaining results. `None` if there are no more.
     cursor: Option<Bytes>,
     index: Option<PropertyIndex>,
     /// The limit at which a partial query stopped reading the partition.
