@@ -119,7 +119,7 @@ pub struct CreatedToken {
     pub token: String,
     /// Id, purpose and lifetime of the token.
     pub info: TokenInfo,
-    /// The same credential for clients that sign requests as for AWS. Null for join tokens.
+    /// Access key of the token, for clients that use AWS Signature Version 4. Null for join tokens.
     pub access_key: Option<AccessKey>,
 }
 
@@ -151,7 +151,7 @@ impl std::fmt::Debug for CreatedToken {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct CertificateAuthority {
-    /// 1 for the first CA, and one more with each rotation.
+    /// Generation of the CA. Starts at 1 and grows by one with each rotation.
     pub generation: u64,
     /// Certificate of the CA in PEM format, which clients need to verify nodes.
     pub certificate: String,

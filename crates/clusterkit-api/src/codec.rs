@@ -25,7 +25,7 @@ pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     }
 }
 
-/// A duration as whole milliseconds, rounded up so that nothing expires early.
+/// Encodes a duration as whole milliseconds, rounded up so that nothing expires early.
 pub mod millis {
     use std::time::Duration;
 

@@ -33,7 +33,7 @@ pub trait ServiceRequest: Serialize + DeserializeOwned {
         codec::write(self, bytes).into()
     }
 
-    /// Decodes what [`encode`](Self::encode) returned.
+    /// Decodes a request and its namespace from the format of [`encode`](Self::encode).
     ///
     /// # Errors
     ///
@@ -64,7 +64,7 @@ pub trait ServiceResponse: Serialize + DeserializeOwned {
         codec::write(self, vec![VERSION, Self::SERVICE]).into()
     }
 
-    /// Decodes what [`encode`](Self::encode) returned.
+    /// Decodes a response from the format of [`encode`](Self::encode).
     ///
     /// # Errors
     ///

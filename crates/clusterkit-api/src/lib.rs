@@ -1,5 +1,6 @@
-//! Requests, responses, limits and error codes of ClusterKit's services and of the cluster. Only types: no clock, disk or
-//! network.
+//! Requests, responses, limits and error codes of ClusterKit's services and of the cluster. Only types: no clock, disk
+//! or network. The only I/O is for random ids: [`graph::ElementId::random`],
+//! [`random_beside`](graph::ElementId::random_beside) and their callers read random bytes from the operating system.
 //!
 //! Each operation is defined here once. The state machines read these types from the log. HTTP, gRPC, the
 //! command line and the clients convert to and from them.

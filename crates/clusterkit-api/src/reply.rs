@@ -30,7 +30,7 @@ pub struct Reply<T> {
 }
 
 impl<T> Reply<T> {
-    /// The response to a request that was carried out now.
+    /// Creates the reply to a request that was carried out now, not replayed.
     #[must_use]
     pub fn new(value: T, position: LogPosition) -> Self {
         Self { value, position, replayed: false }

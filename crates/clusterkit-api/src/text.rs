@@ -117,7 +117,7 @@ impl Query {
     }
 }
 
-/// Returns bytes as text if they are UTF-8, and else in base64: the two fields that JSON has for them.
+/// Converts bytes to a pair of JSON fields: text if the bytes are UTF-8, and otherwise base64.
 #[must_use]
 pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match std::str::from_utf8(bytes) {
@@ -126,7 +126,7 @@ pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
-/// Reads bytes from the two fields that JSON has for them.
+/// Reads bytes from a pair of JSON fields: text or base64.
 ///
 /// # Errors
 ///
@@ -157,7 +157,8 @@ pub fn json_or_base64(bytes: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
     }
 }
 
-/// Reads a payload from its two fields. Without either it is `null`, since serde can't tell a missing field from that.
+/// Reads a payload from its two fields. If both are missing, the payload is `null`, because serde can't tell a missing
+/// field from `null`.
 ///
 /// # Errors
 ///
@@ -176,7 +177,7 @@ pub enum InvalidBytes {
     /// Both fields are set. Has the name of the field for text.
     #[error("give `{0}` or `{0}_base64`, not both")]
     Both(String),
-    /// The second field is not base64. Has the name of the field for text.
+    /// The field for base64 has invalid base64. Has the name of the field for text.
     #[error("`{0}_base64` is not base64; encode the bytes as in /wA=")]
     NotBase64(String),
     /// A JSON payload is nested too deeply, or has half a surrogate pair or a number out of range. Has the reason.

@@ -238,7 +238,7 @@ impl Queue {
         self.runtime.block_on(self.inner.enqueue(job))
     }
 
-    /// Waits up to `wait` for a job. Returns true if one can be leased.
+    /// Waits up to `wait` for a job. Returns true if a job can be leased.
     pub fn ready(&self, wait: Duration) -> Result<bool, Error> {
         self.runtime.block_on(self.inner.ready(wait))
     }

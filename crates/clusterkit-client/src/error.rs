@@ -161,7 +161,7 @@ impl Error {
         }
     }
 
-    /// Returns the description of a refused call. `None` if no node has refused it for good.
+    /// Returns the description of a refused call. `None` if the call failed without a final refusal.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
         match self {

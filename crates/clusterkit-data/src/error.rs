@@ -89,8 +89,7 @@ pub enum WriteError {
     Unavailable,
 }
 
-/// The effect of a command exceeds a limit of the state. Every replica refuses it alike, and nothing of it
-/// took effect.
+/// The effect of a command exceeds a limit of the state. Every replica refuses the command, and nothing has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LimitExceeded {

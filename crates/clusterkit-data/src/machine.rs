@@ -45,9 +45,9 @@ pub trait StateMachine: Send + Sync + 'static {
     }
 
     /// Returns true if [`apply`](Self::apply) takes only microseconds for this command, and waits for nothing but
-    /// `state`. The command is then first tried in an asynchronous task, which saves the way to a storage thread and
-    /// back. If it reads a range, many entries, or an entry that isn't in memory, `state` returns an error, the
-    /// changes are discarded, and the command runs again in a thread. By default, no command is quick.
+    /// `state`. The command is then first tried in an asynchronous task, which avoids a round trip to a storage thread.
+    /// If it reads a range, many entries, or an entry that isn't in memory, `state` returns an error, the changes are
+    /// discarded, and the command runs again in a thread. By default, no command is quick.
     fn is_quick(&self, _command: &Bytes) -> bool {
         false
     }
@@ -305,8 +305,7 @@ impl<'a> Transaction<'a> {
         Err(excess)
     }
 
-    /// Undoes all changes and events of the current command. Useful for a command that turns out late to be
-    /// impossible.
+    /// Undoes all changes and events of the current command. Use it to refuse a command that has already changed the state.
     pub fn rollback(&mut self) {
         for (key, before) in std::mem::take(&mut self.effect).before.into_iter().rev() {
             match before {

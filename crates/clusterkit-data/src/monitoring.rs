@@ -19,7 +19,7 @@ use crate::wire::{self, Request, Response};
 /// Returns the report of a node's program for a request.
 pub(crate) type Reporter = Box<dyn Fn(&[u8]) -> Bytes + Send + Sync>;
 
-/// How far a replica is in the log of its partition.
+/// Progress of a replica in its partition's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReplicaOffsets {

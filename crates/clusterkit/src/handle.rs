@@ -372,14 +372,14 @@ impl ClusterKit {
         self.shared.channels.channel(&self.shared.public_net(), &self.topology(), node)
     }
 
-    /// Returns access to the administrative changes of the cluster: draining and removing nodes, moving
+    /// Returns the interface for administrative changes of the cluster: draining and removing nodes, moving
     /// partitions, and the number of copies.
     #[must_use]
     pub fn admin(&self) -> Admin<'_> {
         Admin { ck: self }
     }
 
-    /// Returns access to everything that only programs with a replication protocol of their own need.
+    /// Returns the low-level interface for programs that have their own replication protocol.
     #[must_use]
     pub fn protocol(&self) -> Protocol<'_> {
         Protocol { ck: self }

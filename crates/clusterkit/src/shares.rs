@@ -17,7 +17,8 @@ use tokio::time::Instant;
 /// Shortest time between two warnings that a client has used up its share of one resource.
 const SHARE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A client as limits count it: an IPv4 address, or an IPv6 /64 network, because one machine usually has a whole /64.
+/// The identity of a client for per-client limits: an IPv4 address, or an IPv6 /64 network, because one machine usually
+/// has a whole /64.
 ///
 /// The default stands for all clients whose address is unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,9 +50,9 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// A resource of which each client may hold as much as stays free. So one client gets at most half, two get a third
-/// each, and a new client always finds some (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
-/// packet switches", 1998).
+/// A resource that clients share. A client may hold at most as much as remains free. So one client gets at most half,
+/// two get a third each, and a new client always finds some (Choudhury and Hahne, "Dynamic queue length thresholds for
+/// shared-memory packet switches", 1998).
 #[derive(Debug)]
 pub struct FairShares {
     name: &'static str,
@@ -97,7 +98,7 @@ impl FairShares {
         share
     }
 
-    /// Returns how much all clients hold.
+    /// Returns the total amount that all clients hold.
     #[must_use]
     pub fn used(&self) -> usize {
         self.usage.lock().total

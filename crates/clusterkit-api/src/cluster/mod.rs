@@ -476,7 +476,7 @@ pub struct Event {
     pub stage: Option<String>,
 }
 
-/// Reports in a stream of events that some were dropped. The client should read the topology again.
+/// Notice in an event stream that events were dropped. The client should read the topology again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsLost {
     /// Always `lost`.

@@ -188,7 +188,8 @@ pub enum GraphCommand {
     },
     /// Processes the messages of each other partition, in order. Messages that were processed before are skipped.
     Deliver(#[serde(deserialize_with = "codec::bounded::<DELIVERED_MAX, _, _>")] Vec<ReceivedMessages>),
-    /// Removes messages that other partitions have processed. Has the last of them for each partition.
+    /// Removes messages that other partitions have processed. Contains the id of the last processed message for each
+    /// partition.
     Delivered(Vec<(PartitionId, MessageId)>),
     /// Creates an index. New changes are indexed immediately, existing nodes and edges by
     /// [`Tick`](Self::Tick).
@@ -340,7 +341,7 @@ impl GraphCommand {
         self.check_with(GraphOperation::check)
     }
 
-    /// Checks the same except for the sizes of nodes and edges. The state machine checks these when it
+    /// Like [`check`](Self::check), but skips the sizes of nodes and edges. The state machine checks the sizes when it
     /// encodes the blocks.
     pub fn check_parts(&self) -> Result<(), RefusedOperation> {
         self.check_with(|operation| operation.check_parts().map(|()| 0))
@@ -372,7 +373,7 @@ impl GraphCommand {
     }
 
     /// Returns true if the command can add data. When the disk is nearly full, only other commands are
-    /// accepted. Messages of other partitions count as such: they result from changes that were already
+    /// accepted. Messages of other partitions are always accepted: they result from changes that were already
     /// accepted, and a partition with too many undelivered messages refuses changes.
     pub fn may_grow(&self) -> bool {
         match self {

@@ -100,7 +100,7 @@ pub struct PartitionPage {
 pub enum GraphPartitionResult {
     /// Nodes or edges that were found.
     Blocks {
-        /// Cursor and block of each. May be empty although there are more pages.
+        /// Cursor and block of each node or edge. May be empty although there are more pages.
         blocks: Vec<(Bytes, Bytes)>,
         /// Cursor of the next page. `None` after the last page.
         cursor: Option<Bytes>,

@@ -106,7 +106,7 @@ pub enum GraphRefusal {
     ValueInvalid,
 }
 
-/// A limit. All are constants in [`limits`](super::limits).
+/// A limit of the graph store. The values are constants in [`limits`](super::limits).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GraphLimit {
     /// Size of all operations in a request, in bytes.

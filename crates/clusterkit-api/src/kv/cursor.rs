@@ -22,7 +22,7 @@ pub struct ScanCursor {
 }
 
 impl ScanCursor {
-    /// Parses the text of a cursor. Returns `None` if no cursor is displayed like this.
+    /// Parses the text of a cursor. Returns `None` if the text isn't a valid cursor.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = from_base64(text)?;

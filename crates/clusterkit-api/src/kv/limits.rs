@@ -37,7 +37,7 @@ pub const EXAMINED_ENTRIES_MAX: usize = 4_096;
 pub const EXAMINED_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of entries that a command removes when it deletes a prefix or sweeps.
 pub const REMOVED_ENTRIES_MAX: usize = 1_024;
-/// Maximum size of the entries that such a command removes, in bytes. The first entry may exceed it.
+/// Maximum size of the entries that a deletion by prefix or a sweep removes, in bytes. The first entry may exceed it.
 pub const REMOVED_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of a value in an event, in bytes. Larger values have to be read by key.
 pub const EVENT_VALUE_BYTES_MAX: usize = 64 << 10;

@@ -16,7 +16,7 @@ use crate::codec;
 pub enum KvQuery {
     /// Reads the version, size and expiry of the entries of at most [`KEYS_MAX`] keys, without their values.
     Describe(#[serde(deserialize_with = "codec::bounded::<KEYS_MAX, _, _>")] Vec<Bytes>),
-    /// Returns when the next entry of the partition expires, in any namespace. The leader then proposes a
+    /// Returns the time at which the next entry of the partition expires, in any namespace. The leader then proposes a
     /// [`Sweep`](super::KvCommand::Sweep).
     ExpiryDue,
     /// Reads the entry of a key.

@@ -67,7 +67,7 @@ pub struct ListKeys {
 
 /// Deletes all keys that begin with a prefix. Returns their number.
 ///
-/// This is one command after the other: after an error, a part of the keys may be deleted, and the same request deletes the rest.
+/// The deletion isn't atomic: after an error, some keys may be deleted, and the same request deletes the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletePrefix {
     /// The start of the keys.

@@ -178,7 +178,7 @@ fn mismatch(current: Option<Version>) -> String {
     }
 }
 
-/// A limit. All are constants in [`limits`](super::limits).
+/// A limit of the key-value store. The values are constants in [`limits`](super::limits).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvLimit {
     /// Size of the keys and values in a batch, in bytes.

@@ -24,7 +24,7 @@ pub struct JobId {
     pub queue: QueueId,
     /// Offset in the log of the command that added the job, plus one.
     pub entry: u64,
-    /// Position among the jobs of that command, counted from 0.
+    /// Position among the jobs of the command that added the job, counted from 0.
     pub index: u32,
 }
 
@@ -193,7 +193,7 @@ pub struct LeasedJob {
 pub enum JobState {
     /// The job failed too often. It is kept until it is replayed or purged.
     Dead {
-        /// Time at which it became dead.
+        /// Time at which the job became dead.
         at: LogTime,
         /// The last error.
         reason: String,
@@ -212,12 +212,12 @@ pub enum JobState {
     },
     /// The job can be leased.
     Ready {
-        /// Time at which it became ready.
+        /// Time at which the job became ready.
         since: LogTime,
     },
     /// The job is due, but waits for an earlier job of its group.
     Blocked {
-        /// Time at which it was due.
+        /// Time at which the job was due.
         since: LogTime,
     },
 }

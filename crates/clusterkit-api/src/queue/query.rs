@@ -10,7 +10,7 @@ use super::{JobId, JobInfo, Millis, QueueAttributes, QueueId, QueueName, RateLim
 /// A query of queues and jobs. Returns a [`QueueQueryResult`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueQuery {
-    /// Returns when the next [`Tick`](super::QueueCommand::Tick) is due, in any namespace.
+    /// Returns the time at which the next [`Tick`](super::QueueCommand::Tick) is due, in any namespace.
     Due,
     /// Lists the queues of all namespaces in this partition, in the order in which they were created, after the
     /// last queue of the previous page; `None` for the first page. Ignores the namespace of the request.

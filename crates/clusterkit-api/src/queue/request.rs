@@ -42,7 +42,7 @@ pub struct Pop {
 pub struct WaitForJob {
     /// The queue.
     pub queue: QueueName,
-    /// How long to wait at most.
+    /// Maximum time to wait for a job.
     pub wait: Duration,
 }
 
@@ -108,7 +108,8 @@ pub struct SetQueueAttributes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetQueueAttributes(pub QueueName);
 
-/// Changes many jobs of a queue. Returns their number. After an error a part may be done, and the same request does the rest.
+/// Changes many jobs of a queue. Returns their number. After an error, some jobs may be changed, and the same request
+/// changes the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeQueue {
     /// The queue.

@@ -64,7 +64,7 @@ pub enum QueueRefusal {
     /// The idempotency key is empty.
     #[error("the idempotency key is empty; use at least one byte")]
     KeyEmpty,
-    /// The number of lanes can't be changed from this one: the queue has jobs, remembers idempotency keys, or
+    /// The number of lanes can't be changed from the given number: the queue has jobs, remembers idempotency keys, or
     /// already has several lanes.
     #[error(
         "the queue has {0} lane(s). The number can be changed only once, from one to several, while the \
@@ -111,7 +111,7 @@ pub enum QueueRefusal {
     GroupEmpty,
 }
 
-/// A limit. All are constants in [`limits`](super::limits), except for the capacity of a rate limit.
+/// A limit of work queues. The values are constants in [`limits`](super::limits), except for the capacity of a rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QueueLimit {
     /// Size of all jobs in a request, in bytes.

@@ -35,8 +35,8 @@ pub enum WatchEvent {
         /// The version of the removal.
         version: Version,
     },
-    /// Changes in a partition were missed, because they are no longer available or a failover took them back. Read the watched keys
-    /// of this partition again.
+    /// Changes in a partition were missed, because they are no longer available or a failover undid them. Read the
+    /// watched keys of this partition again.
     Lost {
         /// The partition.
         partition: PartitionId,
@@ -45,11 +45,11 @@ pub enum WatchEvent {
     Put {
         /// The key.
         key: Bytes,
-        /// The value; `None` if it is larger than 64 KiB. Read the key then.
+        /// The value; `None` if it is larger than 64 KiB. In that case, read the key.
         value: Option<Bytes>,
         /// The new version.
         version: Version,
-        /// The time at which the key expires, by the clocks of the nodes; `None` if it doesn't.
+        /// The time at which the key expires, by the clocks of the nodes; `None` if the key doesn't expire.
         expires_at: Option<SystemTime>,
     },
 }

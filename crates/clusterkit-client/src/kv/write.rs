@@ -94,7 +94,7 @@ impl Kv {
     /// See [`Kv`]. Also:
     ///
     /// - [`Error::AlreadyExists`]: the condition is [`PutCondition::Missing`], but the key exists.
-    /// - [`Error::VersionMismatch`]: the condition is another one, and doesn't hold.
+    /// - [`Error::VersionMismatch`]: any other condition doesn't hold.
     /// - [`Error::InvalidArgument`]: both `ttl` and `keep_ttl` are set.
     pub async fn put_with(
         &self,

@@ -138,7 +138,7 @@ pub enum OpenError {
         /// Path of the missing part.
         path: PathBuf,
     },
-    /// This value already serves another node of the process. Create separate partitions for each node.
+    /// These partitions already serve another node of the process. Create separate partitions for each node.
     /// Nothing was changed.
     #[error(
         "the partitions already belong to another node of this process; create separate ones for each node"

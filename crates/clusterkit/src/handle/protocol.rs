@@ -15,7 +15,7 @@ use crate::events::{ClusterEvent, EventId, Events};
 use crate::node::{Phase, StartWait};
 use crate::status::{ControlPlaneStatus, Stats};
 
-/// Everything that a node knows and does beyond the methods of [`ClusterKit`]. Returned by
+/// Low-level state and operations of a node, beyond the methods of [`ClusterKit`]. Returned by
 /// [`ClusterKit::protocol`].
 ///
 /// Programs that keep their own storage with [hooks](crate::hooks) and

@@ -49,7 +49,7 @@ pub enum Requirement {
         /// cover it.
         action_header: &'static str,
     },
-    /// This permission for the cluster itself.
+    /// A credential with the given permission for the cluster itself.
     Cluster(Verb),
     /// The certificate of a node, or the permission to administer the cluster.
     Node,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Maximum size of a JSON request body, in bytes.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
-/// Longest time in which a request body has to arrive.
+/// Timeout for receiving a request body.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of bytes that are read and discarded of a request body which is too large. Reading them
 /// lets the client finish sending and then read the error response.
@@ -47,7 +47,7 @@ pub const EVENT_STREAMS_MAX: usize = 1_024;
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a request's headers, in bytes.
 pub const HEADER_BYTES_MAX: usize = 16 * 1024;
-/// Longest time in which the headers of a request have to arrive, counted from the first byte.
+/// Timeout for receiving the headers of a request, counted from the first byte.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may stay open without a request after the previous response.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ pub const NEW_TOKEN_WAIT: Duration = Duration::from_millis(500);
 pub const REVOCATION_GRACE: Duration = Duration::from_secs(2);
 /// How long a rotation of the CA waits until all nodes use the new one.
 pub const ROTATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest time in which a client has to complete the TLS handshake, counted from its first byte.
+/// Timeout of the TLS handshake, counted from the client's first byte.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a key in a query, in bytes.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
@@ -81,7 +81,7 @@ pub const REQUEST_BASE_BYTES: usize = 8 * 1024;
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Size of the chunks in which a response is sent, in bytes.
 pub const SEND_CHUNK_BYTES: usize = 256 * 1024;
-/// Longest time in which a client has to make room for the next chunk of a response. Then its connection is closed.
+/// Maximum time to wait until a client accepts the next chunk of a response. Then the connection is closed.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long running requests may take to finish when the port closes.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);

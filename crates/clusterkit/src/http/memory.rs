@@ -25,7 +25,7 @@ struct State {
 }
 
 impl RequestMemory {
-    /// Says whether the request changes nothing, so that its response may be dropped. Default: true for `GET`.
+    /// Sets whether the request is read-only, so that its response may be dropped. Default: true for `GET`.
     pub fn set_read_only(&self, is_read_only: bool) {
         self.0.lock().is_read_only = is_read_only;
     }

@@ -57,7 +57,7 @@ pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     })
 }
 
-/// Checks that the `content-type` of a JSON body is `application/json`. Only an empty body needs none. This
+/// Checks that the `content-type` of a JSON body is `application/json`. An empty body needs no `content-type`. This
 /// protects against cross-site requests: a browser sends JSON to another site only after a CORS preflight
 /// request, which this server allows only for the admin pages of its cluster.
 ///

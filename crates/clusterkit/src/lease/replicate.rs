@@ -36,7 +36,7 @@ impl Permit {
     /// storage keep the newer version of each value, and refuse epochs older than the newest one that it has seen.
     ///
     /// After `Ok`, every replica that can be elected leader has the write: it survives as long as one of them
-    /// does. How many there are at least is set by [`min_in_sync`](crate::Builder::min_in_sync). If a node dies,
+    /// does. The minimum number of such replicas is set by [`min_in_sync`](crate::Builder::min_in_sync). If a node dies,
     /// the write waits until the cluster has removed it from the in-sync set, which takes about a second, and then
     /// completes without it. Replicas that are being copied get the write too. A replica that is alive but does not
     /// accept writes is not removed, and writes fail until its node is repaired or stopped.

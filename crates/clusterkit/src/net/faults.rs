@@ -41,7 +41,7 @@ pub struct LinkFaults {
     pub receiving: DirectionFaults,
 }
 
-/// Controls the faults of a node. Clones control the same faults. Initially there are none.
+/// Controls the faults of a node. Clones control the same faults. Initially there are no faults.
 #[derive(Debug, Clone, Default)]
 pub struct FaultSwitch {
     links: watch::Sender<BTreeMap<String, LinkFaults>>,

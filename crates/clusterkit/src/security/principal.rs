@@ -17,7 +17,7 @@ const DENIALS_PER_SECOND_MAX: u64 = 20;
 
 /// The sender of a request. Handlers of the public port find it in the extensions of the request.
 ///
-/// The default is a stranger without any permission.
+/// The default is an anonymous sender without any permission.
 #[derive(Debug, Clone, Default)]
 pub struct Principal(pub(crate) Kind);
 

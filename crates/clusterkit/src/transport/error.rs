@@ -75,14 +75,14 @@ pub enum NotSent {
         /// The reason.
         reason: Refusal,
     },
-    /// This node is stopping. Do not retry.
+    /// This node is stopping. Do not retry on this node.
     #[error("this node is stopping; send from another node")]
     Stopping,
     /// There was no connection in time, or the message was still queued when the timeout expired. Retry.
     #[error("could not connect in time; check the node and the network")]
     TimedOut,
-    /// The TLS handshake failed: a node has no certificate, or doesn't accept that of the other. A retry helps only if
-    /// a node is starting or busy.
+    /// The TLS handshake failed: a node has no certificate, or doesn't accept the other node's certificate. A retry
+    /// helps only if a node is starting or busy.
     #[error("{0}")]
     Tls(Arc<io::Error>),
     /// The connection could not be established. Retry; this node tries to connect again after at most one
