@@ -33,7 +33,7 @@ pub trait ServiceRequest: Serialize + DeserializeOwned {
         codec::write(self, bytes).into()
     }
 
-    /// Decodes what [`encode`](Self::encode) returned.
+    /// Decodes a request and its namespace from the format of [`encode`](Self::encode).
     ///
     /// # Errors
     ///
@@ -64,7 +64,7 @@ pub trait ServiceResponse: Serialize + DeserializeOwned {
         codec::write(self, vec![VERSION, Self::SERVICE]).into()
     }
 
-    /// Decodes what [`encode`](Self::encode) returned.
+    /// Decodes a response from the format of [`encode`](Self::encode).
     ///
     /// # Errors
     ///
@@ -98,7 +98,7 @@ services! {
     SERVICE_GRAPH: [GraphCommand, GraphPartitionQuery] -> [GraphResponse, GraphPartitionResult];
 }
 
-/// Returns the number of the service that an encoded request is for; none if the request is too short.
+/// Returns the number of the service that an encoded request is for; `None` if the request is too short.
 #[must_use]
 pub fn service(request: &[u8]) -> Option<u8> {
     request.get(1).copied()

@@ -335,15 +335,15 @@ impl ClusterKit {
         self.shared.channels.channel(&self.shared.public_net(), &self.topology(), node)
     }
 
-    /// Returns access to the administrative changes of the cluster: draining and removing nodes, moving
+    /// Returns the interface for administrative changes of the cluster: draining and removing nodes, moving
     /// partitions, and the number of copies.
     #[must_use]
     pub fn admin(&self) -> Admin<'_> {
         Admin { ck: self }
     }
 
-    /// Returns access to the details of this node, to one-way messages, and to everything that only programs
-    /// with a replication protocol of their own need.
+    /// Returns the low-level interface: the details of this node, one-way messages, and the support for programs
+    /// that have their own replication protocol.
     #[must_use]
     pub fn protocol(&self) -> Protocol<'_> {
         Protocol { ck: self }

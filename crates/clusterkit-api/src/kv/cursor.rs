@@ -17,12 +17,12 @@ const AT_KEY: u8 = 1;
 pub struct ScanCursor {
     /// The partition.
     pub partition: PartitionId,
-    /// The last key that was returned; none at the beginning of the partition.
+    /// The last key that was returned; `None` at the beginning of the partition.
     pub key: Option<Bytes>,
 }
 
 impl ScanCursor {
-    /// Parses the text of a cursor. Returns `None` if no cursor is displayed like this.
+    /// Parses the text of a cursor. Returns `None` if the text isn't a valid cursor.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = from_base64(text)?;

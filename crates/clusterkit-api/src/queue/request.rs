@@ -22,7 +22,7 @@ pub struct Lease {
     pub queue: QueueName,
     /// Maximum number of jobs.
     pub jobs_max: u32,
-    /// Duration of the leases; the default of the queue if none.
+    /// Duration of the leases; `None` for the default of the queue.
     pub visibility: Option<Duration>,
     /// How long to wait if no job is ready.
     pub wait: Duration,
@@ -42,7 +42,7 @@ pub struct Pop {
 pub struct WaitForJob {
     /// The queue.
     pub queue: QueueName,
-    /// How long to wait at most.
+    /// Maximum time to wait for a job.
     pub wait: Duration,
 }
 
@@ -108,7 +108,8 @@ pub struct SetQueueAttributes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetQueueAttributes(pub QueueName);
 
-/// Changes many jobs of a queue. Returns their number. After an error a part may be done, and the same request does the rest.
+/// Changes many jobs of a queue. Returns their number. After an error, some jobs may be changed, and the same request
+/// changes the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeQueue {
     /// The queue.

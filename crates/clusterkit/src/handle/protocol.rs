@@ -18,7 +18,7 @@ use crate::node::message::kind;
 use crate::node::{Phase, StartWait};
 use crate::status::{ControlPlaneStatus, Stats, Status};
 
-/// Everything that a node knows and does beyond the methods of [`ClusterKit`]. Returned by
+/// Low-level state and operations of a node, beyond the methods of [`ClusterKit`]. Returned by
 /// [`ClusterKit::protocol`].
 ///
 /// Programs that keep their own storage with [hooks](crate::hooks) and
