@@ -1,15 +1,16 @@
-//! Generates the code for the public gRPC schema if the feature `grpc` is enabled.
+//! With the feature `generate`, generates the code for the public gRPC schema. The crate uses the committed copy in
+//! `generated/`, so that other builds don't compile the generator.
 
 use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
-    #[cfg(feature = "grpc")]
+    #[cfg(feature = "generate")]
     schema::compile()?;
     Ok(())
 }
 
-#[cfg(feature = "grpc")]
+#[cfg(feature = "generate")]
 mod schema {
     use std::error::Error;
     use std::path::Path;

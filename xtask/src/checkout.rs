@@ -7,6 +7,9 @@ use std::process::Command;
 use crate::metadata::{Metadata, MetadataError, Package};
 use crate::source::{Source, SourceError, mark_test_modules};
 
+/// The start of a generated file. The rules for code don't apply to such files.
+const GENERATED: &str = "// This file is @generated";
+
 /// A checkout of the repository, read into memory.
 #[derive(Debug)]
 pub struct Checkout {
@@ -16,7 +19,7 @@ pub struct Checkout {
     pub members: Vec<Package>,
     /// All text files that are tracked by git or would be added by `git add --all`.
     pub texts: Vec<TextFile>,
-    /// The Rust files among them that can be parsed.
+    /// The hand-written Rust files among them that can be parsed.
     pub sources: Vec<Source>,
     /// The errors of the Rust files that cannot be parsed.
     pub unreadable: Vec<SourceError>,
@@ -96,7 +99,7 @@ fn paths(root: &Path) -> Result<Vec<String>, CheckoutError> {
 
 fn sources(texts: &[TextFile]) -> (Vec<Source>, Vec<SourceError>) {
     let (mut sources, mut unreadable) = (Vec::new(), Vec::new());
-    for file in texts.iter().filter(|file| file.path.ends_with(".rs")) {
+    for file in texts.iter().filter(|file| file.path.ends_with(".rs") && !file.text.starts_with(GENERATED)) {
         match Source::parse(&file.path, &file.text) {
             Ok(source) => sources.push(source),
             Err(error) => unreadable.push(error),
@@ -141,8 +144,12 @@ mod tests {
     #[test]
     fn rust_files_are_parsed_and_errors_are_collected() {
         let file = |path: &str, text: &str| TextFile { path: path.to_owned(), text: text.to_owned() };
-        let (sources, unreadable) =
-            sources(&[file("a.rs", "fn a() {}"), file("b.rs", "fn fn"), file("c.md", "fn fn")]);
+        let (sources, unreadable) = sources(&[
+            file("a.rs", "fn a() {}"),
+            file("b.rs", "fn fn"),
+            file("c.md", "fn fn"),
+            file("d.rs", GENERATED),
+        ]);
         assert_eq!(sources.iter().map(|source| source.path.as_str()).collect::<Vec<_>>(), ["a.rs"]);
         assert_eq!(unreadable.iter().map(|error| error.path.as_str()).collect::<Vec<_>>(), ["b.rs"]);
     }

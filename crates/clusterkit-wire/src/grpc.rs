@@ -38,7 +38,7 @@ pub use self::generated::clusterkit::queue;
     unreachable_pub
 )]
 mod generated {
-    tonic::include_proto!("packages");
+    include!("../generated/packages.rs");
 }
 
 /// The migration service, which copies partitions between programs with their own storage.
@@ -57,7 +57,7 @@ pub mod migration {
 }
 
 /// The compiled schema without comments, for reflection services and generic clients.
-pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("clusterkit");
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/clusterkit.bin");
 
 /// Maximum size of a topology or a delta, in bytes. Clients of clusters with thousands of partitions should
 /// raise their decoding limit to this value, because the usual limit of 4 MiB is too low for them.

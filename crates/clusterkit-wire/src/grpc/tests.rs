@@ -381,3 +381,25 @@ fn the_checksum_of_a_copy_matches_its_documentation() {
     assert_eq!(first, crc32c::crc32c(described));
     assert_eq!(second, crc32c::crc32c(&[&described[..], &[0; 24]].concat()));
 }
+
+#[cfg(feature = "generate")]
+#[test]
+fn generated_code_is_up_to_date() {
+    use std::fs;
+    use std::path::Path;
+
+    let committed = Path::new(env!("CARGO_MANIFEST_DIR")).join("generated");
+    let files: Vec<_> = fs::read_dir(env!("OUT_DIR")).unwrap().map(Result::unwrap).collect();
+    assert!(!files.is_empty(), "the build script has generated nothing");
+    for file in files {
+        let copy = committed.join(file.file_name());
+        if std::env::var_os("BLESS").is_some() {
+            fs::copy(file.path(), &copy).unwrap();
+        }
+        assert!(
+            fs::read(&copy).ok() == Some(fs::read(file.path()).unwrap()),
+            "{} is outdated; run `BLESS=1 cargo test -p clusterkit-wire --features generate`",
+            copy.display()
+        );
+    }
+}
