@@ -3,9 +3,10 @@
 
 use std::io;
 
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{fmt, registry};
 
 /// How log lines are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,21 +27,24 @@ pub struct InvalidLevel(String);
 
 /// Starts logging. `level` is a list of levels and of `module=level`, separated by commas.
 pub fn start(level: &str, output: Output) -> Result<(), InvalidLevel> {
-    let builder = fmt().with_env_filter(filter(level)?).with_writer(io::stdout);
+    let filtered = registry().with(filter(level)?);
+    let lines = fmt::layer().with_writer(io::stdout).log_internal_errors(true);
     match output {
-        Output::Text { has_colours } => builder.with_ansi(has_colours).init(),
+        Output::Text { has_colours } => filtered.with(lines.with_ansi(has_colours)).init(),
         Output::Json => {
-            builder.json().flatten_event(true).with_current_span(false).with_span_list(false).init();
+            filtered
+                .with(lines.json().flatten_event(true).with_current_span(false).with_span_list(false))
+                .init();
         }
     }
     Ok(())
 }
 
-fn filter(level: &str) -> Result<EnvFilter, InvalidLevel> {
+fn filter(level: &str) -> Result<Targets, InvalidLevel> {
     let directives: Option<Vec<String>> = level.split(',').map(str::trim).map(directive).collect();
     let unknown = || InvalidLevel("use error, warn, info, debug, trace, off or module=level".to_owned());
     let directives = directives.ok_or_else(unknown)?.join(",");
-    EnvFilter::try_new(directives).map_err(|error| InvalidLevel(error.to_string()))
+    directives.parse().ok().ok_or_else(unknown)
 }
 
 /// Converts one part of the log level to directives of the filter.
@@ -74,6 +78,19 @@ mod tests {
         check("openraft=debug", Some("openraft=debug"));
         check("loud", None);
         check("", None);
+    }
+
+    #[test]
+    fn the_level_of_a_module_overrides_the_general_level() {
+        let check = |level: &str, module: &str, expect: bool| {
+            let filter = filter(level).expect("a valid level");
+            assert_eq!(filter.would_enable(module, &tracing::Level::INFO), expect, "{module} with {level}");
+        };
+        check("info", "clusterkit_data::engine", true);
+        check("info", "hyper", false);
+        check("info,openraft=debug", "openraft::core", true);
+        check("warn,clusterkit::audit=info", "clusterkit::audit", true);
+        check("warn,clusterkit::audit=info", "clusterkit::node", false);
     }
 
     #[test]
