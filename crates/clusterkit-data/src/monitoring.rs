@@ -8,7 +8,7 @@ use clusterkit::ClusterKit;
 use clusterkit::messages::Lane;
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::replica::ReplicaStatus;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use serde::{Deserialize, Serialize};
 
 use crate::data::Data;
@@ -85,15 +85,16 @@ impl Data {
         reports.collect()
     }
 
-    /// Asks nodes concurrently, and returns the responses that arrive within `timeout`.
-    async fn ask_all(
-        &self,
-        nodes: Vec<&NodeId>,
+    /// Asks nodes concurrently, and returns the responses that arrive within `timeout`. The future is boxed, so that other
+    /// crates don't compile the encoding of messages again.
+    fn ask_all<'a>(
+        &'a self,
+        nodes: Vec<&'a NodeId>,
         request: MonitoringRequest,
         timeout: Duration,
-    ) -> Vec<(NodeId, MonitoringResponse)> {
+    ) -> BoxFuture<'a, Vec<(NodeId, MonitoringResponse)>> {
         let asked = nodes.into_iter().map(|node| self.ask(node, request.clone(), timeout));
-        join_all(asked).await.into_iter().flatten().collect()
+        Box::pin(join_all(asked).map(|responses| responses.into_iter().flatten().collect()))
     }
 
     async fn ask(

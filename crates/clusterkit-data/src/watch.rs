@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clusterkit::ClusterKit;
 use clusterkit_core::id::{Epoch, PartitionId};
 use clusterkit_core::replica::EpochIndex;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -123,8 +124,13 @@ impl Watch {
         }
     }
 
+    /// Returns a box, so that other crates don't compile the requests to other nodes again.
+    fn step(&mut self) -> BoxFuture<'_, Option<Option<Result<Events, EventsLost>>>> {
+        Box::pin(self.advance_or_wait())
+    }
+
     /// Advances the watch, or waits for an event that may advance it.
-    async fn step(&mut self) -> Option<Option<Result<Events, EventsLost>>> {
+    async fn advance_or_wait(&mut self) -> Option<Option<Result<Events, EventsLost>>> {
         // Before the engine runs, the positions of the replicas are unknown.
         if !self.shared.is_running().await {
             return None;

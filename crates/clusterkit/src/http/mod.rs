@@ -124,12 +124,13 @@ pub fn router_with<S: Clone + Send + Sync + 'static>(
     program: Vec<Endpoint<S>>,
     state: S,
 ) -> Router {
-    let openapi = openapi(&program).into();
-    let program = program.into_iter().map(|endpoint| endpoint.with_state(state.clone()));
-    routes(ck, endpoints().into_iter().chain(program).collect(), openapi)
+    routes(ck, program.into_iter().map(|endpoint| endpoint.with_state(state.clone())).collect())
 }
 
-fn routes(ck: &ClusterKit, endpoints: Vec<Endpoint<Api>>, openapi: Bytes) -> Router {
+fn routes(ck: &ClusterKit, program: Vec<Endpoint<Api>>) -> Router {
+    let mut endpoints = endpoints();
+    let openapi = openapi::document(&endpoints, &program).into();
+    endpoints.extend(program);
     let api = Arc::new(ApiState {
         metrics: Metrics::new(ck),
         start: ck.shared().now(),

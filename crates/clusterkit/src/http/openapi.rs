@@ -24,10 +24,15 @@ const BEARER: &str = "bearer";
 /// as JSON.
 #[must_use]
 pub fn openapi<S>(endpoints: &[Endpoint<S>]) -> String {
+    document(&super::endpoints(), endpoints)
+}
+
+/// Returns the document for the endpoints of the node and of its program.
+pub(super) fn document<S>(node: &[Endpoint<Api>], program: &[Endpoint<S>]) -> String {
     let (mut schemas, mut paths) = (Schemas::new(), Paths::new());
     schemas.insert(ProblemBody::name().into_owned(), ProblemBody::schema());
-    add(&super::endpoints(), &mut paths, &mut schemas);
-    add(endpoints, &mut paths, &mut schemas);
+    add(node, &mut paths, &mut schemas);
+    add(program, &mut paths, &mut schemas);
     let info = InfoBuilder::new()
         .title("ClusterKit")
         .version(env!("CARGO_PKG_VERSION"))
