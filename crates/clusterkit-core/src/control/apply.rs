@@ -386,10 +386,9 @@ impl ControlState {
             let in_sync = u32::try_from(record.in_sync.len()).unwrap_or(u32::MAX);
             record.min_in_sync = record.min_in_sync.min(in_sync).max(1);
             end_leadership(record, node);
-            let touches = |movement: &mut ReplicaMove| {
-                movement.target == *node || movement.source.as_ref() == Some(node)
-            };
-            record.replica_move.take_if(touches);
+            record
+                .replica_move
+                .take_if(|movement| movement.target == *node || movement.source.as_ref() == Some(node));
             true
         });
         Ok(Applied::Changed)

@@ -14,7 +14,7 @@ use crate::handoff::{Position, Report};
 use crate::id::{Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, TopologyVersion};
 use crate::member::{self, Detector, Member, ProbeOutcome, ProbeToken};
 use crate::time::Instant;
-use crate::topology::{Liveness, MembershipStage, Partition};
+use crate::topology::{Liveness, MembershipStage};
 
 /// Configuration of the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -251,8 +251,8 @@ impl Controller {
     /// Ignored if the node is not the leader. The caller must propose [`Command::Resign`], which ends the
     /// leadership.
     pub fn handle_resigned(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, leader: &NodeId) {
-        let leads = |record: &Partition| record.epoch == epoch && record.is_led_by(leader);
-        if self.state.topology.partition(partition).is_some_and(leads) {
+        let record = self.state.topology.partition(partition);
+        if record.is_some_and(|record| record.epoch == epoch && record.is_led_by(leader)) {
             self.reports.pause_relief(now, partition, leader.clone());
         }
     }

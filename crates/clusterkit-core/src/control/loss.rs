@@ -72,9 +72,10 @@ impl ControlState {
 
     /// Notes that an operator has seen the data loss of these partitions. Health no longer reports it.
     pub(super) fn dismiss_loss(&mut self, partitions: &BTreeSet<PartitionId>) -> CommandResult {
-        let is_unknown = |partition: &&PartitionId| self.topology.partition(**partition).is_none();
-        if let Some(&partition) = partitions.iter().find(is_unknown) {
-            return Err(Rejected::UnknownPartition { partition });
+        for &partition in partitions {
+            if self.topology.partition(partition).is_none() {
+                return Err(Rejected::UnknownPartition { partition });
+            }
         }
         let mut outcome = Applied::Unchanged;
         self.change_partitions(partitions.iter().copied(), |_, record| {

@@ -177,8 +177,7 @@ impl<'a> Voters<'a> {
     /// Returns the number of voters in the zone of `store`.
     fn crowd(&self, store: &StoreId) -> usize {
         let zone = |store: &StoreId| self.by_store.get(store)?.zone.as_deref();
-        let in_zone = |voter: &&StoreId| zone(store).is_some() && zone(voter) == zone(store);
-        self.set.voters.iter().filter(in_zone).count()
+        self.set.voters.iter().filter(|voter| zone(store).is_some() && zone(voter) == zone(store)).count()
     }
 
     fn is_registered(&self, store: &StoreId) -> bool {

@@ -211,8 +211,9 @@ impl ReplicaStages {
                 && matches!(attempt.call.stage(), Stage::Prepare | Stage::Activate)
         });
         let late = self.pending_lease.is_some_and(|pending_lease| pending_lease.late_at <= now);
-        let in_time = || String::from("it was not called in time, or took too long");
-        attempt.map(PendingStage::reason).or_else(|| late.then(in_time))
+        attempt
+            .map(PendingStage::reason)
+            .or_else(|| late.then(|| String::from("it was not called in time, or took too long")))
     }
 
     fn give_up(&mut self, epoch: Epoch, reason: String) {

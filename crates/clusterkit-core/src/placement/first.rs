@@ -34,8 +34,7 @@ pub fn first_table(
     partition_count: u32,
     replication_factor: u32,
 ) -> Vec<Vec<NodeId>> {
-    let takes = |node: &&PlacementNode| node.state == PlacementState::Target;
-    let targets: Vec<_> = nodes.iter().filter(takes).cloned().collect();
+    let targets: Vec<_> = nodes.iter().filter(|node| node.state == PlacementState::Target).cloned().collect();
     let nodes = Nodes::new(&targets, &[]);
     let partitions = 0..partition_count as usize;
     let factor = (replication_factor as usize).clamp(1, nodes.count().max(1));
@@ -51,8 +50,7 @@ pub fn first_table(
             partitions.map(|partition| preference(partition).take(factor).collect()).collect()
         }
     };
-    let id = |node: NodeIndex| nodes[node].id.clone();
-    table.into_iter().map(|row| row.into_iter().map(id).collect()).collect()
+    table.into_iter().map(|row| row.into_iter().map(|node| nodes[node].id.clone()).collect()).collect()
 }
 
 fn balanced(nodes: &Nodes, partition_count: usize, factor: u32) -> Vec<Vec<NodeIndex>> {

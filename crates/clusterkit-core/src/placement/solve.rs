@@ -50,9 +50,10 @@ fn surplus_copy(table: &Table<'_>, row: usize) -> Option<NodeIndex> {
         (Reverse(leads(node)), leaving, table.crowd(row, node, None))
     };
     spare.max_by(|&a, &b| {
-        let heavier = || table.nodes.order_of_giving(table.counted(a), table.counted(b));
-        let unlike = || table.nodes.score(row, b).cmp(&table.nodes.score(row, a));
-        rank(a).cmp(&rank(b)).then_with(heavier).then_with(unlike)
+        rank(a)
+            .cmp(&rank(b))
+            .then_with(|| table.nodes.order_of_giving(table.counted(a), table.counted(b)))
+            .then_with(|| table.nodes.score(row, b).cmp(&table.nodes.score(row, a)))
     })
 }
 
@@ -99,8 +100,10 @@ fn crowded_copies(table: &Table<'_>, row: usize) -> Vec<NodeIndex> {
     let mut copies: Vec<_> = table.rows[row].copies.iter().copied().filter(crowded).collect();
     let rank = |node| (Reverse(table.crowd(row, node, None)), table.rows[row].leader == Some(node));
     copies.sort_by(|&a, &b| {
-        let heavier = || table.nodes.order_of_giving(table.counted(b), table.counted(a));
-        rank(a).cmp(&rank(b)).then_with(heavier).then_with(|| a.cmp(&b))
+        rank(a)
+            .cmp(&rank(b))
+            .then_with(|| table.nodes.order_of_giving(table.counted(b), table.counted(a)))
+            .then_with(|| a.cmp(&b))
     });
     copies
 }
@@ -113,9 +116,10 @@ fn place(table: &mut Table<'_>, row: usize, instead_of: Option<NodeIndex>, crowd
     let candidates = nodes.targets().filter(|&node| table.rows[row].may_take(node));
     let candidates = candidates.map(|node| (table.crowd(row, node, instead_of), table.counted(node)));
     let best = candidates.filter(|(crowd, _)| *crowd <= crowd_max).min_by(|(crowd_a, a), (crowd_b, b)| {
-        let needier = || nodes.order_of_taking(*a, *b);
-        let by_score = || nodes.score(row, b.node).cmp(&nodes.score(row, a.node));
-        crowd_a.cmp(crowd_b).then_with(needier).then_with(by_score)
+        crowd_a
+            .cmp(crowd_b)
+            .then_with(|| nodes.order_of_taking(*a, *b))
+            .then_with(|| nodes.score(row, b.node).cmp(&nodes.score(row, a.node)))
     });
     let Some((_, best)) = best else { return false };
     match instead_of {

@@ -95,8 +95,11 @@ impl<'a> Table<'a> {
         self.held[source].remove(&row);
         self.held[target].insert(row);
         let record = &mut self.rows[row];
-        let here = |node: &&mut NodeIndex| **node == source;
-        record.copies.iter_mut().chain(&mut record.leader).filter(here).for_each(|node| *node = target);
+        for node in record.copies.iter_mut().chain(&mut record.leader) {
+            if *node == source {
+                *node = target;
+            }
+        }
     }
 }
 

@@ -140,8 +140,9 @@ impl Replica {
     }
 
     fn respond_outcome_unknown(&mut self, writes: impl Iterator<Item = Pending>) {
-        let unknown = |request| Action::Reply { request, outcome: WriteOutcome::Unknown };
-        self.actions.extend(writes.map(|write| unknown(write.request)));
+        self.actions.extend(
+            writes.map(|write| Action::Reply { request: write.request, outcome: WriteOutcome::Unknown }),
+        );
     }
 
     /// Answers applied writes that were committed under earlier leaderships of this node.
@@ -411,8 +412,9 @@ impl Replica {
     /// Returns the offset up to which all required members have the log on disk.
     fn reached(&self, cx: &Context<'_>, leader: &Leader) -> u64 {
         let own = if cx.makes(Mistake::CommitOwnUnsynced) { self.log.end } else { self.log.durable };
-        let matched = |member: &NodeId| leader.followers.get(member).map_or(0, |progress| progress.matched);
-        let others = self.others(cx, Mistake::CommitByInSync).map(matched);
+        let others = self
+            .others(cx, Mistake::CommitByInSync)
+            .map(|member| leader.followers.get(member).map_or(0, |progress| progress.matched));
         if cx.makes(Mistake::CommitByMajority) || cx.makes(Mistake::CommitBelowMinimum) {
             let mut ends: Vec<u64> = others.chain([own]).collect();
             ends.sort_unstable();

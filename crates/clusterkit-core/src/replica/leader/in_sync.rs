@@ -71,8 +71,8 @@ impl Replica {
         }
         let is_heard =
             |node: &&NodeId| *node == cx.me || leader.followers.get(*node).is_some_and(Progress::is_heard);
-        let is_well = |node: &&NodeId| leader.is_well(cx, node);
-        let (well, others): (BTreeSet<_>, BTreeSet<_>) = record.in_sync.iter().partition(is_well);
+        let (well, others): (BTreeSet<_>, BTreeSet<_>) =
+            record.in_sync.iter().partition(|node| leader.is_well(cx, node));
         let mut in_sync: BTreeSet<NodeId> = well.into_iter().chain(added.keys()).cloned().collect();
         let minimum = record.min_in_sync as usize;
         let slow = others.into_iter().filter(|node| cx.topology.is_live(node) && is_heard(node));
