@@ -47,14 +47,13 @@ impl Run {
         for (offset, location) in (self.offset..).zip(&self.locations) {
             let at = (u64::from(location.position) - start) as usize;
             let entry = bytes.slice(at.min(bytes.len())..(at + location.bytes() as usize).min(bytes.len()));
-            let payload = self.payload(stream, offset, &entry);
-            let torn = || ReadError::Torn {
+            let payload = self.payload(stream, offset, &entry).ok_or_else(|| ReadError::Torn {
                 stream,
                 offset,
                 segment: self.segment.path.to_path_buf(),
                 position: u64::from(location.position),
-            };
-            records.push((offset, payload.ok_or_else(torn)?));
+            })?;
+            records.push((offset, payload));
         }
         Ok(())
     }

@@ -216,8 +216,8 @@ fn expected_segments(
 ) -> Result<(SegmentId, Vec<Source>), OpenError> {
     let source = |segment: &Segment| Source { id: segment.id, segment: Some(segment.clone()) };
     let all: Vec<Source> = segments.iter().map(source).collect();
-    let missing = || OpenError::SegmentsMissing { dir: dir.root.to_path_buf() };
-    let (base_at, table) = newest_table(&all, base_max)?.ok_or_else(missing)?;
+    let (base_at, table) = newest_table(&all, base_max)?
+        .ok_or_else(|| OpenError::SegmentsMissing { dir: dir.root.to_path_buf() })?;
     let base = all[base_at].id;
     let listed: BTreeSet<SegmentId> = table.segments.into_iter().collect();
     let found: BTreeSet<SegmentId> = all.iter().map(|source| source.id).collect();

@@ -148,9 +148,10 @@ impl ReclaimableSpace {
 
     /// Subtracts the size of new entries, which reuse free space first.
     pub(super) fn note_added(&self, bytes: usize) {
-        let less = |slack: u64| Some(slack.saturating_sub(bytes as u64));
         // The closure always returns a value, so the update can't fail.
-        let _ = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _ = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |slack| {
+            Some(slack.saturating_sub(bytes as u64))
+        });
         self.least.fetch_min(self.now(), Ordering::Relaxed);
     }
 }
