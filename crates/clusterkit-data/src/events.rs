@@ -41,7 +41,8 @@ struct EventBuffer {
 impl EventBuffer {
     /// Starts at `applied`: earlier events are missing, and all later ones will be added.
     fn begin(&mut self, uid: ReplicaUid, applied: u64, epochs: &EpochIndex) {
-        let (changed, epochs) = (self.changed.clone(), epochs.between(applied, applied).collect());
+        let changed = self.changed.clone();
+        let epochs = epochs.between(applied, applied).collect();
         *self = Self { uid: Some(uid), start: applied, end: applied, epochs, changed, ..Self::default() };
         self.changed.send_replace(());
     }
@@ -82,7 +83,8 @@ impl EventBuffer {
 
     fn events_from(&self, from: Option<WatchPosition>) -> PartitionEvents {
         let Some(from) = from else { return self.since(self.end) };
-        let (applied, epochs) = (self.end, || self.epochs.between(self.end, self.end).collect());
+        let applied = self.end;
+        let epochs = || self.epochs.between(self.end, self.end).collect();
         match self.compare(from) {
             _ if from.offset < self.start => PartitionEvents::Forgotten { applied, epochs: epochs() },
             Ordering::Greater => PartitionEvents::Diverged { applied, epochs: epochs() },

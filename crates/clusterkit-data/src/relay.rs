@@ -345,9 +345,10 @@ impl Relay {
                 self.open.remove(&source);
             }
         }
-        let nothing =
-            || partitions.iter().map(|(partition, _)| (*partition, PartitionEvents::NotHeld)).collect();
-        for (partition, reply) in reply.unwrap_or_else(nothing) {
+        let replies = reply.unwrap_or_else(|| {
+            partitions.iter().map(|(partition, _)| (*partition, PartitionEvents::NotHeld)).collect()
+        });
+        for (partition, reply) in replies {
             if reply == PartitionEvents::NotHeld {
                 let until = self.shared.clock.now() + EVENTS_RETRY;
                 self.avoided.insert((partition, source.clone()), until);

@@ -34,11 +34,11 @@ pub(crate) async fn send(
 ) -> Option<u64> {
     let _permit = shared.copy_permits.acquire(node, key.partition, to).await?;
     let sent = try_send(shared, node, key, to).await;
-    let log = |error: &BoxError| {
+    if let Err(error) = &sent {
         let error = error.as_ref() as &(dyn Error + 'static);
         tracing::info!(target: "clusterkit::data", partition = %key.partition, %to, error, "a snapshot could not be sent");
-    };
-    sent.inspect_err(log).ok()
+    }
+    sent.ok()
 }
 
 /// Limits the number of snapshots that this node sends.
