@@ -105,10 +105,10 @@ impl Admin<'_> {
     /// See [`ChangeError`]. If one of the partitions has a leader or a living replica with every acknowledged
     /// write, the change is refused for all of them.
     pub async fn accept_loss(self, partitions: &[PartitionId]) -> Result<Applied, ChangeError> {
-        let version = |partition: &PartitionId| {
-            self.ck.protocol().record(*partition).map(|record| (*partition, record.version))
-        };
-        let partitions = partitions.iter().map(version).collect::<Result<_, _>>()?;
+        let partitions = partitions
+            .iter()
+            .map(|partition| self.ck.protocol().record(*partition).map(|record| (*partition, record.version)))
+            .collect::<Result<_, _>>()?;
         self.ck.shared().change(Command::AcceptLoss { partitions }).await
     }
 

@@ -85,8 +85,8 @@ impl Events {
     /// Subscribes to new events. With `last`, the subscription begins with the recorded events after `last`.
     pub(crate) fn subscribe(shared: &Shared, last: Option<EventId>) -> Self {
         let history = shared.events.history.lock();
-        let missed = |event: &&ClusterEvent| last.is_some_and(|last| event.id > last);
-        let backlog = history.kept.iter().filter(missed).cloned().collect();
+        let backlog =
+            history.kept.iter().filter(|event| last.is_some_and(|last| event.id > last)).cloned().collect();
         let closed = || broadcast::channel(1).1;
         let receiver = history.sender.as_ref().map_or_else(closed, broadcast::Sender::subscribe);
         Self {

@@ -303,8 +303,9 @@ impl ClusterKit {
         timeout: Duration,
     ) -> Result<Bytes, MessageError> {
         let target = messages::target(&self.shared, to)?;
-        let answer = self.shared.transport().call(&target, lane.class(), kind::REQUEST, body, timeout).await;
-        answer.map_err(MessageError::of)
+        let response =
+            self.shared.transport().call(&target, lane.class(), kind::REQUEST, body, timeout).await;
+        response.map_err(MessageError::of)
     }
 
     /// Returns an HTTP client that addresses other nodes by their ids, for the program's own routes. All

@@ -100,8 +100,9 @@ impl Recovery {
             return Err(Rejected::NotFormed.into());
         };
         let id = self.node();
-        let unknown = || Rejected::UnknownNode { node: id.clone() };
-        let node = self.state.topology.node(id).cloned().ok_or_else(unknown)?;
+        let Some(node) = self.state.topology.node(id).cloned() else {
+            return Err(Rejected::UnknownNode { node: id.clone() }.into());
+        };
         self.files.reset_to_one_voter(self.state, &node)?;
         // The node does not search for members of the old cluster, and none of them can dissolve the new
         // cluster as one that was formed by mistake.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clusterkit_core::handoff::Stage;
 use clusterkit_core::id::{NodeId, PartitionId};
-use clusterkit_core::topology::{HealthReason, Liveness, MembershipStage, Node, Partition, Topology};
+use clusterkit_core::topology::{HealthReason, Liveness, MembershipStage, Partition, Topology};
 
 use crate::changes::Admin;
 
@@ -128,8 +128,9 @@ fn loses_quorum(topology: &Topology, record: &Partition, node: &NodeId) -> bool 
 }
 
 fn is_heard(topology: &Topology, node: &NodeId) -> bool {
-    let is_heard = |node: &Node| node.liveness == Liveness::Alive && node.stage != MembershipStage::Left;
-    topology.node(node).is_some_and(is_heard)
+    topology
+        .node(node)
+        .is_some_and(|node| node.liveness == Liveness::Alive && node.stage != MembershipStage::Left)
 }
 
 #[cfg(test)]

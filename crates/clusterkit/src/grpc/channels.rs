@@ -47,15 +47,15 @@ impl Channels {
         topology: &Topology,
         node: &NodeId,
     ) -> Result<Channel, ChannelError> {
-        let unknown = || ChannelError::UnknownNode { node: node.clone() };
-        let addr = &topology.node(node).ok_or_else(unknown)?.public_addr;
+        let record = topology.node(node).ok_or_else(|| ChannelError::UnknownNode { node: node.clone() })?;
+        let addr = &record.public_addr;
         let mut known = self.0.lock();
         if let Some((_, channel)) = known.get(node).filter(|(of, _)| of == addr) {
             return Ok(channel.clone());
         }
         known.retain(|node, _| topology.node(node).is_some());
-        let wrong = |source| ChannelError::Address { node: node.clone(), addr: addr.clone(), source };
-        let channel = Endpoint::from_shared(format!("http://{addr}")).map_err(wrong)?;
+        let channel = Endpoint::from_shared(format!("http://{addr}"))
+            .map_err(|source| ChannelError::Address { node: node.clone(), addr: addr.clone(), source })?;
         let channel = channel
             .connect_timeout(CHANNEL_CONNECT_TIMEOUT)
             .http2_keep_alive_interval(CHANNEL_KEEP_ALIVE)

@@ -128,9 +128,9 @@ impl ClusterService for ClusterApi {
         let topology = self.topology()?;
         let id = NodeId::new(&request.get_ref().id)
             .map_err(|error| Status::invalid_argument(format!("invalid `id`: {error}")))?;
-        let unknown =
-            || Status::not_found(format!("there is no node {id}; ListNodes returns all registered nodes"));
-        let node = topology.node(&id).ok_or_else(unknown)?;
+        let node = topology.node(&id).ok_or_else(|| {
+            Status::not_found(format!("there is no node {id}; ListNodes returns all registered nodes"))
+        })?;
         Ok(Response::new(GetNodeResponse { node: Some(node.into()), version: topology.version.0 }))
     }
 

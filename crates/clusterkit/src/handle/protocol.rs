@@ -205,8 +205,7 @@ impl Protocol<'_> {
     #[must_use]
     pub fn partition_map(self) -> BTreeMap<PartitionId, Vec<NodeId>> {
         let topology = self.ck.topology();
-        let row = |record: &Arc<Partition>| (record.id, record.holders().cloned().collect());
-        topology.partitions.iter().map(row).collect()
+        topology.partitions.iter().map(|record| (record.id, record.holders().cloned().collect())).collect()
     }
 
     /// Returns how many partitions each node holds and leads, and how balanced the cluster is.

@@ -178,9 +178,11 @@ async fn create_token(
         }
         None => joins.as_ref().map(|_| JOIN_TOKEN_LIFETIME),
     };
-    let (text, created_at) = (new_token(joins.as_ref())?, api.ck.shared().settings.clock.wall().0);
+    let text = new_token(joins.as_ref())?;
+    let created_at = api.ck.shared().settings.clock.wall().0;
     let expires_at = lifetime.map(|lifetime| created_at.saturating_add(millis(lifetime)));
-    let (hash, token) = (hash_token(text.as_bytes()), Token { purpose, created_at, expires_at });
+    let hash = hash_token(text.as_bytes());
+    let token = Token { purpose, created_at, expires_at };
     let (info, summary) =
         (token_info(&hash, &token), format!("token {hash} is created: {:?}", token.purpose));
     drop(change(&api, &by, AccessChange::AddToken { hash, token }, &summary).await?);

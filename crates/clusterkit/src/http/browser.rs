@@ -49,7 +49,9 @@ pub(super) fn check_host(settings: &Settings, request: &Request) -> Result<(), P
 /// until it is removed, because operators drain the node whose page they have open.
 pub(super) fn member_origin(ck: &ClusterKit, request: &Request) -> Option<HeaderValue> {
     let origin = request.headers().get(ORIGIN)?;
-    let (text, needs_tls, topology) = (origin.to_str().ok()?, ck.shared().tls.is_some(), ck.topology());
+    let text = origin.to_str().ok()?;
+    let needs_tls = ck.shared().tls.is_some();
+    let topology = ck.topology();
     topology.nodes.values().any(|node| is_page_of(text, &node.public_addr, needs_tls)).then(|| origin.clone())
 }
 

@@ -147,8 +147,9 @@ impl HttpClient {
             })?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
-        let timed_out = |_| no_response(format!("no response within {:?}", self.timeout).into());
-        tokio::time::timeout(self.timeout, exchange).await.map_err(timed_out)?
+        tokio::time::timeout(self.timeout, exchange)
+            .await
+            .map_err(|_| no_response(format!("no response within {:?}", self.timeout).into()))?
     }
 
     /// Adds the public address of `node` to the URI of the request.

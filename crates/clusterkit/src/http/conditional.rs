@@ -33,13 +33,13 @@ fn version_of(tag: &str) -> Option<u64> {
 pub(super) fn unless_known<T: IntoResponse>(
     known: IfNoneMatch,
     version: RouteVersion,
-    answer: impl FnOnce() -> T,
+    body: impl FnOnce() -> T,
 ) -> Response {
     let tag = [(header::ETAG, format!("\"{version}\""))];
     if known.is_any || known.version == Some(version) {
         return (StatusCode::NOT_MODIFIED, tag).into_response();
     }
-    (tag, answer()).into_response()
+    (tag, body()).into_response()
 }
 
 #[cfg(test)]

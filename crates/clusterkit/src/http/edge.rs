@@ -86,11 +86,10 @@ fn method_label(method: &Method) -> &'static str {
 /// Returns the id that the client has sent, or a new one, which is unique across all nodes.
 fn request_id(headers: &HeaderMap, ck: &ClusterKit) -> HeaderValue {
     let is_usable = |id: &&HeaderValue| id.to_str().is_ok() && (1..=REQUEST_ID_BYTES_MAX).contains(&id.len());
-    let assigned = || {
+    headers.get(X_REQUEST_ID).filter(is_usable).cloned().unwrap_or_else(|| {
         let id = format!("{}-{:x}", ck.shared().boot, IDS_ASSIGNED.fetch_add(1, Ordering::Relaxed));
         HeaderValue::try_from(id).expect("digits and dashes are valid in headers")
-    };
-    headers.get(X_REQUEST_ID).filter(is_usable).cloned().unwrap_or_else(assigned)
+    })
 }
 
 fn finish(mut response: Response, ck: &ClusterKit, uri: &Uri, request_id: &HeaderValue) -> Response {

@@ -210,7 +210,7 @@ fn readiness(ck: &ClusterKit, checks: Vec<Check>) -> Response {
     let failed = checks.iter().filter(|check| !check.ok);
     let failed: Vec<_> = failed.map(|check| format!("{}: {}", check.name, check.message)).collect();
     let topology = ck.topology();
-    let answer = Ready {
+    let response = Ready {
         ready: failed.is_empty(),
         message: if failed.is_empty() { "ready".to_owned() } else { failed.join("; ") },
         nodes: ck.nodes().len(),
@@ -218,7 +218,7 @@ fn readiness(ck: &ClusterKit, checks: Vec<Check>) -> Response {
         valid_partitions: topology.partitions.iter().filter(|record| record.leader.is_some()).count(),
         checks,
     };
-    (status_code(&answer.checks), Json(answer)).into_response()
+    (status_code(&response.checks), Json(response)).into_response()
 }
 
 /// Health of the cluster in a short format.

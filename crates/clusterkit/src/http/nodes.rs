@@ -106,8 +106,9 @@ async fn drain(
         return Ok(changed(&api, api.ck.admin().drain(&node).await)?.into_response());
     }
     find_node(&api.ck.topology(), &node)?;
-    let busy = || Problem::new(code::TOO_BUSY, "too many drain plans are being calculated; try again later");
-    let permit = Arc::clone(&api.drain_plans).try_acquire_owned().map_err(|_| busy())?;
+    let permit = Arc::clone(&api.drain_plans).try_acquire_owned().map_err(|_| {
+        Problem::new(code::TOO_BUSY, "too many drain plans are being calculated; try again later")
+    })?;
     let view = api.ck.shared().raft.get().ok_or_else(Problem::not_formed)?.view();
     let rehearsal = tokio::task::spawn_blocking(move || {
         // Held until the calculation is done, even if the client has disconnected.

@@ -28,8 +28,9 @@ impl PageQuery {
         key: impl Fn(&R) -> K,
     ) -> Result<(Vec<R>, Option<String>), Problem> {
         let limit = checked_limit(self.limit, PAGE_LIMIT_DEFAULT)?;
-        let wrong = |_| Problem::invalid("invalid `cursor`; pass `next_cursor` of the previous page");
-        let after = self.cursor.as_deref().map(K::from_str).transpose().map_err(wrong)?;
+        let Ok(after) = self.cursor.as_deref().map(K::from_str).transpose() else {
+            return Err(Problem::invalid("invalid `cursor`; pass `next_cursor` of the previous page"));
+        };
         let mut rest = rows.filter(|row| after.as_ref().is_none_or(|after| key(row) > *after));
         let page: Vec<_> = rest.by_ref().take(limit).collect();
         let next_cursor = page.last().filter(|_| rest.next().is_some()).map(|row| key(row).to_string());

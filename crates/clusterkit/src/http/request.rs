@@ -243,9 +243,9 @@ impl<S: Sync + Send> FromRequestParts<S> for NodeInPath {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let name = text_in_path(parts, state).await?;
-        let unknown =
-            |_| Problem::new(code::UNKNOWN_NODE, format!("there is no node \"{name}\"; check the id"));
-        NodeId::new(&name).map(Self).map_err(unknown)
+        NodeId::new(&name).map(Self).map_err(|_| {
+            Problem::new(code::UNKNOWN_NODE, format!("there is no node \"{name}\"; check the id"))
+        })
     }
 }
 
@@ -275,11 +275,10 @@ pub(super) fn find_partition(topology: &Topology, partition: PartitionId) -> Res
     if count == 0 {
         return Err(Problem::not_formed());
     }
-    let missing = || {
+    topology.partition(partition).ok_or_else(|| {
         let detail = format!("there is no {partition}; partitions are numbered from 0 to {}", count - 1);
         Problem::new(code::UNKNOWN_PARTITION, detail).partition(partition)
-    };
-    topology.partition(partition).ok_or_else(missing)
+    })
 }
 
 /// Returns the record of a node, or an error for the client if it doesn't exist.

@@ -71,7 +71,8 @@ impl Permit {
         R: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let (patience, mut topology) = (patience.min(TIMEOUT_MAX), self.gate.replicas.topology.clone());
+        let patience = patience.min(TIMEOUT_MAX);
+        let mut topology = self.gate.replicas.topology.clone();
         let mut write =
             WriteProgress { begun: Instant::now(), accepted: BTreeSet::new(), skip_copies: false };
         let lease = Lease { gate: Arc::clone(&self.gate), epoch: self.epoch };

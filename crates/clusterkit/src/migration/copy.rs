@@ -110,11 +110,11 @@ impl Migration {
         let (mut after, mut keys) = (None, 0);
         loop {
             let error = match self.push(&mut client, node, &fence, after.clone()).await {
-                Ok(answer) if answer.success => return Ok(()),
-                Ok(answer) => {
-                    after = answer.last_key.or(after);
-                    keys += answer.keys_received;
-                    Status::internal(answer.error).into()
+                Ok(response) if response.success => return Ok(()),
+                Ok(response) => {
+                    after = response.last_key.or(after);
+                    keys += response.keys_received;
+                    Status::internal(response.error).into()
                 }
                 Err(error) => error,
             };
@@ -144,10 +144,10 @@ impl Migration {
         let entries = source.messages().scan((), move |(), message| {
             std::future::ready(message.map_err(|refusal| noted.set(refusal)).ok())
         });
-        let answer = client.receive_partition(stream::iter([first]).chain(entries)).await;
+        let response = client.receive_partition(stream::iter([first]).chain(entries)).await;
         match failure.get() {
             Some(refusal) => Err(refusal.clone().into()),
-            None => Ok(answer?.into_inner()),
+            None => Ok(response?.into_inner()),
         }
     }
 }

@@ -69,8 +69,7 @@ impl Fence {
     pub(super) fn from_message(partition: u32, message: Option<v1::Fence>) -> Result<Self, Status> {
         let invalid = |reason: String| Status::invalid_argument(format!("fence: {reason}"));
         let node = |id: &str| NodeId::new(id).map_err(|error| invalid(error.to_string()));
-        let missing = || invalid("the first message must have a fence".to_owned());
-        let message = message.ok_or_else(missing)?;
+        let message = message.ok_or_else(|| invalid("the first message must have a fence".to_owned()))?;
         let cluster = message.cluster_id.parse();
         Ok(Self {
             partition: PartitionId(partition),
@@ -144,8 +143,7 @@ impl Fence {
         let replica = record.replica(&self.target).filter(|replica| replica.uid == self.uid);
         // If the incarnation in the fence is newer, the target has registered again since this topology.
         let runs = topology.node(&self.target).is_some_and(|node| node.incarnation <= self.incarnation);
-        let not_wanted = || refusal::not_wanted(partition, &self.target);
-        let replica = replica.filter(|_| runs).ok_or_else(not_wanted)?;
+        let replica = replica.filter(|_| runs).ok_or_else(|| refusal::not_wanted(partition, &self.target))?;
         Ok(CopyTarget {
             node: self.target.clone(),
             uid: self.uid,

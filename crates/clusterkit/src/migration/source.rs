@@ -89,7 +89,8 @@ impl Source {
             self.after = Some(entry.key.clone());
         }
         let shared = self.node.shared();
-        let (now, keys, bytes) = (shared.now(), entries.len(), entries.iter().map(Entry::bytes).sum());
+        let now = shared.now();
+        let (keys, bytes) = (entries.len(), entries.iter().map(Entry::bytes).sum());
         let Inner { rate, free_at, .. } = &*self.migration;
         let turn = rate.book(&mut free_at.lock(), now, keys, bytes);
         tokio::select! {

@@ -329,7 +329,8 @@ async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Re
 impl Shared {
     /// Answers a node that presents a join token.
     pub(super) async fn enrol(&self, Enrol { token, node, store }: Enrol) -> EnrolResponse {
-        let (hash, now) = (hash_token(token.as_bytes()), self.settings.clock.wall().0);
+        let hash = hash_token(token.as_bytes());
+        let now = self.settings.clock.wall().0;
         let principal = format!("node {node} (token {hash})");
         if !self.access().tokens.contains_key(&hash) && !self.confirm_access(Instant::now()).await {
             return EnrolResponse::TryAgain;

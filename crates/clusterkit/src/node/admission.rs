@@ -31,7 +31,7 @@ pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> Join
     }
     let replace = match earlier_run(shared, &topology, &join.registration).await {
         Ok(replace) => replace,
-        Err(answer) => return answer,
+        Err(response) => return response,
     };
     if !is_reachable(shared, &topology, &join.registration).await {
         return JoinResponse::Refused(JoinRefusal::Unreachable { addr: join.registration.node_addr });

@@ -268,16 +268,16 @@ fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
         contacts.answered_at.get_or_insert(sent);
     }
     shared.clone().spawn(async move {
-        let answer = shared.ask::<HeartbeatResponse>(&target, kind::HEARTBEAT, body, timeout).await.ok();
-        if answer.is_some() {
+        let response = shared.ask::<HeartbeatResponse>(&target, kind::HEARTBEAT, body, timeout).await.ok();
+        if response.is_some() {
             let mut contacts = shared.contacts();
             (contacts.answered_at, contacts.is_waiting) = (Some(shared.now()), false);
         }
-        if let Some(answer) = answer.filter(|answer| answer.in_charge) {
+        if let Some(response) = response.filter(|response| response.in_charge) {
             shared.contacts().backed_at = Some(shared.now());
-            shared.note_run_status(answer.run_status);
-            if let Some(support) = answer.support.filter(|_| answer.run_status == RunStatus::Known) {
-                let heard = SupportHeard { until: sent + support, version: answer.version };
+            shared.note_run_status(response.run_status);
+            if let Some(support) = response.support.filter(|_| response.run_status == RunStatus::Known) {
+                let heard = SupportHeard { until: sent + support, version: response.version };
                 // If the inbox is full, the grant is dropped; the next heartbeat brings another one.
                 shared.support_inbox.try_send(heard).ok();
             }

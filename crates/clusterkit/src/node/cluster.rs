@@ -57,12 +57,12 @@ pub(crate) async fn find(
     };
     let recovered = data_dir.identity().vote.clone();
     let forming = ClusterFormation::new(config, recovered, shared.store.0, shared.now());
-    let (answers, mut outcomes) = mpsc::channel(GREETINGS_MAX);
+    let (responses, mut outcomes) = mpsc::channel(GREETINGS_MAX);
     let mut search = Search {
         shared,
         data_dir,
         forming,
-        answers,
+        responses,
         problems: BTreeMap::new(),
         joining: false,
         clash_since: None,
@@ -82,7 +82,7 @@ pub(crate) async fn find(
             Some(greeting) = inbox.recv() => {
                 search.handle_greeting(&greeting.candidate.node_addr.clone(), greeting);
             }
-            Some(answer) = outcomes.recv() => search.handle_response(answer)?,
+            Some(response) = outcomes.recv() => search.handle_response(response)?,
             () = clock.sleep_until(due) => search.forming.handle_timeout(clock.now()),
             () = tokio::time::sleep_until(deadline) => return Err(search.no_cluster()),
         }
@@ -93,7 +93,7 @@ struct Search<'a> {
     shared: &'a Arc<Shared>,
     data_dir: &'a mut DataDir,
     forming: ClusterFormation,
-    answers: mpsc::Sender<PeerResponse>,
+    responses: mpsc::Sender<PeerResponse>,
     /// Last problem with each address. The empty address stands for problems of the search as a whole.
     problems: BTreeMap<String, FormingProblem>,
     joining: bool,
@@ -127,12 +127,12 @@ impl Search<'_> {
     }
 
     fn greet(&self, addr: String) {
-        let (shared, answers) = (Arc::clone(self.shared), self.answers.clone());
+        let (shared, responses) = (Arc::clone(self.shared), self.responses.clone());
         let greeting = self.forming.greeting();
         self.shared.spawn(async move {
             let outcome = greet(&shared, &addr, &greeting).await;
             // An error means that the search is over.
-            drop(answers.send(PeerResponse::Greeting { addr, outcome }).await);
+            drop(responses.send(PeerResponse::Greeting { addr, outcome }).await);
         });
     }
 
@@ -151,11 +151,11 @@ impl Search<'_> {
             return;
         }
         self.joining = true;
-        let (shared, answers) = (Arc::clone(self.shared), self.answers.clone());
+        let (shared, responses) = (Arc::clone(self.shared), self.responses.clone());
         let join = join_request(&shared);
         self.shared.spawn(async move {
-            let answer = ask_to_join(&shared, &addr, &join).await;
-            drop(answers.send(PeerResponse::Join(answer)).await);
+            let response = ask_to_join(&shared, &addr, &join).await;
+            drop(responses.send(PeerResponse::Join(response)).await);
         });
     }
 
@@ -164,8 +164,8 @@ impl Search<'_> {
         self.forming.handle_greeting(self.shared.now(), addr, greeting);
     }
 
-    fn handle_response(&mut self, answer: PeerResponse) -> Result<(), StartError> {
-        match answer {
+    fn handle_response(&mut self, response: PeerResponse) -> Result<(), StartError> {
+        match response {
             PeerResponse::Greeting { addr, outcome: Ok(greeting) } => {
                 self.problems.remove(&addr);
                 self.handle_greeting(&addr, greeting);
@@ -178,16 +178,16 @@ impl Search<'_> {
                 }
                 Err(refusal) => self.handle_join_response(JoinResponse::Refused(refusal))?,
             },
-            PeerResponse::Join(answer) => {
+            PeerResponse::Join(response) => {
                 self.joining = false;
-                self.handle_join_response(answer)?;
+                self.handle_join_response(response)?;
             }
         }
         Ok(())
     }
 
-    fn handle_join_response(&mut self, answer: JoinResponse) -> Result<(), StartError> {
-        match answer {
+    fn handle_join_response(&mut self, response: JoinResponse) -> Result<(), StartError> {
+        match response {
             JoinResponse::Joined { cluster, .. } => {
                 let (cluster, cluster_name) = (cluster.id, cluster.name);
                 let founders = Vec::new();
@@ -236,11 +236,12 @@ pub(super) fn join_request(shared: &Shared) -> Join {
 /// Asks a member to register this node. Returns [`JoinResponse::TryAgain`] if there is no response.
 pub(super) async fn ask_to_join(shared: &Shared, addr: &str, join: &Join) -> JoinResponse {
     let target = Target { addr: addr.to_owned(), node: None };
-    let answer = shared.ask(&target, kind::JOIN, message::encode(join), JOIN_RESPONSE_TIMEOUT).await;
-    if matches!(answer, Ok(JoinResponse::TryAgain | JoinResponse::Refused(JoinRefusal::Unreachable { .. }))) {
+    let response = shared.ask(&target, kind::JOIN, message::encode(join), JOIN_RESPONSE_TIMEOUT).await;
+    if matches!(response, Ok(JoinResponse::TryAgain | JoinResponse::Refused(JoinRefusal::Unreachable { .. })))
+    {
         tokio::time::sleep(JOIN_PAUSE).await;
     }
-    answer.unwrap_or(JoinResponse::TryAgain)
+    response.unwrap_or(JoinResponse::TryAgain)
 }
 
 /// Warns once that the controller can't reach this node. The node keeps asking, because a name may not resolve yet.
@@ -264,13 +265,13 @@ pub(super) async fn greet(shared: &Shared, addr: &str, greeting: &Greeting) -> R
 async fn greet_node(shared: &Shared, addr: &str, greeting: &Greeting) -> Result<Greeting, CallError> {
     let body = message::encode(greeting);
     let transport = shared.transport();
-    let answer = if greeting.formed.is_some() {
+    let response = if greeting.formed.is_some() {
         transport.call_any_cluster(addr, kind::GREETING, body, GREETING_TIMEOUT).await?
     } else {
         let target = Target { addr: addr.to_owned(), node: None };
         transport.call(&target, TrafficClass::Control, kind::GREETING, body, GREETING_TIMEOUT).await?
     };
-    message::decode(&answer).map_err(|_| CallError::TimedOut)
+    message::decode(&response).map_err(|_| CallError::TimedOut)
 }
 
 /// Returns why no node at an address could answer a greeting. Returns a refusal if the node there has the same

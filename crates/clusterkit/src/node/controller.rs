@@ -381,12 +381,12 @@ impl ControllerTerm<'_> {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
         self.shared.spawn(async move {
             let outcome = timed_propose(&shared, &raft, &[request]).await;
-            let answer = match outcome.map(|mut outcomes| outcomes.pop()) {
+            let response = match outcome.map(|mut outcomes| outcomes.pop()) {
                 Ok(Some(outcome)) => ProposeResponse::Done(outcome),
                 Err(ProposeError::NotController) => ProposeResponse::NoController,
                 Ok(None) | Err(_) => ProposeResponse::Unknown,
             };
-            drop(reply.send(answer));
+            drop(reply.send(response));
         });
     }
 

@@ -83,8 +83,7 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Opens `dir` for `node`, or creates it with `store` as its store id.
     pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, node: &NodeId, store: StoreId) -> DirResult<Self> {
-        let failed = |source| DataDirError::Disk { dir: dir.to_owned(), source };
-        disk.create_dir_all(dir).map_err(failed)?;
+        disk.create_dir_all(dir).map_err(|source| DataDirError::Disk { dir: dir.to_owned(), source })?;
         let lock = disk.lock(&dir.join(LOCK_FILE)).map_err(|error| DataDirError::of_lock(dir, error))?;
         let known: Option<Identity> = notes::read(disk.as_ref(), dir, IDENTITY_FILE)?;
         let is_new = known.is_none();

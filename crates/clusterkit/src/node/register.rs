@@ -33,11 +33,11 @@ pub(super) async fn register(shared: &Arc<Shared>) -> Result<Incarnation, StartE
     loop {
         let before = shared.raft.get().map(RaftGroup::leadership).unwrap_or_default();
         // Stops waiting for a silent machine when there is a new controller.
-        let answer = tokio::select! {
-            answer = ask(shared, &join) => answer,
+        let response = tokio::select! {
+            response = ask(shared, &join) => response,
             () = other_controller(shared, before) => JoinResponse::TryAgain,
         };
-        match answer {
+        match response {
             JoinResponse::Joined { cluster, incarnation } => {
                 warn_of_ignored(shared, &cluster.config);
                 return Ok(incarnation);
@@ -79,20 +79,20 @@ fn warn_of_ignored(shared: &Shared, config: &ClusterConfig) {
 
 /// Asks the controller if it is known, otherwise the other members.
 async fn ask(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
-    let mut answer = shared.join(join.clone()).await;
-    if answer == JoinResponse::TryAgain {
+    let mut response = shared.join(join.clone()).await;
+    if response == JoinResponse::TryAgain {
         // The controller may have a new address or have been replaced, which other members know. Or it may have
         // just been elected and not be ready yet; then it answers sooner than a silent member times out. So ask
         // both.
-        answer = tokio::select! {
-            answer = ask_others(shared, join) => answer,
-            answer = ask_controller(shared, join) => answer,
+        response = tokio::select! {
+            response = ask_others(shared, join) => response,
+            response = ask_controller(shared, join) => response,
         };
     }
-    if answer == JoinResponse::TryAgain {
+    if response == JoinResponse::TryAgain {
         tokio::time::sleep(PAUSE).await;
     }
-    answer
+    response
 }
 
 /// Asks the known members in turn, until one has a definite answer.
@@ -100,7 +100,7 @@ async fn ask_others(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
     for addr in known_addrs(shared) {
         match timeout(OTHER_TIMEOUT, ask_to_join(shared, &addr, join)).await {
             Ok(JoinResponse::TryAgain) | Err(_) => {}
-            Ok(answer) => return answer,
+            Ok(response) => return response,
         }
     }
     JoinResponse::TryAgain
@@ -112,7 +112,7 @@ async fn ask_controller(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
         tokio::time::sleep(PAUSE).await;
         match shared.join(join.clone()).await {
             JoinResponse::TryAgain => {}
-            answer => return answer,
+            response => return response,
         }
     }
 }

@@ -51,7 +51,7 @@ pub(super) async fn run(
     };
     let core = MemberSearch::new(config, shared.now());
     let founders = membership.founders.into_iter().filter(|founder| founder.node != shared.node);
-    let (answers, outcomes) = mpsc::channel(GREETINGS_MAX);
+    let (responses, outcomes) = mpsc::channel(GREETINGS_MAX);
     let members = founders.clone().chain(known.members.clone()).map(|member| (member.store, member));
     let mut search = Search {
         core,
@@ -61,7 +61,7 @@ pub(super) async fn run(
         founders: founders.collect(),
         members: members.collect(),
         known,
-        answers,
+        responses,
         outcomes,
         shared,
     };
@@ -82,7 +82,7 @@ struct Search {
     founders: Vec<Candidate>,
     /// Other members with their latest addresses.
     members: BTreeMap<StoreId, Candidate>,
-    answers: mpsc::Sender<Greeted>,
+    responses: mpsc::Sender<Greeted>,
     outcomes: mpsc::Receiver<Greeted>,
 }
 
@@ -103,10 +103,10 @@ impl Search {
                     let heard = self.core.handle_greeting(clock.now(), &greeting);
                     self.take(heard, &greeting).await?;
                 }
-                Some((addr, answer)) = self.outcomes.recv() => match answer {
-                    Some(answer) => {
-                        let heard = self.core.handle_response(clock.now(), &addr, &answer);
-                        self.take(heard, &answer).await?;
+                Some((addr, response)) = self.outcomes.recv() => match response {
+                    Some(response) => {
+                        let heard = self.core.handle_response(clock.now(), &addr, &response);
+                        self.take(heard, &response).await?;
                     }
                     None => self.core.handle_unreachable(clock.now(), &addr),
                 },
@@ -179,12 +179,12 @@ impl Search {
     fn greet(&self, addr: String) {
         let Some(own) = self.shared.greeting.borrow().clone() else { return };
         let greeting = Greeting { recall: Some(self.core.recall()), ..own };
-        let (shared, answers) = (Arc::clone(&self.shared), self.answers.clone());
+        let (shared, responses) = (Arc::clone(&self.shared), self.responses.clone());
         self.shared.spawn(async move {
             let greeted = timeout(GREETING_TIMEOUT, greet(&shared, &addr, &greeting));
-            let Some(answer) = shared.stop.run_until_cancelled(greeted).await else { return };
+            let Some(response) = shared.stop.run_until_cancelled(greeted).await else { return };
             // An error means that the search is over.
-            drop(answers.send((addr, answer.ok().and_then(Result::ok))).await);
+            drop(responses.send((addr, response.ok().and_then(Result::ok))).await);
         });
     }
 

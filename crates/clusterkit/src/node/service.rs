@@ -113,11 +113,11 @@ async fn heartbeat(shared: &Shared, beat: Heartbeat) -> ServiceResult {
     // Read before the status of the run: only the controller has the latest state and may tell a node to stop.
     let in_charge = shared.is_active_controller();
     let run_status = shared.raft.get().map_or(RunStatus::Known, |raft| run_status(&raft.view(), &beat));
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     to_controller(shared, ControllerInput::Heartbeat { beat, reply })?;
-    let answer = tokio::time::timeout(shared.patience(), answer).await;
+    let response = tokio::time::timeout(shared.patience(), response).await;
     // Without a controller, or if it is too busy, nothing is promised.
-    let Support { given: support, version } = answer.ok().and_then(Result::ok).unwrap_or_default();
+    let Support { given: support, version } = response.ok().and_then(Result::ok).unwrap_or_default();
     Ok(message::encode(&HeartbeatResponse { in_charge, run_status, support, version }))
 }
 

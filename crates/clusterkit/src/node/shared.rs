@@ -328,7 +328,7 @@ impl Shared {
 
     /// Handles a join request, or forwards it to the controller.
     pub(crate) async fn join(&self, join: Join) -> JoinResponse {
-        let answer = match self.controller() {
+        let response = match self.controller() {
             Some(None) => self.ask_self(|reply| ControllerInput::Join { join: Box::new(join), reply }).await,
             Some(Some(target)) if !join.forwarded => {
                 let join = Join { forwarded: true, ..join };
@@ -336,12 +336,12 @@ impl Shared {
             }
             _ => None,
         };
-        answer.unwrap_or(JoinResponse::TryAgain)
+        response.unwrap_or(JoinResponse::TryAgain)
     }
 
     /// Requests a change from the controller, on this node or by forwarding.
     pub(crate) async fn propose(&self, propose: Propose) -> ProposeResponse {
-        let answer = match self.controller() {
+        let response = match self.controller() {
             Some(None) => {
                 let request = Box::new(propose.request);
                 self.ask_self(|reply| ControllerInput::Propose { request, reply }).await
@@ -352,7 +352,7 @@ impl Shared {
             }
             _ => return ProposeResponse::NoController,
         };
-        answer.unwrap_or(ProposeResponse::Unknown)
+        response.unwrap_or(ProposeResponse::Unknown)
     }
 
     /// Requests a change like [`propose`](Self::propose), and converts the response to a result. Waits for
@@ -377,18 +377,18 @@ impl Shared {
 
     /// Passes a request to the controller on this node, and waits for the answer.
     async fn ask_self<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> ControllerInput) -> Option<T> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.controller_inbox.try_send(input(reply)).ok()?;
-        tokio::time::timeout(CONTROLLER_TIMEOUT, answer).await.ok()?.ok()
+        tokio::time::timeout(CONTROLLER_TIMEOUT, response).await.ok()?.ok()
     }
 
     async fn forward<T: DeserializeOwned>(&self, target: &Target, kind: u8, body: Bytes) -> Option<T> {
         if let Some(node) = &target.node {
             self.counters.forwarded_to(node);
         }
-        let answer = self.ask(target, kind, body, CONTROLLER_TIMEOUT).await.ok();
-        self.counters.forward_errors.fetch_add(u64::from(answer.is_none()), Ordering::Relaxed);
-        answer
+        let response = self.ask(target, kind, body, CONTROLLER_TIMEOUT).await.ok();
+        self.counters.forward_errors.fetch_add(u64::from(response.is_none()), Ordering::Relaxed);
+        response
     }
 
     /// Sends a request of the node itself to another node, and decodes the response.

@@ -189,7 +189,8 @@ impl StageRunner {
     }
 
     fn publish_all(&self) {
-        let (statuses, is_released) = (self.stages.statuses().collect(), self.summary().is_released);
+        let statuses = self.stages.statuses().collect();
+        let is_released = self.summary().is_released;
         let view = StageView { statuses, is_released };
         self.shared.stages.send_if_modified(|known| {
             let changed = *known != view;

@@ -114,9 +114,9 @@ async fn others_served(shared: &Shared) {
             let serves = shared.ask(&node.as_ref().into(), kind::SERVING, Bytes::new(), ASK_TIMEOUT).await;
             matches!(serves, Ok(true)).then(|| node.id.clone())
         });
-        let answers = join_all(serves).await;
-        let is_complete = answers.iter().all(Option::is_some);
-        serving.extend(answers.into_iter().flatten());
+        let responses = join_all(serves).await;
+        let is_complete = responses.iter().all(Option::is_some);
+        serving.extend(responses.into_iter().flatten());
         if !is_complete {
             tokio::time::sleep(ASK_PAUSE).await;
         }

@@ -151,7 +151,8 @@ impl Tls {
 
     /// Reads a certificate of the operator. It replaces an earlier one only while it is valid.
     fn read_replacement(&self, files: &CertificateFiles) -> Result<Credentials> {
-        let (credentials, used) = (read_credentials(files)?, self.current.lock().files.clone());
+        let credentials = read_credentials(files)?;
+        let used = self.current.lock().files.clone();
         // The certificate in use must not hold up changes of the other files.
         let is_replacement = !used.is_empty() && !used.contains(&read(&files.certificate)?);
         if is_replacement
@@ -308,13 +309,14 @@ fn read(file: &Path) -> Result<Vec<u8>> {
 /// Returns at least one certificate.
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let certificates: Option<Vec<_>> = CertificateDer::pem_slice_iter(&read(file)?).map(Result::ok).collect();
-    let missing = || CertificateError::Pem { file: file.to_owned(), what: "certificate" };
-    certificates.filter(|certificates| !certificates.is_empty()).ok_or_else(missing)
+    certificates
+        .filter(|certificates| !certificates.is_empty())
+        .ok_or_else(|| CertificateError::Pem { file: file.to_owned(), what: "certificate" })
 }
 
 fn read_credentials(files: &CertificateFiles) -> Result<Credentials> {
-    let missing = |_| CertificateError::Pem { file: files.key.clone(), what: "private key" };
-    let key = PrivateKeyDer::from_pem_slice(&read(&files.key)?).map_err(missing)?;
+    let key = PrivateKeyDer::from_pem_slice(&read(&files.key)?)
+        .map_err(|_| CertificateError::Pem { file: files.key.clone(), what: "private key" })?;
     Ok(Credentials { chain: read_certificates(&files.certificate)?, key })
 }
 

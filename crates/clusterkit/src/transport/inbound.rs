@@ -39,7 +39,8 @@ pub(super) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
 }
 
 fn admit(shared: &Arc<Shared>, connection: Connection) {
-    let (host, own_max) = (connection.peer_host().to_owned(), shared.options.limits.handshakes_per_host_max);
+    let host = connection.peer_host().to_owned();
+    let own_max = shared.options.limits.handshakes_per_host_max;
     // A node sends its hello at once, so every connection that still waits for one is idle.
     if let Some(slot) = shared.handshakes.admit(host, own_max, || true) {
         shared.options.tracker.spawn(serve(shared.clone(), connection, slot));
@@ -62,20 +63,21 @@ async fn serve(shared: Arc<Shared>, connection: Connection, slot: Slot<String>) 
 async fn run_connection(shared: Arc<Shared>, accepted: EstablishedConnection, _permit: OwnedSemaphorePermit) {
     let EstablishedConnection { reader, writer, peer, class, distrusted } = accepted;
     let closed = shared.options.stop.child_token();
-    let (queue, answers) = mpsc::channel(shared.options.limits.in_flight_max);
-    let (writing, writer_closed) = (write_responses(shared.clone(), writer, answers), closed.clone());
+    let (queue, responses) = mpsc::channel(shared.options.limits.in_flight_max);
+    let writing = write_responses(shared.clone(), writer, responses);
+    let writer_closed = closed.clone();
     shared.options.tracker.spawn(async move {
         if let Some(Err(error)) = writer_closed.run_until_cancelled(writing).await {
             debug!(%error, "could not send responses to a node");
         }
         writer_closed.cancel();
     });
-    let answers = ResponseQueue { queue, room: Arc::new(Semaphore::new(BODY_BYTES_MAX)), class };
+    let responses = ResponseQueue { queue, room: Arc::new(Semaphore::new(BODY_BYTES_MAX)), class };
     // One frame more than the sender's window of requests, so that a one-way message always fits.
     let in_flight = Arc::new(Semaphore::new(shared.options.limits.in_flight_max + 1));
     let bodies = Arc::new(Semaphore::new(BODY_BYTES_MAX + class.frame_bytes_max()));
     let mut request_reader =
-        RequestReader { shared: shared.clone(), reader, peer: peer.clone(), in_flight, bodies, answers };
+        RequestReader { shared: shared.clone(), reader, peer: peer.clone(), in_flight, bodies, responses };
     let hearing = shared.heard.begin(peer.store);
     shared.links.note_heard(&peer.node_addr);
     let heard = tokio::select! {
@@ -103,7 +105,7 @@ struct RequestReader {
     in_flight: Arc<Semaphore>,
     /// Permits for the bytes of their bodies.
     bodies: Arc<Semaphore>,
-    answers: ResponseQueue,
+    responses: ResponseQueue,
 }
 
 impl RequestReader {
@@ -140,19 +142,20 @@ impl RequestReader {
             Err(ServiceError::of(ServiceError::PANICKED))
         };
         let future = begun.unwrap_or_else(|panic| Box::pin(ready(panicked(panic))));
-        let mut answer = AssertUnwindSafe(future).catch_unwind().map(move |end| end.unwrap_or_else(panicked));
+        let mut response =
+            AssertUnwindSafe(future).catch_unwind().map(move |end| end.unwrap_or_else(panicked));
         // Most one-way messages are handled by now, and need no task.
-        if exchange == MessageType::OneWay && (&mut answer).now_or_never().is_some() {
+        if exchange == MessageType::OneWay && (&mut response).now_or_never().is_some() {
             return;
         }
-        let (shared, answers) = (self.shared.clone(), self.answers.clone());
+        let (shared, responses) = (self.shared.clone(), self.responses.clone());
         let finish = async move {
-            let answer = answer.await;
+            let response = response.await;
             drop(room);
             if exchange == MessageType::Request {
-                let (exchange, body) = answers.fit(answer);
+                let (exchange, body) = responses.fit(response);
                 let (cluster, epoch) = (shared.cluster(), Epoch::default());
-                answers.send(Frame { kind, exchange, call, cluster, epoch, body }).await;
+                responses.send(Frame { kind, exchange, call, cluster, epoch, body }).await;
             }
             drop(in_flight);
         };
@@ -204,16 +207,16 @@ fn encode(outcome: ServiceResult) -> (MessageType, Bytes) {
 async fn write_responses(
     shared: Arc<Shared>,
     mut writer: FrameWriter,
-    mut answers: mpsc::Receiver<QueuedResponse>,
+    mut responses: mpsc::Receiver<QueuedResponse>,
 ) -> io::Result<()> {
     loop {
-        match timeout_at(writer.ping_due(), answers.recv()).await {
+        match timeout_at(writer.ping_due(), responses.recv()).await {
             Ok(Some((frame, room))) => {
                 writer.write(&frame).await?;
                 drop(room);
                 // Also write the queued responses, up to a limit, before the flush.
                 for _ in 1..BATCH_MAX {
-                    let Ok((frame, _room)) = answers.try_recv() else { break };
+                    let Ok((frame, _room)) = responses.try_recv() else { break };
                     writer.write(&frame).await?;
                 }
                 writer.flush().await?;

@@ -77,7 +77,7 @@ async fn call_once(shared: &Shared, addr: &str, message: OutgoingMessage) -> Cal
     let (exchange, call, epoch) = (MessageType::Request, CallId::default().next(), Epoch::default());
     let request = Frame { kind, exchange, call, cluster: None, epoch, body };
     connection.writer.send(&request).await.map_err(|_| CallError::Lost)?;
-    let answer = loop {
+    let response = loop {
         let frame = connection.reader.next(SILENCE_MAX).await.map_err(|_| CallError::Lost)?;
         match frame.exchange {
             MessageType::Response => break Ok(frame.body),
@@ -87,7 +87,7 @@ async fn call_once(shared: &Shared, addr: &str, message: OutgoingMessage) -> Cal
         }
     };
     send_bye(&mut connection, None).await;
-    answer
+    response
 }
 
 impl From<DialError> for ProbeOutcome {

@@ -236,12 +236,12 @@ impl RaftGroup {
             kind::RAFT_SNAPSHOT => {
                 let (vote, meta, snapshot): (Vote, SnapshotMeta, Bytes) = self.decode(body)?;
                 let snapshot = Snapshot { meta, snapshot };
-                let answer = self.raft().install_full_snapshot(vote, snapshot).await;
-                message::encode(&answer.map_err(RaftError::from)?)
+                let response = self.raft().install_full_snapshot(vote, snapshot).await;
+                message::encode(&response.map_err(RaftError::from)?)
             }
             kind::RAFT_TRANSFER => {
-                let answer = self.raft().handle_transfer_leader(self.decode(body)?).await;
-                message::encode(&answer.map_err(RaftError::from)?)
+                let response = self.raft().handle_transfer_leader(self.decode(body)?).await;
+                message::encode(&response.map_err(RaftError::from)?)
             }
             other => return Err(RaftMessageError::Kind(other)),
         })

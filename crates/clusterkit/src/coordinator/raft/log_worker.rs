@@ -112,10 +112,10 @@ impl LogWorkerHandle {
     }
 
     async fn ask<T: Send + 'static>(&self, request: impl FnOnce(Reply<T>) -> Request) -> io::Result<T> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         // An error means that the caller no longer waits. The work remains done.
         self.send(request(Box::new(|outcome| drop(reply.send(outcome))))).await?;
-        answer.await.map_err(|_| stopped())?
+        response.await.map_err(|_| stopped())?
     }
 
     async fn send(&self, request: Request) -> io::Result<()> {

@@ -179,8 +179,9 @@ impl Network {
         let class = if kind == kind::RAFT_SNAPSHOT { TrafficClass::Bulk } else { TrafficClass::Control };
         let addr = self.common.book.addr(self.store).unwrap_or_else(|| self.node.addr.clone());
         let target = Target { addr, node: NodeId::new(&self.node.node).ok() };
-        let answer = self.common.transport.call(&target, class, kind, body, ttl).await.map_err(rpc_error)?;
-        message::decode(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+        let response =
+            self.common.transport.call(&target, class, kind, body, ttl).await.map_err(rpc_error)?;
+        message::decode(&response).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 }
 
@@ -206,9 +207,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
             AppendResponse::Success => Ok(last_log_id(&rpc)),
             AppendResponse::PartialSuccess(stored) => Ok(stored),
             AppendResponse::Conflict => {
-                let invalid =
-                    || NetworkError::from_string("the follower reports a conflict before the first entry");
-                Err(AppendError::Conflict { log_id: rpc.prev_log_id.ok_or_else(invalid)?, hint: None })
+                let log_id = rpc.prev_log_id.ok_or_else(|| {
+                    NetworkError::from_string("the follower reports a conflict before the first entry")
+                })?;
+                Err(AppendError::Conflict { log_id, hint: None })
             }
             AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })
@@ -236,7 +238,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let call = self.call(kind::RAFT_SNAPSHOT, body, option.soft_ttl());
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = call => answer.map_err(StreamingError::from),
+            response = call => response.map_err(StreamingError::from),
         }
     }
 

@@ -183,8 +183,8 @@ async fn cluster(State(api): State<Api>, headers: HeaderMap) -> Response {
     response
 }
 
-fn cached<T: Serialize>(headers: &HeaderMap, topology: &Topology, answer: impl FnOnce() -> T) -> Response {
-    let mut response = unless_known(IfNoneMatch::of(headers), topology.route_version, || Json(answer()));
+fn cached<T: Serialize>(headers: &HeaderMap, topology: &Topology, body: impl FnOnce() -> T) -> Response {
+    let mut response = unless_known(IfNoneMatch::of(headers), topology.route_version, || Json(body()));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(CACHE_CONTROL));
     response
 }
@@ -244,8 +244,8 @@ struct ConsensusLeader {
 async fn consensus_leader(State(api): State<Api>) -> JsonResult<ConsensusLeader> {
     let (control_plane, topology) = (api.ck.protocol().control_plane(), api.ck.topology());
     let controller = control_plane.controller.as_ref().and_then(|node| topology.node(node));
-    let unknown = || Problem::new(code::CONTROLLER_UNKNOWN, "no controller is known; retry shortly");
-    let controller = controller.ok_or_else(unknown)?;
+    let controller = controller
+        .ok_or_else(|| Problem::new(code::CONTROLLER_UNKNOWN, "no controller is known; retry shortly"))?;
     Ok(Json(ConsensusLeader {
         leader_id: controller.id.to_string(),
         leader_name: controller.id.to_string(),

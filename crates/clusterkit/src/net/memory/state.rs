@@ -143,8 +143,11 @@ impl State {
     }
 
     pub(super) fn reset(&mut self, one: &str, other: &str) {
-        let is_between = |pipe: &&mut Pipe| pipe.ends.includes(one) && pipe.ends.includes(other);
-        self.pipes.values_mut().filter(is_between).for_each(|pipe| pipe.reset = true);
+        for pipe in self.pipes.values_mut() {
+            if pipe.ends.includes(one) && pipe.ends.includes(other) {
+                pipe.reset = true;
+            }
+        }
     }
 
     /// Wakes all waiting readers and writers, so that they check the changed faults.
