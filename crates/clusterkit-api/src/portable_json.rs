@@ -19,9 +19,9 @@ struct Levels(usize);
 
 impl Levels {
     fn inner<E: Error>(self) -> Result<Self, E> {
-        let too_deep =
-            || E::custom(format_args!("more than {PAYLOAD_DEPTH_MAX} levels of arrays and objects"));
-        self.0.checked_sub(1).map(Self).ok_or_else(too_deep)
+        self.0.checked_sub(1).map(Self).ok_or_else(|| {
+            E::custom(format_args!("more than {PAYLOAD_DEPTH_MAX} levels of arrays and objects"))
+        })
     }
 }
 
