@@ -25,11 +25,11 @@ pub(super) const EXAMINED_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of rows that one query examines.
 pub(super) const EXAMINED_AT_ONCE_MAX: u32 = 8_192;
 /// Maximum size of the blocks in a response, in bytes. A single block always fits.
-pub(super) const ANSWERED_BYTES_MAX: usize = 4 << 20;
+pub(super) const RETURNED_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of partitions that are queried concurrently. Each may return a response of the maximum
 /// size.
 pub(super) const PARTITIONS_AT_ONCE_MAX: usize = 8;
-const _: () = assert!(BLOCK_BYTES_MAX <= ANSWERED_BYTES_MAX && ANSWERED_BYTES_MAX * 2 <= RESPONSE_BYTES_MAX);
+const _: () = assert!(BLOCK_BYTES_MAX <= RETURNED_BYTES_MAX && RETURNED_BYTES_MAX * 2 <= RESPONSE_BYTES_MAX);
 /// Maximum number of rows that an operation changes, without index entries.
 const CHANGED_ROWS: usize = 8;
 /// Maximum number of rows that are removed with an edge, without index entries: the edge, both ends, and each

@@ -9,8 +9,8 @@ use clusterkit_data::View;
 use clusterkit_storage::state_store::{Query, RangeResult, StateError};
 
 use super::limits::{
-    ANSWERED_BYTES_MAX, ASKED_MAX, DELIVERED_BYTES_MAX, DELIVERED_MAX, EXAMINED_AT_ONCE_MAX,
-    EXAMINED_BYTES_MAX, INDEXES_MAX, LABELS_MAX, MESSAGES_AT_ONCE_MAX, PAGE_MAX, RECEIVERS_MAX,
+    ASKED_MAX, DELIVERED_BYTES_MAX, DELIVERED_MAX, EXAMINED_AT_ONCE_MAX, EXAMINED_BYTES_MAX, INDEXES_MAX,
+    LABELS_MAX, MESSAGES_AT_ONCE_MAX, PAGE_MAX, RECEIVERS_MAX, RETURNED_BYTES_MAX,
 };
 use super::row::{self, ElementRow, IndexRow};
 use super::{index, size};
@@ -106,7 +106,7 @@ impl Reader<'_> {
                     break;
                 }
                 let query = first(&range, start, ROWS_AT_ONCE);
-                let found = self.state.range(&Query { bytes_max: ANSWERED_BYTES_MAX, ..query })?;
+                let found = self.state.range(&Query { bytes_max: RETURNED_BYTES_MAX, ..query })?;
                 for (row, value) in found.entries {
                     let cost = visit(&row, &value)?;
                     examined += 1;
@@ -115,7 +115,7 @@ impl Reader<'_> {
                         (taken, bytes) = (taken + 1, bytes + size);
                     }
                     after = Some(row);
-                    let is_full = taken == page.limit.clamp(1, PAGE_MAX) || bytes >= ANSWERED_BYTES_MAX;
+                    let is_full = taken == page.limit.clamp(1, PAGE_MAX) || bytes >= RETURNED_BYTES_MAX;
                     if is_full || examined == examined_max || read_bytes >= EXAMINED_BYTES_MAX {
                         return Ok((after, examined));
                     }
@@ -311,7 +311,7 @@ impl Reader<'_> {
             let ElementRow { cid, .. } = row::read(&head);
             let block = self.bytes(&cid)?;
             bytes += size::of_block(&block);
-            if bytes > ANSWERED_BYTES_MAX && !each.is_empty() {
+            if bytes > RETURNED_BYTES_MAX && !each.is_empty() {
                 break;
             }
             let holds = |filter: &Filter| {
@@ -367,7 +367,7 @@ impl Reader<'_> {
 
     fn messages(&self, to: PartitionId, limit: usize) -> Result<Vec<(MessageId, Message)>, StateError> {
         // The messages to all receivers fit into one response.
-        let bytes_max = (ANSWERED_BYTES_MAX / RECEIVERS_MAX).min(DELIVERED_BYTES_MAX);
+        let bytes_max = (RETURNED_BYTES_MAX / RECEIVERS_MAX).min(DELIVERED_BYTES_MAX);
         let range = row::messages(to, None);
         let found = self.state.range(&Query { bytes_max, ..first(&range, None, limit) })?;
         Ok(found.entries.iter().map(|(at, message)| (row::read_message(at).1, row::read(message))).collect())

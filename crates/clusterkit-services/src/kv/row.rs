@@ -72,7 +72,8 @@ pub(super) fn entry(version: Version, expires_at: Option<LogTime>, value: &[u8])
 /// Decodes the row of an entry. The value is `None` if it has a row of its own.
 pub(super) fn read_entry(mut row: Bytes) -> (EntryInfo, Option<Bytes>) {
     let (stored, at) = (row.get_u64(), row.get_u64());
-    let (version, expires_at) = (Version(stored & !HAS_VALUE_ROW), (at != NEVER).then_some(LogTime(at)));
+    let version = Version(stored & !HAS_VALUE_ROW);
+    let expires_at = (at != NEVER).then_some(LogTime(at));
     let (value_bytes, value) =
         if stored & HAS_VALUE_ROW == 0 { (count(&row), Some(row)) } else { (row.get_u32(), None) };
     (EntryInfo { version, expires_at, value_bytes }, value)

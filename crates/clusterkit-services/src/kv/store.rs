@@ -276,8 +276,8 @@ impl KvStore {
         let (until, (too_large, registration)) =
             (self.data.now() + options.deadline, AbortHandle::new_pair());
         let read = async |Target { partition, .. }, own: Vec<Bytes>| {
-            let (partition, options) =
-                (partition.ok_or(QueryError::NoPartition)?, options.until(until, &self.data)?);
+            let partition = partition.ok_or(QueryError::NoPartition)?;
+            let options = options.until(until, &self.data)?;
             let bytes_max = bytes_max / keys.len() * own.len();
             let reply = self.query_up_to(partition, own, bytes_max, &options).await;
             if matches!(reply, Err(ServiceError::ResponseTooLarge)) {

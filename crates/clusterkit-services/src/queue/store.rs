@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::id::PartitionId;
-use clusterkit_core::replica::SessionRequest;
 use clusterkit_data::{Data, QueryError, ReadConsistency, Watch, WriteError};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
@@ -212,14 +211,12 @@ impl QueueStore {
         }
         // Check the jobs first, because other lanes may already have accepted theirs when one refuses.
         check_jobs(&jobs)?;
-        let of_request = |request: SessionRequest| {
-            u32::try_from(request.sequence % u64::from(lanes))
-                .expect("the remainder is below the number of lanes")
+        let turn = match options.session {
+            // A repeated request uses the same lane as before.
+            Some(request) => u32::try_from(request.sequence % u64::from(lanes))
+                .expect("the remainder is below the number of lanes"),
+            None => self.next_lane(&options.namespace, queue, lanes, Turn::Enqueue),
         };
-        // A repeated request uses the same lane as before.
-        let turn = options
-            .session
-            .map_or_else(|| self.next_lane(&options.namespace, queue, lanes, Turn::Enqueue), of_request);
         let groups = spread(jobs, lanes, turn, options.session);
         let options = &RequestOptions { session: None, ..options.across(lanes) };
         let put = async |lane, jobs| {

@@ -153,8 +153,7 @@ impl GraphStore {
         // The command needs no session: the partition skips messages that it has already processed.
         let options =
             RequestOptions { deadline: DELIVERY_TIMEOUT, repeat: false, ..RequestOptions::default() };
-        let last = |batch: &ReceivedMessages| Some((batch.from, batch.messages.last()?.0));
-        let lasts = batches.iter().filter_map(last).collect();
+        let lasts = batches.iter().filter_map(|batch| Some((batch.from, batch.messages.last()?.0))).collect();
         let command = GraphCommand::Deliver(batches);
         let delivered = self.run(to, &command, &options).await;
         (to, delivered.map(|_| lasts))

@@ -20,8 +20,8 @@ use futures_util::stream::{self, StreamExt};
 use super::super::{index, size};
 use super::{GraphStore, PartResult, PartitionReader, QueryExecution, ReachedLimit, at_once};
 use crate::graph::limits::{
-    ANSWERED_BYTES_MAX, EXAMINED_AT_ONCE_MAX, GATHERED_BYTES_MAX, GROUPS_MAX, PAGE_DEFAULT, PAGE_MAX,
-    PARTITIONS_AT_ONCE_MAX,
+    EXAMINED_AT_ONCE_MAX, GATHERED_BYTES_MAX, GROUPS_MAX, PAGE_DEFAULT, PAGE_MAX, PARTITIONS_AT_ONCE_MAX,
+    RETURNED_BYTES_MAX,
 };
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 
@@ -202,7 +202,7 @@ impl QueryExecution<'_> {
             for (at, block) in page.blocks {
                 self.push(&block, 0)?;
                 (left, bytes) = (left - 1, bytes + size::of_block(&block));
-                if left == 0 || bytes >= ANSWERED_BYTES_MAX {
+                if left == 0 || bytes >= RETURNED_BYTES_MAX {
                     self.results.next_cursor = Some(cursor(partition, &at));
                     return Ok(());
                 }
@@ -306,7 +306,7 @@ impl PartitionReader<'_> {
             blocks.extend(more);
             total = total.saturating_add(examined);
             let is_full =
-                limit.is_some_and(|limit| blocks.len() >= limit as usize || bytes >= ANSWERED_BYTES_MAX);
+                limit.is_some_and(|limit| blocks.len() >= limit as usize || bytes >= RETURNED_BYTES_MAX);
             if cursor.is_none() || is_full || u64::from(total) > self.budget {
                 let found = Page { blocks, cursor, index, reached: None };
                 return Ok(PartResult { found, position, examined: total });

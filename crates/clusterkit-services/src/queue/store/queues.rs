@@ -211,7 +211,8 @@ impl QueueStore {
         };
         let partition = self.lane(queue, lane)?;
         while *done < done_max {
-            let (queue, jobs_max) = (queue.clone(), u32::try_from(done_max - *done).unwrap_or(u32::MAX));
+            let queue = queue.clone();
+            let jobs_max = u32::try_from(done_max - *done).unwrap_or(u32::MAX);
             let command = match action {
                 QueueAction::Delete => QueueCommand::Delete(queue),
                 QueueAction::Purge => QueueCommand::Purge(queue),
@@ -240,9 +241,9 @@ impl QueueStore {
         let mut status = self.status_in(queue, 0, options).await?;
         self.lanes.learn(&options.namespace, queue, status.settings.lanes);
         let options = &options.across(status.settings.lanes);
-        let status_of = |lane| self.status_in(queue, lane, options);
-        let lanes = 1..status.settings.lanes;
-        let mut others = stream::iter(lanes).map(status_of).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let mut others = stream::iter(1..status.settings.lanes)
+            .map(|lane| self.status_in(queue, lane, options))
+            .buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         while let Some(other) = others.next().await {
             match other {
                 // The lane has never had a job.
