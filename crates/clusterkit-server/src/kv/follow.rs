@@ -60,14 +60,13 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     let partitions = partitions(call.server, &keys, partition)?;
     let is_lost = resume == LOST_POSITION;
     let resume = if is_lost { Positions::new() } else { parse_positions(&resume)? };
-    let busy = || {
+    let permits = partitions.len().div_ceil(SMALL_WATCH_PARTITIONS_MAX);
+    let permit = call.server.watches.take(call.client, permits).ok_or_else(|| {
         let detail = format!(
             "too many watches of this node (limit {WATCHES_MAX}, half of it for one client); close some, or use another node"
         );
         CallError::new(code::TOO_BUSY, detail)
-    };
-    let permits = partitions.len().div_ceil(SMALL_WATCH_PARTITIONS_MAX);
-    let permit = call.server.watches.take(call.client, permits).ok_or_else(busy)?;
+    })?;
     let data = &call.server.data;
     let watches = partitions.into_iter().map(|partition| match resume.get(&partition) {
         Some(next) => (partition, data.watch(partition, *next)),
@@ -109,8 +108,9 @@ async fn until_end(data: Data, closing: CancellationToken) {
 
 /// Returns the partitions to watch.
 fn partitions(server: &Server, keys: &Keys, partition: Option<u32>) -> Result<Vec<PartitionId>> {
-    let not_formed = || CallError::new(code::NOT_FORMED, "the cluster has not formed yet; try again later");
-    let count = server.data.partition_count().ok_or_else(not_formed)?;
+    let Some(count) = server.data.partition_count() else {
+        return Err(CallError::new(code::NOT_FORMED, "the cluster has not formed yet; try again later"));
+    };
     match (keys, partition) {
         (Keys::One(key), _) if key.is_empty() => Err(KvRefusal::KeyEmpty.into()),
         (Keys::One(key), None) => Ok(vec![server.kv.partition(key)?]),
@@ -246,7 +246,8 @@ impl KeyWatch {
         let events = found.events.iter().flatten().filter_map(|(_, event)| KvEvent::decode(event).ok());
         let watched = events
             .filter(|(namespace, event)| *namespace == self.namespace && self.keys.contains(&event.key));
-        let (changes, is_lost) = (watched.map(|(_, event)| event).collect::<Vec<_>>(), found.events.is_err());
+        let changes: Vec<_> = watched.map(|(_, event)| event).collect();
+        let is_lost = found.events.is_err();
         let change_count = changes.len() + usize::from(is_lost);
         let is_position_due = self.unreported.add(partition, change_count, self.positions.len());
         let position = format_position((&partition, &found.position));
@@ -257,14 +258,15 @@ impl KeyWatch {
 /// Waits until each watch has a position, so that the client misses nothing after the first response.
 async fn begin(watches: Vec<(PartitionId, Watch)>) -> Result<Vec<(PartitionId, WatchPosition, Watch)>> {
     let begin = watches.into_iter().map(|(partition, mut watch)| async move {
-        let unavailable = || {
-            let detail = format!("no replica of {partition} responded in time; try again later");
-            CallError::new(code::UNAVAILABLE, detail).at(Some(partition))
-        };
-        let position =
-            tokio::time::timeout(WATCH_OPEN_TIMEOUT, watch.position()).await.map_err(|_| unavailable())?;
-        let stopped = || CallError::new(code::NODE_STOPPED, "the node is stopping; use another node");
-        Ok::<_, CallError>((partition, position.ok_or_else(stopped)?, watch))
+        let position = tokio::time::timeout(WATCH_OPEN_TIMEOUT, watch.position()).await;
+        match position {
+            Ok(Some(position)) => Ok((partition, position, watch)),
+            Ok(None) => Err(CallError::new(code::NODE_STOPPED, "the node is stopping; use another node")),
+            Err(_) => {
+                let detail = format!("no replica of {partition} responded in time; try again later");
+                Err(CallError::new(code::UNAVAILABLE, detail).at(Some(partition)))
+            }
+        }
     });
     join_all(begin).await.into_iter().collect()
 }

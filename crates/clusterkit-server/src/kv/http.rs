@@ -297,8 +297,9 @@ fn write_response(reply: Reply<Option<WriteOutcome>>) -> Response {
 
 /// Parses a time to live.
 pub(super) fn ttl(text: &str) -> Result<Deadline> {
-    let wrong = || invalid(format!("invalid `ttl` \"{text}\"; use a duration as in 500ms, 30s, 5m or 2h"));
-    parse_duration(text).map(Deadline::After).ok_or_else(wrong)
+    parse_duration(text).map(Deadline::After).ok_or_else(|| {
+        invalid(format!("invalid `ttl` \"{text}\"; use a duration as in 500ms, 30s, 5m or 2h"))
+    })
 }
 
 /// Returns when an entry expires that is put.

@@ -36,7 +36,8 @@ pub(super) async fn read_many(keys: &[Bytes], call: Call<'_>) -> Result<Vec<Resu
     if keys.is_empty() {
         return Ok(Vec::new());
     }
-    let (start, kv, [first, second, last]) = (Instant::now(), &call.server.kv, attempts(keys.len()));
+    let (start, kv) = (Instant::now(), &call.server.kv);
+    let [first, second, last] = attempts(keys.len());
     let options = || with_time_left(call.options, start);
     let values = 'read: {
         for size in [first, second] {

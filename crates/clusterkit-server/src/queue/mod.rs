@@ -34,6 +34,8 @@ fn settings(QueueSettings { lanes, max_retries, visibility_ms, paused }: QueueSe
 
 /// Returns the setting of a rate limit. `refill_rate` is the number of tokens that are added each second.
 fn rate(capacity: u32, refill_rate: f64) -> Result<QueueSetting> {
-    let wrong = || invalid("invalid `refill_rate`; use the number of tokens that are added each second");
-    Ok(QueueSetting::Rate(Some(RateLimit::new(capacity, refill_rate).ok_or_else(wrong)?)))
+    let Some(limit) = RateLimit::new(capacity, refill_rate) else {
+        return Err(invalid("invalid `refill_rate`; use the number of tokens that are added each second"));
+    };
+    Ok(QueueSetting::Rate(Some(limit)))
 }

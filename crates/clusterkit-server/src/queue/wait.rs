@@ -106,9 +106,9 @@ pub(super) async fn wait_for_job(
     queue: &QueueName,
     until: Instant,
 ) -> Result<Option<LeasePermit>> {
-    let busy =
-        || CallError::new(code::TOO_BUSY, "too many requests wait for jobs at this node; use another node");
-    let _permit = call.server.waits.take(call.client, 1).ok_or_else(busy)?;
+    let _permit = call.server.waits.take(call.client, 1).ok_or_else(|| {
+        CallError::new(code::TOO_BUSY, "too many requests wait for jobs at this node; use another node")
+    })?;
     // The watch reports a job once, when a replica applies it. The leader may apply it later, so a weaker read
     // could miss the job.
     let reads = RequestOptions { read: ReadConsistency::Linearizable, ..call.options.clone() };

@@ -91,7 +91,8 @@ pub(super) fn check_grpc(path: &str, body: &[u8]) -> Result<()> {
 
 /// Checks the request message of the gRPC method with this path.
 fn check_protobuf(path: &str, message: &[u8]) -> Result<()> {
-    let (mut pending, mut bytes) = (Vec::from_iter(MESSAGES.get(path).map(|schema| (schema, message))), 0);
+    let mut pending = Vec::from_iter(MESSAGES.get(path).map(|schema| (schema, message)));
+    let mut bytes = 0;
     while let Some((schema, mut message)) = pending.pop() {
         while !message.is_empty() {
             let malformed = || invalid("the request is not valid protobuf; check the client and its schema");

@@ -63,17 +63,16 @@ pub(super) fn consistency(read: Option<ReadParam>, min_index: Option<u64>) -> Re
 
 /// Parses a duration of at most [`TIMEOUT_MAX`].
 pub(super) fn duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
-    let wrong = || {
+    parse_duration(text).filter(|found| (min..=TIMEOUT_MAX).contains(found)).ok_or_else(|| {
         let max = TIMEOUT_MAX.as_secs();
         invalid(format!("invalid `{name}` \"{text}\"; use a duration of at most {max}s"))
-    };
-    parse_duration(text).filter(|found| (min..=TIMEOUT_MAX).contains(found)).ok_or_else(wrong)
+    })
 }
 
 /// Reads the name of a namespace; without one, the default namespace.
 pub(crate) fn namespace(name: Option<&str>) -> Result<Namespace> {
-    let wrong = |error| invalid(format!("`ns`: {error}"));
-    name.map_or_else(|| Ok(Namespace::default()), |name| name.parse().map_err(wrong))
+    let Some(name) = name else { return Ok(Namespace::default()) };
+    name.parse().map_err(|error| invalid(format!("`ns`: {error}")))
 }
 
 /// Returns the name of a session for clients. It contains the partition, so that a session can't be used with another one,

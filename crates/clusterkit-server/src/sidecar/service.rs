@@ -132,7 +132,7 @@ impl OwnerService for Owner {
         }
         let message = encode(Kind::Request(ProgramRequest { sender: String::new(), body }));
         let body = self.node()?.request(&to, Lane::Bulk, message, ASK_TIMEOUT).await;
-        Ok(Response::new(v1::AskResponse { body: body.map_err(|error| not_answered(&error))? }))
+        Ok(Response::new(v1::AskResponse { body: body.map_err(|error| no_response(&error))? }))
     }
 }
 
@@ -155,7 +155,7 @@ fn encode(kind: Kind) -> Bytes {
     Call { id: 0, kind: Some(kind) }.encode_to_vec().into()
 }
 
-fn not_answered(error: &MessageError) -> Status {
+fn no_response(error: &MessageError) -> Status {
     if error.was_sent() && !matches!(error, MessageError::NotReady) {
         Status::unknown(error.to_string())
     } else {
@@ -194,8 +194,8 @@ mod tests {
 
     #[test]
     fn a_request_to_a_starting_node_can_be_repeated() {
-        assert_eq!(not_answered(&MessageError::NotReady).code(), tonic::Code::Unavailable);
-        assert_eq!(not_answered(&MessageError::Lost).code(), tonic::Code::Unknown);
+        assert_eq!(no_response(&MessageError::NotReady).code(), tonic::Code::Unavailable);
+        assert_eq!(no_response(&MessageError::Lost).code(), tonic::Code::Unknown);
     }
 
     #[tokio::test]

@@ -121,7 +121,8 @@ pub(super) async fn attributes(queue: Queue<'_>, input: AttributesInput) -> Resu
 
 /// Returns all attributes that a client can read.
 async fn describe(queue: &Queue<'_>) -> Result<QueueAttributes> {
-    let (status, stored) = (queue.call(GetQueue(queue.name.clone())).await?, queue.settings().await?.0);
+    let status = queue.call(GetQueue(queue.name.clone())).await?;
+    let stored = queue.settings().await?.0;
     let mut attributes = settings::defaults(queue, status.settings.visibility.0);
     attributes.extend(stored.into_iter().filter(|(name, _)| !name.starts_with(TAG_PREFIX)));
     let counts = [

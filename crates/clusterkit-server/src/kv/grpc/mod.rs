@@ -71,7 +71,8 @@ grpc_service! {
 
     exists(ReadRequest { key, namespace, options }) -> ExistsResponse {
         let reply = caller.call(GetInfo(key), &grpc_read(&namespace, options)?).await?;
-        let (description, place) = (reply.value.0.map(convert::info), Some(grpc_position(reply.position)));
+        let description = reply.value.0.map(convert::info);
+        let place = Some(grpc_position(reply.position));
         v1::ExistsResponse { exists: description.is_some(), description, place }
     }
 
