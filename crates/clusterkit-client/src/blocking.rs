@@ -191,7 +191,8 @@ impl Kv {
         &self,
         prefix: P,
     ) -> Result<impl Iterator<Item = Result<WatchEvent, Error>> + use<P>, Error> {
-        let (mut watch, runtime) = (self.runtime.block_on(self.inner.watch(prefix))?, self.runtime.clone());
+        let mut watch = self.runtime.block_on(self.inner.watch(prefix))?;
+        let runtime = self.runtime.clone();
         Ok(iter::repeat_with(move || runtime.block_on(watch.next())))
     }
 }

@@ -126,8 +126,8 @@ impl Watch {
     fn receive(&mut self, event: StreamEvent) -> Result<(), Error> {
         let mut position = event.id;
         if let Some(data) = event.data {
-            let malformed = |_| Error::protocol(ProtocolFault::Body, "");
-            let mut change: KvChange = serde_json::from_str(&data).map_err(malformed)?;
+            let mut change: KvChange =
+                serde_json::from_str(&data).map_err(|_| Error::protocol(ProtocolFault::Body, ""))?;
             position = position.or(change.position.take());
             let partition = PartitionId(change.partition);
             // A newer node may report changes of other kinds: reading the keys again shows their effect.

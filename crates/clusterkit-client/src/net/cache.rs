@@ -43,10 +43,9 @@ impl Cache {
         if is_newer {
             let routes = Arc::new(routes);
             self.routes.send_replace(routes.clone());
-            let is_ahead = |partition: &PartitionId, learned: &mut LeaderHint| {
+            self.learned.lock().retain(|partition, learned| {
                 routes.route(*partition).is_some_and(|route| route.epoch < learned.epoch)
-            };
-            self.learned.lock().retain(is_ahead);
+            });
         }
         is_newer
     }

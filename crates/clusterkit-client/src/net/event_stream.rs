@@ -106,7 +106,7 @@ impl Shared {
         request_id: &str,
     ) -> Result<Result<(EventStream, StreamEvent), Error>, AttemptError> {
         let response = self.http.open(addr, request).await.inspect_err(|_| self.nodes.failed(addr))?;
-        self.nodes.answered(addr);
+        self.nodes.responded(addr);
         if response.status() == StatusCode::OK {
             let mut stream = EventStream::new(response.into_body());
             let empty = || AttemptError::Lost(BoxError::from("the stream is empty").into());

@@ -52,8 +52,8 @@ impl Nodes {
         self.with(addr, |node| node.breaker.sent(now));
     }
 
-    pub(super) fn answered(&self, addr: &str) {
-        self.with(addr, |node| node.breaker.answered());
+    pub(super) fn responded(&self, addr: &str) {
+        self.with(addr, |node| node.breaker.responded());
     }
 
     pub(super) fn failed(&self, addr: &str) {

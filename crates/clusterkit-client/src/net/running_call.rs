@@ -317,7 +317,7 @@ impl RunningCall<'_> {
         addr: &str,
         response: Response<Bytes>,
     ) -> Result<Result<Reply, Error>, AttemptResult> {
-        self.shared.nodes.answered(addr);
+        self.shared.nodes.responded(addr);
         let number = |name: &str| response.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
         let partition = number("ck-partition").and_then(|id| u32::try_from(id).ok()).map(PartitionId);
         let (partition, offset) = (partition.or(self.partition), number("ck-index"));

@@ -42,7 +42,7 @@ impl CircuitBreaker {
     }
 
     /// Closes the breaker, because the node has responded.
-    pub(crate) fn answered(&mut self) {
+    pub(crate) fn responded(&mut self) {
         *self = Self::new();
     }
 
@@ -66,12 +66,12 @@ mod tests {
     use super::*;
 
     /// Runs `story` and checks after each event whether a request can be sent. Events: `f` failed, `a`
-    /// answered, `s` sent, `+` 100 ms later.
+    /// responded, `s` sent, `+` 100 ms later.
     fn check(story: &str, expect: &str) {
         let (mut breaker, mut now, mut said) = (CircuitBreaker::new(), Duration::ZERO, String::new());
         for fact in story.chars() {
             match fact {
-                'a' => breaker.answered(),
+                'a' => breaker.responded(),
                 'f' => breaker.failed(now),
                 's' => breaker.sent(now),
                 _ => now += Duration::from_millis(100),
