@@ -38,18 +38,18 @@ pub(crate) fn run(options: &Recover) -> Result {
             "This node does not know about writes that the others made while it was disconnected from them.",
         )?;
     }
-    let mut answer = json!({
+    let mut report = json!({
         "node": node, "store": recovery.store().to_string(), "other_members": others,
         "complete": complete, "incomplete": incomplete, "missing": missing,
     });
     if !options.yes {
-        return print(output, &answer, |_| {
+        return print(output, &report, |_| {
             "Nothing was changed. To make a new cluster from this node, add --yes.".to_owned()
         });
     }
     let cluster = recovery.start_new_cluster()?;
-    answer["new_cluster"] = json!(cluster.to_string());
-    print(output, &answer, |_| {
+    report["new_cluster"] = json!(cluster.to_string());
+    print(output, &report, |_| {
         format!(
             "{node} is the only node of the new cluster {cluster}. Start it, then start the others with empty data directories \
          and its address as a seed. If cluster_id is configured, change it to {cluster} first."

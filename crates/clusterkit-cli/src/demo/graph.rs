@@ -46,7 +46,8 @@ fn edge(tag: &str, number: u32) -> String {
 
 /// Starts a load that creates nodes. Each node has an edge to the previous one.
 pub(super) fn create_nodes(client: &Client, rate: u32, partitions: u32) -> Load {
-    let (graph, tags) = (client.graph(), names(client, partitions, |number| format!("t{number}")));
+    let graph = client.graph();
+    let tags = names(client, partitions, |number| format!("t{number}"));
     Load::start(rate, tags.clone(), move |tag, number| {
         let before = number.saturating_sub(1);
         let operations = operations(&tag, number, &node(&tags[before as usize % tags.len()].1, before));

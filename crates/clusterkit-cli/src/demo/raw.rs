@@ -69,7 +69,7 @@ async fn balance(
         for url in urls {
             let probe = async { request(&Admin::new(&url)?, "/readyz", None).await };
             let is_ready = match timeout(PROBE_TIMEOUT, probe).await {
-                Ok(answer) => answer.is_ok(),
+                Ok(response) => response.is_ok(),
                 // A single timeout does not change the state of a node.
                 Err(_) => before.contains(&url),
             };

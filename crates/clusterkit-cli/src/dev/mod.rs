@@ -111,17 +111,17 @@ async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<Formed> {
     let admins: Vec<_> = urls.iter().map(|url| Admin::new(url)).collect::<Result<_, _>>()?;
     let mut joined = None;
     loop {
-        let answer = admins[0].topology().await;
+        let response = admins[0].topology().await;
         // The topology may be from an earlier run, so every node must also report that it is ready.
-        let all_alive = answer.as_ref().is_ok_and(|topology| count_alive(topology) == urls.len());
+        let all_alive = response.as_ref().is_ok_and(|topology| count_alive(topology) == urls.len());
         if joined.is_none() && all_alive && are_ready(&admins).await {
             joined = Some(begun.elapsed());
         }
-        match (answer, joined) {
+        match (response, joined) {
             (Ok(topology), Some(joined)) if is_whole(&topology) => {
                 return Ok(Formed { topology, joined, led: begun.elapsed().saturating_sub(joined) });
             }
-            (answer, _) if begun.elapsed() > FORM_TIMEOUT => return Err(not_formed(answer)),
+            (response, _) if begun.elapsed() > FORM_TIMEOUT => return Err(not_formed(response)),
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
@@ -137,8 +137,8 @@ async fn are_ready(admins: &[Admin]) -> bool {
     true
 }
 
-fn not_formed(answer: Result<Topology, Error>) -> Failure {
-    let last = match answer {
+fn not_formed(response: Result<Topology, Error>) -> Failure {
+    let last = match response {
         Ok(topology) => format!("{} alive", counted(count_alive(&topology), "node")),
         Err(error) => Failure::from(error).to_string(),
     };
