@@ -12,6 +12,7 @@ use crate::source::Source;
 const SHIPPED: &[&str] = &[
     "clusterkit",
     "clusterkit-api",
+    "clusterkit-bulk",
     "clusterkit-cli",
     "clusterkit-client",
     "clusterkit-core",

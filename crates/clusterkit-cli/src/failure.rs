@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use clusterkit::StartError;
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
+use clusterkit_bulk::transfer::InvalidLine;
 use clusterkit_client::{AttemptError, Error, FailedAttempt};
 use clusterkit_data::{OpenError, StorageError};
 use clusterkit_server::logging::InvalidLevel;
 
-use crate::commands::transfer::InvalidLine;
 use crate::config::ConfigError;
 
 /// Exit code of a command that failed or was refused.

@@ -336,11 +336,13 @@ impl Admin {
         serde_json::from_slice(response.body()).map_err(|error| Error::malformed(error, ""))
     }
 
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    /// Sends a `GET` request for an escaped path, and returns the JSON of the response. Fails as [`request`](Self::request) does.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         self.json(Request::get(path).body(Bytes::new()).map_err(invalid_request)?).await
     }
 
-    async fn send<T: DeserializeOwned>(
+    /// Sends a request with a JSON body, and returns the JSON of the response. Fails as [`request`](Self::request) does.
+    pub async fn send<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,

@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit::security::JoinToken;
-use clusterkit_client::{Ack, Client, Error, Kv, Read};
+use clusterkit_bulk::bench::kv::{KINDS, Load};
+use clusterkit_bulk::bench::{Bounds, KeyOptions, Report};
+use clusterkit_client::{Ack, Client, Error, Read};
 
-use super::keys::{Keys, mixed};
-use super::load;
-use super::pace::Bounds;
-use super::report::Report;
-use super::{NAMESPACE, WARM_UP, cluster, finish};
+use super::{NAMESPACE, WARM_UP, cluster, finish, part};
 use crate::cli::{AckMode, BenchKv, ReadMode, TlsMode};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::unless_interrupted;
@@ -27,8 +25,6 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 const REMOVAL_PAUSE: Duration = Duration::from_millis(200);
 /// Number of turns into which each part is divided when two clusters are compared.
 const TURNS: u32 = 10;
-/// The kinds of requests.
-const KINDS: [&str; 2] = ["write", "read"];
 
 /// Runs the benchmark, and prints the results.
 pub(super) async fn measure(options: &BenchKv) -> Result {
@@ -70,13 +66,8 @@ fn load(options: &BenchKv, client: &Client) -> Result<Arc<Load>> {
         ReadMode::Linearizable => Read::Linearizable,
     };
     let kv = client.kv().namespace(NAMESPACE).map_err(Failure::Load)?.ack(ack).read(read);
-    Ok(Arc::new(Load { kv, keys: Keys::new(options) }))
-}
-
-/// The state that all clients share.
-struct Load {
-    kv: Kv,
-    keys: Keys,
+    let keys = KeyOptions { count: options.keys, batch: options.batch, value_bytes: options.value_bytes };
+    Ok(Arc::new(Load::new(kv, keys, options.ack != AckMode::Leader)))
 }
 
 /// Returns the reports of each load. Several loads take turns.
@@ -84,30 +75,22 @@ async fn parts<const N: usize>(options: &BenchKv, loads: [&Arc<Load>; N]) -> Res
     let mut meter = Meter::default();
     meter.show("writing the keys");
     for load in loads {
-        load.keys.put(&load.kv).await.map_err(Failure::Load)?;
+        load.put_keys().await.map_err(Failure::Load)?;
     }
     let turns = if N == 1 { 1 } else { TURNS };
     let default = if options.requests.is_some() { SECONDS_OF_REQUESTS } else { SECONDS_DEFAULT };
     let time = Duration::from_secs(options.seconds.unwrap_or(default)) / turns;
     let requests = options.requests.map_or(u64::MAX, |requests| requests.div_ceil(turns.into()));
     let measured = Bounds { requests, ..Bounds::time(time, options.rate) };
-    let (clients, is_confirmed) = (options.target.clients, options.ack != AckMode::Leader);
-    let mut sums = loads.map(|_| Vec::from(KINDS.map(|kind| Report::new(kind, clients))));
+    let mut sums = loads.map(|_| Vec::from(KINDS.map(|kind| Report::new(kind, options.target.clients))));
     // Writes and then reads, or both together.
     for read_share in options.read_share.map_or_else(|| vec![0.0, 1.0], |share| vec![share]) {
-        let kind = move |number| usize::from(is_read(read_share, number));
-        let request = move |load: Arc<Load>, number| async move {
-            Some(match is_read(read_share, number) {
-                true => read(&load, number).await,
-                false => write(&load, number, is_confirmed).await,
-            })
-        };
         let warm_up = Bounds::time(WARM_UP, options.rate);
         for load in loads {
-            load::run(load, clients, warm_up, &KINDS, kind, request).await;
+            load.run(read_share, part(&options.target, warm_up)).await;
         }
         for turn in 0..N * turns as usize {
-            let reports = load::run(loads[turn % N], clients, measured, &KINDS, kind, request).await;
+            let reports = loads[turn % N].run(read_share, part(&options.target, measured)).await;
             let measured =
                 sums[turn % N].iter_mut().zip(&reports).filter(|(_, report)| !report.latencies.is_empty());
             measured.for_each(|(sum, report)| sum.add(report));
@@ -117,46 +100,14 @@ async fn parts<const N: usize>(options: &BenchKv, loads: [&Arc<Load>; N]) -> Res
     Ok(sums)
 }
 
-/// Returns whether the request with this number reads. A share of 0 never does, a share of 1 always does.
-fn is_read(read_share: f64, number: u64) -> bool {
-    // The number is inverted, so that this choice is independent of the choice of the key.
-    let random = mixed(!number) as f64 / u64::MAX as f64;
-    random < read_share || read_share >= 1.0
-}
-
-async fn read(Load { kv, keys }: &Load, number: u64) -> Result<u32, Error> {
-    let mut names = keys.names(keys.group(number));
-    let entries = match keys.batch {
-        1 => vec![kv.get(names.next().expect("a group has at least one key")).await],
-        _ => kv.get_many(names).await,
-    };
-    let entries = entries.into_iter().collect::<Result<Vec<_>, _>>()?;
-    Ok(if entries.iter().all(Option::is_some) { keys.batch } else { 0 })
-}
-
-async fn write(Load { kv, keys }: &Load, number: u64, is_confirmed: bool) -> Result<u32, Error> {
-    let pairs = keys.pairs(keys.group(number), number);
-    if keys.batch > 1 {
-        kv.put_many(pairs).await.into_iter().try_for_each(|put| put.map(drop))?;
-        return Ok(keys.batch);
-    }
-    for (key, value) in pairs {
-        match is_confirmed {
-            true => drop(kv.put(key, value).await?),
-            false => kv.put_unconfirmed(key, value, None).await?,
-        }
-    }
-    Ok(1)
-}
-
 /// Removes all keys of the benchmark, and repeats that until none is found. A single request can be too short
 /// for many keys, and delayed writes of an interrupted load can create keys after the first request.
-async fn remove(Load { kv, keys }: &Load) -> Result {
-    let (mut meter, prefix) = (Meter::default(), keys.prefix());
+async fn remove(load: &Load) -> Result {
+    let (mut meter, prefix) = (Meter::default(), load.prefix());
     meter.show("removing the keys");
     let removed = async {
         loop {
-            match kv.delete_prefix(&prefix).await {
+            match load.kv.delete_prefix(&prefix).await {
                 Ok(0) | Err(Error::Denied { .. }) => return,
                 Ok(_) => {}
                 Err(_) => tokio::time::sleep(REMOVAL_PAUSE).await,

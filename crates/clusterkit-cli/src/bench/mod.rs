@@ -1,19 +1,16 @@
 //! `clusterkit bench`: measures the throughput and latency of a cluster.
 
 mod graph;
-mod keys;
 mod kv;
-mod load;
-mod pace;
 mod queue;
 mod report;
 
 use std::time::Duration;
 
 use clusterkit::security::JoinToken;
+use clusterkit_bulk::bench::{Bounds, Part, Report};
 use clusterkit_client::{Admin, Client};
 
-use self::report::Report;
 use crate::cli::{Bench, BenchAll, BenchGraph, BenchKv, BenchQueue, BenchTarget, Format, default_options};
 use crate::commands::context;
 use crate::dev::child::ClusterOptions;
@@ -43,6 +40,12 @@ async fn measure_all(&BenchAll { ref target, seconds, format }: &BenchAll) -> Re
     kv::measure(&kv).await?;
     queue::measure(&BenchQueue { target: target.clone(), seconds, format, ..default_options() }).await?;
     graph::measure(&BenchGraph { target: target.clone(), seconds, format, ..default_options() }).await
+}
+
+/// Returns a part of a benchmark that shows its progress.
+fn part(target: &BenchTarget, bounds: Bounds) -> Part {
+    let mut meter = Meter::default();
+    Part { clients: target.clients, bounds, show: Box::new(move |line| meter.show(line)) }
 }
 
 /// Prints the results of a benchmark, unless it is interrupted. Then removes its data, so that an error during the removal

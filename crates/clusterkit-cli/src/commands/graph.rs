@@ -1,7 +1,5 @@
 //! `clusterkit graph ...`: creates, reads, queries, exports and imports nodes and edges.
 
-mod import;
-
 use std::fmt::Display;
 
 use axum::http::Method;
@@ -12,20 +10,20 @@ use clusterkit_api::graph::json::{
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::graph::{ChangedElement, Edge, ElementId, Node, Properties, PropertyIndex, QueryLimit};
 use clusterkit_api::text::{Query, escaped};
+use clusterkit_bulk::transfer::graph::{self as elements, Created, Importer, Line};
 use clusterkit_client::Admin;
-use serde::{Deserialize, Serialize};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use self::import::{Importer, load};
 use super::table::{self, row};
-use super::transfer::{LineReader, LineWriter};
+use super::transfer::{LineReader, LineWriter, import_lines};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
 use crate::cli::{Freshness, Graph, GraphIndex, KvRemote, OneElement, OneIndex, Sent, value_name};
 use crate::failure::{Failure, Result};
 use crate::terminal::counted;
 
-/// Number of nodes or edges per page of an export.
-const PAGE: u32 = 1_000;
+/// Number of lines that an import reads before it sends them.
+const LINES_AT_ONCE: usize = 512;
 /// Describes a line of an import.
 const LINE: &str = "a node or edge from an export";
 /// Sample data: a few people, and the cities where they live.
@@ -206,29 +204,15 @@ async fn stats(to: &KvRemote) -> Result {
     })
 }
 
-/// A line of an export: a node or an edge, with the fields of the request that creates it.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-enum Line {
-    Node { id: ElementId, properties: Properties },
-    Edge { id: ElementId, label: String, from: ElementId, to: ElementId, properties: Properties },
-}
-
 async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     let (target, mut writer) = (Target::new(to)?, LineWriter::new("line"));
-    let path = Query::new().set("read", value_name(&freshness.read)).after("/v1/graph/query");
+    let path = target.path(&Query::new().set("read", value_name(&freshness.read)).after("/v1/graph/query"));
     // Nodes are exported first, since an edge can only be created if its start node exists.
     for kind in ["nodes", "edges"] {
         let mut cursor = None::<String>;
         loop {
-            let query = body(&json!({ "find": { (kind): { "limit": PAGE, "cursor": cursor } } }));
-            let page: GraphResults = target.request(Method::POST, &path, query).await?;
-            let nodes =
-                page.nodes.into_iter().map(|node| Line::Node { id: node.id, properties: node.properties });
-            let edges = page.edges.into_iter().map(|Edge { id, label, from, to, properties, cid: _ }| {
-                Line::Edge { id, label, from, to, properties }
-            });
-            writer.write(nodes.chain(edges))?;
+            let page = elements::export(&target.admin, &path, kind, cursor.as_deref()).await?;
+            writer.write(&page)?;
             cursor = page.next_cursor;
             if cursor.is_none() {
                 break;
@@ -239,8 +223,31 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     Ok(())
 }
 
+/// Creates the nodes and edges of an import. An export during writes can have an edge without its source, and an edge without
+/// its source's tag may belong to another partition in this cluster. Such an edge fails
+/// the import only at the end, so that all other lines are restored.
+async fn load(to: &KvRemote, input: LineReader) -> Result {
+    let (importer, left_out) = (importer(Target::new(to)?).await?, Mutex::new(None));
+    let create = async |lines| {
+        let Created { stored, left_out: refused } = importer.create_all(lines).await?;
+        for edge in refused {
+            left_out.lock().get_or_insert((edge, 0)).1 += 1;
+        }
+        Ok(stored)
+    };
+    import_lines(input, LINES_AT_ONCE, Line::parse, create, "line", "already existed", to.remote.output())
+        .await?;
+    left_out.into_inner().map_or(Ok(()), |(first, count)| Err(Failure::EdgesLeftOut { first, count }))
+}
+
+async fn importer(target: Target) -> Result<Importer> {
+    let path = target.path("/v1/graph/operations");
+    Ok(Importer::new(target.admin, path).await?)
+}
+
 /// Creates the sample graph in the default namespace.
 pub(crate) async fn create_sample(admin: Admin) -> Result {
-    let lines = SAMPLE.lines().map(|line| serde_json::from_str(line).expect("the sample is valid"));
-    Importer::new(Target { admin, ns: None }).await?.create_all(lines.collect()).await.map(drop)
+    let lines = SAMPLE.lines().map(|line| Line::parse(line.as_bytes()).expect("the sample is valid"));
+    importer(Target { admin, ns: None }).await?.create_all(lines.collect()).await?;
+    Ok(())
 }

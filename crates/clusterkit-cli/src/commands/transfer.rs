@@ -4,8 +4,7 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use clusterkit_bulk::transfer::{InvalidLine, LINE_BYTES_MAX, Page};
 use serde_json::json;
 use tokio::fs::File;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -19,8 +18,6 @@ use crate::terminal::{Meter, counted};
 
 /// Size of the lines at which a batch of an import is full, in bytes. The last line may exceed it.
 const BATCH_BYTES_MAX: usize = 2 << 20;
-/// Maximum length of a line, in bytes: more than the largest key and value in base64.
-const LINE_BYTES_MAX: u64 = 16 << 20;
 /// How far the end of a line that is too long is searched, in bytes.
 const SKIPPED_BYTES_MAX: u64 = 1 << 30;
 /// Size of the buffer for input, in bytes.
@@ -39,16 +36,8 @@ pub(super) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>)
     outcome
 }
 
-/// A page of an export.
-#[derive(Debug, Deserialize)]
-pub(super) struct Page<T> {
-    pub(super) items: Vec<T>,
-    pub(super) next_cursor: Option<String>,
-}
-
 /// Writes an export to standard output, and shows the number of lines on standard error.
 pub(super) struct LineWriter {
-    out: io::BufWriter<io::Stdout>,
     meter: Meter,
     noun: &'static str,
     count: usize,
@@ -57,17 +46,14 @@ pub(super) struct LineWriter {
 impl LineWriter {
     /// `noun` describes a line, as in `job`.
     pub(super) fn new(noun: &'static str) -> Self {
-        Self { out: io::BufWriter::new(io::stdout()), meter: Meter::default(), noun, count: 0 }
+        Self { meter: Meter::default(), noun, count: 0 }
     }
 
     /// Writes the lines of a page.
-    pub(super) fn write(&mut self, lines: impl Iterator<Item = impl Serialize>) -> Result {
-        for line in lines {
-            serde_json::to_writer(&mut self.out, &line).map_err(io::Error::from)?;
-            self.out.write_all(b"\n")?;
-            self.count += 1;
-        }
-        self.out.flush()?;
+    pub(super) fn write(&mut self, page: &Page) -> Result {
+        let mut out = io::stdout().lock();
+        out.write_all(&page.lines).and_then(|()| out.flush())?;
+        self.count += page.count;
         self.meter.show(&self.total());
         Ok(())
     }
@@ -82,6 +68,9 @@ impl LineWriter {
         format!("{} exported", counted(self.count, self.noun))
     }
 }
+
+/// Parses and checks a line of an import.
+type Parse<T> = fn(&[u8]) -> Result<T, InvalidLine>;
 
 /// Reads the lines of an import.
 pub(super) struct LineReader {
@@ -137,11 +126,7 @@ impl LineReader {
 
     /// Returns the next lines, at most `lines_max`. They are empty at the end of the input. A batch ends before a line
     /// that is invalid or cannot be read. The next call returns the error of that line.
-    pub(super) async fn batch<T: DeserializeOwned>(
-        &mut self,
-        lines_max: usize,
-        check: impl Fn(&T) -> Result<(), InvalidLine>,
-    ) -> Result<Vec<T>> {
+    pub(super) async fn batch<T>(&mut self, lines_max: usize, parse: Parse<T>) -> Result<Vec<T>> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
@@ -158,9 +143,7 @@ impl LineReader {
                     return Err(invalid(InvalidLine::TooLong));
                 }
                 if !text.trim_ascii().is_empty() {
-                    let parsed = serde_json::from_slice(&text).map_err(InvalidLine::from).map_err(invalid)?;
-                    check(&parsed).map_err(invalid)?;
-                    lines.push(parsed);
+                    lines.push(parse(&text).map_err(invalid)?);
                 }
                 (self.line, self.offset) = (line, behind);
                 bytes += text.len();
@@ -192,9 +175,10 @@ fn unreadable(source: io::Error) -> Failure {
 
 /// Imports all lines, and prints their number. `send` sends at most `lines_max` lines, and returns for each stored line whether it is new. `already`
 /// describes the others, as in `already existed`.
-pub(super) async fn import_lines<T: DeserializeOwned>(
+pub(super) async fn import_lines<T>(
     mut input: LineReader,
     lines_max: usize,
+    parse: Parse<T>,
     send: impl AsyncFn(Vec<T>) -> Result<Vec<bool>>,
     noun: &str,
     already: &str,
@@ -202,7 +186,7 @@ pub(super) async fn import_lines<T: DeserializeOwned>(
 ) -> Result {
     let (mut meter, mut imported, mut known) = (Meter::default(), 0, 0);
     loop {
-        let lines = input.batch(lines_max, |_| Ok(())).await?;
+        let lines = input.batch(lines_max, parse).await?;
         if lines.is_empty() {
             break;
         }
@@ -218,26 +202,6 @@ pub(super) async fn import_lines<T: DeserializeOwned>(
     })
 }
 
-/// A line is not valid in an export.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum InvalidLine {
-    #[error("{0}")]
-    Field(String),
-    #[error("{}", without_line(.0))]
-    Json(#[from] serde_json::Error),
-    #[error("a line has at most {LINE_BYTES_MAX} bytes")]
-    TooLong,
-}
-
-/// Formats a JSON error without its line number: only a single line was parsed, so the number would be wrong.
-fn without_line(error: &serde_json::Error) -> String {
-    let text = error.to_string();
-    match text.rsplit_once(" at line ") {
-        Some((what, _)) => format!("{what} at column {}", error.column()),
-        None => text,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Cursor;
@@ -251,7 +215,7 @@ mod tests {
     }
 
     async fn batch(input: &mut LineReader, lines_max: usize) -> Result<Vec<Value>> {
-        input.batch(lines_max, |_| Ok(())).await
+        input.batch(lines_max, |text| Ok(serde_json::from_slice(text)?)).await
     }
 
     #[tokio::test]

@@ -5,13 +5,12 @@
 
 use std::io::{self, Write};
 
-use axum::http::Method;
 use clusterkit_api::kv::ScanCursor;
 use clusterkit_api::text::Query;
+use clusterkit_bulk::transfer::{Page, kv};
 
-use super::super::transfer::{Page, unless_interrupted};
-use super::super::{EMPTY, Target};
-use super::import::Line;
+use super::super::Target;
+use super::super::transfer::unless_interrupted;
 use super::partial::{PartialFile, Subject};
 use super::progress::{Plan, Progress, Steps};
 use super::resume::{command, resumable};
@@ -44,19 +43,15 @@ impl Sink {
         Ok(Self { cursor: file.cursor().map(str::to_owned), file: Some(file), ..Self::default() })
     }
 
-    fn write(&mut self, page: &Page<Line>) -> Result {
-        let mut lines = Vec::new();
-        for line in &page.items {
-            serde_json::to_writer(&mut lines, line).map_err(io::Error::from)?;
-            lines.push(b'\n');
-        }
+    fn write(&mut self, page: &Page) -> Result {
+        let lines = &page.lines;
         match (&mut self.file, &page.next_cursor) {
-            (Some(file), Some(next)) => file.add(&lines, next)?,
-            (Some(file), None) => file.finish(&lines)?,
+            (Some(file), Some(next)) => file.add(lines, next)?,
+            (Some(file), None) => file.finish(lines)?,
             (None, _) => {
                 let mut out = io::stdout().lock();
                 self.is_torn = true;
-                out.write_all(&lines).and_then(|()| out.flush())?;
+                out.write_all(lines).and_then(|()| out.flush())?;
                 self.is_torn = false;
                 self.bytes += lines.len() as u64;
             }
@@ -121,8 +116,8 @@ async fn write(target: &Target, options: &KvExport, sink: &mut Sink, progress: &
     let query = Query::new().bytes("prefix", options.prefix.as_bytes()).set("limit", PAGE_KEYS);
     let query = query.flag("values", true).set("read", value_name(&options.freshness.read));
     let request = |cursor: Option<&str>| {
-        let (target, path) = (target.clone(), query.clone().option("cursor", cursor).after("/v1/kv"));
-        tokio::spawn(async move { target.request::<Page<Line>>(Method::GET, &path, EMPTY).await })
+        let path = target.path(&query.clone().option("cursor", cursor).after("/v1/kv"));
+        tokio::spawn(kv::export(target.admin.clone(), path))
     };
     let mut requested = request(sink.cursor.as_deref());
     loop {
@@ -130,7 +125,7 @@ async fn write(target: &Target, options: &KvExport, sink: &mut Sink, progress: &
         let next = page.next_cursor.as_deref();
         let following = next.map(|next| request(Some(next)));
         sink.write(&page)?;
-        progress.advance(page.items.len(), partitions_done(next));
+        progress.advance(page.count, partitions_done(next));
         match following {
             Some(following) => requested = following,
             None => return Ok(()),

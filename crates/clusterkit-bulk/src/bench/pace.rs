@@ -5,15 +5,19 @@ use std::time::{Duration, Instant};
 
 /// The limits and the rate of a part of a benchmark.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bounds {
-    pub(super) requests: u64,
-    pub(super) time: Duration,
+pub struct Bounds {
+    /// Maximum number of requests.
+    pub requests: u64,
+    /// Maximum duration.
+    pub time: Duration,
     /// Requests per second. `None` means full speed.
-    pub(super) rate: Option<u32>,
+    pub rate: Option<u32>,
 }
 
 impl Bounds {
-    pub(super) fn time(time: Duration, rate: Option<u32>) -> Self {
+    /// Returns bounds without a limit for the number of requests.
+    #[must_use]
+    pub fn time(time: Duration, rate: Option<u32>) -> Self {
         Self { requests: u64::MAX, time, rate }
     }
 }

@@ -6,8 +6,6 @@ use bytes::Bytes;
 use clusterkit_client::{Error, Kv};
 use clusterkit_core::hash::{MIX_INCREMENT, mix};
 
-use crate::cli::BenchKv;
-
 /// Default number of keys.
 const KEYS_DEFAULT: u32 = 10_000;
 /// Maximum total size of the values with the default number of keys, in bytes.
@@ -18,6 +16,17 @@ const POOL_BYTES: usize = 1 << 20;
 const PUT_KEYS_MAX: u32 = 10_000;
 /// Maximum total size of the values that are written at once before the measurement, in bytes.
 const PUT_BYTES_MAX: u32 = 16 << 20;
+
+/// The number and size of the keys of a benchmark.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyOptions {
+    /// Number of keys. `None` means 10,000, or fewer if the values would exceed 256 MiB.
+    pub count: Option<u32>,
+    /// Number of keys per request, at least 1.
+    pub batch: u32,
+    /// Size of each value, in bytes.
+    pub value_bytes: u32,
+}
 
 /// All keys of a benchmark. A request is for one group of keys, which are in the same partition.
 #[derive(Debug, Clone)]
@@ -33,9 +42,9 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn new(options: &BenchKv) -> Self {
+    pub(super) fn new(options: KeyOptions) -> Self {
         let affordable = BYTES_DEFAULT_MAX / options.value_bytes.max(1);
-        let keys = options.keys.unwrap_or_else(|| KEYS_DEFAULT.min(affordable));
+        let keys = options.count.unwrap_or_else(|| KEYS_DEFAULT.min(affordable));
         let value_bytes = options.value_bytes as usize;
         let words = (0..(POOL_BYTES + value_bytes).div_ceil(8) as u64).map(mixed);
         let pool = words.flat_map(u64::to_le_bytes).collect();
@@ -87,7 +96,8 @@ impl Keys {
 }
 
 /// Returns a random number that keeps the data of this run separate from that of other runs.
-pub(super) fn run_id() -> u64 {
+#[must_use]
+pub fn run_id() -> u64 {
     // Each `RandomState` has new random keys, which is sufficient for a unique name.
     RandomState::new().hash_one(())
 }

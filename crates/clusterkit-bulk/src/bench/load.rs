@@ -1,5 +1,6 @@
 //! Sends the requests of a benchmark, and measures them.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,20 +10,34 @@ use tokio::task::JoinSet;
 
 use super::pace::{Bounds, Pace, ScheduledRequest};
 use super::report::Report;
-use crate::terminal::Meter;
 
 /// Interval between two updates of the progress.
 const SHOW_EVERY: Duration = Duration::from_millis(250);
 
-/// Lets all clients send requests within `bounds`. Returns the results of each kind of request.
+/// A part of a benchmark, in which a number of clients send requests.
+pub struct Part {
+    /// Number of concurrent requests.
+    pub clients: u32,
+    /// The limits and the rate of the part.
+    pub bounds: Bounds,
+    /// Receives a line with the progress, several times per second.
+    pub show: Box<dyn FnMut(&str) + Send>,
+}
+
+impl fmt::Debug for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Part").field("bounds", &self.bounds).finish_non_exhaustive()
+    }
+}
+
+/// Runs a part of a benchmark. Returns the results of each kind of request.
 ///
 /// `kind` returns the index in `kinds` of the request with a number, and `request` sends it with the state `load` that all
 /// clients share. `request` returns the number of keys, jobs or graph elements; 0 if something was missing, and `None` if
 /// no work is left. A client stops when one of its requests is denied.
 pub(super) async fn run<L, F>(
     load: &Arc<L>,
-    clients: u32,
-    bounds: Bounds,
+    Part { clients, bounds, mut show }: Part,
     kinds: &[&str],
     kind: impl Fn(u64) -> usize + Clone + Send + 'static,
     request: impl Fn(Arc<L>, u64) -> F + Clone + Send + 'static,
@@ -58,14 +73,14 @@ where
             }
         });
     }
-    let (mut meter, mut tick) = (Meter::default(), tokio::time::interval(SHOW_EVERY));
+    let mut tick = tokio::time::interval(SHOW_EVERY);
     loop {
         tokio::select! {
             ended = running.join_next() => if ended.is_none() { break },
             _ = tick.tick() => {
                 let percent = pace.progress(Instant::now()) * 100.0;
                 let counts: Vec<_> = reports.lock().iter().map(|report| format!("{} {}s", report.keys, report.op)).collect();
-                meter.show(&format!("{percent:3.0} %  {}", counts.join(", ")));
+                show(&format!("{percent:3.0} %  {}", counts.join(", ")));
             }
         }
     }

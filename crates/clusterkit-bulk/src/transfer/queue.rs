@@ -1,0 +1,131 @@
+//! Exports and imports of jobs.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clusterkit_api::queue::json::{QueueEnqueuedJobs, QueueNewJob, QueueNewJobs};
+use clusterkit_api::queue::limits::KEY_BYTES_MAX;
+use clusterkit_api::text::to_base64;
+use clusterkit_client::{Admin, Error};
+use futures_util::future::BoxFuture;
+use http::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::{InvalidLine, Listing, Page};
+
+/// A job, in the format of responses and of exports.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Line {
+    id: String,
+    state: String,
+    at_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<String>,
+    headers: BTreeMap<String, String>,
+    priority: u8,
+    tries: u32,
+    max_retries: u32,
+    enqueued_at_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
+}
+
+impl Line {
+    /// Parses a line.
+    pub fn parse(text: &[u8]) -> Result<Self, InvalidLine> {
+        Ok(serde_json::from_slice(text)?)
+    }
+
+    /// Converts a JSON payload that contains line breaks to base64, so that the job fits into one line.
+    fn flat(mut self) -> Self {
+        if let Some(payload) = self.payload.take_if(|payload| payload.get().contains(['\n', '\r'])) {
+            self.payload_base64 = Some(to_base64(payload.get().as_bytes()));
+        }
+        self
+    }
+
+    /// Returns an idempotency key that identifies the job in any cluster. It includes the time, since another
+    /// cluster can use the same id for another job.
+    fn key(&self) -> String {
+        let key = format!("import:{}:{}", self.id, self.enqueued_at_ms);
+        key.chars().take(KEY_BYTES_MAX).collect()
+    }
+
+    /// Returns the job for another queue. Its idempotency key prevents duplicates.
+    fn into_new_job(self, now_ms: u64) -> QueueNewJob {
+        // With a delay, a job that waits for its retry would go to the end of its group.
+        let is_delayed = self.state == "delayed" && (self.group.is_none() || self.tries == 0);
+        QueueNewJob {
+            idempotency_key: Some(self.key()),
+            payload: self.payload,
+            payload_base64: self.payload_base64,
+            headers: self.headers,
+            priority: self.priority,
+            delay_ms: if is_delayed { self.at_ms.saturating_sub(now_ms) } else { 0 },
+            max_retries: Some(self.max_retries),
+            group: self.group,
+        }
+    }
+}
+
+/// Requests a page of jobs. Keeps only the dead jobs if `dead` is true, and only the others otherwise.
+pub fn export<'a>(admin: &'a Admin, path: &'a str, dead: bool) -> BoxFuture<'a, Result<Page, Error>> {
+    Box::pin(async move {
+        let listing: Listing<Line> = admin.get(path).await?;
+        let lines = listing.items.into_iter().filter(|line| (line.state == "dead") == dead);
+        Ok(Page::new(lines.map(Line::flat), listing.next_cursor))
+    })
+}
+
+/// Enqueues jobs with one batch request. Returns for each job whether it is new.
+pub fn enqueue<'a>(
+    admin: &'a Admin,
+    path: &'a str,
+    lines: Vec<Line>,
+) -> BoxFuture<'a, Result<Vec<bool>, Error>> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    let jobs = QueueNewJobs { jobs: lines.into_iter().map(|line| line.into_new_job(now)).collect() };
+    Box::pin(async move {
+        let enqueued: QueueEnqueuedJobs = admin.send(Method::POST, path, &jobs).await?;
+        Ok(enqueued.jobs.iter().map(|job| !job.duplicate).collect())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(payload: &str, state: &str) -> Line {
+        let text = format!(
+            r#"{{"id":"1-2-3-0","state":"{state}","at_ms":1500,"payload":{payload},"headers":{{"a":"b"}},
+                "priority":3,"tries":1,"max_retries":5,"enqueued_at_ms":7}}"#
+        );
+        serde_json::from_str(&text).expect("a job")
+    }
+
+    #[test]
+    fn a_job_is_one_line_even_if_its_payload_has_line_breaks() {
+        let written = |payload| serde_json::to_string(&line(payload, "ready").flat()).expect("JSON");
+        assert!(written("{\"n\": 1}").contains(r#""payload":{"n": 1}"#));
+        let broken = written("{\n}");
+        assert!(broken.contains(r#""payload_base64":"ewp9""#) && !broken.contains('\n'), "{broken}");
+    }
+
+    #[test]
+    fn an_imported_job_is_unchanged_and_has_an_idempotency_key() {
+        let written = |payload, state, now_ms| {
+            serde_json::to_string(&line(payload, state).into_new_job(now_ms)).expect("JSON")
+        };
+        let rest = r#""max_retries":5,"idempotency_key":"import:1-2-3-0:7"}"#;
+        let number = r#"{"payload":12345678901234567890123,"headers":{"a":"b"},"priority":3,"delay_ms":500,"#;
+        assert_eq!(written("12345678901234567890123", "delayed", 1_000), format!("{number}{rest}"));
+        let null = r#"{"headers":{"a":"b"},"priority":3,"delay_ms":0,"#;
+        assert_eq!(written("null", "leased", 0), format!("{null}{rest}"), "a missing payload is null");
+    }
+}
