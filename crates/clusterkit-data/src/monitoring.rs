@@ -56,7 +56,7 @@ impl Data {
         };
         let replicas = topology.partition(partition).into_iter().flat_map(|record| &record.replicas);
         let nodes = replicas.map(|replica| &replica.node).filter(|node| topology.is_live(node)).collect();
-        let responses = self.ask_all(nodes, MonitoringRequest::Offsets(partition), timeout).await;
+        let responses = self.ask_all(nodes, &MonitoringRequest::Offsets(partition), timeout).await;
         let offsets = responses.into_iter().filter_map(|(node, response)| match response {
             MonitoringResponse::Offsets(offsets) => Some((node, offsets)),
             MonitoringResponse::Report(_) => None,
@@ -77,7 +77,7 @@ impl Data {
             return BTreeMap::new();
         };
         let nodes = topology.nodes.keys().filter(|node| topology.is_live(node)).collect();
-        let responses = self.ask_all(nodes, MonitoringRequest::Report(request), timeout).await;
+        let responses = self.ask_all(nodes, &MonitoringRequest::Report(request), timeout).await;
         let reports = responses.into_iter().filter_map(|(node, response)| match response {
             MonitoringResponse::Report(report) => Some((node, report)),
             MonitoringResponse::Offsets(_) => None,
@@ -90,7 +90,7 @@ impl Data {
     fn ask_all<'a>(
         &'a self,
         nodes: Vec<&'a NodeId>,
-        request: MonitoringRequest,
+        request: &MonitoringRequest,
         timeout: Duration,
     ) -> BoxFuture<'a, Vec<(NodeId, MonitoringResponse)>> {
         let asked = nodes.into_iter().map(|node| self.ask(node, request.clone(), timeout));

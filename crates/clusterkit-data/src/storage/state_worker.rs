@@ -18,7 +18,7 @@ use super::rows::{Applied, session_changes};
 use super::shared::{Loaded, Shared, state_of};
 use super::{ApplyResult, StorageError, StorageEvent};
 use crate::error::WriteError;
-use crate::machine::{LogEntry as Command, StateMachine, Transaction, View};
+use crate::machine::{LogEntry, StateMachine, Transaction, View};
 
 /// An input of a state worker.
 #[derive(Debug)]
@@ -250,7 +250,7 @@ impl StateWorker {
         else {
             return Ok(result_of(decision)?);
         };
-        let command = Command::new(key.partition, (record.epoch, offset), record.time, payload);
+        let command = LogEntry::new(key.partition, record.epoch, offset, record.time, payload);
         let response = self.machine.apply(&command, &mut part.transaction).map_err(StoreError::State)?;
         Ok(self.end_command(loaded, part, *request, response))
     }
@@ -358,7 +358,7 @@ impl StateWorker {
             return None;
         }
         let offset = loaded.applied.end;
-        let command = Command::new(key.partition, (record.epoch, offset), record.time, payload);
+        let command = LogEntry::new(key.partition, record.epoch, offset, record.time, payload);
         let Some(response) = state.attempt(|| self.machine.apply(&command, &mut part.transaction)) else {
             part.transaction.rollback();
             return None;
