@@ -51,11 +51,12 @@ fn filter(level: &str) -> Result<Targets, InvalidLevel> {
 ///
 /// A level without a module applies to ClusterKit. Libraries log much more, so they log at most warnings
 /// unless they are named. For openraft only errors are logged, since it warns ten times a second about each
-/// node that is down, which ClusterKit already reports once. Returns `None` for a misspelled level: the
-/// filter would take it for the name of a module, and log almost nothing.
+/// node that is down, which ClusterKit already reports once. Returns `None` for a misspelled level or an
+/// impossible name: the filter would take it for the name of a module, and log almost nothing.
 fn directive(part: &str) -> Option<String> {
-    if part.contains('=') {
-        return Some(part.to_owned());
+    if let Some((module, level)) = part.split_once('=') {
+        let is_name = !module.is_empty() && module.chars().all(|c| c.is_alphanumeric() || "_:-".contains(c));
+        return (is_name && !level.is_empty()).then(|| part.to_owned());
     }
     let own: LevelFilter = if part.is_empty() { None } else { part.parse().ok() }?;
     let others = own.min(LevelFilter::WARN);
@@ -104,6 +105,10 @@ mod tests {
         check("infoo", false);
         check("clusterkit::node", false);
         check("clusterkit=loud", false);
+        check("clusterkit=", false);
+        check("clusterkit[span]=debug", false);
+        check("*=debug", false);
+        check("=debug", false);
         check("", false);
     }
 }
