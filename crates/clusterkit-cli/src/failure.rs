@@ -298,6 +298,10 @@ fn describe(error: &Error) -> String {
     let Some(FailedAttempt { node, cause, .. }) = attempt else { return error.to_string() };
     let reason = reason(cause);
     match cause {
+        // The address is right, and the error has its own advice.
+        AttemptError::Moved | AttemptError::NoNode | AttemptError::NotFormed | AttemptError::Refused(_) => {
+            error.to_string()
+        }
         AttemptError::NotClusterKit => format!(
             "the server at {node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
         ),
@@ -358,6 +362,7 @@ fn remedy(error: &StartError) -> &'static str {
 mod tests {
     use std::time::Duration;
 
+    use axum::http::StatusCode;
     use clusterkit_client::{Client, Options};
 
     use super::*;
@@ -371,5 +376,21 @@ mod tests {
         let failure = Failure::Load(error);
         assert!(failure.to_string().ends_with("set --url or CK_URL to another node"), "{failure}");
         assert_eq!(failure.exit_code(), EXIT_UNREACHABLE);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_refuses_a_request_is_not_called_unreachable() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let addr = listener.local_addr().expect("an address").to_string();
+        let refusal = (StatusCode::SERVICE_UNAVAILABLE, [("ck-topology", "1")], r#"{"code": "unavailable"}"#);
+        tokio::spawn(
+            axum::serve(listener, axum::Router::new().fallback(async move || refusal)).into_future(),
+        );
+        let options = Options::default().deadline(Duration::from_secs(1));
+        let error = Client::connect([addr], options).await.expect_err("the node refuses");
+        let Error::Unavailable { reasons } = &error else { panic!("{error}") };
+        // On a slow machine, the deadline can end the last attempt.
+        let is_timed_out = matches!(reasons.iter().last().expect("an attempt").cause, AttemptError::TimedOut);
+        assert_eq!(describe(&error).starts_with("cannot reach"), is_timed_out, "{error}");
     }
 }
