@@ -124,7 +124,7 @@ impl Watch {
         }
     }
 
-    /// Returns a box, so that other crates don't compile the requests to other nodes again.
+    /// Calls `advance_or_wait`. The future is boxed, so that other crates don't compile the requests to other nodes again.
     fn step(&mut self) -> BoxFuture<'_, Option<Option<Result<Events, EventsLost>>>> {
         Box::pin(self.advance_or_wait())
     }

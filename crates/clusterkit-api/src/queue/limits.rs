@@ -23,7 +23,7 @@ pub const JOBS_MAX: usize = 1_024;
 /// Maximum size of all jobs in a request, in bytes.
 pub const BATCH_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - BATCH_OVERHEAD_BYTES;
 /// Maximum size of the jobs in a response, in bytes. A single job always fits.
-pub const ANSWERED_BYTES_MAX: usize = 4 << 20;
+pub const RETURNED_BYTES_MAX: usize = 4 << 20;
 /// The highest priority. Jobs with a higher priority are leased first.
 pub const PRIORITY_MAX: u8 = 9;
 /// Number of retries after a failure, unless the job or its queue sets another.
@@ -63,4 +63,4 @@ pub const LANES_MAX: u32 = 64;
 const BATCH_OVERHEAD_BYTES: usize = 512 << 10;
 const _: () = assert!(JOBS_MAX * (KEY_BYTES_MAX + GROUP_BYTES_MAX + 64) <= BATCH_OVERHEAD_BYTES);
 const _: () = assert!(GROUP_BYTES_MAX <= u8::MAX as usize);
-const _: () = assert!(JOB_BYTES_MAX <= BATCH_BYTES_MAX && JOB_BYTES_MAX <= ANSWERED_BYTES_MAX);
+const _: () = assert!(JOB_BYTES_MAX <= BATCH_BYTES_MAX && JOB_BYTES_MAX <= RETURNED_BYTES_MAX);

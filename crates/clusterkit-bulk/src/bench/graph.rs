@@ -127,18 +127,21 @@ impl Load {
     }
 
     /// Deletes all nodes and their edges. Stops at the first error.
-    pub async fn remove(&self) -> Result<(), Error> {
+    pub fn remove(&self) -> BoxFuture<'_, Result<(), Error>> {
         let groups = self.groups.load(Ordering::Relaxed);
-        let ids = (0..groups).flat_map(|group| (0..self.batch).map(move |place| self.id(group, place)));
-        let delete =
-            |id| async move { self.graph.execute(&[GraphOperation::DeleteNode { id, expect: None }]).await };
-        let mut results = stream::iter(ids).map(delete).buffer_unordered(DELETES_AT_ONCE);
-        while let Some(result) = results.next().await {
-            match result {
-                Ok(_) | Err(Error::NotFound { .. }) => {}
-                Err(error) => return Err(error),
+        let ids = (0..groups).flat_map(move |group| (0..self.batch).map(move |place| self.id(group, place)));
+        let delete = move |id| async move {
+            self.graph.execute(&[GraphOperation::DeleteNode { id, expect: None }]).await
+        };
+        let mut results = stream::iter(ids).map(delete).buffer_unordered(DELETES_AT_ONCE).boxed();
+        Box::pin(async move {
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok(_) | Err(Error::NotFound { .. }) => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }

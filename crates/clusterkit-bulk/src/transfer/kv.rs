@@ -57,11 +57,14 @@ impl Line {
 }
 
 /// Requests a page of keys with their values.
-pub fn export(admin: Admin, path: String) -> BoxFuture<'static, Result<Page, Error>> {
-    Box::pin(async move {
-        let listing: Listing<Line> = admin.get(&path).await?;
-        Ok(Page::new(listing.items, listing.next_cursor))
-    })
+pub fn export(admin: Admin, path: String) -> BoxFuture<'static, Result<Listing<Line>, Error>> {
+    Box::pin(async move { admin.get(&path).await })
+}
+
+/// Formats a page of keys. This is a separate step, so that the next page can be requested before.
+#[must_use]
+pub fn format(listing: Listing<Line>) -> Page {
+    Page::new(listing.items, listing.next_cursor)
 }
 
 /// Sets keys with one batch request. Each key has its own result.

@@ -36,9 +36,10 @@ impl Page {
 
 /// A page of keys or jobs, as a node sends it.
 #[derive(Debug, Deserialize)]
-struct Listing<T> {
+pub struct Listing<T> {
     items: Vec<T>,
-    next_cursor: Option<String>,
+    /// The start of the next page; `None` after the last page.
+    pub next_cursor: Option<String>,
 }
 
 /// A line is not valid in an export.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clusterkit_api::queue::limits::{
-    ANSWERED_BYTES_MAX, BATCH_BYTES_MAX, JOB_BYTES_MAX, JOBS_MAX, KEY_BYTES_MAX, PAGE_JOBS_MAX,
+    BATCH_BYTES_MAX, JOB_BYTES_MAX, JOBS_MAX, KEY_BYTES_MAX, PAGE_JOBS_MAX, RETURNED_BYTES_MAX,
 };
 
 /// Maximum size of the JSON of a job.
@@ -36,6 +36,6 @@ pub(super) const MEASURED_QUEUES_MAX: usize = 1_024;
 
 const _: () = assert!(JOB_BYTES_MAX / 3 * 4 + 2 * KEY_BYTES_MAX < JOB_BODY_BYTES_MAX, "a job fits in base64");
 const _: () = assert!(BATCH_BYTES_MAX / 3 * 4 < BATCH_BODY_BYTES_MAX, "a batch fits in base64");
-const _: () = assert!(2 * (ANSWERED_BYTES_MAX + JOB_BYTES_MAX) <= GRPC_RESPONSE_BYTES_MAX);
+const _: () = assert!(2 * (RETURNED_BYTES_MAX + JOB_BYTES_MAX) <= GRPC_RESPONSE_BYTES_MAX);
 const _: () = assert!(JOBS_MAX * 128 < HELD_BODY_BYTES_MAX, "with room for the names of fields");
 const _: () = assert!(PAGE_LIMIT_DEFAULT as usize <= PAGE_JOBS_MAX);

@@ -6,7 +6,7 @@ use clusterkit_core::hash::{MIX_INCREMENT, mix};
 use clusterkit_core::replica::LogTime;
 
 use super::change::Changes;
-use super::limits::{ANSWERED_BYTES_MAX, BACKOFF_FIRST, BACKOFF_MAX, JITTER_PERCENT, JOBS_MAX};
+use super::limits::{BACKOFF_FIRST, BACKOFF_MAX, JITTER_PERCENT, JOBS_MAX, RETURNED_BYTES_MAX};
 use super::row::{self, Body, Job};
 use super::{Abort, later};
 use clusterkit_api::codec::millis;
@@ -37,7 +37,7 @@ impl Changes<'_, '_> {
             let job = row::read_job_id(queue, &key);
             let found = self.state.get(&row::body(job))?.expect("a ready job has a body");
             bytes += found.len();
-            if bytes > ANSWERED_BYTES_MAX && !leased.is_empty() {
+            if bytes > RETURNED_BYTES_MAX && !leased.is_empty() {
                 break;
             }
             leased.push(self.grant(job, row::read(&found), until)?);

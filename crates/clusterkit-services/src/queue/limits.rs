@@ -42,7 +42,7 @@ const DUE_ROWS: usize = 3 + GROUP_ROWS;
 const GROUP_ROWS: usize = 5;
 /// Maximum size of a row without data of users, in bytes.
 const ROW_BYTES_MAX: usize = 128 + NAMESPACE_BYTES_MAX + QUEUE_BYTES_MAX;
-const _: () = assert!(ANSWERED_BYTES_MAX < RESPONSE_BYTES_MAX);
+const _: () = assert!(RETURNED_BYTES_MAX < RESPONSE_BYTES_MAX);
 const _: () = assert!(JOBS_MAX * JOB_ROWS + DUE_MAX * DUE_ROWS < COMMAND_CHANGES_MAX);
 const _: () = assert!(GARBAGE_QUEUES_MAX + GARBAGE_ROWS_MAX * 3 + DUE_MAX * DUE_ROWS < COMMAND_CHANGES_MAX);
 const _: () = assert!(

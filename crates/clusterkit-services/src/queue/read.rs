@@ -7,7 +7,7 @@ use clusterkit_core::replica::LogTime;
 use clusterkit_data::View;
 use clusterkit_storage::state_store::{RangeResult, StateError};
 
-use super::limits::{ANSWERED_BYTES_MAX, PAGE_JOBS_MAX, PAGE_QUEUES_MAX, PRIORITY_MAX};
+use super::limits::{PAGE_JOBS_MAX, PAGE_QUEUES_MAX, PRIORITY_MAX, RETURNED_BYTES_MAX};
 use super::row::{self, Body, Job, Queue};
 use crate::rows::first;
 use clusterkit_api::Namespace;
@@ -79,7 +79,7 @@ impl Reader<'_> {
         for (key, _) in found.entries {
             let Some(job) = self.job_info(row::read_job_id(queue, &key))? else { continue };
             bytes += job_bytes(&job.payload, &job.headers);
-            if bytes > ANSWERED_BYTES_MAX && !jobs.is_empty() {
+            if bytes > RETURNED_BYTES_MAX && !jobs.is_empty() {
                 return Ok(QueueQueryResult::Page { jobs, cursor });
             }
             jobs.push(job);

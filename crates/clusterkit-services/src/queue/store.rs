@@ -14,7 +14,7 @@ use futures_util::stream::{self, StreamExt};
 
 use super::lanes::{Lanes, Turn, spread};
 use super::limits::{
-    ANSWERED_BYTES_MAX, HEAD_START, JOBS_MAX, LANE_TIMEOUT, PARTITIONS_AT_ONCE_MAX, TICK_EVERY,
+    HEAD_START, JOBS_MAX, LANE_TIMEOUT, PARTITIONS_AT_ONCE_MAX, RETURNED_BYTES_MAX, TICK_EVERY,
 };
 use crate::maintenance::MaintenanceTask;
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED, grouped, send_grouped};
@@ -275,7 +275,7 @@ impl QueueStore {
         let jobs_max = (wanted.jobs_max as usize).clamp(1, JOBS_MAX);
         let (mut jobs, mut bytes) = (Vec::new(), 0);
         let (mut read_error, mut write_error, mut has_response) = (None, None, false);
-        while jobs.len() < jobs_max && bytes < ANSWERED_BYTES_MAX {
+        while jobs.len() < jobs_max && bytes < RETURNED_BYTES_MAX {
             let probed =
                 if jobs.is_empty() { probes.next().await } else { probes.next().now_or_never().flatten() };
             let Some((lane, found)) = probed else { break };

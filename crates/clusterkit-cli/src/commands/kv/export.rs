@@ -121,11 +121,11 @@ async fn write(target: &Target, options: &KvExport, sink: &mut Sink, progress: &
     };
     let mut requested = request(sink.cursor.as_deref());
     loop {
-        let page = requested.await.expect("the task does not panic")?;
-        let next = page.next_cursor.as_deref();
-        let following = next.map(|next| request(Some(next)));
+        let listing = requested.await.expect("the task does not panic")?;
+        let following = listing.next_cursor.as_deref().map(|next| request(Some(next)));
+        let page = kv::format(listing);
         sink.write(&page)?;
-        progress.advance(page.count, partitions_done(next));
+        progress.advance(page.count, partitions_done(page.next_cursor.as_deref()));
         match following {
             Some(following) => requested = following,
             None => return Ok(()),
