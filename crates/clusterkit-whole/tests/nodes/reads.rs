@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clusterkit::PartitionId;
 use clusterkit_api::kv::Write;
 use clusterkit_data::{QueryError, ReadConsistency, WriteError};
 use clusterkit_services::{RequestOptions, ServiceError};
@@ -175,21 +176,29 @@ fn a_node_without_a_majority_applies_a_log_that_needs_several_turns() {
     cluster.form(NODES);
     cluster
         .wait_until("the cluster is healthy", |cluster| cluster.node(1).unwrap().kit.health().is_healthy());
-    // More than one read of the log returns.
-    for _ in 0..6 {
-        let writes = (0..600).map(|key| Write::put(key.to_string(), vec![1; 400])).collect();
-        let written = cluster
-            .run_on(1, |node| async move { node.kv.write_many(writes, &RequestOptions::default()).await });
-        assert!(written.unwrap().iter().all(Result::is_ok));
-    }
-    put(&mut cluster, 1, "last");
+    let first = leader(&cluster).unwrap();
+    let slow = first % NODES + 1;
+    // One sync of the log stores many commands, but each of these commands needs a turn, which takes as long.
+    cluster.set_sync_time(slow, Duration::from_millis(200));
+    let write = |node: Node, command| async move {
+        let writes = (0..600).map(|key| Write::put(format!("{command}.{key}"), vec![1; 64])).collect();
+        node.kv.write_many(writes, &RequestOptions::default()).await
+    };
+    let _writing: Vec<_> =
+        (0..80).map(|command| cluster.spawn_on(first, |node| write(node, command))).collect();
     cluster.run_for(Duration::from_secs(2));
-    (1..=NODES).for_each(|node| cluster.cut_power(node));
-    cluster.set_sync_time(1, Duration::from_millis(5));
-    cluster.start(1);
-    cluster.wait_until_up(1);
+    put(&mut cluster, first, "last");
+    // The log notes the commit offset after the next checkpoint.
     cluster.run_for(Duration::from_secs(10));
-    assert_eq!(get(&mut cluster, 1, ReadConsistency::Any), "last");
+    let [behind, end] =
+        [slow, first].map(|node| cluster.node(node).unwrap().data.applied_offset(PartitionId(0)).unwrap());
+    assert!(behind + 10 < end, "{behind} of {end} records are applied");
+    (1..=NODES).for_each(|node| cluster.cut_power(node));
+    cluster.set_sync_time(slow, Duration::from_millis(5));
+    cluster.start(slow);
+    cluster.wait_until_up(slow);
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!(get(&mut cluster, slow, ReadConsistency::Any), "last");
 }
 
 #[test]
