@@ -499,6 +499,11 @@ impl Round<'_> {
         let moving = self.count(|record| record.replica_move.is_some());
         let moves_max = self.limits.moves_max.saturating_sub(moving);
         let budget = Budget { moves_max, leader_moves_max: self.transfers_left() };
+        // The plan counts moves in progress, but not other handovers. Balancing waits for those: it would correct the same
+        // imbalance again, and then undo that, without end. Nor may it react to one half of a manual exchange of leaderships.
+        let handing_over =
+            self.count(|record| record.transfer_target.is_some() && record.replica_move.is_none());
+        let balances_leaders = self.facts.settled && handing_over == 0;
         let copies_wanted = self.state.topology.replication_factor_effective();
         let mut avoided: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (partition, node) in &self.facts.targets_avoided {
@@ -534,7 +539,7 @@ impl Round<'_> {
         }
         for planned in plan.leader_moves {
             let from = self.state.topology.node(&planned.from);
-            if self.facts.settled || from.is_some_and(|node| node.stage != MembershipStage::Member) {
+            if balances_leaders || from.is_some_and(|node| node.stage != MembershipStage::Member) {
                 self.transfer(planned.partition, planned.to);
             }
         }

@@ -196,6 +196,59 @@ fn a_new_cluster_has_every_partition_led_and_in_sync() {
     assert_eq!(world.state.topology.health(true).state, HealthState::Healthy);
 }
 
+/// Returns the number of handovers that balance randomly chosen leaders, if only the `at_once` oldest handovers finish in
+/// each round. Stops counting after 100 rounds.
+fn handovers_to_balance(seed: u64, at_once: usize) -> usize {
+    let (mut world, mut random) = (World::formed(8, 16, 2), Random::new(seed));
+    for record in world.state.topology.partitions.clone() {
+        if let Some(target) = record.followers().next().filter(|_| random.one_in(2)).cloned() {
+            world
+                .apply(&Command::BeginTransfer { partition: record.id, version: record.version, target })
+                .unwrap();
+        }
+    }
+    world.settled = false;
+    world.settle();
+    world.settled = true;
+    let (mut begun, mut finished) = (Vec::new(), 0);
+    for _ in 0..100 {
+        let mut facts = world.facts();
+        facts
+            .sealed
+            .retain(|partition, _| begun[finished..].iter().take(at_once).any(|oldest| oldest == partition));
+        finished += facts.sealed.len();
+        let commands = reconcile(&world.state, &facts, Limits::default());
+        if commands.is_empty() {
+            break;
+        }
+        for command in commands {
+            world.state.apply(&command).unwrap();
+            if let Command::BeginTransfer { partition, .. } = command {
+                begun.push(partition);
+            }
+        }
+    }
+    begun.len()
+}
+
+#[test]
+fn handovers_that_finish_one_by_one_cause_no_further_handovers() {
+    let counts =
+        (0..100).map(|seed| (seed, handovers_to_balance(seed, usize::MAX), handovers_to_balance(seed, 1)));
+    let different: Vec<_> = counts.filter(|(_, at_once, one_by_one)| at_once != one_by_one).collect();
+    assert_eq!(different, [], "seeds, with the number of handovers that finish at once and one by one");
+}
+
+#[test]
+fn balancing_does_not_react_to_one_half_of_a_manual_exchange() {
+    let mut world = World::formed(3, 6, 3);
+    let target = world.record(0).followers().next().unwrap().clone();
+    let commands = crate::control::manual_move(&world.state.topology, PartitionId(0), &target, &[]).unwrap();
+    world.apply(&commands[0]).unwrap();
+    let facts = ReconcileInput { sealed: BTreeMap::new(), ..world.facts() };
+    assert_eq!(reconcile(&world.state, &facts, Limits::default()), []);
+}
+
 #[test]
 fn forming_twice_changes_nothing_and_forming_another_is_refused() {
     let mut world = World::formed(1, 8, 1);
