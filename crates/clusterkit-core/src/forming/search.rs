@@ -38,8 +38,14 @@ pub const YIELDS_TO_ALL_FOR: Duration = Duration::from_secs(600);
 /// Time during which all responses must come from another cluster before the seeds are considered wrong. A
 /// member of the own cluster that is only slow responds earlier.
 const WRONG_SEEDS_AFTER: Duration = Duration::from_secs(5);
+/// Pause before an address that has responded is greeted again. The node there can lose its disk and restart
+/// right after its response, and must then get a greeting before its first vote.
+const PAUSE_AFTER_RESPONSE: Duration = Duration::from_millis(500);
 
 const _: () = assert!(5 * SEARCH_INTERVAL.as_millis() <= config::VOTE_DELAY_DEFAULT.as_millis());
+const _: () = assert!(
+    PAUSE_AFTER_RESPONSE.as_millis() + SEARCH_INTERVAL.as_millis() < config::VOTE_DELAY_DEFAULT.as_millis()
+);
 
 /// Part of a greeting that tells a node without a cluster, or in another one, where it belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,7 +178,7 @@ impl MemberSearch {
 
     /// Handles the response to a greeting that was sent to `addr`.
     pub fn handle_response(&mut self, now: Instant, addr: &str, response: &Greeting) -> SearchResult {
-        self.contacts.greet_at(now + BACKOFF_MAX / 2, addr);
+        self.contacts.greet_at(now + PAUSE_AFTER_RESPONSE, addr);
         if response.candidate.is_same_node(&self.config.me) {
             return SearchResult::Nothing;
         }
@@ -328,6 +334,16 @@ mod tests {
             assert!(search.poll_greets(now).contains(&"b:1".to_string()), "beat {tick}");
             search.handle_unreachable(now, "b:1");
         }
+    }
+
+    #[test]
+    fn a_node_that_restarts_right_after_its_response_is_greeted_before_it_votes() {
+        let mut search = search(None);
+        search.handle_members(at(0), ControllerContact::IsController, &missing(&["b"]));
+        search.poll_greets(at(0));
+        search.handle_response(at(1), "b:1", &greeting("b", Some(THEIRS), None));
+        let last_tick_before_vote = at(0) + (config::VOTE_DELAY_DEFAULT - SEARCH_INTERVAL);
+        assert_eq!(search.poll_greets(last_tick_before_vote), ["b:1"]);
     }
 
     #[test]

@@ -101,6 +101,10 @@ async fn a_second_cluster_stops_when_the_first_one_returns() {
     assert_eq!((ours, theirs), (second, formed));
     // A supervisor would restart the node, which still must not serve.
     cluster.kill(1).await;
+    // With latency, the next greeting after the node's last response comes one interval later.
+    for other in ["node-2", "node-3"] {
+        cluster.net().delay(other, "node-1", Duration::from_millis(1));
+    }
     let again = tokio::time::timeout(PATIENCE, alone(cluster.builder(1)).start()).await;
     let error = again.expect("finished in time").unwrap_err();
     assert!(matches!(error, StartError::Superseded { .. }), "{error}");
