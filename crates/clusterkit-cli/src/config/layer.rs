@@ -118,7 +118,7 @@ pub(crate) struct Layer {
     /// Time after which the replicas of a dead node are rebuilt on other nodes [default: 30s]
     #[arg(long, value_name = "TIME")]
     pub(crate) gone_after: Option<Span>,
-    /// Time without membership changes before replicas are moved to balance the load [default: 5s]
+    /// Time without membership changes and manual moves before the load is balanced [default: 5s]
     #[arg(long, value_name = "TIME")]
     pub(crate) rebalance_delay: Option<Span>,
     /// Maximum rate at which this node sends full copies of partitions, per second [default: 64MiB]

@@ -21,7 +21,7 @@ use crate::topology::{Liveness, MembershipStage};
 pub struct ControllerConfig {
     /// Timeouts of the failure detector.
     pub detector: member::Config,
-    /// Time without membership changes before replicas move only to balance load, default 5 s. If it is too
+    /// Time without membership changes and manual moves before load is balanced, default 5 s. If it is too
     /// short, a rolling restart moves data. Missing replicas are replaced regardless of this delay.
     pub rebalance_delay: Duration,
     /// Time after which an unanswered proposal no longer blocks the next one, default 2 s. It should be
@@ -72,8 +72,9 @@ pub struct Controller {
     reports: Reports,
     stranded: StuckMoves,
     elections: Elections,
-    /// Time since when no node was added or removed, and none has changed its incarnation, liveness or stage.
-    membership_since: Instant,
+    /// Time of the last manual move or membership change: a node was added or removed, or changed its
+    /// incarnation, liveness or stage.
+    balancing_delayed_at: Instant,
     proposal: Option<Proposal>,
     /// Nodes that a proposal declared dead, each with the token of the newest such proposal. An entry stays
     /// until it is known whether that proposal is in the log.
@@ -140,7 +141,7 @@ impl Controller {
             reports: Reports::default(),
             stranded: StuckMoves::default(),
             elections: Elections::default(),
-            membership_since: now,
+            balancing_delayed_at: now,
             proposal: None,
             pending_deaths: BTreeMap::new(),
             token_last: 0,
@@ -160,7 +161,7 @@ impl Controller {
             nodes.map(|node| (node.id.clone(), node.incarnation, node.liveness, node.stage)).collect()
         };
         if nodes(&state) != nodes(&self.state) {
-            self.membership_since = now;
+            self.delay_balancing(now);
         }
         self.state = state;
         let topology = &self.state.topology;
@@ -257,6 +258,14 @@ impl Controller {
         }
     }
 
+    /// Makes balancing wait for `rebalance_delay`. Call this before each command of a manual move is written, so
+    /// that balancing doesn't react before the commands of the exchange arrive.
+    pub fn delay_balancing(&mut self, now: Instant) {
+        self.balancing_delayed_at = now;
+        // The end of the delay must start a round, even if no other timeout comes before it.
+        self.passed.1 = false;
+    }
+
     /// Handles the response to [`Action::AskPositions`]. `asked` contains the partitions of the request, and
     /// `answered_by` is the incarnation of `node` that responded; a response of another incarnation than the
     /// one asked is ignored. A position of `None` means that the replica has no data. A partition is missing
@@ -319,7 +328,7 @@ impl Controller {
     /// pending.
     #[must_use]
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
-        let settled = self.membership_since + self.config.rebalance_delay;
+        let settled = self.balancing_delayed_at + self.config.rebalance_delay;
         let settling = (settled > now).then_some(settled);
         let proposal = self.proposal.as_ref().map(|proposal| proposal.expires);
         let pause = self.reports.poll_timeout(now);
@@ -358,7 +367,7 @@ impl Controller {
     }
 
     fn is_settled(&self, now: Instant) -> bool {
-        now.since(self.membership_since) >= self.config.rebalance_delay
+        now.since(self.balancing_delayed_at) >= self.config.rebalance_delay
     }
 
     /// Collects the results of the failure detector, and proposes commands if necessary.

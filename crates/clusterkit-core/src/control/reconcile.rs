@@ -119,7 +119,8 @@ pub struct Declined {
 pub struct Limits {
     /// Maximum number of replica moves in progress in the whole cluster, default 64.
     pub moves_max: u32,
-    /// Maximum number of leadership handovers in progress in the whole cluster, default 64.
+    /// Number of handovers in progress in the whole cluster at which balancing, drains and stops begin no further
+    /// ones, default 64. A handover that a replica move needs doesn't wait for this limit.
     pub transfers_max: u32,
 }
 
@@ -498,7 +499,8 @@ impl Round<'_> {
     fn plan_moves(&mut self) {
         let moving = self.count(|record| record.replica_move.is_some());
         let moves_max = self.limits.moves_max.saturating_sub(moving);
-        let budget = Budget { moves_max, leader_moves_max: self.transfers_left() };
+        // The plan repeats handovers in progress, so it gets the whole limit. They are removed below.
+        let budget = Budget { moves_max, leader_moves_max: self.limits.transfers_max };
         // The plan counts moves in progress, but not other handovers. Balancing waits for those: it would correct the same
         // imbalance again, and then undo that, without end. Nor may it react to one half of a manual exchange of leaderships.
         let handing_over =
@@ -519,8 +521,10 @@ impl Round<'_> {
             let mut replicas: Vec<_> = record.replicas.iter().map(|replica| replica.node.clone()).collect();
             replicas.retain(|node| !is_blocked || self.state.topology.is_live(node));
             let may_transfer = !self.facts.handovers_avoided.contains(&record.id);
+            let relieved = self.relieved.get(&record.id);
             let mut electable = record.in_sync.clone();
-            electable.retain(|node| may_transfer && self.can_take_over(record, node));
+            electable
+                .retain(|node| may_transfer && Some(node) != relieved && self.can_take_over(record, node));
             PartitionPlacement {
                 replicas,
                 leader: record.leader.clone(),
@@ -531,7 +535,10 @@ impl Round<'_> {
             }
         };
         let rows: Vec<_> = self.state.topology.partitions.iter().map(row).collect();
-        let plan = repair(&rows, &self.placement_nodes(), copies_wanted, budget);
+        let mut plan = repair(&rows, &self.placement_nodes(), copies_wanted, budget);
+        let records = &self.state.topology.partitions;
+        plan.leader_moves.retain(|planned| records[planned.partition.index()].transfer_target.is_none());
+        plan.leader_moves.truncate(self.transfers_left() as usize);
         for planned in plan.moves {
             if self.facts.settled || planned.reason != MoveReason::Balance {
                 self.plan_move(planned);

@@ -250,6 +250,19 @@ fn balancing_does_not_react_to_one_half_of_a_manual_exchange() {
 }
 
 #[test]
+fn balancing_does_not_return_a_leadership_to_a_relieved_node() {
+    let mut world = World::formed(2, 2, 2);
+    let [old, target] = [0, 1].map(|partition| world.record(partition).leader.clone().unwrap());
+    let version = world.record(0).version;
+    world.apply(&Command::BeginTransfer { partition: PartitionId(0), version, target }).unwrap();
+    world.settled = false;
+    world.settle();
+    let relieved = [0, 1].map(|partition| (PartitionId(partition), old.clone())).into();
+    let facts = ReconcileInput { relieved, settled: true, ..world.facts() };
+    assert_eq!(reconcile(&world.state, &facts, Limits::default()), []);
+}
+
+#[test]
 fn forming_twice_changes_nothing_and_forming_another_is_refused() {
     let mut world = World::formed(1, 8, 1);
     let before = world.state.clone();
@@ -456,6 +469,19 @@ fn a_drained_node_gives_everything_away_and_leaves() {
     assert_eq!(world.state.topology.node(&node(4)).unwrap().status(), NodeStatus::Left);
     assert_eq!(world.unhealthy(), 0);
     assert_eq!(world.replicas_of(1), 64);
+}
+
+#[test]
+fn handovers_of_a_drain_count_once_towards_the_limit() {
+    let mut world = World::formed(3, 24, 3);
+    world.apply(&Command::Drain { node: node(3) }).unwrap();
+    for transfers_max in [2, 4, 4] {
+        let facts = ReconcileInput { sealed: BTreeMap::new(), ..world.facts() };
+        for command in reconcile(&world.state, &facts, Limits { moves_max: 0, transfers_max }) {
+            world.apply(&command).unwrap();
+        }
+        assert_eq!(world.count(|record| record.transfer_target.is_some()), transfers_max as usize);
+    }
 }
 
 #[test]

@@ -303,6 +303,9 @@ impl ControllerTerm<'_> {
                 if let Command::Resign { partition, epoch, node, .. } = &*request {
                     controller.handle_resigned(now, *partition, *epoch, node);
                 }
+                if matches!(*request, Command::StartMove { .. } | Command::BeginTransfer { .. }) {
+                    controller.delay_balancing(now);
+                }
                 self.write_request(*request, reply);
             }
         }

@@ -1,6 +1,10 @@
 //! Explicitly requested moves: they are permanent and keep the balance between nodes.
 
+use core::time::Duration;
+
+use super::hooks::actions;
 use super::*;
+use crate::time::Instant;
 
 fn shares(world: &World, nodes: u64) -> Vec<(usize, usize)> {
     (1..=nodes).map(|number| (world.replicas_of(number), world.led_by(number))).collect()
@@ -49,6 +53,24 @@ fn impossible_moves_are_rejected() {
     world.report(other, Liveness::Dead);
     let refused = Rejected::NotElectable { partition: PartitionId(0), node: node(other) };
     assert_eq!(ask(&world, 0, node(other).as_str()), Err(refused));
+}
+
+#[test]
+fn balancing_waits_for_the_exchange_of_a_manual_move() {
+    let mut world = World::formed(2, 4, 1);
+    let rebalance_delay = Duration::from_millis(10);
+    let config = ControllerConfig { rebalance_delay, ..ControllerConfig::default() };
+    let mut controller = Controller::new(config, node(1), world.state.clone(), Instant::ORIGIN);
+    let target = (1..=2).map(node).find(|node| !world.record(0).holds(node)).unwrap();
+    let commands = manual_move(&world.state.topology, PartitionId(0), &target, &[]).unwrap();
+    let now = Instant::ORIGIN + rebalance_delay;
+    controller.handle_timeout(now);
+    controller.delay_balancing(now);
+    world.apply(&commands[0]).unwrap();
+    controller.handle_state(now, world.state.clone());
+    assert_eq!(actions(&mut controller), []);
+    controller.handle_timeout(now + rebalance_delay);
+    assert!(matches!(actions(&mut controller)[..], [Action::Propose { .. }]), "the exchange never came");
 }
 
 #[test]
