@@ -1,6 +1,8 @@
 //! Demonstrates fencing. The owner of a partition (its leader) is stopped in the middle of its writes,
 //! another node takes over, and the old owner resumes. No stale write of the old owner may be accepted.
 //!
+//! Run it with `cargo run --release --example fencing`.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | `stores` | three stores that refuse old epochs: a PostgreSQL row, a Redis key and a file |
@@ -71,8 +73,7 @@ enum Command {
 }
 
 /// Runs the example. The exit code is 1 if a stale write was accepted or the run failed.
-#[must_use]
-pub fn main() -> ExitCode {
+fn main() -> ExitCode {
     let cli = Cli::parse();
     let ended = match cli.command {
         Some(Command::Node(options)) => node::run(options).map(|()| true).map_err(|error| error.to_string()),
