@@ -23,11 +23,16 @@ check_documentation() {
     "${rustc%rustc}rustdoc" "$@" --out-dir "$pages" -D warnings
 }
 
+# Inlining only the smallest functions of an unoptimized library costs a sixth more compile time, and saves tests with nodes
+# a third of their CPU time. It needs a single codegen unit, so incremental builds don't use it.
+inlining='-Ccodegen-units=1 -Cllvm-args=-inline-threshold=25 -Cpasses=function(sroa,simplifycfg),cgscc(inline,function(sroa,simplifycfg))'
+case " $* " in *" opt-level="* | *" incremental="*) inlining= ;; esac
+
 # Libraries are compiled by rustc itself, because Clippy generates slower code. Clippy sees them with their unit tests.
 # Other targets aren't optimized, which would take longer than they run.
 # `lto = "off"` in the profile would make cargo build most crates again for the tests.
 case " $* " in
-*" --crate-type lib --emit="*) "$rustc" "$@" -D warnings -C lto=off ;;
+*" --crate-type lib --emit="*) "$rustc" "$@" -D warnings -C lto=off $inlining ;;
 *" --emit="*) "${rustc%rustc}clippy-driver" "$rustc" "$@" -D warnings -C opt-level=0 ;;
 *) exec "$rustc" "$@" ;;
 esac
