@@ -80,8 +80,8 @@ pub struct Controller {
     /// until it is known whether that proposal is in the log.
     pending_deaths: BTreeMap<NodeId, u64>,
     token_last: u64,
-    /// Results that depend on time alone, as of the last evaluation: nodes that are gone, whether membership
-    /// is settled, and moves that have waited too long.
+    /// Results that depend on time alone, as of the last evaluation: nodes that are gone, whether load may
+    /// be balanced, and moves that have waited too long.
     passed: (BTreeSet<NodeId>, bool, BTreeSet<PartitionId>),
     /// Time of that evaluation.
     looked_at: Instant,
@@ -304,8 +304,8 @@ impl Controller {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.detector.handle_timeout(now);
         self.dirty |= self.proposal.take_if(|proposal| proposal.expires <= now).is_some();
-        // A new round is needed only if time alone changed a result, for example because membership is
-        // settled or a dead node is gone.
+        // A new round is needed only if time alone changed a result, for example because `rebalance_delay`
+        // is over or a dead node is gone.
         let given_up = self.stranded.given_up(now, self.config.move_patience);
         let passed = (self.detector.gone(now), self.is_settled(now), given_up);
         self.dirty |= self.reports.handle_timeout(self.looked_at, now);

@@ -28,7 +28,7 @@ pub struct ReconcileInput {
     pub gone: BTreeSet<NodeId>,
     /// Replicas that reported they have everything their leader has.
     pub caught_up: BTreeMap<PartitionId, BTreeSet<ReplicaUid>>,
-    /// True if membership has been stable for long enough to move replicas only to balance load.
+    /// True if the last membership change or manual move is long enough ago to balance load.
     pub settled: bool,
     /// Partitions whose leader accepts writes, each with the leader's epoch.
     pub activated: BTreeMap<PartitionId, Epoch>,
@@ -221,8 +221,7 @@ impl Round<'_> {
         }
         let can_lead = |node: &&NodeId| self.can_lead(record, node) && !reported.is_damaged(node);
         let candidates: Vec<_> = record.in_sync.iter().filter(can_lead).collect();
-        let relieved = self.relieved.get(&record.id);
-        let stays = |node: &&NodeId| Some(*node) != relieved && !self.is_stopping(node);
+        let stays = |node: &&NodeId| !self.is_relieved(record, node) && !self.is_stopping(node);
         let others: Vec<_> = candidates.iter().copied().filter(stays).collect();
         // Rule F2: the candidate that reported the most data leads. If there are no positions, any candidate may.
         let elect = |candidates: &[&NodeId]| {
@@ -236,13 +235,14 @@ impl Round<'_> {
         elect(&others).or_else(|| elect(&candidates))
     }
 
-    /// Returns the candidate whose node leads the fewest partitions. Nodes that are being drained come last.
+    /// Returns the candidate whose node leads the fewest partitions. Nodes that are being drained come
+    /// after the others, and a relieved node comes last.
     fn best_candidate(&self, record: &Partition, candidates: &[&NodeId], led: &LedCounts) -> Option<NodeId> {
         let cost = |node: &&NodeId| {
             let known = self.state.topology.node(node);
             let is_leaving = known.is_some_and(|known| known.stage == MembershipStage::Leaving);
             let position = record.replicas.iter().position(|replica| replica.node == **node);
-            (is_leaving, led.get(*node).copied().unwrap_or(0), position)
+            (self.is_relieved(record, node), is_leaving, led.get(*node).copied().unwrap_or(0), position)
         };
         candidates.iter().copied().min_by_key(cost).cloned()
     }
@@ -452,7 +452,12 @@ impl Round<'_> {
     }
 
     fn other_follower(&self, record: &Partition) -> Option<NodeId> {
-        record.followers().find(|node| self.can_take_over(record, node)).cloned()
+        let followers = record.followers().filter(|node| self.can_take_over(record, node));
+        followers.min_by_key(|node| self.is_relieved(record, node)).cloned()
+    }
+
+    fn is_relieved(&self, record: &Partition, node: &NodeId) -> bool {
+        self.relieved.get(&record.id) == Some(node)
     }
 
     fn is_stopping(&self, node: &NodeId) -> bool {
@@ -521,10 +526,10 @@ impl Round<'_> {
             let mut replicas: Vec<_> = record.replicas.iter().map(|replica| replica.node.clone()).collect();
             replicas.retain(|node| !is_blocked || self.state.topology.is_live(node));
             let may_transfer = !self.facts.handovers_avoided.contains(&record.id);
-            let relieved = self.relieved.get(&record.id);
             let mut electable = record.in_sync.clone();
-            electable
-                .retain(|node| may_transfer && Some(node) != relieved && self.can_take_over(record, node));
+            electable.retain(|node| {
+                may_transfer && !self.is_relieved(record, node) && self.can_take_over(record, node)
+            });
             PartitionPlacement {
                 replicas,
                 leader: record.leader.clone(),

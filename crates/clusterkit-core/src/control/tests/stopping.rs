@@ -35,6 +35,19 @@ fn leaderships_of_a_stopping_node_are_handed_over_and_return_after_its_restart()
 }
 
 #[test]
+fn a_stopping_node_does_not_hand_over_to_a_relieved_node_if_another_can_lead() {
+    for (relieved, other) in [(2, 3), (3, 2)] {
+        let mut world = World::formed(3, 3, 3);
+        world.report(1, Liveness::Stopping);
+        let relieved = (0..3).map(|partition| (PartitionId(partition), node(relieved))).collect();
+        let facts = ReconcileInput { relieved, ..world.facts() };
+        let commands = reconcile(&world.state, &facts, Limits::default());
+        let [Command::BeginTransfer { target, .. }] = &commands[..] else { panic!("{commands:?}") };
+        assert_eq!(*target, node(other));
+    }
+}
+
+#[test]
 fn nodes_that_stop_together_do_not_wait_for_handovers() {
     let mut world = World::formed(3, PARTITIONS, 3);
     (1..=3).for_each(|number| world.report(number, Liveness::Stopping));
