@@ -30,8 +30,8 @@ pub struct Config {
     /// [`SEEDS_MAX`](super::SEEDS_MAX) seeds are used.
     pub seeds: Vec<String>,
     /// Time that a node listens before its first vote, default 1 s. Members of an existing cluster that
-    /// contains this node greet it within this time. If it is shorter, a node that lost its disk may form a
-    /// second cluster instead of rejoining its own.
+    /// have lost their connections with this node greet it within this time. If it is shorter, a node that lost
+    /// its disk may form a second cluster instead of rejoining its own.
     pub vote_delay: Duration,
 }
 

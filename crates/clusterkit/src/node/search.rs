@@ -223,7 +223,8 @@ fn formed_ago(shared: &Shared, known: &KnownMembers) -> Option<Duration> {
 fn contact(shared: &Shared) -> ControllerContact {
     if shared.is_active_controller() {
         ControllerContact::IsController
-    } else if shared.has_controller() {
+    } else if shared.has_controller() && shared.hears_controller() {
+        // Without the second condition, a controller that restarts with an empty disk wouldn't be greeted for `dead_after`.
         ControllerContact::Connected
     } else {
         ControllerContact::Lost

@@ -154,7 +154,8 @@ impl Shared {
         (is_looking && !is_kept_out && self.now().since(*since) >= LAST_KNOWN_AFTER).then_some(topology)
     }
 
-    fn hears_controller(&self) -> bool {
+    /// Returns true if this node is the controller, or has a connection from the controller.
+    pub(super) fn hears_controller(&self) -> bool {
         let leadership = self.raft.get().map(RaftGroup::leadership).unwrap_or_default();
         leadership.is_me
             || leadership.leader.is_some_and(|leader| self.transport().has_connection_from(leader))

@@ -8,7 +8,7 @@ use clusterkit::core::forming::SearchProblem;
 use clusterkit::core::id::ClusterId;
 use clusterkit::recovery::Recovery;
 use clusterkit::testing::{Cluster, PATIENCE};
-use clusterkit::{Builder, ClusterKit, FormingProblem, StartError};
+use clusterkit::{Builder, ClusterKit, ControllerConfig, FormingProblem, StartError};
 use clusterkit_storage::checked::{read_checked, write_checked};
 
 use crate::harness::{healthy, healthy_with, id};
@@ -144,6 +144,23 @@ async fn a_wiped_founder_forms_no_new_cluster_while_its_old_one_has_no_majority(
     let addr = "node-2:7000".to_owned();
     let problem = SearchProblem::ClusterUnavailable { cluster: formed, node: id(2), addr };
     assert_eq!(problems.last(), Some(&FormingProblem::Candidates(problem)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wiped_controller_forms_no_new_cluster_before_its_death_is_detected() {
+    let mut config = ControllerConfig::default();
+    config.detector.dead_after = Duration::from_secs(5);
+    let mut cluster = Cluster::new();
+    cluster.launch([1], |builder| alone(builder).controller(config.clone())).await;
+    ready(&cluster, 1).await;
+    cluster.launch([2], |builder| builder.controller(config.clone())).await;
+    ready(&cluster, 2).await;
+    tokio::time::sleep(Duration::from_secs(10)).await; // tidy: the clock is paused
+    assert_eq!(cluster.node(2).protocol().control_plane().controller, Some(id(1)));
+    cluster.kill(1).await;
+    cluster.wipe(1);
+    let error = alone(cluster.builder(1)).join_timeout(Duration::from_secs(20)).start().await.unwrap_err();
+    assert!(matches!(error, StartError::NoCluster { .. }), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
