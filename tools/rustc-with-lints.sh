@@ -23,7 +23,7 @@ check_documentation() {
     "${rustc%rustc}rustdoc" "$@" --out-dir "$pages" -D warnings
 }
 
-# Inlining only the smallest functions of an unoptimized library costs a sixth more compile time, and saves tests with nodes
+# Inlining only the smallest functions of an unoptimized library costs a fifth more compile time, and saves tests with nodes
 # a third of their CPU time. It needs a single codegen unit, so incremental builds don't use it.
 inlining='-Ccodegen-units=1 -Cllvm-args=-inline-threshold=25 -Cpasses=function(sroa,simplifycfg),cgscc(inline,function(sroa,simplifycfg))'
 case " $* " in *" opt-level="* | *" incremental="*) inlining= ;; esac
