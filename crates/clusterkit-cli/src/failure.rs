@@ -147,7 +147,7 @@ pub(crate) enum Failure {
     #[error("cannot use the cluster: {}", describe(.0))]
     Load(Error),
     /// The log level is invalid.
-    #[error("--log-level {text:?}: {reason}")]
+    #[error("invalid --log-level {text:?}: {reason}")]
     LogLevel { text: String, reason: InvalidLevel },
     /// The node failed after its start.
     #[error("the node has failed: {0}")]

@@ -180,7 +180,7 @@ pub enum FormingProblem {
     Unreachable {
         /// The address: a seed, or an address that another node advertises.
         addr: String,
-        /// The reason.
+        /// Why the address sent no usable response.
         reason: Unreachable,
     },
 }
@@ -250,7 +250,7 @@ pub enum InvalidSettings {
         addr: String,
     },
     /// The cluster name is empty, too long, or has control characters.
-    #[error("a cluster name has 1 to 64 bytes without control characters")]
+    #[error("invalid cluster name; use 1 to 64 bytes without control characters")]
     ClusterName,
     /// The timeouts of the failure detector are inconsistent.
     #[error("inconsistent timeouts of the failure detector: {0}")]
@@ -262,7 +262,7 @@ pub enum InvalidSettings {
     #[error("a cluster of several nodes needs seeds; give the address of at least one other node")]
     ExpectWithoutSeeds,
     /// The node id is invalid.
-    #[error("node id {name:?}: {source}")]
+    #[error("invalid node id {name:?}: {source}")]
     NodeId {
         /// The given id.
         name: String,
@@ -276,7 +276,7 @@ pub enum InvalidSettings {
         field: &'static str,
         /// The given value.
         value: u32,
-        /// The maximum.
+        /// Largest value that the setting allows.
         max: u32,
     },
     /// A text is longer than 256 bytes or contains control characters.
@@ -286,7 +286,7 @@ pub enum InvalidSettings {
         text: String,
     },
     /// The node has more than 64 metadata entries.
-    #[error("a node has at most 64 metadata entries, not {entries}")]
+    #[error("too many metadata entries ({entries}); use at most 64")]
     TooMuchMetadata {
         /// The number of entries.
         entries: usize,

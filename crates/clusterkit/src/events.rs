@@ -67,7 +67,7 @@ impl FromStr for EventId {
 
 /// The text is not an event id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an event id is a version and a number, as in 42.0")]
+#[error("invalid event id; use a version and a number, as in 42.0")]
 pub struct InvalidEventId;
 
 /// A subscription to events.

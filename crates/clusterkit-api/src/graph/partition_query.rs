@@ -47,7 +47,7 @@ pub enum GraphPartitionQuery {
     Get {
         /// Reads nodes or edges.
         kind: ElementKind,
-        /// The ids.
+        /// Ids of the nodes or edges to read.
         ids: Vec<ElementId>,
         /// Condition on the properties.
         filter: Option<Filter>,

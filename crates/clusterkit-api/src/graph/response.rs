@@ -67,13 +67,13 @@ pub enum GraphRefusal {
         current: Cid,
     },
     /// The namespace has the maximum number of indexes. Delete an index that isn't needed.
-    #[error("a namespace has at most {INDEXES_MAX} indexes; drop one first")]
+    #[error("the namespace already has the maximum of {INDEXES_MAX} indexes; drop one first")]
     IndexesFull,
     /// A label is empty, too long, or has control characters. A retry doesn't help.
     #[error("invalid label; use 1 to {LABEL_BYTES_MAX} bytes without control characters")]
     LabelInvalid,
     /// The layout has no partitions. A retry doesn't help.
-    #[error("the layout of a graph has at least one partition")]
+    #[error("invalid graph layout: `partition_count` is 0; use the partition count of the cluster")]
     LayoutInvalid,
     /// The node or edge doesn't exist, or the source node of a new edge doesn't exist.
     #[error("there is no {0}; check the id and the namespace")]

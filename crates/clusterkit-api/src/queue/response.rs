@@ -72,7 +72,9 @@ pub enum QueueRefusal {
     )]
     LanesFixed(u32),
     /// The number of lanes is 0, above [`LANES_MAX`], or above the number of partitions.
-    #[error("a queue has 1 to {LANES_MAX} lanes, and at most as many as the cluster has partitions")]
+    #[error(
+        "invalid number of lanes; use 1 to {LANES_MAX}, and at most as many as the cluster has partitions"
+    )]
     LanesInvalid,
     /// The queue has this number of lanes, and not the one that the sender assumed. Choose the lane again and
     /// repeat the command.
@@ -89,7 +91,7 @@ pub enum QueueRefusal {
     },
     /// The rate limit has a capacity or refill rate of 0, or less than one token for each lane.
     #[error(
-        "the capacity and refill rate of a rate limit must be above 0, also after they are divided by the \
+        "invalid rate limit; use a capacity and refill rate above 0, also after they are divided by the \
          number of lanes"
     )]
     RateInvalid,
@@ -104,7 +106,7 @@ pub enum QueueRefusal {
         limit: u64,
     },
     /// The duration of the lease is 0 or above [`VISIBILITY_MAX`].
-    #[error("the duration of a lease must be above 0 and at most {} hours", VISIBILITY_MAX.as_secs() / 3_600)]
+    #[error("invalid lease duration; use more than 0 and at most {} hours", VISIBILITY_MAX.as_secs() / 3_600)]
     VisibilityInvalid,
     /// The name of the group is empty.
     #[error("the name of the group is empty; leave out `group` for a job without a group")]

@@ -52,7 +52,7 @@ pub enum InvalidLine {
     #[error("{}", without_line(.0))]
     Json(#[from] serde_json::Error),
     /// The line is longer than [`LINE_BYTES_MAX`].
-    #[error("a line has at most {LINE_BYTES_MAX} bytes")]
+    #[error("the line is longer than {LINE_BYTES_MAX} bytes")]
     TooLong,
 }
 

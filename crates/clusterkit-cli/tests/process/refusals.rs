@@ -79,7 +79,7 @@ fn invalid_settings_are_refused_before_the_data_directory_is_created() {
     check(&["--tls-cert", "node.pem"], "--tls-cert, --tls-key and --tls-ca need each other");
     check(&["--join-token-file", &unknown], "invalid join token");
     check(&["--join-token", "ckj_secret"], "unexpected argument '--join-token'");
-    check(&["--cluster-name", ""], "a cluster name has 1 to 64 bytes");
+    check(&["--cluster-name", ""], "invalid cluster name; use 1 to 64 bytes");
     check(&["--partitions", "0"], "partitions must be between 1 and 16384, not 0");
     check(&["--heartbeat", "2s"], "--heartbeat and --dead-after contradict each other");
     check(&["--log-level", "loud"], "--log-level \"loud\": use error, warn, info");

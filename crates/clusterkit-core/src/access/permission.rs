@@ -110,7 +110,8 @@ impl FromStr for Permission {
 /// The text is not a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a permission is service:namespace:verb with the verb read, write or admin, as in kv:team-*:write or cluster:*:read"
+    "invalid permission; use service:namespace:verb with the verb read, write or admin, as in \
+     kv:team-*:write or cluster:*:read"
 )]
 pub struct InvalidPermission;
 

@@ -192,7 +192,7 @@ pub enum Command {
         partition: PartitionId,
         /// Version of the partition's record.
         version: PartitionVersion,
-        /// The node whose replica it is.
+        /// The node that holds the damaged replica.
         node: NodeId,
         /// Incarnation of the node that reported the damage.
         incarnation: Incarnation,
@@ -205,7 +205,7 @@ pub enum Command {
         partition: PartitionId,
         /// Version of the partition's record.
         version: PartitionVersion,
-        /// The node whose replica it is.
+        /// The node that holds the damaged replica.
         node: NodeId,
         /// Incarnation of the node that found the damage.
         incarnation: Incarnation,
@@ -549,7 +549,7 @@ pub enum InvalidReason {
     #[error("an address must be host:port, of at most 256 bytes and without control characters")]
     Address,
     /// The cluster name is empty or too long.
-    #[error("a cluster name has 1 to 64 bytes")]
+    #[error("the cluster name is empty or too long; use 1 to 64 bytes")]
     ClusterName,
     /// The first placement doesn't fit the cluster.
     #[error(
@@ -578,7 +578,7 @@ pub enum InvalidReason {
     #[error("the node is not draining; check its state in the topology")]
     Stage,
     /// A registration lists too many damaged replicas.
-    #[error("a registration lists at most {DAMAGED_REPLICAS_MAX} damaged replicas")]
+    #[error("the registration lists too many damaged replicas; list at most {DAMAGED_REPLICAS_MAX}")]
     TooManyDamaged,
     /// The cluster already has the maximum number of nodes.
     #[error("the cluster already has the maximum of 1024 nodes; remove one first")]

@@ -521,7 +521,7 @@ pub enum Action {
     /// Ask the node at `addr` to let this node join its cluster. Joining may fail, so this is repeated while
     /// greetings report the cluster.
     Join {
-        /// Address of a member of that cluster.
+        /// Address of a member of the cluster to join.
         addr: String,
         /// Id of the cluster. Don't join if the member reports another id.
         cluster: ClusterId,
@@ -550,7 +550,7 @@ pub enum Unreachable {
     NotClusterKit,
     /// The node at the address belongs to a cluster with another name.
     OtherCluster {
-        /// Name of that cluster.
+        /// Name of the other node's cluster.
         name: String,
     },
     /// The connection was refused.

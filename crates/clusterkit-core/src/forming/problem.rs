@@ -170,7 +170,7 @@ pub enum SearchProblem {
     OtherClusterClaims {
         /// Id of the other cluster.
         cluster: ClusterId,
-        /// Name of the node that reports this.
+        /// Id of the member of the other cluster that sent the report.
         node: NodeId,
         /// Address of the node.
         addr: String,

@@ -95,12 +95,15 @@ impl HookConfig {
 #[non_exhaustive]
 pub enum InvalidConfig {
     /// `copies_max` is zero, so no replica could ever be copied.
-    #[error("the maximum number of replicas copied at once must be at least 1")]
+    #[error("`copies_max` is 0, so no replica could be copied; use at least 1")]
     NoCopies,
     /// A deadline is zero.
-    #[error("the deadline of every hook must be longer than zero")]
+    #[error(
+        "`prepare_deadline`, `catch_up_deadline`, `seal_deadline`, `activate_deadline` or \
+         `release_deadline` is zero; use a longer duration"
+    )]
     NoTime,
     /// `retry_min` is zero or longer than `retry_max`.
-    #[error("the first pause after a refusal must be longer than zero and not longer than the maximum pause")]
+    #[error("`retry_min` is out of range; use a duration above zero and of at most `retry_max`")]
     Retry,
 }

@@ -106,7 +106,8 @@ async fn execute(operations: Vec<GraphOperation>, call: Call<'_>) -> Result<Repl
 async fn set_index(SetIndex { index, exists }: SetIndex, call: Call<'_>) -> Result<()> {
     call.server.graph.set_index(&index, exists, call.options).await.map_err(|error| match error {
         ServiceError::Graph(_) => error.into(),
-        _ => CallError::from(error).partial("some partitions may already have the change"),
+        _ => CallError::from(error)
+            .partial("some partitions may already have the change; send the same request again"),
     })
 }
 

@@ -124,8 +124,9 @@ impl OwnerService for Owner {
 
     async fn ask(&self, request: Request<v1::AskRequest>) -> GrpcResult<v1::AskResponse> {
         let v1::AskRequest { node, body } = request.into_inner();
-        let to =
-            node.parse::<NodeId>().map_err(|error| Status::invalid_argument(format!("`node`: {error}")))?;
+        let to = node
+            .parse::<NodeId>()
+            .map_err(|error| Status::invalid_argument(format!("invalid `node`: {error}")))?;
         if body.len() > BODY_BYTES_MAX {
             let message = format!("the request is too large; send at most {BODY_BYTES_MAX} bytes");
             return Err(Status::invalid_argument(message));

@@ -57,7 +57,7 @@ fn cluster_id(topology: &Topology) -> Option<String> {
 
 fn partition_of(topology: &Topology, key: &[u8]) -> Result<PartitionId, Status> {
     if key.is_empty() {
-        return Err(Status::invalid_argument("`key` must have at least one byte"));
+        return Err(Status::invalid_argument("`key` is empty; use at least one byte"));
     }
     topology.partition_of(key).ok_or_else(not_formed)
 }

@@ -159,7 +159,9 @@ async fn create_token(
         (TokenKind::Join, None) => TokenPurpose::Join,
         (TokenKind::JoinOnce, None) => TokenPurpose::JoinOnce(None),
         _ => {
-            return Err(Problem::invalid("the token of a user needs `user`, and a join token has no `user`"));
+            return Err(Problem::invalid(
+                "`user` doesn't fit `kind`; set `user` for the token of a user, and omit it for a join token",
+            ));
         }
     };
     // The response needs the key of the user. Checked before the change, so that retries leave no unused tokens.

@@ -67,14 +67,17 @@ impl Fence {
     }
 
     pub(super) fn from_message(partition: u32, message: Option<v1::Fence>) -> Result<Self, Status> {
-        let invalid = |reason: String| Status::invalid_argument(format!("fence: {reason}"));
+        let invalid = |reason: String| {
+            Status::invalid_argument(format!("invalid `fence` in the copy request: {reason}"))
+        };
         let node = |id: &str| NodeId::new(id).map_err(|error| invalid(error.to_string()));
-        let message = message.ok_or_else(|| invalid("the first message must have a fence".to_owned()))?;
+        let message =
+            message.ok_or_else(|| invalid("it is missing; set it in the first message".to_owned()))?;
         let cluster = message.cluster_id.parse();
         Ok(Self {
             partition: PartitionId(partition),
             cluster: cluster
-                .map_err(|_| invalid("a cluster id must have 16 hexadecimal digits".to_owned()))?,
+                .map_err(|_| invalid("`cluster_id` must have 16 hexadecimal digits".to_owned()))?,
             source: node(&message.source)?,
             target: node(&message.target)?,
             epoch: Epoch(message.epoch),
@@ -134,7 +137,7 @@ impl Fence {
         if record.epoch != self.epoch {
             let (asked, current) = (self.epoch, record.epoch);
             return Err(Status::aborted(format!(
-                "the copy is for {asked} of {partition}, which is now at {current}; start the copy again"
+                "the copy is for epoch {asked}, but {partition} is now in epoch {current}; start the copy again"
             )));
         }
         if !record.holds(&self.source) {

@@ -79,11 +79,13 @@ impl Source {
             if entry.bytes() > ENTRY_BYTES_MAX {
                 let bytes = entry.bytes();
                 return Err(Status::out_of_range(format!(
-                    "an entry of {partition} has {bytes} bytes; at most {ENTRY_BYTES_MAX} are allowed"
+                    "cannot copy {partition}: an entry has {bytes} bytes (limit {ENTRY_BYTES_MAX}); split the entry"
                 )));
             }
             if self.after.as_ref().is_some_and(|last| *last >= entry.key) {
-                let message = format!("the store returned the entries of {partition} out of order");
+                let message = format!(
+                    "the store returned the entries of {partition} out of order; return them sorted by key"
+                );
                 return Err(Status::internal(message));
             }
             self.after = Some(entry.key.clone());
