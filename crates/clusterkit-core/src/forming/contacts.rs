@@ -1,6 +1,6 @@
 //! Schedules greetings: which address is next, and when.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -38,13 +38,14 @@ impl GreetingSchedule {
         Self { me, by_addr: BTreeMap::new() }
     }
 
-    /// Replaces the list of seeds, of which at most [`SEEDS_MAX`] are used. A previous seed is now treated
-    /// like any other address.
+    /// Replaces the list of seeds, of which at most [`SEEDS_MAX`] different ones are used. A previous seed is now
+    /// treated like any other address.
     pub(super) fn replace_seeds(&mut self, now: Instant, seeds: impl IntoIterator<Item = String>) {
         for contact in self.by_addr.values_mut() {
             contact.is_seed = false;
         }
-        for seed in seeds.into_iter().filter(|seed| *seed != self.me).take(SEEDS_MAX) {
+        let mut seen = BTreeSet::from([self.me.clone()]);
+        for seed in seeds.into_iter().filter(|seed| seen.insert(seed.clone())).take(SEEDS_MAX) {
             self.by_addr.entry(seed).or_insert_with(|| Contact::new(now, now)).is_seed = true;
         }
     }

@@ -326,6 +326,19 @@ mod tests {
     }
 
     #[test]
+    fn repeated_addresses_do_not_displace_other_members() {
+        let member = |number| OtherMember {
+            node: node(&alloc::format!("n{number}")),
+            addrs: vec![alloc::format!("n{number}:1"); 3],
+            is_heard: false,
+        };
+        let mut search = search(None);
+        search.handle_members(at(0), ControllerContact::Lost, &(0..100).map(member).collect::<Vec<_>>());
+        let greeted: usize = (0..10).map(|_| search.poll_greets(at(0)).len()).sum();
+        assert_eq!(greeted, 101, "all members and one seed");
+    }
+
+    #[test]
     fn a_missing_member_is_greeted_in_every_interval() {
         let mut search = search(None);
         for tick in 0..50 {
