@@ -120,7 +120,8 @@ impl Search {
         self.known.is_superseded &= !self.shared.is_ready();
         self.save().await?;
         let now = self.shared.now();
-        self.core.handle_members(now, contact(&self.shared), &self.others());
+        let contact = contact(&self.shared);
+        self.core.handle_members(now, contact, &self.others(contact));
         for addr in self.core.poll_greets(now) {
             self.greet(addr);
         }
@@ -163,14 +164,20 @@ impl Search {
     }
 
     /// Returns the other members with all of their known addresses.
-    fn others(&self) -> Vec<OtherMember> {
+    fn others(&self, contact: ControllerContact) -> Vec<OtherMember> {
         let topology = self.shared.topology();
+        let last_controller = self.shared.contacts().leader.map(|(store, _)| store);
+        let lost_controller = last_controller.filter(|_| contact == ControllerContact::Lost);
         let other = |member: &Candidate| {
-            let recorded = topology.node(&member.node).map(|node| &node.node_addr);
+            let node = topology.node(&member.node);
+            let recorded = node.map(|node| &node.node_addr);
             let founder = self.founders.iter().find(|founder| founder.node == member.node);
             let first = founder.map(|founder| &founder.node_addr);
             let addrs = [Some(&member.node_addr), recorded, first].into_iter().flatten().cloned().collect();
-            let is_heard = self.shared.transport().has_connection_from(member.store);
+            // The connections of a machine that has lost power stay open for some seconds.
+            let is_silent =
+                lost_controller == Some(member.store) || node.is_some_and(|node| node.liveness.is_down());
+            let is_heard = !is_silent && self.shared.transport().has_connection_from(member.store);
             OtherMember { node: member.node.clone(), addrs, is_heard }
         };
         self.members.values().map(other).collect()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clusterkit::core::forming::SearchProblem;
 use clusterkit::core::id::ClusterId;
 use clusterkit::recovery::Recovery;
-use clusterkit::testing::{Cluster, PATIENCE};
+use clusterkit::testing::{Cluster, PATIENCE, SimDisk};
 use clusterkit::{Builder, ClusterKit, ControllerConfig, FormingProblem, StartError};
 use clusterkit_storage::checked::{read_checked, write_checked};
 
@@ -161,6 +161,34 @@ async fn a_wiped_controller_forms_no_new_cluster_before_its_death_is_detected() 
     cluster.wipe(1);
     let error = alone(cluster.builder(1)).join_timeout(Duration::from_secs(20)).start().await.unwrap_err();
     assert!(matches!(error, StartError::NoCluster { .. }), "{error}");
+}
+
+/// After a power cut, nothing resets the connections of a machine, so they stay open for some seconds.
+#[tokio::test(start_paused = true)]
+async fn a_replaced_founder_forms_no_new_cluster_while_its_old_connections_are_open() {
+    // Node 2 alone can't elect a controller.
+    for others in [2..=2, 2..=3] {
+        let mut cluster = Cluster::new();
+        cluster.launch([1], alone).await;
+        ready(&cluster, 1).await;
+        cluster.launch(others.clone(), |builder| builder.seeds(["node-1:7000", "spare:7000"])).await;
+        for number in others.clone() {
+            ready(&cluster, number).await;
+        }
+        tokio::time::sleep(Duration::from_secs(10)).await; // tidy: the clock is paused
+        cluster.net().partition(&[&["node-1"], &["node-2", "node-3"]]);
+        cluster.kill(1).await;
+        tokio::time::sleep(Duration::from_secs(2)).await; // tidy: the clock is paused
+
+        let formed = cluster_id(cluster.node(2));
+        let (net, disk) = (Arc::new(cluster.net().host("spare")), Arc::new(SimDisk::new()));
+        let spare = alone(cluster.builder(1)).environment(cluster.clock(), net, disk).listen("spare:7000");
+        match spare.join_timeout(Duration::from_secs(20)).start().await {
+            Ok(node) => assert_eq!(cluster_id(&node), formed, "{others:?}"),
+            Err(StartError::NoCluster { .. }) if others.end() == &2 => {}
+            Err(error) => panic!("{others:?}: {error}"),
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
