@@ -428,7 +428,7 @@ impl Round<'_> {
             return may_finish.then_some(Command::FinishMove { partition, version });
         }
         // The leader's replica is to be removed. The target takes over, or another follower if it can't lead.
-        let can_lead = self.can_take_over(record, target);
+        let can_lead = self.can_take_over(record, target) && !self.is_relieved(record, target);
         let target = if can_lead { target.clone() } else { self.other_follower(record)? };
         let is_idle = record.transfer_target.is_none() && !self.facts.handovers_avoided.contains(&partition);
         is_idle.then_some(Command::BeginTransfer { partition, version, target })

@@ -13,7 +13,7 @@ use super::*;
 use crate::id::{BootId, ClusterId, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId};
 use crate::topology::{
     Cluster, ClusterConfig, DataLoss, HealthState, Liveness, MembershipStage, NodeStatus, Partition,
-    PartitionHealth, Topology, TopologyEvent,
+    PartitionHealth, ReplicaMove, Topology, TopologyEvent,
 };
 
 mod check;
@@ -260,6 +260,27 @@ fn balancing_does_not_return_a_leadership_to_a_relieved_node() {
     let relieved = [0, 1].map(|partition| (PartitionId(partition), old.clone())).into();
     let facts = ReconcileInput { relieved, settled: true, ..world.facts() };
     assert_eq!(reconcile(&world.state, &facts, Limits::default()), []);
+}
+
+#[test]
+fn a_move_hands_over_to_a_relieved_target_only_if_no_other_node_can_lead() {
+    for (replication_factor, target) in [(1, node(1)), (2, node(1)), (2, node(2)), (2, node(3))] {
+        let mut world = World::formed(3, 3, replication_factor);
+        let record = (0..3).map(|number| world.record(number)).find(|record| !record.holds(&target)).unwrap();
+        let (partition, version) = (record.id, record.version);
+        let successor = record.followers().next().unwrap_or(&target).clone();
+        let movement = ReplicaMove { source: record.leader.clone(), target: target.clone() };
+        world.apply(&Command::StartMove { partition, version, movement }).unwrap();
+        for _ in 0..10 {
+            let relieved = [(partition, target.clone())].into();
+            let facts = ReconcileInput { relieved, settled: false, ..world.facts() };
+            for command in reconcile(&world.state, &facts, Limits::default()) {
+                world.apply(&command).unwrap();
+            }
+        }
+        assert_eq!(world.record(partition.0).replica_move, None);
+        assert_eq!(world.record(partition.0).leader, Some(successor));
+    }
 }
 
 #[test]
