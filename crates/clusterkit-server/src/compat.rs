@@ -140,7 +140,7 @@ fn of_topics() -> Vec<Endpoint<Server>> {
             .run(Box::new(|request| Box::pin(consume(request)))),
         get("/topics")
             .summary("Lists the names of all queues.")
-            .json::<CompatTopics>("The names of all topics.")
+            .json::<CompatTopics>("The names of all queues.")
             .fails(READ_CODES)
             .call(
                 |_| Ok(ListQueues),

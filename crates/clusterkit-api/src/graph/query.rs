@@ -154,9 +154,9 @@ pub struct Count {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Counted {
-    /// Nodes.
+    /// Counts nodes.
     Nodes,
-    /// Edges.
+    /// Counts edges.
     Edges {
         /// Label of the edges. `None` for any label.
         label: Option<Label>,

@@ -491,7 +491,7 @@ pub struct QueueExtendJobs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct QueueSuccess {
-    /// Always true.
+    /// Always true: the request succeeded.
     pub success: bool,
 }
 

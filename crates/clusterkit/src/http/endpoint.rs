@@ -294,10 +294,9 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
     pub fn fails(mut self, codes: &[Code]) -> Self {
         for code in codes {
             let response = self.response(code.status().as_str());
-            let name = format!("`{}`", code.name());
-            let mut names: BTreeSet<_> = response.description.split_terminator(", ").collect();
-            names.insert(&name);
-            response.description = names.into_iter().collect::<Vec<_>>().join(", ");
+            let line = format!("- `{}`: {}.", code.name(), code.title());
+            let lines: BTreeSet<_> = response.description.lines().chain([line.as_str()]).collect();
+            response.description = Vec::from_iter(lines).join("\n");
             let schema = Ref::from_schema_name(ProblemBody::name());
             response.content.insert(PROBLEM_JSON.to_owned(), RefOr::T(Content::new(Some(schema))));
         }
