@@ -82,11 +82,12 @@ const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples
 const TEST: &str = "test --workspace --all-features";
 
 /// Integration tests with no deadline below an hour of real time, which can therefore run at the lowest priority.
-const UNTIMED_TESTS: [&str; 12] = [
+const UNTIMED_TESTS: [&str; 13] = [
     "forming",
     "handoff",
     "lints",
     "member",
+    "model",
     "nodes",
     "shared_log",
     "sim",
@@ -95,6 +96,18 @@ const UNTIMED_TESTS: [&str; 12] = [
     "suite",
     "tidy",
     "whole",
+];
+
+/// Parts of the names of unit tests that only compute, and take long enough to be worth running at the lowest priority.
+const UNTIMED_UNIT_TESTS: [&str; 8] = [
+    "control::tests::",
+    "identity::tests::",
+    "linearizability::",
+    "placement::tests::",
+    "raft::files::tests::",
+    "storage::tests::crash::",
+    "tests::random_commands::",
+    "versioned::tests::",
 ];
 
 /// The integration test that starts clusters of server processes.
@@ -199,13 +212,21 @@ fn run_long_tests(root: &Path) -> Outcome {
 
 fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<'a>> {
     let root = workspace.root.as_path();
+    let lowest_priority = |line: &str| steps::with_lowest_priority(&single_build(root, line));
+    let others =
+        metadata.integration_tests().filter(|name| *name != PROCESS_TESTS && !UNTIMED_TESTS.contains(name));
+    let other_tests = short_tests(" --lib --bins --examples", others);
     // Steps with real nodes leave a third of the CPU time unused, while they wait for timeouts and disks.
     let (start_background, mut background) = Step::background(
         "background",
         vec![
-            ("format", single_build(root, "fmt --all --check")),
-            ("test programs", single_build(root, &format!("{TEST} --all-targets --no-run"))),
-            ("untimed tests", single_build(root, &short_tests("", UNTIMED_TESTS))),
+            ("format", lowest_priority("fmt --all --check")),
+            ("test programs", lowest_priority(&format!("{TEST} --all-targets --no-run"))),
+            ("untimed tests", lowest_priority(&short_tests("", UNTIMED_TESTS))),
+            (
+                "untimed unit tests",
+                lowest_priority(&format!("{other_tests} {}", UNTIMED_UNIT_TESTS.join(" "))),
+            ),
         ],
     );
     let mut steps = vec![
@@ -222,21 +243,19 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
     // The tests wait for their programs and for the check of the format.
     steps.extend(background.drain(..2));
     steps.push(Step::command("process tests", single_build(root, &short_tests("", [PROCESS_TESTS]))));
-    let others =
-        metadata.integration_tests().filter(|name| *name != PROCESS_TESTS && !UNTIMED_TESTS.contains(name));
-    let mut tests = single_build(root, &short_tests(" --lib --bins --examples", others));
+    let mut tests = single_build(root, &other_tests);
+    tests.args(UNTIMED_UNIT_TESTS.into_iter().flat_map(|name| ["--skip", name]));
     if std::env::var_os("RUST_TEST_THREADS").is_none() {
         // Many of these tests wait for timers, so there is room for one more test than cores.
         let cores = thread::available_parallelism().map_or(1, usize::from);
         tests.env("RUST_TEST_THREADS", (cores + 1).to_string());
     }
-    steps.push(Step::command("tests", tests));
-    // Each of the remaining steps uses only one core.
+    // Doc tests use only one core. Some start nodes, which time out at a low priority.
     let (start_doc_tests, doc_tests) = Step::background(
         "more background",
         vec![("doc tests", single_build(root, &format!("{TEST} --doc")))],
     );
-    steps.push(start_doc_tests);
+    steps.extend([start_doc_tests, Step::command("tests", tests)]);
     background.extend(doc_tests);
     if metadata.packages.iter().any(|package| package.name == no_std::CORE) {
         let description = format!("check that {} does not link std", no_std::CORE);

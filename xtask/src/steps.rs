@@ -33,14 +33,15 @@ impl<'a> Step<'a> {
     }
 
     /// Creates a step that starts `commands` in the background, and one step for each command, which waits for the
-    /// command and shows its output. The commands run in order, with the CPU time that other steps leave unused.
+    /// command and shows its output. The commands run in order.
     pub fn background(name: &'static str, commands: Vec<(&'static str, Command)>) -> (Self, Vec<Self>) {
         let names: Vec<&str> = commands.iter().map(|(name, _)| *name).collect();
         let (mut jobs, mut results) = (Vec::new(), Vec::new());
         for (name, command) in commands {
             let (sender, receiver) = mpsc::sync_channel(1);
-            jobs.push((with_lowest_priority(&command), sender));
-            results.push(Self::new(name, command_line(&command), move || {
+            let description = command_line(&command);
+            jobs.push((command, sender));
+            results.push(Self::new(name, description, move || {
                 let output: io::Result<Output> = receiver.recv().expect("the commands were started");
                 let output = output.map_err(StepError::Spawn)?;
                 print!("{}", String::from_utf8_lossy(&output.stdout));
@@ -68,7 +69,9 @@ pub fn run_command(command: &mut Command) -> Result<(), StepError> {
     check(command.status().map_err(StepError::Spawn)?)
 }
 
-fn with_lowest_priority(command: &Command) -> Command {
+/// Returns a copy of `command` that gets only the CPU time that other processes leave unused.
+#[must_use]
+pub fn with_lowest_priority(command: &Command) -> Command {
     let mut nice = Command::new("nice");
     nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
@@ -277,7 +280,8 @@ mod tests {
             .args(["-c", r#"test "$NAME" = value && test "$PWD" = /"#])
             .env("NAME", "value")
             .current_dir("/");
-        let (start, results) = Step::background("start", vec![("a", passing), ("b", Command::new("false"))]);
+        let commands = vec![("a", with_lowest_priority(&passing)), ("b", Command::new("false"))];
+        let (start, results) = Step::background("start", commands);
         let steps = [start].into_iter().chain(results).collect();
         assert_eq!(
             run(steps, &mut io::sink()).expect("writing to nowhere"),
