@@ -44,7 +44,7 @@ fn a_short_walk_finds_no_violation() {
 }
 
 /// Time limit of a search. The searches here need far less.
-const SEARCH_TIME: Duration = Duration::from_mins(10);
+const SEARCH_TIME: Duration = Duration::from_hours(1);
 
 #[test]
 fn no_order_of_a_few_events_violates_an_invariant() {

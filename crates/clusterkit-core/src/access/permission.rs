@@ -110,7 +110,7 @@ impl FromStr for Permission {
 /// The text is not a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "invalid permission; use service:namespace:verb with the verb read, write or admin, as in \
+    "not a permission; use service:namespace:verb with the verb read, write or admin, as in \
      kv:team-*:write or cluster:*:read"
 )]
 pub struct InvalidPermission;

@@ -98,8 +98,7 @@ async fn set_role(
     Path(name): Path<String>,
     Body(body): Body<RolePermissions>,
 ) -> JsonResult<Changed> {
-    let parse =
-        |text: &String| text.parse().map_err(|error| Problem::invalid(format!("{error}, not {text:?}")));
+    let parse = |text: &String| text.parse().map_err(|error| Problem::invalid(format!("{text:?}: {error}")));
     let permissions = body.permissions.iter().map(parse).collect::<Result<_, _>>()?;
     let summary = format!("role {name:?} has the permissions {:?}", body.permissions);
     change(&api, &by, AccessChange::SetRole { name, permissions }, &summary).await

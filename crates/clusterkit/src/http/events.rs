@@ -79,7 +79,7 @@ async fn events(
 fn last_seen(headers: &HeaderMap, query: &EventsQuery) -> Result<Option<EventId>, Problem> {
     let header = headers.get(LAST_EVENT_ID).and_then(|id| id.to_str().ok());
     let Some(id) = header.or(query.after.as_deref()).filter(|id| !id.is_empty()) else { return Ok(None) };
-    id.parse().map(Some).map_err(|error| Problem::invalid(format!("{error}, not \"{id}\"")))
+    id.parse().map(Some).map_err(|error| Problem::invalid(format!("{id:?}: {error}")))
 }
 
 /// Returns the stream of events to a client that has seen the event `last`. The stream ends when the port
