@@ -40,6 +40,7 @@ rules! {
     licences_are_allowed
     deny_toml_allows_the_same_licences
     dependencies_are_explained
+    dist_optimizes_all_packages
     files_and_functions_are_short
     no_forbidden_words
     no_machine_paths

@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`core_determinism`] | `clusterkit-core` has no std, clock, randomness, async code or unordered map |
 //! | [`dependency_table`] | ARCHITECTURE.md explains every dependency |
+//! | [`dist_profile`] | the binary for distribution has no unoptimized package |
 //! | [`edges`] | crates depend on each other only in one direction |
 //! | [`licences`] | the licences of all dependencies are compatible with ours |
 //! | [`machine_paths`] | no file contains a path of a developer's machine |
@@ -15,6 +16,7 @@
 
 pub mod core_determinism;
 pub mod dependency_table;
+pub mod dist_profile;
 pub mod edges;
 pub mod licences;
 pub mod machine_paths;
@@ -43,6 +45,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("dependencies_are_explained", |checkout| {
         Ok(dependency_table::check(&checkout.members, checkout.text("ARCHITECTURE.md")))
     }),
+    ("dist_optimizes_all_packages", |checkout| Ok(dist_profile::check(checkout.text("Cargo.toml")))),
     ("files_and_functions_are_short", |checkout| Ok(size::check(&checkout.sources))),
     ("no_forbidden_words", |checkout| Ok(words::check(&checkout.sources))),
     ("no_machine_paths", |checkout| Ok(machine_paths::check(&checkout.texts))),
