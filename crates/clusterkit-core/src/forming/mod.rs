@@ -85,10 +85,10 @@ const TICK: Duration = SEARCH_INTERVAL;
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of greetings that a node sends in one interval. All candidates must get a greeting well within
 /// the time after which a silent candidate is ignored, even if some greetings are lost.
-pub const GREETS_PER_BEAT_MAX: usize = 16;
+pub const GREETINGS_PER_TICK_MAX: usize = 16;
 
 const _: () = assert!(
-    (CANDIDATES_MAX / GREETS_PER_BEAT_MAX) as u128 * TICK.as_millis() * 3 / 2
+    (CANDIDATES_MAX / GREETINGS_PER_TICK_MAX) as u128 * TICK.as_millis() * 3 / 2
         <= CANDIDATE_TIMEOUT.as_millis()
 );
 
@@ -125,7 +125,7 @@ pub struct ClusterFormation {
     vote_count: u32,
     vote_again_at: Instant,
     tick_at: Instant,
-    greets_left: usize,
+    greetings_left: usize,
     /// Start of the current wait for candidates, or for the votes of the other members.
     waiting_since: Instant,
 }
@@ -173,7 +173,7 @@ impl ClusterFormation {
             vote_count: 0,
             vote_again_at: now,
             tick_at: now,
-            greets_left: GREETS_PER_BEAT_MAX,
+            greetings_left: GREETINGS_PER_TICK_MAX,
             waiting_since: now,
             config,
         };
@@ -193,10 +193,10 @@ impl ClusterFormation {
             return self.contacts.forget(from_addr);
         }
         // A claim that lists only other nodes is meant for a node that used this address before.
-        let is_for_me = |recall: &MembershipClaim| {
-            recall.nodes.contains(&self.config.me.node) && greeting.cluster_name == self.config.cluster_name
+        let is_for_me = |claim: &MembershipClaim| {
+            claim.nodes.contains(&self.config.me.node) && greeting.cluster_name == self.config.cluster_name
         };
-        if !greeting.recall.iter().all(is_for_me) {
+        if !greeting.claim.iter().all(is_for_me) {
             return;
         }
         if let Some(problem) = self.foreign(&greeting) {
@@ -276,7 +276,7 @@ impl ClusterFormation {
             known: self.peers.heard(self.now),
             vote: self.vote.clone(),
             formed: self.formed,
-            recall: None,
+            claim: None,
         }
     }
 
@@ -419,7 +419,7 @@ impl ClusterFormation {
 
     fn tick(&mut self, now: Instant) {
         self.tick_at = now + self.jitter.around(TICK);
-        self.greets_left = GREETS_PER_BEAT_MAX;
+        self.greetings_left = GREETINGS_PER_TICK_MAX;
         self.peers.expire(now);
         for addr in self.peers.pinned_addrs() {
             self.contacts.mention(now, &addr, now + CANDIDATE_TIMEOUT);
@@ -434,8 +434,8 @@ impl ClusterFormation {
         if self.formed.is_some() {
             return;
         }
-        for addr in self.contacts.take_due(now, self.greets_left) {
-            self.greets_left -= 1;
+        for addr in self.contacts.take_due(now, self.greetings_left) {
+            self.greetings_left -= 1;
             self.outbox.greets.insert(addr);
         }
     }
@@ -498,7 +498,7 @@ pub struct Greeting {
     /// Members that the sender's cluster is searching for, if that is the reason for this greeting. A
     /// receiver that is not among them ignores the greeting, because another node may have used its address
     /// before.
-    pub recall: Option<MembershipClaim>,
+    pub claim: Option<MembershipClaim>,
 }
 
 /// Work for the caller to carry out.

@@ -24,7 +24,9 @@ use serde::{Deserialize, Serialize};
 
 use super::contacts::GreetingSchedule;
 use super::problem::Problems;
-use super::{BACKOFF_MAX, CANDIDATES_MAX, Candidate, GREETS_PER_BEAT_MAX, Greeting, SearchProblem, config};
+use super::{
+    BACKOFF_MAX, CANDIDATES_MAX, Candidate, GREETINGS_PER_TICK_MAX, Greeting, SearchProblem, config,
+};
 use crate::id::{ClusterId, NodeId};
 use crate::time::Instant;
 
@@ -90,8 +92,12 @@ pub struct OtherMember {
     pub node: NodeId,
     /// All known addresses of the member.
     pub addrs: Vec<String>,
-    /// True if this node hears from the member.
-    pub is_heard: bool,
+    /// True if a connection from the member is open.
+    pub is_connected: bool,
+    /// True if the topology records the member as down.
+    pub is_down: bool,
+    /// True if the member is the last controller that this node knows of.
+    pub was_controller: bool,
 }
 
 /// Result of handling a greeting or a response.
@@ -117,7 +123,7 @@ pub enum SearchResult {
 
 /// State machine with which a member finds the other members. The caller creates it when the node belongs to
 /// a cluster, calls [`Self::handle_members`] every [`SEARCH_INTERVAL`], and then greets the addresses returned by
-/// [`Self::poll_greets`].
+/// [`Self::poll_greetings`].
 #[derive(Debug)]
 pub struct MemberSearch {
     config: SearchConfig,
@@ -152,26 +158,34 @@ impl MemberSearch {
     pub fn handle_members(&mut self, now: Instant, contact: ControllerContact, others: &[OtherMember]) {
         self.contact = contact;
         self.others = others.iter().map(|member| member.node.clone()).collect();
-        let missing = || others.iter().filter(|member| !member.is_heard);
-        self.missing = missing().map(|member| member.node.clone()).take(CANDIDATES_MAX).collect();
+        // The connections of a machine that has lost power stay open for some seconds.
+        let is_missing = |member: &&OtherMember| {
+            !member.is_connected
+                || member.is_down
+                || member.was_controller && contact == ControllerContact::Lost
+        };
+        let mut missing: Vec<_> = others.iter().filter(is_missing).collect();
+        // In a large cluster, most members never connect to this node, and must not displace those that have failed.
+        missing.sort_by_key(|member| (!member.was_controller, !member.is_down));
+        self.missing = missing.iter().map(|member| member.node.clone()).take(CANDIDATES_MAX).collect();
         let is_searching = match contact {
             ControllerContact::IsController => !self.missing.is_empty(),
             ControllerContact::Connected => false,
             ControllerContact::Lost => true,
         };
         // The seeds are included because they may lead to a node that lost its disk and has a new address.
-        let addrs = self.config.seeds.iter().chain(missing().flat_map(|member| &member.addrs));
+        let addrs = self.config.seeds.iter().chain(missing.iter().flat_map(|member| &member.addrs));
         self.contacts.replace_seeds(now, addrs.filter(|_| is_searching).cloned());
     }
 
-    /// Returns the addresses to greet now, at most [`GREETS_PER_BEAT_MAX`].
-    pub fn poll_greets(&mut self, now: Instant) -> Vec<String> {
-        self.contacts.take_due(now, GREETS_PER_BEAT_MAX)
+    /// Returns the addresses to greet now, at most [`GREETINGS_PER_TICK_MAX`].
+    pub fn poll_greetings(&mut self, now: Instant) -> Vec<String> {
+        self.contacts.take_due(now, GREETINGS_PER_TICK_MAX)
     }
 
     /// Returns the claim to send in these greetings.
     #[must_use]
-    pub fn recall(&self) -> MembershipClaim {
+    pub fn claim(&self) -> MembershipClaim {
         let has_majority = self.contact == ControllerContact::IsController;
         MembershipClaim { nodes: self.missing.clone(), has_majority }
     }
@@ -197,13 +211,13 @@ impl MemberSearch {
 
     /// Handles a greeting from another node.
     pub fn handle_greeting(&mut self, now: Instant, greeting: &Greeting) -> SearchResult {
-        match (greeting.formed, &greeting.recall) {
+        match (greeting.formed, &greeting.claim) {
             (Some(cluster), _) if cluster == self.config.cluster => self.handle_member(now, greeting),
-            (Some(cluster), Some(recall))
+            (Some(cluster), Some(claim))
                 if greeting.cluster_name == self.config.cluster_name
-                    && recall.nodes.contains(&self.config.me.node) =>
+                    && claim.nodes.contains(&self.config.me.node) =>
             {
-                if self.yields_to(now, recall) {
+                if self.yields_to(now, claim) {
                     return SearchResult::Superseded { cluster };
                 }
                 let Candidate { node, node_addr: addr, .. } = greeting.candidate.clone();
@@ -234,11 +248,11 @@ impl MemberSearch {
         if is_certain { SearchResult::OtherCluster { cluster } } else { SearchResult::Nothing }
     }
 
-    fn yields_to(&self, now: Instant, recall: &MembershipClaim) -> bool {
+    fn yields_to(&self, now: Instant, claim: &MembershipClaim) -> bool {
         let Some(formed_ago) = self.config.formed_ago else { return false };
         let age = formed_ago.saturating_add(now.since(self.started_at));
-        let yields_for = if recall.has_majority { YIELDS_FOR } else { YIELDS_TO_ALL_FOR };
-        age < yields_for && self.others.iter().all(|node| recall.nodes.contains(node))
+        let yields_for = if claim.has_majority { YIELDS_FOR } else { YIELDS_TO_ALL_FOR };
+        age < yields_for && self.others.iter().all(|node| claim.nodes.contains(node))
     }
 
     fn report(&mut self, now: Instant, problem: SearchProblem) -> SearchResult {
@@ -285,7 +299,7 @@ mod tests {
         MemberSearch::new(config, at(0))
     }
 
-    fn greeting(name: &str, formed: Option<ClusterId>, recall: Option<MembershipClaim>) -> Greeting {
+    fn greeting(name: &str, formed: Option<ClusterId>, claim: Option<MembershipClaim>) -> Greeting {
         Greeting {
             candidate: candidate(name),
             cluster_name: "blue".to_string(),
@@ -293,22 +307,53 @@ mod tests {
             known: Vec::new(),
             vote: None,
             formed,
-            recall,
+            claim,
         }
     }
 
-    fn recall(nodes: &[&str], has_majority: bool) -> Option<MembershipClaim> {
+    fn claim(nodes: &[&str], has_majority: bool) -> Option<MembershipClaim> {
         Some(MembershipClaim { nodes: nodes.iter().map(|name| node(name)).collect(), has_majority })
     }
 
     /// Returns other members from which this node hears nothing.
     fn missing(names: &[&str]) -> Vec<OtherMember> {
-        let member = |name: &&str| OtherMember {
-            node: node(name),
-            addrs: vec![candidate(name).node_addr],
-            is_heard: false,
+        names.iter().map(|name| unconnected(name)).collect()
+    }
+
+    fn unconnected(name: &str) -> OtherMember {
+        let addrs = vec![candidate(name).node_addr];
+        OtherMember { node: node(name), addrs, is_connected: false, is_down: false, was_controller: false }
+    }
+
+    #[test]
+    fn a_silent_member_is_missing_despite_an_open_connection() {
+        let check = |contact, member: OtherMember, expect: &[NodeId]| {
+            let mut search = search(None);
+            search.handle_members(at(0), contact, &[OtherMember { is_connected: true, ..member }]);
+            assert_eq!(search.claim().nodes, expect, "{contact:?}");
+            assert_eq!(search.poll_greetings(at(0)).contains(&"b:1".to_string()), !expect.is_empty());
         };
-        names.iter().map(member).collect()
+        let old_controller = || OtherMember { was_controller: true, ..unconnected("b") };
+        check(
+            ControllerContact::IsController,
+            OtherMember { is_down: true, ..unconnected("b") },
+            &[node("b")],
+        );
+        check(ControllerContact::Lost, old_controller(), &[node("b")]);
+        check(ControllerContact::IsController, old_controller(), &[]);
+        check(ControllerContact::Lost, unconnected("b"), &[]);
+    }
+
+    #[test]
+    fn failed_members_of_a_large_cluster_are_claimed_and_greeted() {
+        let mut members: Vec<_> = (0..500).map(|number| unconnected(&alloc::format!("n{number}"))).collect();
+        members.push(OtherMember { is_down: true, ..unconnected("y") });
+        members.push(OtherMember { was_controller: true, ..unconnected("z") });
+        let mut search = search(None);
+        search.handle_members(at(0), ControllerContact::Lost, &members);
+        assert_eq!(search.claim().nodes[..2], [node("z"), node("y")]);
+        let greeted: Vec<_> = (0..10).flat_map(|_| search.poll_greetings(at(0))).collect();
+        assert!(greeted.ends_with(&["y:1".to_string(), "z:1".to_string()]), "{greeted:?}");
     }
 
     #[test]
@@ -316,7 +361,7 @@ mod tests {
         let check = |contact, names: &[&str], expect: &[&str]| {
             let mut search = search(None);
             search.handle_members(at(0), contact, &missing(names));
-            assert_eq!(search.poll_greets(at(0)), expect, "{contact:?} {names:?}");
+            assert_eq!(search.poll_greetings(at(0)), expect, "{contact:?} {names:?}");
         };
         check(ControllerContact::Lost, &[], &["seed:1"]);
         check(ControllerContact::Lost, &["b", "c"], &["b:1", "c:1", "seed:1"]);
@@ -328,13 +373,12 @@ mod tests {
     #[test]
     fn repeated_addresses_do_not_displace_other_members() {
         let member = |number| OtherMember {
-            node: node(&alloc::format!("n{number}")),
             addrs: vec![alloc::format!("n{number}:1"); 3],
-            is_heard: false,
+            ..unconnected(&alloc::format!("n{number}"))
         };
         let mut search = search(None);
         search.handle_members(at(0), ControllerContact::Lost, &(0..100).map(member).collect::<Vec<_>>());
-        let greeted: usize = (0..10).map(|_| search.poll_greets(at(0)).len()).sum();
+        let greeted: usize = (0..10).map(|_| search.poll_greetings(at(0)).len()).sum();
         assert_eq!(greeted, 101, "all members and one seed");
     }
 
@@ -344,7 +388,7 @@ mod tests {
         for tick in 0..50 {
             let now = at(200 * tick);
             search.handle_members(now, ControllerContact::IsController, &missing(&["b"]));
-            assert!(search.poll_greets(now).contains(&"b:1".to_string()), "beat {tick}");
+            assert!(search.poll_greetings(now).contains(&"b:1".to_string()), "tick {tick}");
             search.handle_unreachable(now, "b:1");
         }
     }
@@ -353,53 +397,53 @@ mod tests {
     fn a_node_that_restarts_right_after_its_response_is_greeted_before_it_votes() {
         let mut search = search(None);
         search.handle_members(at(0), ControllerContact::IsController, &missing(&["b"]));
-        search.poll_greets(at(0));
+        search.poll_greetings(at(0));
         search.handle_response(at(1), "b:1", &greeting("b", Some(THEIRS), None));
         let last_tick_before_vote = at(0) + (config::VOTE_DELAY_DEFAULT - SEARCH_INTERVAL);
-        assert_eq!(search.poll_greets(last_tick_before_vote), ["b:1"]);
+        assert_eq!(search.poll_greetings(last_tick_before_vote), ["b:1"]);
     }
 
     #[test]
     fn a_member_without_a_controller_greets_nodes_that_others_know() {
         let mut search = search(None);
         search.handle_members(at(0), ControllerContact::Lost, &missing(&["b"]));
-        search.poll_greets(at(0));
+        search.poll_greetings(at(0));
         let response = Greeting { known: vec![candidate("c")], ..greeting("b", Some(OURS), None) };
         assert_eq!(search.handle_response(at(1), "b:1", &response), SearchResult::Member);
         search.handle_members(at(200), ControllerContact::Lost, &missing(&["b"]));
-        assert_eq!(search.poll_greets(at(200)), ["c:1"]);
+        assert_eq!(search.poll_greetings(at(200)), ["c:1"]);
     }
 
     #[test]
-    fn a_cluster_yields_only_while_it_is_young_and_all_its_members_are_recalled() {
-        let check = |formed_ago, others: &[&str], claim: Option<MembershipClaim>, yields: bool| {
+    fn a_cluster_yields_only_while_it_is_young_and_all_its_members_are_claimed() {
+        let check = |formed_ago, others: &[&str], sent: Option<MembershipClaim>, yields: bool| {
             let mut search = search(formed_ago);
             search.handle_members(at(0), ControllerContact::IsController, &missing(others));
-            let heard = search.handle_greeting(at(1_000), &greeting("x", Some(THEIRS), claim.clone()));
+            let heard = search.handle_greeting(at(1_000), &greeting("x", Some(THEIRS), sent.clone()));
             let is_superseded = heard == SearchResult::Superseded { cluster: THEIRS };
-            assert_eq!(is_superseded, yields, "{formed_ago:?} {others:?} {claim:?}");
+            assert_eq!(is_superseded, yields, "{formed_ago:?} {others:?} {sent:?}");
         };
         let second = Duration::from_secs(1);
-        check(Some(Duration::ZERO), &[], recall(&["a"], false), true);
-        check(Some(YIELDS_TO_ALL_FOR - second), &[], recall(&["a"], false), false);
-        check(Some(YIELDS_TO_ALL_FOR), &[], recall(&["a"], true), true);
-        check(Some(YIELDS_FOR - second), &[], recall(&["a"], true), false);
-        check(Some(Duration::ZERO), &["b"], recall(&["a"], true), false);
-        check(Some(Duration::ZERO), &["b"], recall(&["a", "b", "c"], true), true);
-        check(Some(Duration::ZERO), &[], recall(&["b"], true), false);
+        check(Some(Duration::ZERO), &[], claim(&["a"], false), true);
+        check(Some(YIELDS_TO_ALL_FOR - second), &[], claim(&["a"], false), false);
+        check(Some(YIELDS_TO_ALL_FOR), &[], claim(&["a"], true), true);
+        check(Some(YIELDS_FOR - second), &[], claim(&["a"], true), false);
+        check(Some(Duration::ZERO), &["b"], claim(&["a"], true), false);
+        check(Some(Duration::ZERO), &["b"], claim(&["a", "b", "c"], true), true);
+        check(Some(Duration::ZERO), &[], claim(&["b"], true), false);
         check(Some(Duration::ZERO), &[], None, false);
-        check(None, &[], recall(&["a"], true), false);
+        check(None, &[], claim(&["a"], true), false);
     }
 
     #[test]
-    fn a_recall_that_is_not_followed_is_reported_once() {
+    fn a_claim_that_is_not_followed_is_reported_once() {
         let mut search = search(Some(YIELDS_FOR));
-        let claim = greeting("b", Some(THEIRS), recall(&["a"], false));
+        let claiming = greeting("b", Some(THEIRS), claim(&["a"], false));
         let problem =
             SearchProblem::OtherClusterClaims { cluster: THEIRS, node: node("b"), addr: "b:1".to_string() };
-        assert_eq!(search.handle_greeting(at(0), &claim), SearchResult::Report(problem));
-        assert_eq!(search.handle_greeting(at(200), &claim), SearchResult::Nothing);
-        let green = Greeting { cluster_name: "green".to_string(), ..claim };
+        assert_eq!(search.handle_greeting(at(0), &claiming), SearchResult::Report(problem));
+        assert_eq!(search.handle_greeting(at(200), &claiming), SearchResult::Nothing);
+        let green = Greeting { cluster_name: "green".to_string(), ..claiming };
         assert_eq!(search.handle_greeting(at(70_000), &green), SearchResult::Nothing);
     }
 

@@ -55,7 +55,7 @@ fn hello(name: char, known: &str) -> Greeting {
         known: candidates(known),
         vote: None,
         formed: None,
-        recall: None,
+        claim: None,
     }
 }
 
@@ -136,24 +136,24 @@ fn first_vote_waits_for_objections() {
     pass_until(&mut node, 1_225);
     assert_eq!(actions(&mut node), [persist(1, "a")]);
     let mut node = node_with(config, None);
-    record_greeting(&mut node, 900, recall("a", "blue"));
+    record_greeting(&mut node, 900, claim("a", "blue"));
     pass_until(&mut node, 3_899);
     assert_eq!(decisions(&mut node), [join('x', ClusterId(7))]);
 }
 
 #[test]
-fn recall_for_another_node_or_cluster_name_is_ignored() {
+fn claim_for_another_node_or_cluster_name_is_ignored() {
     let mut node = node_with(config('a', Some(3)), None);
-    record_greeting(&mut node, 10, recall("b", "blue"));
-    record_greeting(&mut node, 10, recall("a", "green"));
+    record_greeting(&mut node, 10, claim("b", "blue"));
+    record_greeting(&mut node, 10, claim("a", "green"));
     assert_eq!(actions(&mut node), []);
 }
 
 /// Returns the greeting of a cluster member that searches for the nodes `missing`.
-fn recall(missing: &str, cluster_name: &str) -> Greeting {
+fn claim(missing: &str, cluster_name: &str) -> Greeting {
     let nodes = candidates(missing).into_iter().map(|candidate| candidate.node).collect();
-    let recall = Some(MembershipClaim { nodes, has_majority: true });
-    Greeting { recall, cluster_name: cluster_name.to_string(), ..hello_of_cluster('x', ClusterId(7)) }
+    let claim = Some(MembershipClaim { nodes, has_majority: true });
+    Greeting { claim, cluster_name: cluster_name.to_string(), ..hello_of_cluster('x', ClusterId(7)) }
 }
 
 #[test]
@@ -659,7 +659,7 @@ fn greetings_in_one_interval_are_limited_and_every_seed_gets_one() {
     let seeds: Vec<_> = (0..40).map(|i| alloc::format!("seed-{i}:1")).collect();
     let mut node = node_with(Config { seeds: seeds.clone(), ..config('a', None) }, None);
     let mut greeted = greets(&mut node);
-    assert_eq!(greeted.len(), GREETS_PER_BEAT_MAX);
+    assert_eq!(greeted.len(), GREETINGS_PER_TICK_MAX);
     for _ in 0..2 {
         let due = node.poll_timeout().expect("not formed");
         node.handle_timeout(due);

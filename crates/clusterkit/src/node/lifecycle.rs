@@ -371,7 +371,7 @@ fn adopt_membership(shared: &Shared, membership: &Membership, known: &[Candidate
             known: Vec::new(),
             vote: None,
             formed: None,
-            recall: None,
+            claim: None,
         });
         greeting.formed = Some(membership.cluster);
     });

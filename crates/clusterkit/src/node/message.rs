@@ -403,14 +403,14 @@ mod tests {
             known: vec![candidate("node-2", 2)],
             vote: Some(Vote { round: 4, members }),
             formed: Some(ClusterId(0xabcd)),
-            recall: Some(MembershipClaim { nodes: vec![node("node-3")], has_majority: true }),
+            claim: Some(MembershipClaim { nodes: vec![node("node-3")], has_majority: true }),
         };
         let joining = Greeting {
             expect: None,
             known: Vec::new(),
             vote: None,
             formed: None,
-            recall: None,
+            claim: None,
             ..formed.clone()
         };
         [formed, joining]

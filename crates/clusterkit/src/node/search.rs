@@ -100,13 +100,13 @@ impl Search {
                     self.handle_tick().await?;
                 }
                 Some(greeting) = inbox.recv() => {
-                    let heard = self.core.handle_greeting(clock.now(), &greeting);
-                    self.take(heard, &greeting).await?;
+                    let result = self.core.handle_greeting(clock.now(), &greeting);
+                    self.handle_result(result, &greeting).await?;
                 }
                 Some((addr, response)) = self.outcomes.recv() => match response {
                     Some(response) => {
-                        let heard = self.core.handle_response(clock.now(), &addr, &response);
-                        self.take(heard, &response).await?;
+                        let result = self.core.handle_response(clock.now(), &addr, &response);
+                        self.handle_result(result, &response).await?;
                     }
                     None => self.core.handle_unreachable(clock.now(), &addr),
                 },
@@ -120,9 +120,8 @@ impl Search {
         self.known.is_superseded &= !self.shared.is_ready();
         self.save().await?;
         let now = self.shared.now();
-        let contact = contact(&self.shared);
-        self.core.handle_members(now, contact, &self.others(contact));
-        for addr in self.core.poll_greets(now) {
+        self.core.handle_members(now, contact(&self.shared), &self.others());
+        for addr in self.core.poll_greetings(now) {
             self.greet(addr);
         }
         Ok(())
@@ -164,28 +163,28 @@ impl Search {
     }
 
     /// Returns the other members with all of their known addresses.
-    fn others(&self, contact: ControllerContact) -> Vec<OtherMember> {
+    fn others(&self) -> Vec<OtherMember> {
         let topology = self.shared.topology();
         let last_controller = self.shared.contacts().leader.map(|(store, _)| store);
-        let lost_controller = last_controller.filter(|_| contact == ControllerContact::Lost);
         let other = |member: &Candidate| {
             let node = topology.node(&member.node);
             let recorded = node.map(|node| &node.node_addr);
             let founder = self.founders.iter().find(|founder| founder.node == member.node);
             let first = founder.map(|founder| &founder.node_addr);
-            let addrs = [Some(&member.node_addr), recorded, first].into_iter().flatten().cloned().collect();
-            // The connections of a machine that has lost power stay open for some seconds.
-            let is_silent =
-                lost_controller == Some(member.store) || node.is_some_and(|node| node.liveness.is_down());
-            let is_heard = !is_silent && self.shared.transport().has_connection_from(member.store);
-            OtherMember { node: member.node.clone(), addrs, is_heard }
+            OtherMember {
+                node: member.node.clone(),
+                addrs: [Some(&member.node_addr), recorded, first].into_iter().flatten().cloned().collect(),
+                is_connected: self.shared.transport().has_connection_from(member.store),
+                is_down: node.is_some_and(|node| node.liveness.is_down()),
+                was_controller: last_controller == Some(member.store),
+            }
         };
         self.members.values().map(other).collect()
     }
 
     fn greet(&self, addr: String) {
         let Some(own) = self.shared.greeting.borrow().clone() else { return };
-        let greeting = Greeting { recall: Some(self.core.recall()), ..own };
+        let greeting = Greeting { claim: Some(self.core.claim()), ..own };
         let (shared, responses) = (Arc::clone(&self.shared), self.responses.clone());
         self.shared.spawn(async move {
             let greeted = timeout(GREETING_TIMEOUT, greet(&shared, &addr, &greeting));
@@ -195,9 +194,9 @@ impl Search {
         });
     }
 
-    async fn take(&mut self, heard: SearchResult, greeting: &Greeting) -> Result<(), StartError> {
+    async fn handle_result(&mut self, result: SearchResult, greeting: &Greeting) -> Result<(), StartError> {
         let Candidate { node, store, node_addr: addr } = greeting.candidate.clone();
-        match heard {
+        match result {
             SearchResult::Nothing => {}
             // If there is a controller, it decides who may register under the id of a member.
             SearchResult::Member if self.shared.has_controller() => {}
