@@ -117,7 +117,8 @@ pub struct Declined {
 /// Limits on concurrent moves and handovers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of replica moves in progress in the whole cluster, default 64.
+    /// Maximum number of replica moves in progress in the whole cluster, default 64. A partition with too few live
+    /// replicas to accept writes waits only for the moves of other such partitions, so the total can be higher.
     pub moves_max: u32,
     /// Number of handovers in progress in the whole cluster at which balancing, drains and stops begin no further
     /// ones, default 64. A handover that a replica move needs doesn't wait for this limit.
@@ -502,8 +503,14 @@ impl Round<'_> {
     }
 
     fn plan_moves(&mut self) {
-        let moving = self.count(|record| record.replica_move.is_some());
-        let moves_max = self.limits.moves_max.saturating_sub(moving);
+        let moves_left =
+            self.limits.moves_max.saturating_sub(self.count(|record| record.replica_move.is_some()));
+        // Moves can take hours, so a partition that can't accept writes waits only for others of its kind.
+        let is_blocked = |record: &Partition| record.is_blocked(&self.state.topology);
+        let repairing = self.count(|record| is_blocked(record) && record.replica_move.is_some());
+        let needs_repair = self.count(is_blocked) > repairing;
+        let moves_max =
+            if needs_repair { self.limits.moves_max.saturating_sub(repairing) } else { moves_left };
         // The plan repeats handovers in progress, so it gets the whole limit. They are removed below.
         let budget = Budget { moves_max, leader_moves_max: self.limits.transfers_max };
         // The plan counts moves in progress, but not other handovers. Balancing waits for those: it would correct the same
@@ -519,7 +526,7 @@ impl Round<'_> {
         // Nodes that recently declined are excluded, so that no move is planned that would not start. Dead replicas
         // are kept, because they may come back, unless the partition can't accept writes without another replica.
         let row = |record: &Arc<Partition>| {
-            let is_blocked = record.is_blocked(&self.state.topology);
+            let is_blocked = is_blocked(record);
             let has_surplus = record.replicas.len() > copies_wanted as usize;
             // Without a leader, a new replica has no source to copy from.
             let is_unled = record.leader.is_none() && !record.replicas.is_empty();
@@ -544,8 +551,12 @@ impl Round<'_> {
         let records = &self.state.topology.partitions;
         plan.leader_moves.retain(|planned| records[planned.partition.index()].transfer_target.is_none());
         plan.leader_moves.truncate(self.transfers_left() as usize);
-        for planned in plan.moves {
-            if self.facts.settled || planned.reason != MoveReason::Balance {
+        for (rank, planned) in (0..).zip(plan.moves) {
+            let topology = &self.state.topology;
+            let is_repair = planned.reason == MoveReason::Fill
+                && topology.partitions[planned.partition.index()].is_blocked(topology);
+            if is_repair || rank < moves_left && (self.facts.settled || planned.reason != MoveReason::Balance)
+            {
                 self.plan_move(planned);
             }
         }

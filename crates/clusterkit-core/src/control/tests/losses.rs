@@ -269,6 +269,32 @@ fn partitions_that_wait_to_be_copied_keep_their_minimum() {
 }
 
 #[test]
+fn partitions_without_writes_do_not_wait_for_the_moves_of_other_partitions() {
+    let mut world = World::formed(5, 20, 2).with_min_in_sync(2);
+    let limits = Limits { moves_max: 2, ..Limits::default() };
+    let run_without_copies = |world: &mut World| {
+        for _ in 0..10 {
+            let facts = ReconcileInput { caught_up: BTreeMap::new(), ..world.facts() };
+            for command in reconcile(&world.state, &facts, limits) {
+                world.apply(&command).unwrap();
+            }
+        }
+    };
+    world.join(6);
+    run_without_copies(&mut world);
+    let is_moving = |record: &Partition| record.replica_move.is_some();
+    assert_eq!(world.count(is_moving), 2);
+    let idle =
+        (1..=5).find(|number| world.count(|record| is_moving(record) && record.holds(&node(*number))) == 0);
+    world.report(idle.unwrap(), Liveness::Dead);
+    run_without_copies(&mut world);
+    let is_blocked = |record: &Partition| record.is_blocked(&world.state.topology);
+    assert_eq!(world.count(is_blocked), 8);
+    assert_eq!(world.count(|record| is_moving(record) && is_blocked(record)), 2);
+    assert_eq!(world.count(is_moving), 4);
+}
+
+#[test]
 fn recovery_does_not_take_a_new_disk_for_the_complete_copy() {
     let mut world = World::formed(3, 1, 1);
     let holder = (1..=3).find(|number| world.replicas_of(*number) == 1).unwrap();
