@@ -18,8 +18,9 @@ use crate::scope::Scope;
 /// An edge is stored in the partition of its source node, so its id must have the hash tag of that node; use
 /// [`ElementId::random_beside`](crate::ElementId::random_beside) to create one.
 ///
-/// Every call can fail with [`Error::Unavailable`], [`Error::Overloaded`] and [`Error::Protocol`]. Changes
-/// can also fail with [`Error::OutcomeUnknown`]. After all other errors, nothing has changed.
+/// Every call can fail with [`Error::Unavailable`], [`Error::Overloaded`], [`Error::Denied`] and
+/// [`Error::Protocol`]. Changes can also fail with [`Error::NoSpace`] and [`Error::OutcomeUnknown`]. A failed
+/// change may have taken effect only after `OutcomeUnknown` and `Protocol`.
 #[derive(Debug, Clone)]
 pub struct Graph {
     pub(crate) scope: Scope,

@@ -21,7 +21,8 @@
 //!   with its partition, so it takes effect once even if it is sent several times. If the outcome can't be
 //!   determined, the call fails with [`Error::OutcomeUnknown`].
 //! - **Overload protection**: retries use exponential backoff with random jitter, and are limited to 10% of
-//!   the calls plus 10 per second. After repeated connection failures, a node gets no requests for a while.
+//!   the calls plus 10 per second. A node that repeatedly fails to respond gets no requests
+//!   for a while.
 //!
 //! The client needs a tokio runtime. It runs one background task, which follows the topology until the last
 //! clone of the [`Client`] is dropped.

@@ -73,7 +73,7 @@ pub(crate) const BUDGET_FLOOR_PER_SECOND: u64 = 10;
 /// Maximum number of retries in the budget.
 pub(crate) const BUDGET_RETRIES_MAX: u64 = 100;
 
-/// Consecutive connection failures after which the circuit breaker of a node opens.
+/// Consecutive attempts without a response after which the circuit breaker of a node opens.
 pub(crate) const BREAKER_FAILURES_MAX: u32 = 3;
 /// Time for which an open circuit breaker blocks requests at first. It doubles with each failed probe.
 pub(crate) const BREAKER_OPEN_FIRST: Duration = Duration::from_millis(250);

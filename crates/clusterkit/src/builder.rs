@@ -295,8 +295,8 @@ impl Builder {
         self
     }
 
-    /// Sets the function that maps keys to partitions. Default: CRC16 slots. Only used when the cluster
-    /// forms.
+    /// Sets the function that maps keys to partitions. Default: CRC16 slots. The function is fixed when the
+    /// cluster forms; a node that joins later with another function is refused.
     pub fn key_hash(mut self, key_hash: KeyHash) -> Self {
         self.settings.key_hash = Some(key_hash);
         self

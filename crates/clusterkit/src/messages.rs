@@ -97,8 +97,8 @@ pub trait MessageHandler: Send + Sync + 'static {
 pub struct Message {
     /// The handle of the node that received the message. Clones of it do not keep the node running.
     pub ck: ClusterKit,
-    /// Id that the sending node stated when it connected, checked against the topology. It is authenticated
-    /// only if the underlying network authenticates its peers.
+    /// Id of the sending node, checked against the topology. The sender's certificate proves the id, unless
+    /// this node is insecure or [trusts](crate::security::Security::trust_local) the sender as local.
     pub from: NodeId,
     /// Contents of the message, as defined by the program.
     pub body: Bytes,

@@ -59,9 +59,10 @@ pub enum Ttl {
 /// A key has 1 to [`KEY_BYTES_MAX`] bytes. Keys with the same text between `{` and `}`, such as
 /// `{user1}.name` and `{user1}.mail`, are in the same partition.
 ///
-/// Every call can fail with [`Error::Unavailable`], [`Error::Overloaded`], [`Error::Protocol`], and
-/// [`Error::TooLarge`] for a key or value above its limit. Writes can also fail with
-/// [`Error::OutcomeUnknown`]. After all other errors of a write, nothing has changed.
+/// Every call can fail with [`Error::Unavailable`], [`Error::Overloaded`], [`Error::Denied`],
+/// [`Error::Protocol`], and [`Error::TooLarge`] for a key or value above its limit. Writes can also fail with
+/// [`Error::NoSpace`] and [`Error::OutcomeUnknown`]. A failed write may have taken effect only after
+/// `OutcomeUnknown` and `Protocol`.
 #[derive(Debug, Clone)]
 pub struct Kv {
     scope: Scope,

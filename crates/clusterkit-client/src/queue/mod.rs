@@ -36,11 +36,11 @@ pub use worker::{Worker, WorkerOptions};
 /// acknowledges it. If a lease expires, another worker can lease the job. Calls with the old lease then fail
 /// with [`Error::LeaseLost`].
 ///
-/// Every call can fail with [`Error::Unavailable`], [`Error::Overloaded`] and [`Error::Protocol`]. Calls that
-/// change something can also fail with [`Error::OutcomeUnknown`]. After all other errors, nothing has
-/// changed. If the queue doesn't exist, calls fail with [`Error::NotFound`], except
-/// [`enqueue`](Self::enqueue) and [`enqueue_many`](Self::enqueue_many), which create the queue, and
-/// [`delete`](Self::delete).
+/// Every call can fail with [`Error::Unavailable`], [`Error::Overloaded`], [`Error::Denied`] and
+/// [`Error::Protocol`]. Changes can also fail with [`Error::NoSpace`] and [`Error::OutcomeUnknown`]. A failed
+/// change may have taken effect only after `OutcomeUnknown` and `Protocol`. If the queue doesn't exist, calls
+/// fail with [`Error::NotFound`], except [`enqueue`](Self::enqueue) and [`enqueue_many`](Self::enqueue_many),
+/// which create the queue, and [`delete`](Self::delete).
 #[derive(Debug, Clone)]
 pub struct Queue {
     scope: Scope,
