@@ -275,21 +275,22 @@ impl Builder {
         self
     }
 
-    /// Sets the number of copies of each partition, including the leader's. Default 3. Only used when the
+    /// Sets the number of replicas of each partition, including the leader. Default 3. Only used when the
     /// cluster forms; [`set_replication_factor`](crate::Admin::set_replication_factor) changes it later.
     pub fn replication_factor(mut self, copies: u32) -> Self {
         self.settings.replication_factor = Some(copies);
         self
     }
 
-    /// Sets how many copies must have a write before it is acknowledged. Default: half of the copies, rounded
-    /// up. Only used when the cluster forms; [`set_min_in_sync`](crate::Admin::set_min_in_sync) changes
-    /// it later.
+    /// Sets how many replicas must have a write before it is acknowledged. Default: half of the replicas,
+    /// rounded up. Only used when the cluster forms; [`set_min_in_sync`](crate::Admin::set_min_in_sync)
+    /// changes it later.
     ///
-    /// With 2 of 3 copies, every acknowledged write is on at least 2 disks, and a partition that loses two nodes
-    /// rejects writes until another node has a copy. With 1, the partition accepts writes again at once, but writes
-    /// from that period are lost if the last disk fails too. The default is lowered while the dead nodes are gone and
-    /// no other node can take a copy; a value that is set here is not.
+    /// With 2 of 3 replicas, every acknowledged write is on at least 2 disks, and a partition that loses two
+    /// nodes rejects writes until another node has a replica. With 1, the partition accepts writes again at
+    /// once, but writes from that period are lost if the last disk fails too. If the dead nodes don't return
+    /// and no other node can take a replica, the cluster lowers the default, but never a value that is set
+    /// here.
     pub fn min_in_sync(mut self, copies: u32) -> Self {
         self.settings.min_in_sync = Some(copies);
         self
@@ -309,7 +310,7 @@ impl Builder {
         self
     }
 
-    /// Sets the failure domain of this node, such as a rack or an availability zone. Copies of a partition
+    /// Sets the failure domain of this node, such as a rack or an availability zone. Replicas of a partition
     /// are placed in different zones if possible.
     pub fn zone(mut self, zone: &str) -> Self {
         self.settings.zone = Some(zone.to_owned());
@@ -363,7 +364,7 @@ impl Builder {
         self
     }
 
-    /// Sets the handler that manages this node's copies of the data. Its hooks are awaited before a replica
+    /// Sets the handler that manages this node's replicas. Its hooks are awaited before a replica
     /// or a leadership moves; see [`hooks`](crate::hooks). Without a handler, every move proceeds
     /// immediately.
     pub fn handler(mut self, handler: Arc<impl PartitionHandler>) -> Self {

@@ -1,4 +1,4 @@
-//! Administrative changes of the cluster: nodes, number of copies, and lost data.
+//! Administrative changes of the cluster: nodes, number of replicas, and lost data.
 
 use clusterkit_core::control::{Applied, Command, manual_move};
 use clusterkit_core::id::{NodeId, PartitionId};
@@ -36,7 +36,7 @@ impl Admin<'_> {
     }
 
     /// Removes `node` from the cluster. With `force`, also while the node still holds replicas, unless a
-    /// partition would lose its last good copy.
+    /// partition would lose its last complete replica.
     ///
     /// # Errors
     ///
@@ -45,10 +45,10 @@ impl Admin<'_> {
         self.ck.shared().change(Command::RemoveNode { node: node.clone(), force }).await
     }
 
-    /// Moves the leadership of `partition` to `node`. If `node` has no copy of the partition, it gets one
+    /// Moves the leadership of `partition` to `node`. If `node` has no replica of the partition, it gets one
     /// first.
     ///
-    /// To preserve the balance, `node` gives up another leadership or copy in return, but none of the
+    /// To preserve the balance, `node` gives up another leadership or replica in return, but none of the
     /// partitions in `kept`. Otherwise the controller would move `partition` back. Returns once the move is
     /// committed; the topology shows its progress.
     ///
@@ -74,7 +74,7 @@ impl Admin<'_> {
         Ok(outcome)
     }
 
-    /// Sets the number of copies of every partition, including the leader's.
+    /// Sets the number of replicas of every partition, including the leader.
     ///
     /// # Errors
     ///
@@ -83,7 +83,7 @@ impl Admin<'_> {
         self.ck.shared().change(Command::SetReplicationFactor { replication_factor: copies }).await
     }
 
-    /// Sets how many copies must have a write before it is acknowledged. `None` means half of the copies,
+    /// Sets how many replicas must have a write before it is acknowledged. `None` means half of the replicas,
     /// rounded up.
     ///
     /// # Errors
@@ -93,9 +93,9 @@ impl Admin<'_> {
         self.ck.shared().change(Command::SetMinInSync { min_in_sync: copies }).await
     }
 
-    /// Gives up the acknowledged writes of `partitions` that exist only in unavailable copies. The living
+    /// Gives up the acknowledged writes of `partitions` that exist only in unavailable replicas. The live
     /// replica with the most data then becomes the leader of each partition.
-    /// [`Partition::unavailable_complete_replicas`] lists the unavailable copies; if one of them returns
+    /// [`Partition::unavailable_complete_replicas`] lists the unavailable replicas; if one of them returns
     /// before that, no data is lost.
     ///
     /// [`Partition::unavailable_complete_replicas`]: crate::Partition::unavailable_complete_replicas

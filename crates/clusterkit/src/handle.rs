@@ -337,7 +337,7 @@ impl ClusterKit {
     }
 
     /// Returns the interface for administrative changes of the cluster: draining and removing nodes, moving
-    /// partitions, and the number of copies.
+    /// partitions, and the number of replicas.
     #[must_use]
     pub fn admin(&self) -> Admin<'_> {
         Admin { ck: self }

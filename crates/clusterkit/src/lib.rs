@@ -14,6 +14,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | [`hooks`] | callbacks into your storage, awaited before a replica or a leadership moves |
+//! | `http`, `grpc` | the routes and services of the public port (features `http` and `grpc`) |
 //! | [`messages`] | messages between the programs that embed nodes |
 //! | [`metrics`] | metrics of your program, exported together with those of the node |
 //! | `migration` | copying partitions of your own storage between nodes (feature `grpc`) |

@@ -73,7 +73,7 @@ pub struct Stats {
 /// Number of partitions on a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NodeShare {
-    /// Partitions of which the node holds a copy.
+    /// Partitions of which the node holds a replica.
     pub replicas: u32,
     /// Partitions that the node leads.
     pub leaders: u32,

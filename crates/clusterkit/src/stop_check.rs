@@ -12,7 +12,7 @@ use crate::changes::Admin;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StopObstacle {
-    /// Copies of these partitions on the node are catching up and would have to start again.
+    /// Replicas of these partitions on the node are catching up and would have to start again.
     #[error("{} replicas on the node are still catching up and would have to start again; wait until they are in sync", partitions.len())]
     CatchingUp {
         /// The partitions.

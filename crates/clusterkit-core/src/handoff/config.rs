@@ -11,20 +11,20 @@ pub(super) const DEFERRAL_MIN: Duration = Duration::from_millis(10);
 /// Deadlines and limits for the hooks of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookConfig {
-    /// Deadline of `prepare`, default 30 s. A later hook continues and is reported as late.
+    /// Deadline of `prepare`, default 30 s. A hook that takes longer continues and is reported as late.
     pub prepare_deadline: Duration,
-    /// Maximum time that `catch_up` may run without reporting progress, default 60 s. A later hook continues
-    /// and is reported as late. There is no limit while progress is reported.
+    /// Maximum time that `catch_up` may run without reporting progress, default 60 s. A hook that takes
+    /// longer continues and is reported as late. There is no limit while progress is reported.
     pub catch_up_deadline: Duration,
-    /// Deadline of `seal`, default 2 s. Clients wait while `seal` runs, so a later hook cancels the handover,
-    /// and the old leader continues.
+    /// Deadline of `seal`, default 2 s. Clients wait while `seal` runs, so a hook that takes longer cancels
+    /// the handover, and the old leader continues.
     pub seal_deadline: Duration,
     /// Deadline of `activate`, default 5 s. No node serves the partition while `activate` runs, so a leader
-    /// with a later hook gives up its leadership. The same happens if `activate` can't start in time, because
-    /// earlier stages have used up their own deadlines and this one. With `leads_without_activate`, the deadline doesn't
-    /// run while the partition has too few complete, live replicas.
+    /// whose hook takes longer gives up its leadership. The same happens if `activate` can't start in time,
+    /// because earlier stages have used up their own deadlines and this one. With `leads_without_activate`,
+    /// the deadline doesn't run while the partition has too few complete, live replicas.
     pub activate_deadline: Duration,
-    /// Deadline of `release`, default 60 s. A later hook continues and is reported as late.
+    /// Deadline of `release`, default 60 s. A hook that takes longer continues and is reported as late.
     pub release_deadline: Duration,
     /// Time that a cancelled hook has to end before it is aborted, default 1 s.
     pub cancel_grace: Duration,

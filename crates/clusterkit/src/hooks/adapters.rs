@@ -20,7 +20,7 @@ type Hook<Arguments, Output> =
 /// | --- | --- |
 /// | `on_partition_change(ck, partition, copy_from, copy_to)` | the copy counts as complete |
 /// | `on_partition_assigned(ck, partition, previous_owner)` | the copy counts as complete |
-/// | `on_partition_unassigned(ck, partition, new_owner)` | the copy counts as removed |
+/// | `on_partition_unassigned(ck, partition, new_owner)` | the replica counts as removed |
 /// | `on_leader_elected(ck, partition)` | the lease becomes valid |
 /// | `on_leader_lost(ck, partition)` | another node leads, unless this node was disconnected |
 /// | `on_replica_added(ck, partition, node)` | not awaited; for information |
@@ -107,7 +107,7 @@ impl PartitionHooks {
         self
     }
 
-    /// Sets the hook that is called when this node is to hold a copy of a partition. If there is a previous
+    /// Sets the hook that is called when this node gets a replica of a partition. If there is a previous
     /// owner, copy all data from it before returning `Ok`. Otherwise there is nothing to copy.
     #[must_use]
     pub fn on_partition_assigned<F, R>(mut self, assigned: F) -> Self
@@ -119,7 +119,7 @@ impl PartitionHooks {
         self
     }
 
-    /// Sets the hook that is called when this node is no longer to hold its copy of a partition. The new
+    /// Sets the hook that is called when this node loses its replica of a partition. The new
     /// owner is the leader, if there is one.
     #[must_use]
     pub fn on_partition_unassigned<F, R>(mut self, unassigned: F) -> Self
@@ -153,7 +153,7 @@ impl PartitionHooks {
         self
     }
 
-    /// Sets the hook that is called when another node gets a copy of a partition that this node holds.
+    /// Sets the hook that is called when another node gets a replica of a partition that this node holds.
     #[must_use]
     pub fn on_replica_added<F, R>(mut self, added: F) -> Self
     where
@@ -164,7 +164,7 @@ impl PartitionHooks {
         self
     }
 
-    /// Sets the hook that is called when another node loses its copy of a partition that this node holds.
+    /// Sets the hook that is called when another node loses its replica of a partition that this node holds.
     #[must_use]
     pub fn on_replica_removed<F, R>(mut self, removed: F) -> Self
     where

@@ -103,7 +103,7 @@ impl Lease {
     }
 
     /// Waits until the lease has ended, and returns the reason. Returns immediately if it has already ended.
-    /// A handoff in progress does not end the lease, because it may be cancelled.
+    /// A handover in progress does not end the lease, because it may be cancelled.
     ///
     /// A suspended process notices the end only when it resumes. So use this to stop work in time, not as a
     /// replacement for [`Permit::confirm`]. The future can be dropped and the method called again.
@@ -186,7 +186,7 @@ impl Permit {
 
     /// Performs the final check before a write is acknowledged. `Ok` means that the lease was valid at a
     /// moment after this call began. So no other node has led the partition since the write began, even if
-    /// this process was suspended in between. Also succeeds while a handoff is waiting for this permit.
+    /// this process was suspended in between. Also succeeds while a handover is waiting for this permit.
     /// `docs/hooks.md` lists the exceptions under "Leases".
     ///
     /// This says nothing about the other replicas. [`replicate`](Self::replicate) sends them the write, and
