@@ -82,19 +82,19 @@ impl From<NodeId> for String {
 #[non_exhaustive]
 pub enum InvalidNodeId {
     /// The name contains a character outside `[A-Za-z0-9._-]`.
-    #[error("a node id may only contain letters, digits, '.', '_' and '-', not {character:?}")]
+    #[error("the node id contains {character:?}; use only ASCII letters, digits, '.', '_' and '-'")]
     Character {
         /// The first character that is not allowed.
         character: char,
     },
     /// The name is empty.
-    #[error("a node id cannot be empty")]
+    #[error("the node id is empty; use a name such as node-1")]
     Empty,
     /// The name starts with a character that is neither a letter nor a digit.
-    #[error("a node id must start with a letter or a digit")]
+    #[error("the node id starts with an invalid character; start it with an ASCII letter or a digit")]
     FirstCharacter,
     /// The name is longer than [`NODE_ID_BYTES_MAX`] bytes.
-    #[error("a node id has at most {NODE_ID_BYTES_MAX} bytes, not {bytes}")]
+    #[error("the node id is too long ({bytes} bytes); use at most {NODE_ID_BYTES_MAX} bytes")]
     TooLong {
         /// Length of the name, in bytes.
         bytes: usize,

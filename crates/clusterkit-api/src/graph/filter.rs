@@ -102,8 +102,8 @@ impl Filter {
     }
 
     fn check_within(&self, depth: usize, left: &mut usize) -> Result<(), (String, &'static str)> {
-        const TOO_MANY: &str = "a query has at most 1024 conditions and values";
-        const TOO_DEEP: &str = "conditions can be nested at most 16 levels deep";
+        const TOO_MANY: &str = "too many conditions and values; use at most 1024 in a filter";
+        const TOO_DEEP: &str = "conditions are nested too deeply; use at most 16 levels";
         let wrong = |problem| Err((String::new(), problem));
         let below = |at: String| move |(pointer, problem): (String, _)| (format!("/{at}{pointer}"), problem);
         let size = if let Self::In { values, .. } = self { 1 + values.len() } else { 1 };
@@ -124,19 +124,19 @@ impl Filter {
             | Self::Range { property, .. }
                 if property.len() > PROPERTY_BYTES_MAX =>
             {
-                wrong("the name of a property in a filter has at most 128 bytes")
+                wrong("the property name is too long; use at most 128 bytes")
             }
             _ if !self.values().all(PropertyValue::is_valid) => {
                 wrong("invalid value; use finite numbers and at most 32 nested lists and maps")
             }
             Self::Range { ge: None, gt: None, le: None, lt: None, .. } => {
-                Err(("/range".to_owned(), "a range needs `ge`, `gt`, `le` or `lt`"))
+                Err(("/range".to_owned(), "the range has no bound; set `ge`, `gt`, `le` or `lt`"))
             }
             Self::Range { ge: Some(_), gt: Some(_), .. } => {
-                Err(("/range/gt".to_owned(), "a range has `ge` or `gt`, not both"))
+                Err(("/range/gt".to_owned(), "both `ge` and `gt` are set; omit one"))
             }
             Self::Range { le: Some(_), lt: Some(_), .. } => {
-                Err(("/range/lt".to_owned(), "a range has `le` or `lt`, not both"))
+                Err(("/range/lt".to_owned(), "both `le` and `lt` are set; omit one"))
             }
             _ => Ok(()),
         }

@@ -222,7 +222,7 @@ impl fmt::Display for ReachedLimit {
 
 /// A query is invalid. It wasn't carried out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("at {}: {problem}", if pointer.is_empty() { "the top level" } else { pointer })]
+#[error("invalid query at {}: {problem}", if pointer.is_empty() { "the top level" } else { pointer })]
 pub struct InvalidQuery {
     /// Position of the error in the query, as a JSON pointer (RFC 6901).
     pub pointer: String,
@@ -244,7 +244,7 @@ impl GraphQuery {
     /// Returns the position and description of the first error.
     pub fn from_json(json: &[u8]) -> Result<Self, InvalidQuery> {
         if json.len() > QUERY_BYTES_MAX {
-            return Err(InvalidQuery::new("", format!("a query has at most {QUERY_BYTES_MAX} bytes")));
+            return Err(InvalidQuery::new("", format!("too long; use at most {QUERY_BYTES_MAX} bytes")));
         }
         let mut reader = serde_json::Deserializer::from_slice(json);
         let query: Self = serde_path_to_error::deserialize(&mut reader)
@@ -261,10 +261,10 @@ impl GraphQuery {
     /// Returns the position and description of the first error.
     pub fn check(&self) -> Result<(), InvalidQuery> {
         if self.version != VERSION {
-            return Err(InvalidQuery::new("/version", format!("the version must be {VERSION}")));
+            return Err(InvalidQuery::new("/version", format!("unsupported version; use {VERSION}")));
         }
         if self.budget() > BUDGET_MAX {
-            return Err(InvalidQuery::new("/budget", format!("the budget is at most {BUDGET_MAX}")));
+            return Err(InvalidQuery::new("/budget", format!("too large; use at most {BUDGET_MAX}")));
         }
         match &self.find {
             Find::Nodes(FindNodes { filter, limit, .. }) => {
@@ -278,7 +278,7 @@ impl GraphQuery {
             }
             Find::Walk(Walk { start, depth, labels, edges, nodes, limit, .. }) => {
                 if !(1..=ASKED_MAX).contains(&start.len()) {
-                    let problem = format!("a walk has 1 to {ASKED_MAX} start nodes");
+                    let problem = format!("wrong number of start nodes; use 1 to {ASKED_MAX}");
                     return Err(InvalidQuery::new("/find/walk/start", problem));
                 }
                 check_range("/find/walk/depth", *depth, DEPTH_MAX)?;
@@ -316,12 +316,12 @@ fn check_filter(at: &str, filter: Option<&Filter>) -> Result<(), InvalidQuery> {
 
 fn check_range(at: &str, number: Option<u32>, most: u32) -> Result<(), InvalidQuery> {
     let is_valid = number.is_none_or(|number| (1..=most).contains(&number));
-    if is_valid { Ok(()) } else { Err(InvalidQuery::new(at, format!("the number must be 1 to {most}"))) }
+    if is_valid { Ok(()) } else { Err(InvalidQuery::new(at, format!("out of range; use 1 to {most}"))) }
 }
 
 fn check_labels(at: &str, labels: &[Label]) -> Result<(), InvalidQuery> {
     if labels.len() > LABELS_MAX {
-        return Err(InvalidQuery::new(at, format!("a query has at most {LABELS_MAX} labels")));
+        return Err(InvalidQuery::new(at, format!("too many labels; use at most {LABELS_MAX}")));
     }
     let checked = labels.iter().try_for_each(|label| check_label(label));
     checked.map_err(|refusal| InvalidQuery::new(at, refusal.to_string()))

@@ -235,7 +235,7 @@ impl<'de> Visitor<'de> for OfJson {
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<PropertyValue, E> {
-        let wrong = |_| E::custom(format!("an integer is at most {}, not {number}", i64::MAX));
+        let wrong = |_| E::custom(format!("integer {number} is too large; use at most {}", i64::MAX));
         number.try_into().map(PropertyValue::Int).map_err(wrong)
     }
 
@@ -255,7 +255,7 @@ impl<'de> Visitor<'de> for OfJson {
         let values = Properties::deserialize(MapAccessDeserializer::new(map))?;
         match values.get(SLASH) {
             Some(value) if values.len() == 1 => special(value).ok_or_else(|| {
-                A::Error::custom("a map with the single key `/` must contain a CID, or `bytes` in base 64")
+                A::Error::custom("invalid value for the single key `/`; use a CID, or `bytes` in base64")
             }),
             _ => Ok(PropertyValue::Map(values)),
         }

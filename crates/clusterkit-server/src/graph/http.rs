@@ -260,7 +260,7 @@ fn query(request: &mut HttpRequest) -> Result<RunQuery> {
     let (query, parameters) = (parse_query(&request.body)?, &mut request.query);
     let seen = match (parameters.seen.take(), parameters.read) {
         (Some(seen), None | Some(ReadParam::Session)) => parse_seen(&seen)?,
-        (Some(_), Some(_)) => return Err(invalid("`seen` requires `read=session`")),
+        (Some(_), Some(_)) => return Err(invalid("`seen` conflicts with `read`; use `read=session`")),
         (None, _) => BTreeMap::new(),
     };
     if !seen.is_empty() || parameters.read == Some(ReadParam::Session) {

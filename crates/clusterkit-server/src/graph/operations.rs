@@ -98,7 +98,7 @@ fn query_size(run: &RunQuery) -> ReadSize {
 
 async fn execute(operations: Vec<GraphOperation>, call: Call<'_>) -> Result<Reply<Vec<ChangedElement>>> {
     if call.options.ack == Ack::Leader {
-        return Err(invalid("a graph needs `ack=quorum` or `ack=all`, to return the result"));
+        return Err(invalid("graph writes don't support `ack=leader`; use `ack=quorum` or `ack=all`"));
     }
     Ok(call.server.graph.execute(operations, call.options).await?)
 }

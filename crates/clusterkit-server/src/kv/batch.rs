@@ -14,7 +14,7 @@ pub(super) fn writes(operations: Vec<BatchOperation>) -> Result<Vec<Write>> {
     let write = |operation| match operation {
         BatchOperation::Write(write) => Ok(write),
         BatchOperation::Get(_) => {
-            Err(invalid("an atomic batch can't read; `check` tests the version of a key"))
+            Err(invalid("an atomic batch can't read; omit `get`, or test a version with `check`"))
         }
     };
     operations.into_iter().map(write).collect()
@@ -51,7 +51,7 @@ fn condition(operation: &mut KvOperation) -> Result<Condition> {
         (Some(version), false, _) => Ok(Condition::VersionIs(Version(version))),
         (None, true, false) => Ok(Condition::MustNotExist),
         (None, false, true) => Ok(Condition::MustExist),
-        _ => Err(invalid("give one of `if_version`, `if_absent` and `if_exists`")),
+        _ => Err(invalid("`if_absent` conflicts with `if_version` and `if_exists`; give only one")),
     }
 }
 
@@ -166,7 +166,7 @@ mod tests {
         );
         check(r#"{"op":"get","key":"k","key_base64":"aw=="}"#, "give `key` or `key_base64`, not both");
         check(r#"{"op":"get","key_base64":"?"}"#, "`key_base64` is not base64; encode the bytes as in /wA=");
-        let both = "give one of `if_version`, `if_absent` and `if_exists`";
+        let both = "`if_absent` conflicts with `if_version` and `if_exists`; give only one";
         check(r#"{"op":"delete","key":"k","if_absent":true,"if_exists":true}"#, both);
         check(r#"{"op":"expire","key":"k"}"#, "`ttl` is missing; give `ttl` or `expires_at_ms`");
         let second = parse(vec![KvOperation::new(KvOperationKind::Get, b"k"), KvOperation::default()]);

@@ -114,7 +114,7 @@ fn partitions(server: &Server, keys: &Keys, partition: Option<u32>) -> Result<Ve
     match (keys, partition) {
         (Keys::One(key), _) if key.is_empty() => Err(KvRefusal::KeyEmpty.into()),
         (Keys::One(key), None) => Ok(vec![server.kv.partition(key)?]),
-        (Keys::One(_), Some(_)) => Err(invalid("`partition` requires `prefix`")),
+        (Keys::One(_), Some(_)) => Err(invalid("`partition` doesn't apply to a single key; omit it")),
         (Keys::Prefix(_), Some(partition)) if partition >= count => {
             Err(invalid(format!("invalid `partition` {partition}; use 0 to {}", count - 1)))
         }

@@ -60,7 +60,7 @@ fn check_ack(writes: &[Write], options: &RequestOptions) -> Result<()> {
         ));
     }
     if writes.iter().any(|write| matches!(write.change, Change::GetSet { .. })) {
-        return Err(invalid("`getset` needs `ack=quorum` or `ack=all`, to return the old value"));
+        return Err(invalid("`ack=leader` can't return the old value; use `ack=quorum` or `ack=all`"));
     }
     Ok(())
 }
@@ -174,9 +174,7 @@ async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_
         return Err(invalid("an empty `prefix` deletes every key of the namespace; confirm with `all=true`"));
     }
     if call.options.ack == Ack::Leader {
-        return Err(invalid(
-            "deleting by prefix needs `ack=quorum` or `ack=all`, to know how many keys are left",
-        ));
+        return Err(invalid("can't delete by prefix with `ack=leader`; use `ack=quorum` or `ack=all`"));
     }
     let deleted = call.server.kv.delete_prefix(&prefix, call.options).await;
     deleted.map_err(|error| match error {

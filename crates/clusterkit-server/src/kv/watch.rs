@@ -64,7 +64,7 @@ fn keys(key: Option<Bytes>, prefix: Option<Bytes>) -> Result<Keys> {
         (Some(key), None) => Ok(Keys::One(key)),
         (None, Some(prefix)) => Ok(Keys::Prefix(prefix)),
         (Some(_), Some(_)) => Err(invalid("give `key` or `prefix`, not both")),
-        (None, None) => Err(missing("give `key` or `prefix`; to read the key `watch`, use /v1/kv/%77atch")),
+        (None, None) => Err(missing("`key` or `prefix` is missing; the key `watch` is at /v1/kv/%77atch")),
     }
 }
 

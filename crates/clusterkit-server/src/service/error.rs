@@ -263,7 +263,7 @@ impl From<WriteError> for CallError {
             WriteError::SessionNeedsInSync => {
                 return Self::new(
                     code::INVALID_VALUE,
-                    "a session can only be opened with ack level quorum or all",
+                    "a session can't be opened with ack level leader; use quorum or all",
                 );
             }
             WriteError::Stopped => code::NODE_STOPPED,

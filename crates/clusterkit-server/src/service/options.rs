@@ -51,7 +51,7 @@ pub(crate) enum ReadParam {
 pub(super) fn consistency(read: Option<ReadParam>, min_index: Option<u64>) -> Result<ReadConsistency> {
     match (read, min_index) {
         (Some(ReadParam::Session) | None, Some(min_end)) => Ok(ReadConsistency::Session { min_end }),
-        (_, Some(_)) => Err(invalid("`min_index` requires `read=session`")),
+        (_, Some(_)) => Err(invalid("`min_index` conflicts with `read`; use `read=session`")),
         (Some(ReadParam::Session), None) => {
             Err(missing("`min_index` is missing; pass the `ck-index` of the last response of this partition"))
         }

@@ -88,7 +88,7 @@ impl Program {
     /// Handles a reply of the program. Replies to unknown calls are ignored.
     pub(super) fn handle_reply(&self, CallReply { id, result }: CallReply) {
         let mut open = self.open.lock();
-        match result.unwrap_or_else(|| Outcome::Refused("the reply has no result".to_owned())) {
+        match result.unwrap_or_else(|| Outcome::Refused("the reply has no `result`; set one".to_owned())) {
             Outcome::ProgressBytes(bytes) => {
                 if let Some(context) = open.get(&id).and_then(|call| call.context.as_ref()) {
                     context.progress(bytes, None);
@@ -103,14 +103,16 @@ impl Program {
         let permits =
             if matches!(kind, Kind::Store(_)) { &self.store_permits } else { &self.request_permits };
         let begun = timeout(PERMIT_TIMEOUT, self.begin(kind, permits.clone(), None)).await;
-        let (_, reply) = begun.map_err(|_| "the program has too many calls without a reply")??;
+        let (_, reply) = begun.map_err(|_| "the program has too many unanswered calls; retry later")??;
         match reply.await? {
             Outcome::Done(body) if body.len() > BODY_BYTES_MAX => {
                 Err(format!("the reply has more than {BODY_BYTES_MAX} bytes; send it in pages").into())
             }
             Outcome::Done(body) => Ok(body),
             Outcome::Refused(reason) => Err(reason.into()),
-            Outcome::DeferMs(_) | Outcome::ProgressBytes(_) => Err("only a hook can be deferred".into()),
+            Outcome::DeferMs(_) | Outcome::ProgressBytes(_) => {
+                Err("`defer_ms` is only for hooks; reply with `done` or `refused`".into())
+            }
         }
     }
 

@@ -34,7 +34,7 @@ pub(super) async fn create(sqs: &Sqs, input: CreateInput) -> Result<Value> {
     let is_fifo = input.attributes.get(FIFO).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     if is_fifo != queue.is_fifo() {
         return Err(invalid(
-            "a FIFO queue needs both a name that ends in `.fifo` and the attribute FifoQueue=true",
+            "the name and FifoQueue disagree; use both the suffix `.fifo` and FifoQueue=true, or neither",
         ));
     }
     let mut wanted = settings::check(&queue, input.attributes).await?;

@@ -34,8 +34,7 @@ pub(super) async fn send(queue: Queue<'_>, message: NewMessage) -> Result<Value>
 pub(super) async fn send_batch(queue: Queue<'_>, batch: Batch<NewMessage>) -> Result<Value> {
     let (ids, messages) = batch.split()?;
     if messages.iter().map(|message| message.message_body.len()).sum::<usize>() > JOB_BYTES_MAX {
-        let message =
-            format!("the messages of a batch have at most {JOB_BYTES_MAX} bytes together; split the batch");
+        let message = format!("the messages exceed {JOB_BYTES_MAX} bytes together; split the batch");
         return Err(ErrorKind::BatchRequestTooLong.with(message));
     }
     ids.respond(send_all(&queue, messages).await?)

@@ -154,7 +154,7 @@ async fn check_redrive(queue: &Queue<'_>, text: &str) -> Result<String> {
     let is_near = target.options.request.namespace == queue.options.request.namespace;
     if !is_near || target.name == queue.name || target.is_fifo() != queue.is_fifo() {
         return Err(invalid(
-            "the dead-letter queue must be another queue of the same namespace and the same type",
+            "invalid dead-letter queue; use another queue of the same namespace and the same type",
         ));
     }
     target.settings().await.map_err(|error| match error.kind {

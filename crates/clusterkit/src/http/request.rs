@@ -217,8 +217,8 @@ fn key_of(query: &str) -> Result<Vec<u8>, Problem> {
         let key = match pair.split_once('=').unwrap_or((pair, "")) {
             ("key", text) => unescaped(&text.replace('+', " "))
                 .map(Vec::from)
-                .ok_or("in `key`, `%` must be followed by two hexadecimal digits"),
-            ("key_hex", text) => from_hex(text).ok_or("`key_hex` needs two hexadecimal digits for each byte"),
+                .ok_or("invalid escape in `key`; write a percent sign as %25"),
+            ("key_hex", text) => from_hex(text).ok_or("invalid `key_hex`; use two hex digits for each byte"),
             (unknown, _) => {
                 return Err(Problem::new(code::UNKNOWN_FIELD, unknown_field(unknown, &["key", "key_hex"])));
             }
@@ -231,7 +231,7 @@ fn key_of(query: &str) -> Result<Vec<u8>, Problem> {
         Err(keys) if keys.is_empty() => {
             Err(Problem::new(code::MISSING_PARAMETER, "`key` is missing; pass `?key=` or `?key_hex=`"))
         }
-        Err(_) => Err(Problem::invalid("pass only one key, as `key` or as `key_hex`")),
+        Err(_) => Err(Problem::invalid("the request has several keys; pass one, as `key` or as `key_hex`")),
     }
 }
 

@@ -79,14 +79,14 @@ impl Signature {
         if !self.headers.split(';').is_sorted_by(|earlier, later| earlier < later)
             || self.headers.bytes().any(|byte| byte.is_ascii_uppercase())
         {
-            return Err("the names of the signed headers must be in lower case, sorted, and distinct".into());
+            return Err("invalid SignedHeaders; use sorted, distinct names in lower case".into());
         }
         // These headers decide what the request does.
         let is_covered = |name| self.headers.split(';').any(|signed| signed == name);
         let action = self.action_header;
         if ["host", DATE, action].into_iter().any(|name| header(request, name).is_some() && !is_covered(name))
         {
-            return Err(format!("the signature must cover the headers `host`, `{DATE}` and `{action}`"));
+            return Err(format!("a required header isn't signed; sign `host`, `{DATE}` and `{action}`"));
         }
         let date = header(request, DATE).unwrap_or_default();
         if parse_date(&date).is_none_or(|at| at.abs_diff(now) > millis(SIGNATURE_SKEW_MAX)) {

@@ -65,8 +65,8 @@ async fn introduce_with_tls(shared: &Shared, tls: &Tls, connection: Connection, 
     let (connection, certified) = tls.connect(connection).await?;
     let established = introduce(shared, connection, hello).await?;
     if established.peer.node.as_str() != certified.node {
-        let error = io::Error::new(io::ErrorKind::InvalidData, "the certificate is that of another node");
-        return Err(error.into());
+        let problem = "the certificate is that of another node; give each node its own";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, problem).into());
     }
     Ok(EstablishedConnection { distrusted: certified.distrusted, ..established })
 }

@@ -50,13 +50,13 @@ pub(super) enum Change {
 /// A line is no command. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvalidCommand {
-    #[error("the delay must be a time of at most 5s, as in slow 2 50ms")]
+    #[error("invalid delay; use a time of at most 5s, as in slow 2 50ms")]
     Delay,
-    #[error("each node can be in only one group, and a group must leave out a node, as in partition 1|2,3")]
+    #[error("invalid groups; name each node at most once, and don't put all in one, as in partition 1|2,3")]
     Groups,
     #[error("there is no node {text:?}; use a number from 1 to {count}")]
     Node { text: String, count: usize },
-    #[error("the load must be 0 to {RATE_MAX} writes per second, as in load 5000/s")]
+    #[error("invalid load; use 0 to {RATE_MAX} writes per second, as in load 5000/s")]
     Rate,
     #[error("unknown command or wrong arguments; help lists all commands")]
     Unknown,

@@ -209,7 +209,7 @@ impl<'a> Shell<'a> {
         let is_running = |index| self.cluster.running().contains(index);
         match change {
             Change::Add if self.cluster.plans.len() >= NODES_MAX as usize => {
-                Some(format!("a demo has at most {NODES_MAX} nodes, including removed nodes"))
+                Some(format!("too many nodes (limit {NODES_MAX}, including removed nodes); start a new demo"))
             }
             Change::Kill(index) | Change::Remove(index) | Change::Start(index) | Change::Stop(index)
                 if self.removed.contains(index) && !is_running(index) =>

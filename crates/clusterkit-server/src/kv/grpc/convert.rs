@@ -103,7 +103,7 @@ pub(super) fn expiry(expiry: Option<v1::Expiry>) -> Result<kv::Expiry> {
 pub(super) fn expire(at: Option<v1::Expiry>) -> Result<Change> {
     match expiry(at)? {
         kv::Expiry::Set(deadline) => Ok(Change::Expire(deadline)),
-        _ => Err(invalid("`expiry` needs `ttl_ms` or `at_ms`")),
+        _ => Err(invalid("`expiry` has no time; set `ttl_ms` or `at_ms`")),
     }
 }
 

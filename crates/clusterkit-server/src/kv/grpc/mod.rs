@@ -46,7 +46,7 @@ grpc_service! {
             let keys = match target {
                 Some(v1::watch_request::Target::Key(key)) => Keys::One(key),
                 Some(v1::watch_request::Target::Prefix(prefix)) => Keys::Prefix(prefix),
-                None => return Err(invalid("give `key` or `prefix`").into()),
+                None => return Err(invalid("`target` is missing; set `key` or `prefix`").into()),
             };
             let watch = caller.call_in(&namespace, WatchKeys { keys, partition, resume }).await?;
             // The first message tells the client that the watch has begun, and where to resume it.
