@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clusterkit::{BoxError, Builder, NodeId, PartitionId};
+use clusterkit::{BoxError, Builder, ControllerConfig, NodeId, PartitionId};
 use clusterkit_api::kv::Write;
 use clusterkit_data::COPY_RATE_MIN;
 use clusterkit_services::RequestOptions;
@@ -226,6 +226,27 @@ fn a_copy_that_writes_wait_for_overtakes_other_copies() {
     cluster.wait_until("the failure is noticed", |_| !data.is_writable(small));
     cluster.wait_until("the partition is repaired", |_| data.is_writable(small));
     assert!(cluster.elapsed() - begun < 5 * SECOND);
+}
+
+#[test]
+fn a_copy_that_writes_wait_for_begins_despite_the_limit_of_moves() {
+    let mut cluster = formed(5, |builder| {
+        let mut controller = ControllerConfig::default();
+        controller.limits.moves_max = 1;
+        builder.partitions(20).replication_factor(2).min_in_sync(2).controller(controller)
+    });
+    let large = held_by(&cluster, &[1, 2])[0];
+    fill(&mut cluster, &[large], COPY_BYTES);
+    drain(&mut cluster, 2);
+    let Node { kit, data, .. } = cluster.node(1).unwrap();
+    let is_moving = || kit.topology().partition(large).unwrap().replica_move.is_some();
+    cluster.wait_until("the long move has begun", |_| is_moving());
+    let uninvolved = (3..=5).find(|node| !holders(&cluster, large).contains(node)).unwrap();
+    let small = held_by(&cluster, &[uninvolved])[0];
+    cluster.kill(uninvolved);
+    cluster.wait_until("the failure is noticed", |_| !data.is_writable(small));
+    cluster.wait_until("the partition is repaired", |_| data.is_writable(small));
+    assert!(is_moving(), "the repair waited for the long move");
 }
 
 /// Lets the disk of one of the two complete replicas hang while the third one is copied. Replica 0 is the first leader.
