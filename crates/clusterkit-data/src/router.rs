@@ -288,7 +288,7 @@ impl<'a> Router<'a> {
         let unknown = Attempt::Done(Err(WriteError::OutcomeUnknown));
         let replaced = async {
             node.watch().leader_replaced(partition, &hop.node).await;
-            // After a handoff the old leader still responds, and no other node knows the outcome.
+            // After a handover the old leader still responds, and no other node knows the outcome.
             if !can_repeat(entry) {
                 self.until_silent(node, &hop.node).await;
             }

@@ -277,8 +277,8 @@ impl Builder {
 
     /// Sets the number of replicas of each partition, including the leader. Default 3. Only used when the
     /// cluster forms; [`set_replication_factor`](crate::Admin::set_replication_factor) changes it later.
-    pub fn replication_factor(mut self, copies: u32) -> Self {
-        self.settings.replication_factor = Some(copies);
+    pub fn replication_factor(mut self, replicas: u32) -> Self {
+        self.settings.replication_factor = Some(replicas);
         self
     }
 
@@ -291,8 +291,8 @@ impl Builder {
     /// once, but writes from that period are lost if the last disk fails too. If the dead nodes don't return
     /// and no other node can take a replica, the cluster lowers the default, but never a value that is set
     /// here.
-    pub fn min_in_sync(mut self, copies: u32) -> Self {
-        self.settings.min_in_sync = Some(copies);
+    pub fn min_in_sync(mut self, replicas: u32) -> Self {
+        self.settings.min_in_sync = Some(replicas);
         self
     }
 

@@ -79,8 +79,8 @@ impl Admin<'_> {
     /// # Errors
     ///
     /// See [`ChangeError`].
-    pub async fn set_replication_factor(self, copies: u32) -> Result<Applied, ChangeError> {
-        self.ck.shared().change(Command::SetReplicationFactor { replication_factor: copies }).await
+    pub async fn set_replication_factor(self, replicas: u32) -> Result<Applied, ChangeError> {
+        self.ck.shared().change(Command::SetReplicationFactor { replication_factor: replicas }).await
     }
 
     /// Sets how many replicas must have a write before it is acknowledged. `None` means half of the replicas,
@@ -89,8 +89,8 @@ impl Admin<'_> {
     /// # Errors
     ///
     /// See [`ChangeError`].
-    pub async fn set_min_in_sync(self, copies: Option<u32>) -> Result<Applied, ChangeError> {
-        self.ck.shared().change(Command::SetMinInSync { min_in_sync: copies }).await
+    pub async fn set_min_in_sync(self, replicas: Option<u32>) -> Result<Applied, ChangeError> {
+        self.ck.shared().change(Command::SetMinInSync { min_in_sync: replicas }).await
     }
 
     /// Gives up the acknowledged writes of `partitions` that exist only in unavailable replicas. The live

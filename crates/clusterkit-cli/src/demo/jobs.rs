@@ -22,7 +22,7 @@ const VISIBILITY: Duration = Duration::from_secs(2);
 /// Maximum number of retries of a job: high enough for workers that are too slow for their leases.
 const RETRIES: u32 = 1_000;
 /// One in this many jobs is not acknowledged at its first delivery, as if its worker had crashed.
-const DEADLY: u32 = 50;
+const ABANDONED_EVERY: u32 = 50;
 /// Time that a worker waits for jobs, and after an error.
 const WAIT: Duration = Duration::from_millis(500);
 /// Maximum time to finish all jobs after the last one was enqueued.
@@ -136,7 +136,7 @@ async fn work(queue: Queue, seen: Arc<Mutex<BTreeMap<u32, Seen>>>, stop: Cancell
             seen.ids.insert(job.id);
         }
         let done: Vec<_> =
-            jobs.into_iter().filter(|(number, job)| job.tries > 1 || number % DEADLY != 0).collect();
+            jobs.into_iter().filter(|(number, job)| job.tries > 1 || number % ABANDONED_EVERY != 0).collect();
         let acked = queue.ack_many(done.iter().map(|(_, job)| job)).await;
         for ((number, job), end) in done.iter().zip(acked) {
             let mut seen = seen.lock();

@@ -421,7 +421,7 @@ pub enum Rejected {
         min_in_sync: u32,
     },
     /// The node still holds replicas. Drain it first, or force the removal.
-    #[error("{node} still holds {replicas} replicas; drain it first")]
+    #[error("{node} still holds {replicas} replicas; drain it first, or force the removal")]
     HoldsReplicas {
         /// The node.
         node: NodeId,

@@ -486,8 +486,9 @@ impl Round<'_> {
             if !is_stopping || record.transfer_target.is_some() {
                 continue;
             }
-            let heirs: Vec<_> = record.followers().filter(|node| self.can_take_over(&record, node)).collect();
-            let Some(target) = self.best_candidate(&record, &heirs, &led) else { continue };
+            let successors: Vec<_> =
+                record.followers().filter(|node| self.can_take_over(&record, node)).collect();
+            let Some(target) = self.best_candidate(&record, &successors, &led) else { continue };
             if transfers_left == 0 {
                 return;
             }

@@ -78,7 +78,7 @@ fn next_source<G: Graph>(graph: &G, settled: &PerNode<bool>) -> Option<NodeIndex
     let source = nodes.targets().filter(|&node| !settled[node]).map(counted);
     let source = source.max_by(|&a, &b| nodes.order_of_giving(a, b).then(b.node.cmp(&a.node)))?;
     let target = nodes.targets().map(counted).min_by(|&a, &b| nodes.order_of_taking(a, b))?;
-    nodes.evens(source, target).then_some(source.node)
+    nodes.improves_balance(source, target).then_some(source.node)
 }
 
 /// Path to a node that can take an item. If no path exists, the error has all nodes that the search reached.
@@ -92,7 +92,7 @@ type SearchResult = Result<Vec<NodeIndex>, Vec<NodeIndex>>;
 fn relief<G: Graph>(graph: &G, source: NodeIndex, reach: Reach, settled: &PerNode<bool>) -> SearchResult {
     let nodes = graph.nodes();
     let from = graph.counted(source);
-    let is_goal = |node| nodes.evens(from, graph.counted(node));
+    let is_goal = |node| nodes.improves_balance(from, graph.counted(node));
     match reach {
         Reach::Direct => {
             let goals = nodes.targets().filter(|&node| is_goal(node)).collect();

@@ -124,7 +124,7 @@ impl Nodes {
     }
 
     /// Returns true if moving one item from `source` to `target` brings both closer to their shares.
-    pub(super) fn evens(&self, source: Counted, target: Counted) -> bool {
+    pub(super) fn improves_balance(&self, source: Counted, target: Counted) -> bool {
         self.order(source.giving(), target.taking()).is_gt()
     }
 

@@ -206,10 +206,10 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// Returns the minimum number of in-sync replicas for a partition with `copies` replicas.
+    /// Returns the minimum number of in-sync replicas for a partition with `replica_count` replicas.
     #[must_use]
-    pub fn min_in_sync_of(&self, copies: u32) -> u32 {
-        self.min_in_sync.unwrap_or(copies.div_ceil(2)).min(copies).max(1)
+    pub fn min_in_sync_of(&self, replica_count: u32) -> u32 {
+        self.min_in_sync.unwrap_or(replica_count.div_ceil(2)).min(replica_count).max(1)
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct Gate {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Why no write may begin. `None` while the gate is open. During a handoff, which keeps the epoch, writes in
+    /// Why no write may begin. `None` while the gate is open. During a handover, which keeps the epoch, writes in
     /// progress may finish; with any other reason, the gate is closed.
     refusal: Option<LeaseLost>,
     /// The epoch in which this node leads, or led last.
@@ -83,7 +83,7 @@ impl Gate {
         }
     }
 
-    /// Returns the epoch in which this node leads the partition, also during a handoff.
+    /// Returns the epoch in which this node leads the partition, also during a handover.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         let state = self.state.lock();
         (!state.is_closed()).then_some(state.epoch_led)
@@ -131,7 +131,7 @@ impl Gate {
         state.version = version;
     }
 
-    /// Begins a handoff: no new permits are issued, but outstanding ones can still be confirmed. Returns
+    /// Begins a handover: no new permits are issued, but outstanding ones can still be confirmed. Returns
     /// false and changes nothing unless the gate is open at `epoch`.
     pub(crate) fn suspend(&self, epoch: Epoch) -> bool {
         let mut state = self.state.lock();
@@ -142,8 +142,8 @@ impl Gate {
         is_open
     }
 
-    /// Cancels a handoff: the leases of `epoch` are valid as before. Returns false and changes nothing unless
-    /// a handoff at `epoch` is in progress.
+    /// Cancels a handover: the leases of `epoch` are valid as before. Returns false and changes nothing unless
+    /// a handover at `epoch` is in progress.
     pub(crate) fn reopen(&self, epoch: Epoch) -> bool {
         let mut state = self.state.lock();
         let is_draining = state.refusal == Some(LeaseLost::HandingOver) && state.epoch_led == epoch;
@@ -156,7 +156,7 @@ impl Gate {
     /// Ends the leadership of this node: its leases end with the reason `why`, and outstanding permits can no
     /// longer be confirmed. If the gate is already closed, only the reason changes.
     pub(crate) fn close(&self, why: LeaseLost) {
-        assert!(why != LeaseLost::HandingOver, "{}: a handoff suspends, it does not close", self.partition);
+        assert!(why != LeaseLost::HandingOver, "{}: a handover suspends, it does not close", self.partition);
         let mut state = self.state.lock();
         if let LeaseLost::Superseded { epoch } = why {
             let led = state.epoch_led;

@@ -2,7 +2,7 @@
 //!
 //! A [`Lease`] is valid as long as two conditions hold: the controller supports this run of the node, which
 //! is limited by time ([`ControllerSupport`]), and there is no newer epoch of the partition ([`Gate`]). Each
-//! write takes a [`Permit`] and confirms it before the write is acknowledged. A handoff, or a change of the
+//! write takes a [`Permit`] and confirms it before the write is acknowledged. A handover, or a change of the
 //! partition's record, waits until the affected permits have been dropped.
 //!
 //! Invariants:
@@ -199,7 +199,7 @@ impl Permit {
     /// The reason why the lease is not valid. The outcome of the write is then unknown: the written data may
     /// remain, or may be overwritten by the next leader. Report it to the client as unknown, not as failed.
     pub fn confirm(self) -> Result<(), LeaseLost> {
-        // Checked before `self` is dropped, because a waiting handoff continues after the drop.
+        // Checked before `self` is dropped, because a waiting handover continues after the drop.
         self.check()
     }
 }
