@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | [`core_determinism`] | `clusterkit-core` has no std, clock, randomness, async code or unordered map |
 //! | [`dependency_table`] | ARCHITECTURE.md explains every dependency |
-//! | [`dist_profile`] | the binary for distribution has no unoptimized package |
+//! | [`dist_profile`] | the binary for distribution is stripped and has no unoptimized package |
 //! | [`edges`] | crates depend on each other only in one direction |
 //! | [`licences`] | the licences of all dependencies are compatible with ours |
 //! | [`machine_paths`] | no file contains a path of a developer's machine |
