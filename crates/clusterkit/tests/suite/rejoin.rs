@@ -10,6 +10,7 @@ use clusterkit::recovery::Recovery;
 use clusterkit::testing::{Cluster, PATIENCE, SimDisk};
 use clusterkit::{Builder, ClusterKit, ControllerConfig, FormingProblem, StartError};
 use clusterkit_storage::checked::{read_checked, write_checked};
+use clusterkit_storage::disk::Disk;
 
 use crate::harness::{healthy, healthy_with, id};
 
@@ -288,6 +289,22 @@ async fn members_that_moved_together_find_each_other_through_one_that_did_not() 
     for number in 1..=3 {
         ready(&cluster, number).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovered_node_that_lost_its_list_of_members_does_not_yield_to_its_old_cluster() {
+    let (mut cluster, _) = founded_by_one([2, 3]).await;
+    for number in 1..=3 {
+        cluster.kill(number).await;
+    }
+    let disk = Arc::new(cluster.disk(1).clone());
+    Recovery::open_on(disk.clone(), Path::new("/data")).unwrap().start_new_cluster().unwrap();
+    disk.remove(Path::new("/data/members")).unwrap();
+    cluster.launch([1], alone).await;
+    ready(&cluster, 1).await;
+    cluster.launch([2], |builder| builder).await;
+    tokio::time::sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+    assert!(cluster.node(1).protocol().is_ready());
 }
 
 /// The node would be the only voter of a cluster with the old id.
