@@ -417,11 +417,17 @@ impl Round<'_> {
         let (partition, version) = (record.id, record.version);
         if !record.in_sync.contains(target) {
             let node = self.state.topology.node(target);
+            let is_blocked = record.is_blocked(&self.state.topology);
             let is_hopeless = self.facts.stranded.contains(&partition)
                 || self.facts.gone.contains(target)
                 || node.is_none_or(|node| !node.is_placement_target())
-                || record.is_blocked(&self.state.topology) && !self.state.topology.is_live(target);
-            return is_hopeless.then_some(Command::AbortMove { partition, version });
+                || is_blocked && !self.state.topology.is_live(target);
+            // A move that was to unblock the partition may exceed the limit only until the dead node returns.
+            let is_excess = source.is_none()
+                && !is_blocked
+                && record.replicas.len() > self.state.topology.replication_factor_effective() as usize
+                && self.count(|record| record.replica_move.is_some()) > self.limits.moves_max;
+            return (is_hopeless || is_excess).then_some(Command::AbortMove { partition, version });
         }
         record.leader.as_ref()?;
         if record.leader != *source {
@@ -508,7 +514,7 @@ impl Round<'_> {
             self.limits.moves_max.saturating_sub(self.count(|record| record.replica_move.is_some()));
         // Moves can take hours, so a partition that can't accept writes waits only for others of its kind.
         let is_blocked = |record: &Partition| record.is_blocked(&self.state.topology);
-        let repairing = self.count(|record| is_blocked(record) && record.replica_move.is_some());
+        let repairing = self.count(|record| record.replica_move.is_some() && is_blocked(record));
         let needs_repair = self.count(is_blocked) > repairing;
         let moves_max =
             if needs_repair { self.limits.moves_max.saturating_sub(repairing) } else { moves_left };
@@ -545,6 +551,7 @@ impl Round<'_> {
                 busy: record.replica_move.clone().map(|movement| (movement.source, movement.target)),
                 avoided: avoided.remove(&record.id).unwrap_or_default(),
                 pinned: is_unled || has_surplus && !is_blocked && !self.is_served(record),
+                blocked: is_blocked,
             }
         };
         let rows: Vec<_> = self.state.topology.partitions.iter().map(row).collect();
@@ -553,11 +560,9 @@ impl Round<'_> {
         plan.leader_moves.retain(|planned| records[planned.partition.index()].transfer_target.is_none());
         plan.leader_moves.truncate(self.transfers_left() as usize);
         for (rank, planned) in (0..).zip(plan.moves) {
-            let topology = &self.state.topology;
-            let is_repair = planned.reason == MoveReason::Fill
-                && topology.partitions[planned.partition.index()].is_blocked(topology);
-            if is_repair || rank < moves_left && (self.facts.settled || planned.reason != MoveReason::Balance)
-            {
+            let may_begin =
+                rank < moves_left && (self.facts.settled || planned.reason != MoveReason::Balance);
+            if may_begin || planned.reason == MoveReason::Unblock {
                 self.plan_move(planned);
             }
         }

@@ -134,6 +134,8 @@ pub struct PartitionPlacement {
     /// If true, the replicas don't move for now. The leader doesn't change either, unless its node is
     /// leaving.
     pub pinned: bool,
+    /// True if the partition accepts no writes until it gets another replica.
+    pub blocked: bool,
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub fn repair(
     let mut leaders = Leaders::new(&nodes, rows, &table.rows);
     leaders.evacuate(budget.leader_moves_max as usize);
     solve(&mut table);
-    let mut changes = changes(&table, &leaders);
+    let mut changes = changes(rows, &table, &leaders);
     changes.truncate(budget.moves_max as usize);
     changes.iter().for_each(|change| leaders.follow(change.row, change.source, change.target));
     // While replicas move, the leaders that can be evened out now differ from those in the final table, so chains
@@ -95,6 +95,8 @@ pub struct PlannedMove {
 /// Reason for moving a replica, most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MoveReason {
+    /// The partition accepts no writes until it gets another replica.
+    Unblock,
     /// The partition has fewer replicas than it should.
     Fill,
     /// The source node is leaving.
@@ -127,12 +129,12 @@ struct Change {
 
 /// Returns the next step of every row that differs from the solved table, most urgent first: rows with the
 /// fewest replicas, then moves of followers before moves of leaders.
-fn changes(table: &Table<'_>, leaders: &Leaders<'_>) -> Vec<Change> {
+fn changes(input: &[PartitionPlacement], table: &Table<'_>, leaders: &Leaders<'_>) -> Vec<Change> {
     let rows = (0..table.rows.len()).filter(|&row| !leaders.is_evacuated(row));
-    let mut changes: Vec<_> = rows.filter_map(|row| change(table, row)).collect();
+    let mut changes: Vec<_> = rows.filter_map(|row| change(table, row, input[row].blocked)).collect();
     changes.sort_by_key(|change| {
         let row = &table.rows[change.row];
-        let copies = if change.reason == MoveReason::Fill { row.before.len() } else { 0 };
+        let copies = if change.source.is_none() { row.before.len() } else { 0 };
         let leads = change.source.is_some() && change.source == leaders.leader(change.row);
         (change.reason, copies, leads, change.row)
     });
@@ -141,7 +143,7 @@ fn changes(table: &Table<'_>, leaders: &Leaders<'_>) -> Vec<Change> {
 
 /// Returns the next step of a row. A replica is added before another one is removed, and a replica is only
 /// dropped if none is to be added.
-fn change(table: &Table<'_>, row: usize) -> Option<Change> {
+fn change(table: &Table<'_>, row: usize, is_blocked: bool) -> Option<Change> {
     let record = &table.rows[row];
     let (coming, going) = (record.coming().count(), record.going().count());
     if coming == 0 && going == 0 {
@@ -152,6 +154,7 @@ fn change(table: &Table<'_>, row: usize) -> Option<Change> {
     let source = if coming > going { None } else { record.going().min_by_key(by_urgency) };
     let target = record.coming().min_by_key(|&node| table.nodes.crowd(&record.before, node, source));
     let reason = match (source, target) {
+        (None, _) if is_blocked => MoveReason::Unblock,
         (None, _) => MoveReason::Fill,
         (Some(_), None) => MoveReason::Shrink,
         (Some(source), _) if !stays(source) => MoveReason::Replace,

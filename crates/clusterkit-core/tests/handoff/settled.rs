@@ -80,6 +80,7 @@ impl World {
             busy: None,
             avoided: BTreeSet::new(),
             pinned: false,
+            blocked: false,
         });
         let nodes =
             topology.nodes.values().filter(|node| node.holds_data && node.stage != MembershipStage::Left);

@@ -268,30 +268,49 @@ fn partitions_that_wait_to_be_copied_keep_their_minimum() {
     }
 }
 
+/// Runs the controller with a limit of two moves, none of which finishes.
+fn run_without_copies(world: &mut World) {
+    for _ in 0..10 {
+        let facts = ReconcileInput { caught_up: BTreeMap::new(), ..world.facts() };
+        for command in reconcile(&world.state, &facts, Limits { moves_max: 2, ..Limits::default() }) {
+            world.apply(&command).unwrap();
+        }
+    }
+}
+
+/// Returns the number of moves of partitions that accept writes, and of those that don't.
+fn move_counts(world: &World) -> [usize; 2] {
+    let topology = &world.state.topology;
+    [false, true].map(|is_blocked| {
+        world.count(|record| record.replica_move.is_some() && record.is_blocked(topology) == is_blocked)
+    })
+}
+
 #[test]
 fn partitions_without_writes_do_not_wait_for_the_moves_of_other_partitions() {
-    let mut world = World::formed(5, 20, 2).with_min_in_sync(2);
-    let limits = Limits { moves_max: 2, ..Limits::default() };
-    let run_without_copies = |world: &mut World| {
-        for _ in 0..10 {
-            let facts = ReconcileInput { caught_up: BTreeMap::new(), ..world.facts() };
-            for command in reconcile(&world.state, &facts, limits) {
-                world.apply(&command).unwrap();
-            }
-        }
+    let mut world = World::formed(8, 64, 2).with_min_in_sync(2);
+    world.join(9);
+    run_without_copies(&mut world);
+    assert_eq!(move_counts(&world), [2, 0]);
+    let is_idle = |number: &u64| {
+        world.count(|record| record.replica_move.is_some() && record.holds(&node(*number))) == 0
     };
-    world.join(6);
+    world.report((1..=8).find(is_idle).unwrap(), Liveness::Dead);
     run_without_copies(&mut world);
-    let is_moving = |record: &Partition| record.replica_move.is_some();
-    assert_eq!(world.count(is_moving), 2);
-    let idle =
-        (1..=5).find(|number| world.count(|record| is_moving(record) && record.holds(&node(*number))) == 0);
-    world.report(idle.unwrap(), Liveness::Dead);
-    run_without_copies(&mut world);
-    let is_blocked = |record: &Partition| record.is_blocked(&world.state.topology);
-    assert_eq!(world.count(is_blocked), 8);
-    assert_eq!(world.count(|record| is_moving(record) && is_blocked(record)), 2);
-    assert_eq!(world.count(is_moving), 4);
+    assert_eq!(move_counts(&world), [2, 2]);
+}
+
+#[test]
+fn copies_for_nodes_that_have_returned_do_not_pile_up() {
+    let mut world = World::formed(8, 64, 2).with_min_in_sync(2);
+    for number in 1..=8 {
+        world.report(number, Liveness::Dead);
+        run_without_copies(&mut world);
+        assert_eq!(move_counts(&world)[1], 2);
+        world.report(number, Liveness::Alive);
+        run_without_copies(&mut world);
+        assert_eq!(move_counts(&world), [2, 0]);
+    }
 }
 
 #[test]

@@ -220,6 +220,15 @@ fn a_partition_with_a_move_in_progress_is_unchanged_and_counts_as_moved() {
 }
 
 #[test]
+fn a_partition_without_writes_is_filled_before_all_others() {
+    let mut world = World::of(&["a", "b", "c"], 3, vec![row(&["a"]), row(&["b", "c"])]);
+    world.rows[1].blocked = true;
+    let moves: Vec<_> =
+        world.plan().moves.iter().map(|planned| (planned.partition.0, planned.reason)).collect();
+    assert_eq!(moves, [(1, MoveReason::Unblock), (0, MoveReason::Fill)]);
+}
+
+#[test]
 fn a_pinned_partition_changes_only_its_leader_and_only_if_the_leader_is_leaving() {
     let mut world = World::of(&["a", "b", "c"], 2, vec![row(&["a", "b", "c"]), row(&["a", "b", "c"])]);
     world.rows[0].pinned = true;
