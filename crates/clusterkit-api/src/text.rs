@@ -175,7 +175,7 @@ pub fn payload_of(json: Option<Box<RawValue>>, encoded: Option<&str>) -> Result<
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBytes {
     /// Both fields are set. Has the name of the field for text.
-    #[error("give `{0}` or `{0}_base64`, not both")]
+    #[error("both `{0}` and `{0}_base64` are set; omit one")]
     Both(String),
     /// The field for base64 has invalid base64. Has the name of the field for text.
     #[error("`{0}_base64` is not base64; encode the bytes as in /wA=")]
@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(bytes_of("key", None, Some("/w==")), Ok(Some(Bytes::from_static(&[0xff]))));
         assert_eq!(bytes_of("key", None, None), Ok(None));
         let both = bytes_of("key", Some(String::new()), Some("")).expect_err("refused");
-        assert_eq!(both.to_string(), "give `key` or `key_base64`, not both");
+        assert_eq!(both.to_string(), "both `key` and `key_base64` are set; omit one");
         assert!(bytes_of("key", None, Some("?")).is_err());
     }
 

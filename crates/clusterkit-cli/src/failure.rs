@@ -65,7 +65,7 @@ pub(crate) enum Failure {
     #[error("no node of the test cluster responds; start a node, or see the logs of the nodes")]
     NoNodeResponds,
     /// `top` has no terminal.
-    #[error("the dashboard needs a terminal; in scripts, use clusterkit status")]
+    #[error("there is no terminal for the dashboard; in scripts, use clusterkit status")]
     NoTerminal,
     /// `--json` was combined with the interactive demo.
     #[error("the interactive demo prints no JSON; add --scenario, or omit the output option")]
@@ -165,7 +165,7 @@ pub(crate) enum Failure {
     #[error("cannot write to standard output: {0}; check the pipe or file that receives it")]
     Output(#[from] io::Error),
     /// The server of the public port ended unexpectedly.
-    #[error("the server of the public port has failed; see the log for the reason")]
+    #[error("the server of the public port has failed; see the log and restart the node")]
     PublicPortEnded,
     /// The program of a sidecar has closed its stream, or no longer responds.
     #[error("the program has ended or hangs, so this node has no data; restart both")]
@@ -177,10 +177,7 @@ pub(crate) enum Failure {
     #[error("{}{}", .0, remedy(.0))]
     Start(#[from] StartError),
     /// The disk of the partitions failed. Acknowledged writes are still on the disk and on other nodes.
-    #[error(
-        "the node has stopped because its storage failed: {}; fix the cause, then restart the node",
-        with_causes(&**.0)
-    )]
+    #[error("the node has stopped because its storage failed: {}", with_causes(&**.0))]
     Storage(Arc<StorageError>),
     /// A second signal or the time limit ended an orderly stop early.
     #[error(
@@ -192,7 +189,7 @@ pub(crate) enum Failure {
     TooFewNodes { least: u32 },
     /// `--raw-clients` was combined with another service than `kv`.
     #[error(
-        "--raw-clients supports only keys and no tokens; omit it, or use --service kv and another scenario"
+        "--raw-clients can't run this service or scenario; omit it, or use --service kv and another scenario"
     )]
     RawClientsOfKeys,
     /// A benchmark combines batches with `--ack leader`, which the client does not support.
@@ -345,11 +342,7 @@ fn remedy(error: &StartError) -> &'static str {
         _ if error.is_damage() => {
             "; if other nodes have replicas, move the directory away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md"
         }
-        OpenError::Disk(_)
-        | OpenError::Identity(_)
-        | OpenError::Log(_)
-        | OpenError::State(_)
-        | OpenError::StateOpen(_)
+        OpenError::Disk(_) | OpenError::Identity(_) | OpenError::Log(_) | OpenError::StateOpen(_)
             if is_io =>
         {
             "; check the disk, its free space and the permissions of the files, then start the node again"

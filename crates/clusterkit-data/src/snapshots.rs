@@ -383,7 +383,7 @@ impl Incoming {
         match shared.io.run(0, move || stored.receiver.push(&entries).map(|()| stored.receiver)).await {
             Ok(receiver) => *chunks = Some(StoredChunks { receiver, count: number + 1 }),
             Err(error) => {
-                tracing::warn!(target: "clusterkit::data", from = %transfer.0, error = &error as &dyn Error, "could not store an incoming snapshot");
+                tracing::warn!(target: "clusterkit::data", from = %transfer.0, error = &error as &dyn Error, "could not store an incoming snapshot; the leader sends it again");
                 self.remove(transfer);
                 return false;
             }

@@ -305,14 +305,15 @@ fn may_be_foreign(headers: &HeaderMap) -> bool {
 async fn consume(request: HttpRequest) -> Result<Response> {
     // The router passes `HEAD` to the handler of `GET`, and drops the body of the response.
     if request.method == Method::HEAD {
-        let refusal = CallError::new(code::METHOD_NOT_ALLOWED, "HEAD would lose the message; use GET");
+        let refusal =
+            CallError::new(code::METHOD_NOT_ALLOWED, "HEAD is refused: it would lose the message; use GET");
         return Ok(([(header::ALLOW, "GET")], refusal).into_response());
     }
     // This is the only `GET` that changes something, and any page can make a browser send one.
     if may_be_foreign(&request.headers) {
         return Err(CallError::new(
             code::CROSS_SITE,
-            "another web site may have caused this request; send it with a client that is not a browser",
+            "refused a request that another web site may have caused; use a client that is not a browser",
         ));
     }
     let (topic, options) = (topic(&request)?, request.options()?);

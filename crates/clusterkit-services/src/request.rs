@@ -119,7 +119,7 @@ pub enum ServiceError {
     /// The keys or ids of an atomic request are in different partitions. Use the same tag for all of them, such as `{user1}.a`.
     /// Nothing changed.
     #[error(
-        "an atomic request must be for one partition; use keys or ids with the same tag, as in {{user1}}.a"
+        "the atomic request spans several partitions; use keys or ids with the same tag, as in {{user1}}.a"
     )]
     CrossPartition {
         /// Partition of the first key or id.

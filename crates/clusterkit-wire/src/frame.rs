@@ -187,7 +187,7 @@ impl MessageType {
 #[non_exhaustive]
 pub enum FrameError {
     /// The data was damaged in transit, or the sender uses another protocol.
-    #[error("the frame has checksum {found:08x}, but its header says {expected:08x}")]
+    #[error("the frame has checksum {found:08x}, but its header says {expected:08x}; check the network")]
     Checksum {
         /// Checksum in the header.
         expected: u32,
@@ -195,13 +195,13 @@ pub enum FrameError {
         found: u32,
     },
     /// The frame has a flag that this version doesn't support, so its meaning is unclear.
-    #[error("the frame has unknown flags {flags:016b}")]
+    #[error("the frame has unknown flags {flags:016b}; run compatible releases")]
     Flags {
         /// All flags of the frame.
         flags: u16,
     },
     /// The frame exceeds the limit of its connection. Send less data at once.
-    #[error("a frame of {bytes} bytes is too large (limit {bytes_max})")]
+    #[error("a frame of {bytes} bytes is too large (limit {bytes_max}); send less data at once")]
     TooLarge {
         /// Size of the frame, in bytes.
         bytes: usize,
@@ -209,13 +209,13 @@ pub enum FrameError {
         bytes_max: usize,
     },
     /// The frame is shorter than a header.
-    #[error("a frame of {bytes} bytes is too short (minimum {FRAME_HEADER_BYTES})")]
+    #[error("a frame of {bytes} bytes is too short (minimum {FRAME_HEADER_BYTES}); check the network")]
     TooShort {
         /// Size of the frame, in bytes.
         bytes: usize,
     },
     /// The frame was written by a version of ClusterKit that uses another format.
-    #[error("unsupported frame version {version} (supported: {FRAME_VERSION})")]
+    #[error("unsupported frame version {version} (supported: {FRAME_VERSION}); run compatible releases")]
     Version {
         /// Version of the frame.
         version: u8,

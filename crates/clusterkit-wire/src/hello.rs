@@ -279,7 +279,7 @@ pub enum HelloError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     /// The lowest protocol version is higher than the highest.
-    #[error("invalid range of protocol versions: {min} to {max}")]
+    #[error("invalid range of protocol versions: {min} to {max}; check that the sender is a ClusterKit node")]
     Protocols {
         /// Lowest protocol version in the message.
         min: u16,
@@ -287,13 +287,13 @@ pub enum HelloError {
         max: u16,
     },
     /// A text contains a control character, such as a line feed.
-    #[error("{field} contains a control character")]
+    #[error("{field} contains a control character; remove it on the other node")]
     TextControl {
         /// Name of the field.
         field: &'static str,
     },
     /// A text exceeds its maximum length.
-    #[error("{field} is too long: {bytes} bytes (limit {bytes_max})")]
+    #[error("{field} is too long: {bytes} bytes (limit {bytes_max}); shorten it on the other node")]
     TextTooLong {
         /// Name of the field.
         field: &'static str,

@@ -95,7 +95,7 @@ pub enum StartError {
         source: Arc<dyn Error + Send + Sync>,
     },
     /// A task of the node panicked, which is a bug in ClusterKit. The node can be started again.
-    #[error("a task of this node panicked; see the log for details")]
+    #[error("a task of this node panicked; restart the node, and report the panic message as a bug")]
     Panicked,
     /// The operating system returned no random bytes, which are needed to create ids. The node can be started
     /// again.
@@ -224,7 +224,7 @@ pub enum ControlPlaneError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The files of the control plane can no longer be read or written.
-    #[error("{}; fix the cause, then restart the node", Chain(source))]
+    #[error("{}; check the disk and its free space, then restart the node", Chain(source))]
     Log {
         /// The first failure; nothing was written after it.
         source: Arc<io::Error>,
@@ -242,7 +242,7 @@ pub enum ControlPlaneError {
 #[non_exhaustive]
 pub enum InvalidSettings {
     /// An address is not `host:port`.
-    #[error("{what} must be host:port, such as 10.0.0.1:7000, not {addr:?}")]
+    #[error("{what} is invalid: {addr:?}; use host:port, such as 10.0.0.1:7000")]
     Address {
         /// Name of the setting.
         what: &'static str,
@@ -259,7 +259,7 @@ pub enum InvalidSettings {
     #[error("invalid hook settings: {0}")]
     Hooks(clusterkit_core::handoff::InvalidConfig),
     /// [`expect`](crate::Builder::expect) is greater than 1, but there are no seeds.
-    #[error("a cluster of several nodes needs seeds; give the address of at least one other node")]
+    #[error("several nodes are expected, but no seeds are set; give the address of at least one other node")]
     ExpectWithoutSeeds,
     /// The node id is invalid.
     #[error("invalid node id {name:?}: {source}")]
@@ -270,7 +270,7 @@ pub enum InvalidSettings {
         source: InvalidNodeId,
     },
     /// A number is out of range.
-    #[error("{field} must be between 1 and {max}, not {value}")]
+    #[error("invalid {field} {value}; use 1 to {max}")]
     OutOfRange {
         /// Name of the setting.
         field: &'static str,

@@ -41,7 +41,7 @@ pub enum GraphRefusal {
     /// The id of the edge belongs to another partition than its source node. Use an id with the tag of the
     /// source node.
     #[error(
-        "an edge must be in the partition of its source node; use an id with the tag of {from}, such as \
+        "the edge is not in the partition of its source node; use an id with the tag of {from}, such as \
          {{{tag}}}1"
     )]
     EdgeElsewhere {
@@ -82,7 +82,7 @@ pub enum GraphRefusal {
     #[error("too many messages to other partitions are undelivered; retry later")]
     OutboxFull,
     /// A limit is exceeded. A retry doesn't help.
-    #[error("{}, not {size}; {}", what.sentence(*limit), what.advice())]
+    #[error("{} ({size}, limit {limit}); {}", what.problem(), what.advice())]
     TooLarge {
         /// The limit that is exceeded.
         what: GraphLimit,
@@ -93,8 +93,7 @@ pub enum GraphRefusal {
     },
     /// The node has more outgoing edges than one request can delete. Delete edges first.
     #[error(
-        "a request deletes at most {EDGES_REMOVED_MAX} edges together with their nodes; delete edges of \
-         {0} first"
+        "too many edges to delete with their nodes (limit {EDGES_REMOVED_MAX}); delete edges of {0} first"
     )]
     TooManyEdges(ElementId),
     /// A property has a number that isn't finite, is nested too deeply, or has a map whose only key is `/`. A
@@ -138,14 +137,12 @@ impl GraphLimit {
         }
     }
 
-    fn sentence(self, limit: u64) -> String {
+    fn problem(self) -> &'static str {
         match self {
-            Self::BatchBytes => format!("the operations of a request have at most {limit} bytes together"),
-            Self::BlockBytes => {
-                format!("a node or an edge has at most {limit} bytes with all its properties")
-            }
-            Self::Operations => format!("a request has at most {limit} operations"),
-            Self::PropertyBytes => format!("the name of an indexed property has at most {limit} bytes"),
+            Self::BatchBytes => "the operations of the request have too many bytes",
+            Self::BlockBytes => "the node or edge has too many bytes",
+            Self::Operations => "the request has too many operations",
+            Self::PropertyBytes => "the name of the indexed property has too many bytes",
         }
     }
 }

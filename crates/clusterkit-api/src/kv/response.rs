@@ -150,7 +150,7 @@ pub enum KvRefusal {
     #[error("the result doesn't fit into a signed 64-bit number; use a smaller amount")]
     NumberOverflow,
     /// A limit is exceeded. A retry doesn't help, except for an append after the value became smaller.
-    #[error("{}, not {size}; {}", what.sentence(*limit), what.advice())]
+    #[error("{} ({size}, limit {limit}); {}", what.problem(), what.advice())]
     TooLarge {
         /// The limit that is exceeded.
         what: KvLimit,
@@ -227,15 +227,15 @@ impl KvLimit {
         }
     }
 
-    fn sentence(self, limit: u64) -> String {
+    fn problem(self) -> &'static str {
         match self {
-            Self::BatchBytes => format!("the keys and values of a batch have at most {limit} bytes together"),
-            Self::BatchWrites => format!("a batch has at most {limit} writes"),
-            Self::BatchWrittenBytes => format!("a batch writes at most {limit} bytes"),
-            Self::KeyBytes => format!("a key has at most {limit} bytes"),
-            Self::Keys => format!("a query has at most {limit} keys"),
-            Self::ValueBytes => format!("a value has at most {limit} bytes"),
-            Self::OldValueBytes => format!("a write returns replaced values of at most {limit} bytes"),
+            Self::BatchBytes => "the keys and values of the batch have too many bytes",
+            Self::BatchWrites => "the batch has too many writes",
+            Self::BatchWrittenBytes => "the batch writes too many bytes",
+            Self::KeyBytes => "the key has too many bytes",
+            Self::Keys => "the query has too many keys",
+            Self::ValueBytes => "the value has too many bytes",
+            Self::OldValueBytes => "the replaced values have too many bytes to return",
         }
     }
 }
@@ -248,7 +248,7 @@ mod tests {
     fn errors_name_the_limit_and_the_actual_value() {
         let check = |refusal: KvRefusal, expect: &str| assert_eq!(refusal.to_string(), expect);
         let too_large = KvRefusal::TooLarge { what: KvLimit::KeyBytes, size: 5_000, limit: 4_096 };
-        check(too_large, "a key has at most 4096 bytes, not 5000; use a shorter key");
+        check(too_large, "the key has too many bytes (5000, limit 4096); use a shorter key");
         let current = Some(Version(17));
         check(
             KvRefusal::VersionMismatch { current },

@@ -67,8 +67,8 @@ pub enum QueueRefusal {
     /// The number of lanes can't be changed from the given number: the queue has jobs, remembers idempotency keys, or
     /// already has several lanes.
     #[error(
-        "the queue has {0} lane(s). The number can be changed only once, from one to several, while the \
-         queue is empty and remembers no idempotency keys; purge the queue first"
+        "cannot change the queue's {0} lane(s): the number changes only once, from one to several, while the \
+         queue is empty and remembers no idempotency keys; purge the queue first, or use a new one"
     )]
     LanesFixed(u32),
     /// The number of lanes is 0, above [`LANES_MAX`], or above the number of partitions.
@@ -96,7 +96,7 @@ pub enum QueueRefusal {
     )]
     RateInvalid,
     /// A limit is exceeded.
-    #[error("{}, not {size}; {}", what.sentence(*limit), what.advice())]
+    #[error("{} ({size}, limit {limit}); {}", what.problem(), what.advice())]
     TooLarge {
         /// The limit that is exceeded.
         what: QueueLimit,
@@ -162,18 +162,18 @@ impl QueueLimit {
         }
     }
 
-    fn sentence(self, limit: u64) -> String {
+    fn problem(self) -> &'static str {
         match self {
-            Self::AttributesBytes => format!("the attributes of a queue have at most {limit} bytes"),
-            Self::BatchBytes => format!("the jobs of a request have at most {limit} bytes together"),
-            Self::Headers => format!("a job has at most {limit} headers"),
-            Self::JobBytes => format!("a job has at most {limit} bytes"),
-            Self::Jobs => format!("a request has at most {limit} jobs"),
-            Self::JobsAtOnce => format!("the rate limit allows at most {limit} jobs in a request"),
-            Self::KeyBytes => format!("an idempotency key has at most {limit} bytes"),
-            Self::Priority => format!("a priority is at most {limit}"),
-            Self::ReasonBytes => format!("a reason has at most {limit} bytes"),
-            Self::GroupBytes => format!("the name of a group has at most {limit} bytes"),
+            Self::AttributesBytes => "the attributes of the queue have too many bytes",
+            Self::BatchBytes => "the jobs of the request have too many bytes",
+            Self::Headers => "the job has too many headers",
+            Self::JobBytes => "the job has too many bytes",
+            Self::Jobs => "the request has too many jobs",
+            Self::JobsAtOnce => "the request has more jobs than the rate limit allows",
+            Self::KeyBytes => "the idempotency key has too many bytes",
+            Self::Priority => "the priority is too high",
+            Self::ReasonBytes => "the reason has too many bytes",
+            Self::GroupBytes => "the name of the group has too many bytes",
         }
     }
 }

@@ -91,9 +91,9 @@ pub(crate) enum InvalidKey {
     Base64,
     #[error("the key is empty; use at least one byte")]
     Empty,
-    #[error("an empty prefix matches every key; to delete all keys, use --all")]
+    #[error("the prefix is empty; give one, or use --all to delete all keys")]
     EveryKey,
-    #[error("a key has at most {KEY_BYTES_MAX} bytes, not {0}; use a shorter key")]
+    #[error("the key has too many bytes ({0}, limit {KEY_BYTES_MAX}); use a shorter key")]
     TooLong(usize),
 }
 

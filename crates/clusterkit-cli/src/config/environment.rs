@@ -223,7 +223,8 @@ mod tests {
     #[test]
     fn an_invalid_value_is_reported_with_its_variable() {
         let check = |name: &str, text: &str, expect: &str| {
-            assert_eq!(read_from(&[(name, text)]), Err(format!("{name}={text}: {expect}")));
+            let expect = format!("{name}={text}: {expect}; correct or unset the variable");
+            assert_eq!(read_from(&[(name, text)]), Err(expect));
         };
         check("CK_EXPECT", "three", "invalid digit found in string");
         check("CK_BOOTSTRAP", "maybe", "use true or false");

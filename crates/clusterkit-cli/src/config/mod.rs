@@ -180,7 +180,7 @@ fn controller(layer: &Layer) -> Result<ControllerConfig, ConfigError> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     /// An address is not `host:port`.
-    #[error("{option} must be host:port, as in 127.0.0.1:7000, not {addr:?}")]
+    #[error("invalid {option} {addr:?}; use host:port, as in 127.0.0.1:7000")]
     Address { option: &'static str, addr: String },
     /// `bootstrap` forms a cluster of one node, but `expect` asks for several.
     #[error(
@@ -200,10 +200,10 @@ pub(crate) enum ConfigError {
     #[error("{0}")]
     Security(&'static str),
     /// The extension of the file is neither that of YAML nor that of TOML.
-    #[error("{}: the name of a configuration file must end in .yaml, .yml or .toml", file.display())]
+    #[error("{}: unknown type of configuration file; end its name in .yaml, .yml or .toml", file.display())]
     FileKind { file: PathBuf },
     /// The file is not valid YAML or TOML, or a value is invalid.
-    #[error("{}:{line}: {message}, in {shown:?}", file.display())]
+    #[error("{}:{line}: {message}, in {shown:?}; correct that line", file.display())]
     Malformed { file: PathBuf, line: u64, shown: String, message: String },
     /// The id of the node is missing.
     #[error("missing node id; set --node-id, CK_NODE_ID, or node_id in the --config file")]
@@ -212,7 +212,7 @@ pub(crate) enum ConfigError {
     #[error("--segment-size is out of range; use 8MiB to 64MiB")]
     SegmentSize,
     /// The number of shards is not possible.
-    #[error("--shards must be 1, 2, 4, 8 or 16, not {shards}")]
+    #[error("invalid --shards {shards}; use 1, 2, 4, 8 or 16")]
     Shards { shards: usize },
     /// A size is below its minimum.
     #[error("{option} is too small; use at least {}MiB", bytes_min >> 20)]
@@ -230,7 +230,7 @@ pub(crate) enum ConfigError {
     #[error("cannot read {}: {source}; check the path and the file", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     /// A variable has an invalid value.
-    #[error("{name}={text}: {reason}")]
+    #[error("{name}={text}: {reason}; correct or unset the variable")]
     Variable { name: String, text: String, reason: String },
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn security(settings: &Layer) -> Result<Option<Security>, ConfigError
         (None, None, None, _) => {}
         _ => {
             return Err(ConfigError::Security(
-                "--tls-cert, --tls-key and --tls-ca need each other; set all three, and no join token",
+                "--tls-cert, --tls-key or --tls-ca is missing, or a join token is set; set only those three",
             ));
         }
     }
@@ -61,7 +61,7 @@ pub(crate) fn security(settings: &Layer) -> Result<Option<Security>, ConfigError
             security = security.public_certificate(CertificateFiles { certificate, key });
         }
         (None, None) => {}
-        _ => return Err(ConfigError::Security("--public-cert and --public-key need each other; set both")),
+        _ => return Err(ConfigError::Security("--public-cert or --public-key is missing; set both")),
     }
     if settings.insecure != Some(true) {
         return Ok(Some(security));
@@ -72,7 +72,7 @@ pub(crate) fn security(settings: &Layer) -> Result<Option<Security>, ConfigError
         || settings.trust_local == Some(false)
     {
         return Err(ConfigError::Security(
-            "--insecure would ignore the certificates, the join token and --trust-local=false; omit one or the other",
+            "--insecure conflicts with certificates, a join token and --trust-local=false; omit it or them",
         ));
     }
     Ok(None)

@@ -109,7 +109,7 @@ fn a_node_needs_an_id() {
 #[test]
 fn addresses_need_a_port() {
     let check = |layer: Layer, option: &str| {
-        assert_eq!(error(layer), format!("{option} must be host:port, as in 127.0.0.1:7000, not \"bad\""));
+        assert_eq!(error(layer), format!("invalid {option} \"bad\"; use host:port, as in 127.0.0.1:7000"));
     };
     let bad = || Some("bad".to_owned());
     check(Layer { http_addr: bad(), ..options("a") }, "--http-addr");
@@ -129,12 +129,12 @@ fn incomplete_or_ignored_security_settings_are_refused() {
     let file = || Some("a.pem".into());
     check(
         Layer { tls_cert: file(), tls_key: file(), ..options("a") },
-        "--tls-cert, --tls-key and --tls-ca need",
+        "--tls-cert, --tls-key or --tls-ca is missing",
     );
-    check(Layer { public_key: file(), ..options("a") }, "--public-cert and --public-key need");
+    check(Layer { public_key: file(), ..options("a") }, "--public-cert or --public-key is missing");
     check(
         Layer { insecure: Some(true), trust_local: Some(false), ..options("a") },
-        "--insecure would ignore",
+        "--insecure conflicts with",
     );
     assert!(
         security(&Layer { insecure: Some(true), ..options("a") }).is_ok_and(|security| security.is_none())

@@ -64,8 +64,8 @@ fn invalid_settings_are_refused_before_the_data_directory_is_created() {
         "unexpected argument '--seed' found; a similar argument exists: '--seeds'",
     );
     check(&["--expect", "three"], "invalid value 'three' for '--expect <N>'");
-    check(&["--expect", "0"], "expect must be between 1 and 64, not 0");
-    check(&["--expect", "3"], "a cluster of several nodes needs seeds");
+    check(&["--expect", "0"], "invalid expect 0; use 1 to 64");
+    check(&["--expect", "3"], "several nodes are expected, but no seeds are set");
     check(&["--expect", "3", "--bootstrap"], "use only one of the two");
     check(&["--config", &unknown], "unknown.yaml:2: unknown key \"seed\"; did you mean \"seeds\"?");
     check(&["--config", &malformed], "malformed.yaml:");
@@ -74,13 +74,13 @@ fn invalid_settings_are_refused_before_the_data_directory_is_created() {
         "value.toml:1: invalid type: string \"three\", expected u32, in \"expect = 'three'\"",
     );
     check(&["--config", "no-such-file.yaml"], "cannot read no-such-file.yaml: ");
-    check(&["--listen", "127.0.0.1"], "--listen must be host:port, as in 127.0.0.1:7000, not \"127.0.0.1\"");
-    check(&["--seeds", "10.0.0.1"], "--seeds must be host:port");
-    check(&["--tls-cert", "node.pem"], "--tls-cert, --tls-key and --tls-ca need each other");
+    check(&["--listen", "127.0.0.1"], "invalid --listen \"127.0.0.1\"; use host:port, as in 127.0.0.1:7000");
+    check(&["--seeds", "10.0.0.1"], "invalid --seeds \"10.0.0.1\"; use host:port");
+    check(&["--tls-cert", "node.pem"], "--tls-cert, --tls-key or --tls-ca is missing");
     check(&["--join-token-file", &unknown], "invalid join token");
     check(&["--join-token", "ckj_secret"], "unexpected argument '--join-token'");
     check(&["--cluster-name", ""], "invalid cluster name; use 1 to 64 bytes");
-    check(&["--partitions", "0"], "partitions must be between 1 and 16384, not 0");
+    check(&["--partitions", "0"], "invalid partitions 0; use 1 to 16384");
     check(&["--heartbeat", "2s"], "--heartbeat and --dead-after contradict each other");
     check(&["--log-level", "loud"], "--log-level \"loud\": use error, warn, info");
     run(&["serve"]).assert_refused(2, "missing node id; set --node-id, CK_NODE_ID");

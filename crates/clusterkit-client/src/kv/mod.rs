@@ -166,6 +166,6 @@ fn checked_key(key: &[u8]) -> Result<&[u8], Error> {
     match key.len() {
         0 => Err(Error::invalid("the key is empty; use at least one byte")),
         1..=KEY_BYTES_MAX => Ok(key),
-        _ => Err(Error::too_large("a key has at most 4 KiB; use a shorter key")),
+        _ => Err(Error::too_large("the key exceeds 4 KiB; use a shorter key")),
     }
 }

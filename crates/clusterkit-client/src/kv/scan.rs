@@ -116,7 +116,7 @@ impl Kv {
 
 pub(super) fn checked_prefix(prefix: &[u8]) -> Result<Bytes, Error> {
     if prefix.len() > KEY_BYTES_MAX {
-        return Err(Error::too_large("a prefix has at most 4 KiB; use a shorter prefix"));
+        return Err(Error::too_large("the prefix exceeds 4 KiB; use a shorter prefix"));
     }
     Ok(Bytes::copy_from_slice(prefix))
 }

@@ -274,7 +274,7 @@ impl PutCondition {
 
 pub(super) fn checked_value(value: Bytes) -> Result<Bytes, Error> {
     if value.len() > VALUE_BYTES_MAX {
-        return Err(Error::too_large("a value has at most 4 MiB; split the value across several keys"));
+        return Err(Error::too_large("the value exceeds 4 MiB; split the value across several keys"));
     }
     Ok(value)
 }

@@ -203,7 +203,7 @@ pub enum AccessRefusal {
     #[error("the certificate authority has just been replaced; read it again")]
     OtherAuthority,
     /// A user has the role.
-    #[error("the user {0} has this role; change or delete the user first")]
+    #[error("the role is still in use by the user {0}; change or delete the user first")]
     RoleInUse(String),
     /// A limit is reached.
     #[error(

@@ -411,9 +411,7 @@ pub enum Rejected {
     },
     /// The in-sync set would fall below its minimum. For a proposal of a leader, the record gets a new
     /// version, so that a repeated proposal can't succeed later.
-    #[error(
-        "{partition} needs at least {min_in_sync} in-sync replicas; retry when more replicas are in sync"
-    )]
+    #[error("{partition} would have fewer than {min_in_sync} in-sync replicas; retry when more are in sync")]
     BelowMinInSync {
         /// The partition.
         partition: PartitionId,
@@ -546,33 +544,33 @@ impl From<InvalidReason> for Rejected {
 #[non_exhaustive]
 pub enum InvalidReason {
     /// An address is empty, too long, or has control characters.
-    #[error("an address must be host:port, of at most 256 bytes and without control characters")]
+    #[error("an address is malformed; use host:port, of at most 256 bytes and without control characters")]
     Address,
     /// The cluster name is empty or too long.
     #[error("the cluster name is empty or too long; use 1 to 64 bytes")]
     ClusterName,
     /// The first placement doesn't fit the cluster.
     #[error(
-        "the first placement must list, for each partition, distinct members that hold data, at most as many as the replication factor"
+        "the first placement doesn't fit the cluster; list, for each partition, distinct members that hold data, at most as many as the replication factor"
     )]
     FirstTable,
     /// A new cluster has no members, too many, or the same node or store twice.
-    #[error("a new cluster must have 1 to 64 members with distinct node ids and data directories")]
+    #[error("the members can't form a cluster; use 1 to 64 with distinct node ids and data directories")]
     Members,
     /// The minimum number of in-sync replicas is out of range.
-    #[error("min_in_sync must be between 1 and 15")]
+    #[error("min_in_sync is out of range; use 1 to 15")]
     MinInSync,
     /// The zone, the software version or the metadata is too long or has control characters, or there are too many
     /// metadata entries.
     #[error(
-        "zone, software version, metadata keys and metadata values have at most 256 bytes each and no control characters, and a node has at most 64 metadata entries"
+        "the zone, software version or metadata is too long or has control characters; use at most 256 printable bytes per text, and at most 64 metadata entries"
     )]
     Metadata,
     /// The partition count is out of range.
-    #[error("the partition count must be between 1 and 16384")]
+    #[error("the partition count is out of range; use 1 to 16384")]
     PartitionCount,
     /// The replication factor is out of range.
-    #[error("the replication factor must be between 1 and 15")]
+    #[error("the replication factor is out of range; use 1 to 15")]
     ReplicationFactor,
     /// The node is not draining, so it can't leave.
     #[error("the node is not draining; check its state in the topology")]
@@ -584,6 +582,6 @@ pub enum InvalidReason {
     #[error("the cluster already has the maximum of 1024 nodes; remove one first")]
     TooManyNodes,
     /// The weight is out of range.
-    #[error("a weight must be between 1 and 1000")]
+    #[error("the weight is out of range; use 1 to 1000")]
     Weight,
 }

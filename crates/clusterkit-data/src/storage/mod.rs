@@ -164,7 +164,7 @@ pub(crate) type ApplyResult = Result<(Bytes, bool), WriteError>;
 #[non_exhaustive]
 pub enum StorageError {
     /// The log failed. Recent changes may not be durable.
-    #[error("the log failed")]
+    #[error("the log failed; check the disk and its free space, then restart")]
     Log(#[source] ChangeError),
     /// The log has the maximum number of streams. Changes that were reported as durable are durable. Place
     /// fewer partitions on this node.
@@ -174,9 +174,9 @@ pub enum StorageError {
     #[error("the log cannot be read; check the disk, then restart")]
     LogUnreadable(#[source] DiskError),
     /// A thread or a task panicked, because of an error in a state machine or in this library.
-    #[error("a thread of the storage panicked")]
+    #[error("a thread of the storage panicked; restart the node, and report the panic message as a bug")]
     Panicked,
     /// The state store failed.
-    #[error("the state store failed")]
+    #[error("the state store failed; check the disk and its free space, then restart")]
     State(#[source] StateError),
 }

@@ -148,7 +148,7 @@ pub enum OpenError {
     #[error("the system provides no random numbers: {0}; check that getrandom is allowed")]
     Randomness(getrandom::Error),
     /// The state store failed.
-    #[error("the state store cannot be read")]
+    #[error("the state store cannot be read; check the disk and its free space, then restart")]
     State(#[source] StateError),
     /// The state store can't be opened.
     #[error("the state store cannot be opened")]
@@ -312,7 +312,10 @@ fn open_states(
         match RedbStore::open(Arc::clone(disk), &dir, &options) {
             Ok(store) => return Ok(Arc::new(store)),
             Err(state_store::OpenError::State(StateError::Damaged(damage))) if left > 0 => {
-                warn!(error = &damage as &dyn std::error::Error, "a state file is damaged and was set aside");
+                warn!(
+                    error = &damage as &dyn std::error::Error,
+                    "a state file is damaged and was set aside; other replicas, if any, restore its data"
+                );
                 RedbStore::set_aside(&**disk, &dir, &options, &damage).map_err(OpenError::StateOpen)?;
                 left -= 1;
             }
@@ -456,7 +459,7 @@ impl Opened {
     }
 
     fn handle_row_error(&mut self, key: ReplicaKey, error: RowError) -> Result<(), OpenError> {
-        warn!(partition = %key.partition, uid = key.uid.0, error = &error as &dyn std::error::Error, "the state of a replica is damaged");
+        warn!(partition = %key.partition, uid = key.uid.0, error = &error as &dyn std::error::Error, "the state of a replica is damaged; it will be copied from another node, if one has it");
         let damage = match error {
             RowError::Row(UnknownFormat) => None,
             RowError::State(StateError::Damaged(damage)) => Some(damage),

@@ -172,7 +172,7 @@ async fn run_log(
         dispatch(worker.step(inputs), &queue, &tasks, &shared);
     }
     if let Err(error) = worker.close() {
-        warn!(error = &error as &dyn std::error::Error, "could not close the log");
+        warn!(error = &error as &dyn std::error::Error, "could not close the log; check the disk");
     }
 }
 

@@ -33,7 +33,7 @@ fn parse_one(mut operation: KvOperation) -> Result<BatchOperation> {
     let key = key.ok_or_else(|| missing("`key` is missing; give `key` or `key_base64`"))?;
     let condition = condition(&mut operation)?;
     let parsed = match change(&mut operation)? {
-        None if condition != Condition::Any => return Err(invalid("`get` takes no condition; omit it")),
+        None if condition != Condition::Any => return Err(invalid("`get` can't have a condition; omit it")),
         None => BatchOperation::Get(key),
         Some(change) => BatchOperation::Write(Write::new(key, change).only_if(condition)),
     };
@@ -83,7 +83,7 @@ fn deadline(operation: &mut KvOperation) -> Result<Deadline> {
     match (operation.ttl.take(), operation.expires_at_ms.take()) {
         (Some(text), None) => ttl(&text),
         (None, Some(at)) => Ok(Deadline::At(LogTime(at))),
-        (Some(_), Some(_)) => Err(invalid("give `ttl` or `expires_at_ms`, not both")),
+        (Some(_), Some(_)) => Err(invalid("both `ttl` and `expires_at_ms` are set; omit one")),
         (None, None) => Err(missing("`ttl` is missing; give `ttl` or `expires_at_ms`")),
     }
 }
@@ -94,7 +94,7 @@ fn put_expiry(operation: &mut KvOperation) -> Result<Expiry> {
         return expiry(operation.ttl.take().as_deref(), keep_ttl);
     }
     if keep_ttl {
-        return Err(invalid("give `expires_at_ms` or `keep_ttl`, not both"));
+        return Err(invalid("both `expires_at_ms` and `keep_ttl` are set; omit one"));
     }
     deadline(operation).map(Expiry::Set)
 }
@@ -159,12 +159,15 @@ mod tests {
             r#"{"op":"get","key":"k","value":"v"}"#,
             "`value` doesn't apply to this kind of operation; omit it",
         );
-        check(r#"{"op":"get","key":"k","if_version":1}"#, "`get` takes no condition; omit it");
+        check(r#"{"op":"get","key":"k","if_version":1}"#, "`get` can't have a condition; omit it");
         check(
             r#"{"op":"put","key":"k","value":"v","by":2}"#,
             "`by` doesn't apply to this kind of operation; omit it",
         );
-        check(r#"{"op":"get","key":"k","key_base64":"aw=="}"#, "give `key` or `key_base64`, not both");
+        check(
+            r#"{"op":"get","key":"k","key_base64":"aw=="}"#,
+            "both `key` and `key_base64` are set; omit one",
+        );
         check(r#"{"op":"get","key_base64":"?"}"#, "`key_base64` is not base64; encode the bytes as in /wA=");
         let both = "`if_absent` conflicts with `if_version` and `if_exists`; give only one";
         check(r#"{"op":"delete","key":"k","if_absent":true,"if_exists":true}"#, both);

@@ -305,7 +305,7 @@ pub(super) fn ttl(text: &str) -> Result<Deadline> {
 /// Returns when an entry expires that is put.
 pub(super) fn expiry(time_to_live: Option<&str>, keep_ttl: bool) -> Result<Expiry> {
     match (time_to_live, keep_ttl) {
-        (Some(_), true) => Err(invalid("give `ttl` or `keep_ttl`, not both")),
+        (Some(_), true) => Err(invalid("both `ttl` and `keep_ttl` are set; omit one")),
         (Some(text), false) => Ok(Expiry::Set(ttl(text)?)),
         (None, true) => Ok(Expiry::Keep),
         (None, false) => Ok(Expiry::Never),
@@ -324,8 +324,8 @@ fn condition(headers: &HeaderMap) -> Result<Condition> {
             Ok(Condition::VersionIs(version(tag).ok_or_else(wrong)?))
         }
         (None, Some("*")) => Ok(Condition::MustNotExist),
-        (None, Some(tag)) => Err(invalid(format!("invalid `if-none-match` {tag}; a write takes only `*`"))),
-        (Some(_), Some(_)) => Err(invalid("give `if-match` or `if-none-match`, not both")),
+        (None, Some(tag)) => Err(invalid(format!("invalid `if-none-match` {tag}; use `*` in a write"))),
+        (Some(_), Some(_)) => Err(invalid("both `if-match` and `if-none-match` are set; omit one")),
     }
 }
 

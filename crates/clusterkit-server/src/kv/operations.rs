@@ -55,9 +55,7 @@ fn check_ack(writes: &[Write], options: &RequestOptions) -> Result<()> {
         return Ok(());
     }
     if writes.iter().any(|write| write.condition != Condition::Any) {
-        return Err(invalid(
-            "a condition needs `ack=quorum` or `ack=all`; `ack=leader` doesn't wait for its result",
-        ));
+        return Err(invalid("`ack=leader` can't report a condition's result; use `ack=quorum` or `ack=all`"));
     }
     if writes.iter().any(|write| matches!(write.change, Change::GetSet { .. })) {
         return Err(invalid("`ack=leader` can't return the old value; use `ack=quorum` or `ack=all`"));
@@ -117,8 +115,7 @@ async fn write_atomic(writes: Vec<Write>, call: Call<'_>) -> Result<Reply<Vec<Wr
 async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Result<BatchOutcome>>> {
     let count = operations.len();
     if count > OPERATIONS_MAX {
-        let detail =
-            format!("a batch has at most {OPERATIONS_MAX} operations, not {count}; split the request");
+        let detail = format!("too many operations ({count}, limit {OPERATIONS_MAX}); split the request");
         return Err(CallError::new(code::TOO_LARGE, detail));
     }
     let keys: Vec<_> = operations.iter().map(|operation| operation.key().clone()).collect();
@@ -171,7 +168,7 @@ async fn list(request: ListKeys, call: Call<'_>) -> Result<ScanPage> {
 
 async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_>) -> Result<u64> {
     if prefix.is_empty() && !all {
-        return Err(invalid("an empty `prefix` deletes every key of the namespace; confirm with `all=true`"));
+        return Err(invalid("`prefix` is empty; set it, or pass `all=true` to empty the namespace"));
     }
     if call.options.ack == Ack::Leader {
         return Err(invalid("can't delete by prefix with `ack=leader`; use `ack=quorum` or `ack=all`"));
@@ -209,7 +206,7 @@ mod tests {
             "operation 3: there is no such key; check the key and the namespace",
         );
         let too_many = KvRefusal::TooLarge { what: KvLimit::BatchWrites, size: 9, limit: 8 };
-        check(refused(0, too_many), "a batch has at most 8 writes, not 9; split the request");
+        check(refused(0, too_many), "the batch has too many writes (9, limit 8); split the request");
         assert_eq!(in_batch(refused(3, KvRefusal::NotFound)).code(), code::KEY_NOT_FOUND);
     }
 

@@ -63,7 +63,7 @@ fn keys(key: Option<Bytes>, prefix: Option<Bytes>) -> Result<Keys> {
     match (key, prefix) {
         (Some(key), None) => Ok(Keys::One(key)),
         (None, Some(prefix)) => Ok(Keys::Prefix(prefix)),
-        (Some(_), Some(_)) => Err(invalid("give `key` or `prefix`, not both")),
+        (Some(_), Some(_)) => Err(invalid("both `key` and `prefix` are set; omit one")),
         (None, None) => Err(missing("`key` or `prefix` is missing; the key `watch` is at /v1/kv/%77atch")),
     }
 }

@@ -75,7 +75,7 @@ async fn activity(
 ) -> Result<Json<Activity>, Problem> {
     let count = query.seconds.unwrap_or(SECONDS_DEFAULT);
     if !(1..=SECONDS_KEPT).contains(&count) {
-        let detail = format!("`seconds` must be between 1 and {SECONDS_KEPT}, not {count}");
+        let detail = format!("invalid `seconds` {count}; use 1 to {SECONDS_KEPT}");
         return Err(Problem::new(code::INVALID_VALUE, detail));
     }
     let now = unix_seconds();

@@ -85,7 +85,7 @@ pub(super) fn check_grpc(path: &str, body: &[u8]) -> Result<()> {
         Some(([0, length @ ..], message)) if u32::from_be_bytes(*length) as usize == message.len() => {
             check_protobuf(path, message)
         }
-        _ => Err(invalid("the request must be one complete message without compression; check the client")),
+        _ => Err(invalid("the request isn't one complete message; send exactly one, uncompressed")),
     }
 }
 

@@ -146,7 +146,7 @@ pub(crate) fn grpc_read_many(namespace: &str, options: Option<v1::ReadOptions>) 
     let options = grpc_read(namespace, options)?;
     match options.request.read {
         ReadConsistency::Session { .. } => {
-            Err(invalid("`min_index` applies to one partition, and this request may read several; omit it"))
+            Err(invalid("`min_index` can't be used in a request that may read several partitions; omit it"))
         }
         _ => Ok(options),
     }

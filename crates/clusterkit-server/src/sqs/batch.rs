@@ -42,8 +42,7 @@ impl<T> Batch<T> {
             return Err(ErrorKind::EmptyBatchRequest.with("the batch has no entries; send at least one"));
         }
         if ids.len() > ENTRIES_MAX {
-            let message =
-                format!("a batch has at most {ENTRIES_MAX} entries, not {}; split the batch", ids.len());
+            let message = format!("too many entries ({}, limit {ENTRIES_MAX}); split the batch", ids.len());
             return Err(ErrorKind::TooManyEntriesInBatchRequest.with(message));
         }
         if !ids.iter().all(|id| is_name(id, ID_BYTES_MAX, b"-_")) {

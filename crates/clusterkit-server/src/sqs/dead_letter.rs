@@ -111,9 +111,9 @@ async fn status(queue: &Queue<'_>) -> Result<QueueStatus> {
 fn destination_of<'a>(from: &Queue<'a>, arn: &str) -> Result<Queue<'a>> {
     match from.sqs.queue_of(arn)? {
         // A sender could otherwise have an administrator write to a namespace that is closed to the sender.
-        to if to.options.request.namespace != from.options.request.namespace => Err(invalid(
-            "messages can only be moved within their namespace; choose a destination in the same namespace",
-        )),
+        to if to.options.request.namespace != from.options.request.namespace => {
+            Err(invalid("the destination is in another namespace; choose one in the same namespace"))
+        }
         to if to.is_fifo() != from.is_fifo() => {
             Err(invalid("only one of the two queues is a FIFO queue; choose a destination of the same type"))
         }

@@ -65,7 +65,7 @@ impl AttributeValue {
 pub(super) fn to_headers(attributes: &MessageAttributes) -> Result<Headers> {
     if attributes.len() > ATTRIBUTES_MAX {
         return Err(invalid(format!(
-            "a message has at most {ATTRIBUTES_MAX} attributes, not {}; remove some",
+            "the message has too many attributes ({}, limit {ATTRIBUTES_MAX}); remove some",
             attributes.len()
         )));
     }

@@ -91,7 +91,7 @@ fn to_job(message: NewMessage, queue: &Queue<'_>, settings: &Settings) -> Result
         delay: match message.delay_seconds {
             Some(1..) if queue.is_fifo() => {
                 return Err(invalid(
-                    "a FIFO queue has one delay for all messages; set DelaySeconds on the queue",
+                    "a FIFO message can't have its own delay; set DelaySeconds on the queue",
                 ));
             }
             Some(seconds) if !queue.is_fifo() => DELAY.seconds(seconds)?,
@@ -113,7 +113,7 @@ fn to_job(message: NewMessage, queue: &Queue<'_>, settings: &Settings) -> Result
     if queue.is_fifo() {
         order_and_deduplicate(&mut job, group.as_deref(), id, settings)?;
     } else if id.is_some() {
-        return Err(invalid("MessageDeduplicationId is only for FIFO queues; leave it out"));
+        return Err(invalid("MessageDeduplicationId is set, but the queue isn't FIFO; leave it out"));
     }
     job.headers.extend(group.map(|group| (GROUP_ID.to_owned(), group)));
     check_size(&job, JOB_BYTES_MAX)?;
@@ -147,7 +147,7 @@ fn check_size(job: &NewJob, bytes_max: usize) -> Result<()> {
     let bytes = job_bytes(&job.payload, &job.headers);
     if bytes > bytes_max {
         return Err(invalid(format!(
-            "a message with its attributes has at most {bytes_max} bytes, not {bytes}; send less data"
+            "the message with its attributes has too many bytes ({bytes}, limit {bytes_max}); send less data"
         )));
     }
     Ok(())

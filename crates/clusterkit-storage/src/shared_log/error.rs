@@ -118,13 +118,13 @@ pub enum ChangeError {
         end: u64,
     },
     /// The start offset exceeds [`OFFSET_MAX`]. Nothing changed; a retry can't help.
-    #[error("start offset {offset} is too large (limit {OFFSET_MAX})")]
+    #[error("start offset {offset} is too large (limit {OFFSET_MAX}); use a smaller one")]
     OffsetTooLarge {
         /// Requested start offset.
         offset: u64,
     },
     /// The offset is neither within the stream nor at its end. Nothing changed.
-    #[error("offset {offset} is outside of stream {stream}, which starts at {start} and ends at {end}")]
+    #[error("offset {offset} is outside of stream {stream}; use an offset from {start} to {end}")]
     OutOfRange {
         /// Id of the stream.
         stream: StreamId,
@@ -137,7 +137,7 @@ pub enum ChangeError {
     },
     /// The log has the maximum number of segments. Nothing changed. Release records or remove streams,
     /// compact, then retry.
-    #[error("the log is full (limit {SHARED_SEGMENTS_MAX} segments)")]
+    #[error("the log is full (limit {SHARED_SEGMENTS_MAX} segments); release records, then compact it")]
     SegmentsFull,
     /// All streams and their notes together exceed the space that a segment has for them. Nothing changed.
     /// Remove streams or shorten notes, then retry.
@@ -148,7 +148,7 @@ pub enum ChangeError {
     },
     /// A record exceeds [`RECORD_BYTES_MAX`](crate::limits::RECORD_BYTES_MAX), or a note
     /// [`NOTE_BYTES_MAX`](crate::limits::NOTE_BYTES_MAX). Nothing changed; a retry can't help.
-    #[error("a {what} of {bytes} bytes is too large (limit {bytes_max})")]
+    #[error("a {what} of {bytes} bytes is too large (limit {bytes_max}); write a smaller one")]
     TooLarge {
         /// `record` or `note`.
         what: &'static str,
@@ -179,7 +179,7 @@ pub enum ReadError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The stream doesn't have all of these records: some were released or are not appended yet.
-    #[error("cannot read beyond stream {stream}, which starts at offset {start} and ends before {end}")]
+    #[error("cannot read beyond stream {stream}; read only from offset {start} to before {end}")]
     OutOfRange {
         /// Id of the stream.
         stream: StreamId,

@@ -93,7 +93,7 @@ pub enum WriteError {
     /// help.
     #[error(
         "entry {position} is too large \
-         (limit {STATE_KEY_BYTES_MAX} bytes for keys, {STATE_VALUE_BYTES_MAX} for values)"
+         (limit {STATE_KEY_BYTES_MAX} bytes for keys, {STATE_VALUE_BYTES_MAX} for values); shorten it"
     )]
     TooLarge {
         /// Index of the entry among the given ones, starting at 0.
@@ -103,7 +103,7 @@ pub enum WriteError {
     /// them.
     #[error(
         "{entries} entries with {bytes} bytes are too many at once \
-         (limits {STATE_CHANGES_MAX} and {STATE_BATCH_BYTES_MAX})"
+         (limits {STATE_CHANGES_MAX} and {STATE_BATCH_BYTES_MAX}); split them"
     )]
     TooMany {
         /// Number of entries.
@@ -119,7 +119,9 @@ pub enum WriteError {
 pub enum OpenError {
     /// The number of files in the options is 0, exceeds [`STATE_FILES_MAX`], or differs from that of the
     /// existing store. Nothing changed.
-    #[error("invalid file count {asked}: the state store has {stored} files (limit {STATE_FILES_MAX})")]
+    #[error(
+        "invalid file count {asked}; use the existing count ({stored}), or 1 to {STATE_FILES_MAX} if new"
+    )]
     FileCount {
         /// Number of files in the options.
         asked: u16,

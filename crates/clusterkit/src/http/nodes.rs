@@ -115,7 +115,8 @@ async fn drain(
         let _permit = permit;
         drain_plan(&view.state, &node).map_err(ChangeError::from)
     });
-    let lost = |_| Problem::new(code::INTERNAL, "the drain plan could not be calculated; see the log");
+    let lost =
+        |_| Problem::new(code::INTERNAL, "the drain plan could not be calculated; report this as a bug");
     Ok(Json(rehearsal.await.map_err(lost)??).into_response())
 }
 

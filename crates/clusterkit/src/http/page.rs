@@ -42,9 +42,7 @@ impl PageQuery {
 pub(super) fn checked_limit(limit: Option<usize>, default: usize) -> Result<usize, Problem> {
     match limit.unwrap_or(default) {
         limit @ 1..=PAGE_LIMIT_MAX => Ok(limit),
-        other => {
-            Err(Problem::invalid(format!("`limit` must be between 1 and {PAGE_LIMIT_MAX}, not {other}")))
-        }
+        other => Err(Problem::invalid(format!("invalid `limit` {other}; use 1 to {PAGE_LIMIT_MAX}"))),
     }
 }
 

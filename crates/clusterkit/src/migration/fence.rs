@@ -77,7 +77,7 @@ impl Fence {
         Ok(Self {
             partition: PartitionId(partition),
             cluster: cluster
-                .map_err(|_| invalid("`cluster_id` must have 16 hexadecimal digits".to_owned()))?,
+                .map_err(|_| invalid("`cluster_id` is malformed; use 16 hexadecimal digits".to_owned()))?,
             source: node(&message.source)?,
             target: node(&message.target)?,
             epoch: Epoch(message.epoch),

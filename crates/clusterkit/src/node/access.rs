@@ -305,9 +305,6 @@ async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Re
                 Err(error @ CallError::NotSent { reason: NotSent::Tls(_) }) => {
                     format!("{}; check that the token is for the cluster of this seed", reason_of(&error))
                 }
-                Err(error @ (CallError::Lost | CallError::TimedOut)) => {
-                    format!("{error}; check the node and the network")
-                }
                 Err(error) => reason_of(&error),
             };
             problems.push(format!("{seed}: {problem}"));

@@ -211,7 +211,7 @@ impl ControllerTerm<'_> {
         match self.raft.propose(&[command]).await.as_deref() {
             Ok([Ok(_)]) => return true,
             Ok(refused) => error!(target: LOG, ?refused, "the first entry of the cluster was refused"),
-            Err(error) => warn!(target: LOG, %error, "cannot write the first entry of the cluster"),
+            Err(error) => warn!(target: LOG, %error, "cannot write the first entry; trying again"),
         }
         false
     }
@@ -490,7 +490,7 @@ fn log_proposal(commands: &[Command], outcome: &ProposeResult) {
                 }
             }
         }
-        Err(error) => warn!(target: LOG, %error, "proposal failed"),
+        Err(error) => warn!(target: LOG, %error, "proposal failed; the controller decides again"),
     }
 }
 

@@ -193,7 +193,10 @@ async fn serve_raft(shared: &Shared, peer: &Peer, raft: u8, body: &[u8]) -> Serv
 
 fn decode<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, ServiceError> {
     message::decode(body).map_err(|error| {
-        tracing::warn!(target: "clusterkit::transport", %error, "cannot decode a message from another node");
+        tracing::warn!(
+            target: "clusterkit::transport", %error,
+            "cannot decode a message from another node; check that all nodes run compatible versions"
+        );
         ServiceError::of(MALFORMED)
     })
 }

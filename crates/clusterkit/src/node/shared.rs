@@ -402,7 +402,7 @@ impl Shared {
         let call = self.transport().call(target, TrafficClass::Control, message_kind, body, timeout);
         message::decode(&call.await?).map_err(|error| {
             // Only a node with a bug sends a response that can't be decoded.
-            tracing::debug!(target: "clusterkit::node", %error, "cannot decode the response of another node");
+            tracing::debug!(target: "clusterkit::node", %error, "cannot decode a response; report a bug");
             CallError::Lost
         })
     }

@@ -39,7 +39,7 @@ pub(crate) enum CertificateError {
     Pem { file: PathBuf, what: &'static str },
     #[error("the operating system returned no random bytes: {0}; check that getrandom is allowed")]
     Random(#[from] getrandom::Error),
-    #[error("{} is not a certificate of this node; it needs the subject alternative name URI:{uri}", file.display())]
+    #[error("{} is not a certificate of this node; use one with the subject alternative name URI:{uri}", file.display())]
     Role { file: PathBuf, uri: String },
     #[error("cannot use the certificate: {0}; check that it belongs to the key and to the CA")]
     Tls(#[from] rustls::Error),

@@ -15,7 +15,7 @@ pub type CallResult = Result<Bytes, CallError>;
 pub enum CallError {
     /// The connection broke before the response arrived. The request may or may not have been executed, or
     /// may still be executed. Retry only if it may be executed twice.
-    #[error("the connection broke before the response arrived")]
+    #[error("the connection broke before the response arrived; check the node and the network")]
     Lost,
     /// Nothing was sent. The reason says whether to retry.
     #[error("the message was not sent: {reason}")]
@@ -25,7 +25,7 @@ pub enum CallError {
     },
     /// The service returned an error. Its code says whether to retry. [`ServiceError`] lists the codes of the
     /// transport itself.
-    #[error("the node answered with error code {code}")]
+    #[error("the node answered with error code {code}; if this lasts, check its log")]
     Remote {
         /// The error code of the service.
         code: u8,
@@ -34,7 +34,7 @@ pub enum CallError {
     },
     /// No response arrived in time. The request may or may not have been executed, or may still be executed.
     /// Retry only if it may be executed twice.
-    #[error("no response arrived in time")]
+    #[error("no response arrived in time; check the node and the network")]
     TimedOut,
     /// Nothing was sent: the request exceeds the frame size limit of its class. Send less data at once.
     #[error("the request takes {bytes} bytes; at most {bytes_max} are allowed; send less data")]

@@ -368,17 +368,17 @@ pub(super) fn remote(body: &Bytes) -> Result<CallError, ConnectionError> {
 /// The reason why a connection was refused or ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
-    #[error("the other end has no certificate, and may only present a join token")]
+    #[error("the other end has no certificate; it can connect once its join token is accepted")]
     Enrolment,
-    #[error("an error response has no code")]
+    #[error("an error response has no code; check that all nodes run compatible versions")]
     NoCode,
-    #[error("the other node joined another cluster")]
+    #[error("the other node joined another cluster; check its seeds and its data directory")]
     OtherCluster,
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("refused: {0}")]
     Refused(Refusal),
-    #[error("unexpected frame of kind {kind}")]
+    #[error("unexpected frame of kind {kind}; check that all nodes run compatible versions")]
     Unexpected { kind: u8 },
 }
 

@@ -137,17 +137,17 @@ impl FrameReader {
 /// The connection returns no more frames.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
-    #[error("the other side closed the connection")]
+    #[error("the other side closed the connection; if this recurs, check its log and the network")]
     Ended,
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
     Io(io::Error),
-    #[error("nothing was received for too long")]
+    #[error("the other node sent nothing before the timeout; check that node and the network")]
     Silent,
-    #[error("the first bytes are not those of a ClusterKit node")]
+    #[error("the first bytes are not those of a ClusterKit node; point clients at the public port instead")]
     Stranger,
-    #[error("a frame did not arrive within {} s", FRAME_TIMEOUT.as_secs())]
+    #[error("no complete frame within {} s; check the sender and the network", FRAME_TIMEOUT.as_secs())]
     TooSlow,
 }
 

@@ -277,7 +277,7 @@ impl<'a> Shell<'a> {
         });
         Ok(match timeout(MOVE_TIMEOUT, leads).await {
             Ok(outcome) => outcome.map(|()| format!("{name} leads partitions"))?,
-            Err(_) => format!("{name} doesn't have its share of the partitions yet"),
+            Err(_) => format!("{name} doesn't have its share of the partitions yet; check again with status"),
         })
     }
 

@@ -518,19 +518,19 @@ impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for ProposeError 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RaftMessageError {
     /// The body can't be decoded.
-    #[error("cannot decode the Raft message")]
+    #[error("cannot decode the Raft message; check that all nodes run compatible versions")]
     Decode(#[from] DecodeError),
     /// An earlier entry has been waiting too long for the disk.
-    #[error("the disk of this node does not respond")]
+    #[error("the disk of this node does not respond; check the disk")]
     DiskHangs,
     /// The kind of the message is unknown.
-    #[error("unknown Raft message kind {0}")]
+    #[error("unknown Raft message kind {0}; check that all nodes run compatible versions")]
     Kind(u8),
     /// The message is addressed to another data directory, which was or is at this address.
-    #[error("the message is addressed to store {0}, not to this node")]
+    #[error("the message is addressed to store {0}, not to this node; if this lasts, check --data-dir")]
     OtherStore(StoreId),
     /// The group has failed or was stopped.
-    #[error("the Raft group has stopped")]
+    #[error("the Raft group has stopped; this node is stopping, so the message is dropped")]
     Stopped(#[from] RaftError<TypeConfig>),
 }
 

@@ -159,7 +159,7 @@ impl LogWorker {
             // Nothing more is written, but the files must be closed before the lock is released.
             drop(log);
         } else if let Err(error) = log.close() {
-            tracing::warn!(target: "clusterkit::storage", %error, "could not close the control-plane log");
+            tracing::warn!(target: "clusterkit::storage", %error, "cannot close the Raft log; check the disk");
         }
         drop(lock);
         drop(ended);

@@ -450,8 +450,8 @@ async fn invalid_requests_get_a_helpful_error() {
     check(TestRequest::get("/v1/route?kye=a"), 400, "unknown_field", "did you mean `key`?").await;
     let long = "a".repeat(KEY_BYTES_MAX + 1);
     check(TestRequest::get(&format!("/v1/route?key={long}")), 400, "invalid_value", "4096 bytes").await;
-    check(TestRequest::get("/v1/nodes?limit=0"), 400, "invalid_value", "between 1 and 1000").await;
-    check(TestRequest::get("/nodes?limit=1001"), 400, "invalid_value", "between 1 and 1000").await;
+    check(TestRequest::get("/v1/nodes?limit=0"), 400, "invalid_value", "use 1 to 1000").await;
+    check(TestRequest::get("/nodes?limit=1001"), 400, "invalid_value", "use 1 to 1000").await;
     check(TestRequest::get("/v1/events?after=x"), 400, "invalid_value", "42.0").await;
     check(TestRequest::get("/v1/events?follow=perhaps"), 400, "invalid_value", "").await;
     check(
@@ -479,7 +479,7 @@ async fn invalid_requests_get_a_helpful_error() {
         TestRequest::new("PUT", "/v1/cluster/replication_factor")
             .json(&json!({"replication_factor": copies}).to_string())
     };
-    check(copies(0), 400, "invalid_value", "between 1 and 15").await;
+    check(copies(0), 400, "invalid_value", "use 1 to 15").await;
     let foreign = TestRequest::new("POST", "/v1/nodes/node-1/drain").header("sec-fetch-site", "cross-site");
     check(foreign, 403, "cross_site", "another web site").await;
     assert_eq!(
