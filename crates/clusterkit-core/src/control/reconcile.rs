@@ -417,14 +417,13 @@ impl Round<'_> {
         let (partition, version) = (record.id, record.version);
         if !record.in_sync.contains(target) {
             let node = self.state.topology.node(target);
-            let is_blocked = record.is_blocked(&self.state.topology);
             let is_hopeless = self.facts.stranded.contains(&partition)
                 || self.facts.gone.contains(target)
                 || node.is_none_or(|node| !node.is_placement_target())
-                || is_blocked && !self.state.topology.is_live(target);
+                || record.is_blocked(&self.state.topology) && !self.state.topology.is_live(target);
             // A move that was to unblock the partition may exceed the limit only until the dead node returns.
             let is_excess = source.is_none()
-                && !is_blocked
+                && self.state.topology.is_writable(partition)
                 && record.replicas.len() > self.state.topology.replication_factor_effective() as usize
                 && self.count(|record| record.replica_move.is_some()) > self.limits.moves_max;
             return (is_hopeless || is_excess).then_some(Command::AbortMove { partition, version });
