@@ -275,9 +275,10 @@ async fn become_member(
         }
         known => known?,
     };
-    if known == KnownMembers::default() && !membership.founders.is_empty() {
-        // The node has just formed the cluster, or crashed before it stored the time.
+    if !membership.log_written && !membership.founders.is_empty() && known.formed_at.is_none() {
+        // Stored before the log is written. If the file is lost later, an old cluster doesn't pass for a new one.
         known.formed_at = Some(shared.settings.clock.wall().0);
+        notes.save(known.clone()).await?;
     }
     adopt_membership(shared, &membership, &known.members);
     shared.phase.send_replace(Phase::Registering);

@@ -29,7 +29,7 @@ pub(crate) struct KnownMembers {
     /// Members, each with the last address at which it was reached.
     pub(crate) members: Vec<Candidate>,
     /// Time at which this node formed the cluster, in milliseconds since 1970. `None` if the node joined an
-    /// existing cluster.
+    /// existing cluster, or has lost this file.
     pub(crate) formed_at: Option<u64>,
     /// True if an older cluster claimed this node: see
     /// [`StartError::Superseded`](crate::StartError::Superseded).

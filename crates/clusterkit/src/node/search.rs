@@ -32,8 +32,8 @@ const GREETINGS_MAX: usize = 256;
 /// Address that was greeted, and the greeting in response. `None` if there was no response.
 type Greeted = (String, Option<Greeting>);
 
-/// Runs until the node stops. `known` has the contents of `notes`, possibly with a new `formed_at`. `inbox`
-/// receives the greetings of other nodes.
+/// Runs until the node stops. `known` has the contents of `notes`. `inbox` receives
+/// the greetings of other nodes.
 pub(super) async fn run(
     shared: Arc<Shared>,
     membership: Membership,
