@@ -227,7 +227,7 @@ fn superseding_an_epoch_by_itself_panics() {
 }
 
 #[test]
-#[should_panic(expected = "partition-5: a handoff suspends, it does not close")]
-fn closing_for_a_handoff_panics() {
+#[should_panic(expected = "partition-5: a handover suspends, it does not close")]
+fn closing_for_a_handover_panics() {
     LeaseFixture::leading(at(10)).gate.close(LeaseLost::HandingOver);
 }
