@@ -118,7 +118,8 @@ pub struct Declined {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum number of replica moves in progress in the whole cluster, default 64. A partition with too few live
-    /// replicas to accept writes waits only for the moves of other such partitions, so the total can be higher.
+    /// replicas to accept writes waits only for the moves of other such partitions, so the total can be higher. If the
+    /// dead nodes return, its move continues beyond the limit only if the partition still lacks a replica.
     pub moves_max: u32,
     /// Number of handovers in progress in the whole cluster at which balancing, drains and stops begin no further
     /// ones, default 64. A handover that a replica move needs doesn't wait for this limit.
@@ -421,10 +422,12 @@ impl Round<'_> {
                 || self.facts.gone.contains(target)
                 || node.is_none_or(|node| !node.is_placement_target())
                 || record.is_blocked(&self.state.topology) && !self.state.topology.is_live(target);
-            // A move that was to unblock the partition may exceed the limit only until the dead node returns.
+            // Moves that unblock partitions may exceed the limit. If the dead node has returned, the copy isn't needed.
+            let kept = record.holders().filter(|node| !self.facts.gone.contains(*node)).count();
             let is_excess = source.is_none()
-                && self.state.topology.is_writable(partition)
-                && record.replicas.len() > self.state.topology.replication_factor_effective() as usize
+                && kept > self.state.topology.replication_factor_effective() as usize
+                && record.leader.is_some()
+                && !self.state.topology.awaits_replica(partition)
                 && self.count(|record| record.replica_move.is_some()) > self.limits.moves_max;
             return (is_hopeless || is_excess).then_some(Command::AbortMove { partition, version });
         }

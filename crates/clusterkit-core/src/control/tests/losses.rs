@@ -313,6 +313,51 @@ fn copies_for_nodes_that_have_returned_do_not_pile_up() {
     }
 }
 
+/// Starts a move that unblocks partition 0 while other moves use up the limit, and returns the dead follower.
+fn unblock_beyond_the_limit(world: &mut World, other_fault: fn(&mut World, u64)) -> u64 {
+    let follower = |world: &World, place| {
+        (1..=8).find(|number| world.record(0).followers().nth(place) == Some(&node(*number)))
+    };
+    for partition in [1, 2, 3] {
+        let record = world.record(partition);
+        let movement = ReplicaMove { source: record.leader.clone(), target: node(9) };
+        world.apply(&Command::StartMove { partition: record.id, version: record.version, movement }).unwrap();
+    }
+    let dead = follower(world, 0).unwrap();
+    if let Some(other) = follower(world, 1) {
+        other_fault(world, other);
+    }
+    world.report(dead, Liveness::Dead);
+    run_without_copies(world);
+    assert!(world.record(0).replica_move.is_some());
+    dead
+}
+
+#[test]
+fn a_copy_continues_if_the_dead_node_returns_with_an_empty_disk() {
+    let mut world = World::formed(8, 4, 2).with_min_in_sync(2);
+    world.join(9);
+    let dead = unblock_beyond_the_limit(&mut world, |_, _| {});
+    restart(&mut world, dead, 100, 100);
+    world.report(dead, Liveness::Alive);
+    run_without_copies(&mut world);
+    assert!(world.record(0).replica_move.is_some());
+}
+
+#[test]
+fn a_copy_continues_if_it_can_replace_a_replica_that_is_gone() {
+    let mut world = World::formed(8, 4, 3);
+    world.join(9);
+    let dead = unblock_beyond_the_limit(&mut world, |world, number| {
+        world.report(number, Liveness::Dead);
+        world.gone.insert(node(number));
+        run_without_copies(world);
+    });
+    world.report(dead, Liveness::Alive);
+    run_without_copies(&mut world);
+    assert!(world.record(0).replica_move.is_some());
+}
+
 #[test]
 fn recovery_does_not_take_a_new_disk_for_the_complete_copy() {
     let mut world = World::formed(3, 1, 1);
