@@ -310,9 +310,9 @@ impl Admin {
         if response.status() == StatusCode::OK && response.headers().contains_key(NODE_HEADER) {
             return Ok(EventStream::new(response.into_body()));
         }
-        let response = collect(response).await;
-        let refused = self.checked(response, true, &request_id).err();
-        Err(refused.unwrap_or_else(|| Error::protocol(ProtocolFault::Status, &request_id)))
+        let fault = ProtocolFault::Status(response.status().as_u16());
+        let refused = self.checked(collect(response).await, true, &request_id).err();
+        Err(refused.unwrap_or_else(|| Error::protocol(fault, &request_id)))
     }
 
     /// Sends a request to any route of the node; `docs/http.md` describes them. The URI has only a path.

@@ -244,11 +244,11 @@ pub enum ProtocolFault {
     ResultCount,
     /// The node doesn't have the requested route, because its version is too old or it doesn't run this
     /// service.
-    #[error("the node doesn't have the requested route")]
+    #[error("the node is too old for this request, or doesn't run this service")]
     RouteMissing,
     /// The route never returns this status.
-    #[error("unexpected status")]
-    Status,
+    #[error("unexpected status {0}")]
+    Status(u16),
 }
 
 /// The description of a refused call: a response of a node, in the format of RFC 9457, or an error that this

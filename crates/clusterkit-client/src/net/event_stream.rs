@@ -113,10 +113,11 @@ impl Shared {
             let first = stream.next().await.ok_or_else(empty)?;
             return Ok(Ok((stream, first)));
         }
+        let fault = ProtocolFault::Status(response.status().as_u16());
         match classify(collect(response).await?, false, request_id) {
             AttemptOutcome::Again(_, problem) => Err(AttemptError::Refused(problem)),
             AttemptOutcome::Final(Err(error)) => Ok(Err(error)),
-            AttemptOutcome::Final(Ok(_)) => Ok(Err(Error::protocol(ProtocolFault::Status, request_id))),
+            AttemptOutcome::Final(Ok(_)) => Ok(Err(Error::protocol(fault, request_id))),
         }
     }
 }

@@ -103,7 +103,9 @@ pub(crate) fn refusal(
         StatusCode::PAYLOAD_TOO_LARGE | StatusCode::URI_TOO_LONG => Error::TooLarge { problem },
         StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => Error::TooLarge { problem },
         _ if status.is_client_error() || status.is_server_error() => Error::Refused { problem },
-        _ => Error::protocol(ProtocolFault::Status, problem.request_id().unwrap_or_default()),
+        _ => {
+            Error::protocol(ProtocolFault::Status(status.as_u16()), problem.request_id().unwrap_or_default())
+        }
     }
 }
 
@@ -252,6 +254,6 @@ mod tests {
         check(412, "", true, "Err(AlreadyExists { current: None");
         check(413, "body_too_large", false, "Err(TooLarge");
         check(507, "no_space", false, "Err(NoSpace");
-        check(302, "", false, "Err(Protocol { fault: Status");
+        check(302, "", false, "Err(Protocol { fault: Status(302)");
     }
 }
