@@ -73,7 +73,7 @@ func (c *call) withJSON(body any) *call {
 	c.header["content-type"] = "application/json"
 	var err error
 	if c.body, err = json.Marshal(body); err != nil {
-		c.check(invalid("an argument can't be written as JSON: %w", err))
+		c.check(invalid("an argument can't be written as JSON (%w); convert or remove that value", err))
 	}
 	return c
 }

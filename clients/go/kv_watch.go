@@ -84,7 +84,7 @@ func (w *watch) next(ctx context.Context) (Event, error) {
 func (w *watch) advance(ctx context.Context) error {
 	if w.stream == nil {
 		if !sleep(ctx, backoff(0, rand.Float64())) {
-			return newError(ErrUnavailable, "", "the watch has ended: %w", contextError(ctx))
+			return newError(ErrUnavailable, "", "the watch has ended (%w); start a new one", contextError(ctx))
 		}
 		return w.connect(ctx)
 	}

@@ -55,7 +55,7 @@ func newConfig(options []Option) (*config, error) {
 		option(c)
 	}
 	if c.timeout <= 0 || c.requestsPerNodeMax <= 0 {
-		return nil, invalid("the timeout and the number of requests per node must be positive")
+		return nil, invalid("WithTimeout or WithRequestsPerNodeMax is too low; use values greater than 0")
 	}
 	if c.seeds != nil {
 		return c, nil
@@ -65,7 +65,7 @@ func newConfig(options []Option) (*config, error) {
 	if file := os.Getenv("CK_CA"); file != "" && c.ca == nil {
 		var err error
 		if c.ca, err = os.ReadFile(file); err != nil {
-			return nil, invalid("could not read the file that CK_CA names: %w", err)
+			return nil, invalid("could not read the CA (%w); set CK_CA to the path of a PEM file", err)
 		}
 	}
 	return c, nil

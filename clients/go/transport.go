@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	errNeedsTLS = errors.New("this cluster is reached at other addresses than loopback only with https://")
+	errNeedsTLS = errors.New("addresses other than loopback are reached only with https://; use https:// in the seeds")
 	errTimedOut = errors.New("no response in time")
 )
 

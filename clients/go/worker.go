@@ -132,7 +132,7 @@ func (w *worker) process(ctx context.Context, job Job, expiry time.Time) {
 
 // handle calls the handler, and sends one result even if the handler panics or ends its goroutine.
 func (w *worker) handle(ctx context.Context, job Job, result chan<- error) {
-	err := errors.New("the handler ended its goroutine")
+	err := errors.New("the handler ended its goroutine; return from the handler instead")
 	defer func() {
 		if value := recover(); value != nil {
 			err = fmt.Errorf("the handler of job %s panicked: %v\n%s", job.ID, value, debug.Stack())
@@ -149,7 +149,7 @@ func (w *worker) keepLease(ctx context.Context, job Job, expiry time.Time) error
 	for sleep(ctx, min(delay, time.Until(expiry))) {
 		asked := time.Now()
 		if !asked.Before(expiry) {
-			return newError(ErrLeaseLost, "", "the lease of job %s ran out before it could be extended", job.ID)
+			return newError(ErrLeaseLost, "", "the lease of job %s has run out; stop processing it", job.ID)
 		}
 		extending, cancel := context.WithDeadline(ctx, expiry)
 		err := w.queue.Extend(extending, job, w.visibility)

@@ -8,7 +8,7 @@ export type Bytes = string | Uint8Array;
 
 export function toBuffer(name: string, bytes: Bytes, bytesMax = Infinity): Buffer {
   if (typeof bytes !== "string" && !ArrayBuffer.isView(bytes)) {
-    throw new InvalidArgumentError(`the ${name} must be a string or a Uint8Array; encode objects with JSON.stringify`);
+    throw new InvalidArgumentError(`the ${name} isn't a string or a Uint8Array; encode objects with JSON.stringify`);
   }
   const buffer =
     typeof bytes === "string" ? Buffer.from(bytes) : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);

@@ -119,7 +119,8 @@ export class Reply {
     if (this.problem === undefined) return undefined;
     if (!this.isMissing) return refusal(this.problem, this.integer("etag"));
     if (this.problem.code !== "not_found" || "ck-partition" in this.response.headers) return undefined;
-    return new errors.ProtocolError("the node doesn't have the requested route", { requestId: this.requestId });
+    const fault = "the node is too old for this request, or doesn't run this service";
+    return new errors.ProtocolError(fault, { requestId: this.requestId });
   }
 
   /** Returns the result of `read`, which throws if the response is malformed. Fails if something is missing. */

@@ -75,7 +75,8 @@ export class Transport {
     if (signal.aborted) return { failure: "cancelled before the request was sent", wasSent: false };
     if (target === undefined) return { failure: "the address is invalid", wasSent: false };
     if (!this.mayAsk(address)) {
-      return { failure: "this cluster is reached at other addresses than loopback only with https://", wasSent: false };
+      const failure = "addresses other than loopback are reached only with https://; use https:// in the seeds";
+      return { failure, wasSent: false };
     }
     const headers: Record<string, string> = { ...request.headers, "user-agent": USER_AGENT };
     if (this.#authorization !== undefined) headers["authorization"] = this.#authorization;

@@ -90,7 +90,7 @@ class AsyncGraph:
                 body = {"operations": list(operations)}
                 reply = await self._post(CallKind.WRITE, "operations", body, first.encode())
                 return reply.json(lambda body: [ChangedElement(each["id"], each["cid"]) for each in body["changed"]])
-        raise InvalidArgumentError('an operation has one name and an id, as in {"create_node": {"id": "ann"}}')
+        raise InvalidArgumentError('the first operation is malformed; write it as in {"create_node": {"id": "ann"}}')
 
     async def create_node(self, id: str | None = None, properties: Mapping[str, Any] | None = None) -> ChangedElement:
         """Creates a node, with a random id unless one is given. Raises `AlreadyExistsError` if it exists."""
@@ -128,7 +128,7 @@ class AsyncGraph:
 
     async def _element(self, kind: str, id: str) -> Reply:
         if not id:
-            raise InvalidArgumentError("an id has at least one character")
+            raise InvalidArgumentError("the id is empty; use at least one byte")
         return await self._scope.run(Call(CallKind.READ, "GET", f"/v1/graph/{kind}/{escaped(id)}", key=id.encode()))
 
     async def _post(self, kind: CallKind, route: str, body: Mapping[str, object], key: bytes | None) -> Reply:

@@ -166,7 +166,8 @@ class Http:
         if self.is_closed:
             raise AttemptError(Failure.NOT_DONE, "the client is closed")
         if not self._settings.may_ask(address):
-            raise AttemptError(Failure.NOT_DONE, "other addresses than loopback need https:// in a secure cluster")
+            reason = "addresses other than loopback are reached only with https://; use https:// in the seeds"
+            raise AttemptError(Failure.NOT_DONE, reason)
         if idle := self._idle.get(address):
             connection, timer = idle.popitem()  # the most recent one, so that surplus connections expire
             timer.cancel()

@@ -125,7 +125,8 @@ class Reply:
             return protocol_error(f"unexpected status {problem.status}", self.request_id)
         if self.is_missing:
             lacks_route = problem.code == "not_found" and "ck-partition" not in self.response.headers
-            return protocol_error("the node doesn't have the requested route", self.request_id) if lacks_route else None
+            fault = "the node is too old for this request, or doesn't run this service"
+            return protocol_error(fault, self.request_id) if lacks_route else None
         error = problem.error(errors.AlreadyExistsError if must_be_absent and problem.status == 412 else None)
         if isinstance(error, errors.ConflictError):
             error.current = self.response.number("etag")

@@ -33,7 +33,7 @@ class Settings:
             token = token or os.environ.get("CK_TOKEN") or None
             ca = ca or os.environ.get("CK_CA") or None
         if requests_per_node_max < 1:
-            raise InvalidArgumentError("`requests_per_node_max` must be at least 1")
+            raise InvalidArgumentError(f"`requests_per_node_max` is {requests_per_node_max}; use at least 1")
         scheme, self.seeds = _parse_seeds(seeds.split(",") if isinstance(seeds, str) else seeds)
         self.scheme = scheme or ("http" if token is None and ca is None else "https")
         self.tls = _tls_context(ca, is_used=self.scheme == "https")

@@ -40,7 +40,7 @@ def to_bytes(data: Data) -> bytes:
 
 def checked_prefix(prefix: Data) -> bytes:
     if len(encoded := to_bytes(prefix)) > KEY_BYTES_MAX:
-        raise TooLargeError(f"a key or prefix has at most {KEY_BYTES_MAX} bytes, not {len(encoded)}")
+        raise TooLargeError(f"the key or prefix has {len(encoded)} bytes; use at most {KEY_BYTES_MAX}")
     return encoded
 
 
@@ -52,7 +52,7 @@ def checked_key(key: Data) -> bytes:
 
 def checked_value(value: Data) -> bytes:
     if len(encoded := to_bytes(value)) > VALUE_BYTES_MAX:
-        raise TooLargeError(f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(encoded)}")
+        raise TooLargeError(f"the value has {len(encoded)} bytes; use at most {VALUE_BYTES_MAX}")
     return encoded
 
 
@@ -135,14 +135,17 @@ def to_json(body: Mapping[str, object]) -> bytes:
     try:
         return json.dumps(given, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_tagged).encode()
     except ValueError as error:
-        raise InvalidArgumentError(f"an argument can't be written as JSON: {error}") from error
+        message = f"an argument can't be written as JSON ({error}); convert or remove that value"
+        raise InvalidArgumentError(message) from error
 
 
 def _tagged(value: object) -> object:
     """Writes bytes as the graph store does."""
     if isinstance(value, bytes):
         return {"/": {"bytes": to_base64(value).rstrip("=")}}
-    return dict(value) if isinstance(value, Mapping) else typed(value, dict)
+    if isinstance(value, Mapping):
+        return dict(value)
+    raise TypeError(f"an argument can't be written as JSON (type {type(value).__name__}); convert or remove that value")
 
 
 def raw_items(text: str) -> Iterator[str]:

@@ -39,7 +39,7 @@ class AsyncWorker:
         self, queue: "AsyncQueue", handler: Callable[[Job], Awaitable[object]], concurrency: int, visibility: float
     ) -> None:
         if concurrency < 1 or visibility <= 0:
-            raise InvalidArgumentError("`concurrency` and `visibility` must be greater than 0")
+            raise InvalidArgumentError("`concurrency` or `visibility` is too low; use values greater than 0")
         self._queue, self._handler, self._concurrency, self._visibility = queue, handler, concurrency, visibility
         self._running: set[asyncio.Task[None]] = set()
         self._stopped = asyncio.Event()
