@@ -119,7 +119,7 @@ pub struct Declined {
 pub struct Limits {
     /// Maximum number of replica moves in progress in the whole cluster, default 64. A partition with too few live
     /// replicas to accept writes waits only for the moves of other such partitions, so the total can be higher. If the
-    /// dead nodes return, its move continues beyond the limit only if the partition still lacks a replica.
+    /// dead nodes return, its move continues beyond the limit only while the partition still lacks one of its earlier replicas.
     pub moves_max: u32,
     /// Number of handovers in progress in the whole cluster at which balancing, drains and stops begin no further
     /// ones, default 64. A handover that a replica move needs doesn't wait for this limit.
@@ -400,7 +400,13 @@ impl Round<'_> {
     }
 
     fn advance_moves(&mut self) {
+        let beyond_limit = self.moves_beyond_limit();
         for record in self.records() {
+            let (partition, version) = (record.id, record.version);
+            if beyond_limit.contains(&partition) && self.can_postpone_move(&record) {
+                self.propose(Command::AbortMove { partition, version });
+                continue;
+            }
             let Some(command) = self.next_of_move(&record) else { continue };
             let finishes = matches!(command, Command::FinishMove { .. });
             let refusal = self.propose(command);
@@ -408,9 +414,33 @@ impl Round<'_> {
                 // The partition needs the source, because other replicas were lost in the meantime. The move
                 // ends with one replica more, so that the lost ones can be replaced. The surplus replica is
                 // removed later.
-                self.propose(Command::AbortMove { partition: record.id, version: record.version });
+                self.propose(Command::AbortMove { partition, version });
             }
         }
+    }
+
+    /// Returns the partitions of all moves except the oldest `moves_max`. Moves that unblock partitions may
+    /// start beyond this limit.
+    fn moves_beyond_limit(&self) -> BTreeSet<PartitionId> {
+        // Uids increase, so the uid of a target shows when its copy began.
+        let by_age = self.state.topology.partitions.iter().filter_map(|record| {
+            let target = record.replica(&record.replica_move.as_ref()?.target)?;
+            Some((target.uid, record.id))
+        });
+        let by_age: BTreeSet<_> = by_age.collect();
+        by_age.into_iter().skip(self.limits.moves_max as usize).map(|(_, partition)| partition).collect()
+    }
+
+    /// Returns true if the move is still copying an additional replica, although the partition has recovered: its
+    /// other replicas, or as many as it should have, are live and complete.
+    fn can_postpone_move(&self, record: &Partition) -> bool {
+        let topology = &self.state.topology;
+        let Some(ReplicaMove { source: None, target }) = &record.replica_move else { return false };
+        let complete = record.holders().filter(|node| record.is_electable(node) && topology.is_live(node));
+        let wanted = (record.replicas.len() - 1).min(topology.replication_factor_effective() as usize);
+        !record.in_sync.contains(target)
+            && record.leader.is_some()
+            && complete.count() >= wanted.max(record.min_in_sync as usize)
     }
 
     fn next_of_move(&self, record: &Partition) -> Option<Command> {
@@ -422,16 +452,13 @@ impl Round<'_> {
                 || self.facts.gone.contains(target)
                 || node.is_none_or(|node| !node.is_placement_target())
                 || record.is_blocked(&self.state.topology) && !self.state.topology.is_live(target);
-            // Moves that unblock partitions may exceed the limit. If the dead node has returned, the copy isn't needed.
-            let kept = record.holders().filter(|node| !self.facts.gone.contains(*node)).count();
-            let is_excess = source.is_none()
-                && kept > self.state.topology.replication_factor_effective() as usize
-                && record.leader.is_some()
-                && !self.state.topology.awaits_replica(partition)
-                && self.count(|record| record.replica_move.is_some()) > self.limits.moves_max;
-            return (is_hopeless || is_excess).then_some(Command::AbortMove { partition, version });
+            return is_hopeless.then_some(Command::AbortMove { partition, version });
         }
         record.leader.as_ref()?;
+        // Without commits, the move can't end, and it would keep the partition from getting another replica.
+        if source.is_some() && record.is_blocked(&self.state.topology) {
+            return Some(Command::AbortMove { partition, version });
+        }
         if record.leader != *source {
             let may_finish = source.is_none() || self.is_served(record);
             return may_finish.then_some(Command::FinishMove { partition, version });

@@ -300,9 +300,8 @@ fn partitions_without_writes_do_not_wait_for_the_moves_of_other_partitions() {
     assert_eq!(move_counts(&world), [2, 2]);
 }
 
-#[test]
-fn copies_for_nodes_that_have_returned_do_not_pile_up() {
-    let mut world = World::formed(8, 64, 2).with_min_in_sync(2);
+/// Restarts each node in turn, and checks that only the two moves within the limit remain afterwards.
+fn check_copies_after_restarts(mut world: World) {
     for number in 1..=8 {
         world.report(number, Liveness::Dead);
         run_without_copies(&mut world);
@@ -311,6 +310,19 @@ fn copies_for_nodes_that_have_returned_do_not_pile_up() {
         run_without_copies(&mut world);
         assert_eq!(move_counts(&world), [2, 0]);
     }
+}
+
+#[test]
+fn copies_for_nodes_that_have_returned_do_not_pile_up() {
+    check_copies_after_restarts(World::formed(8, 64, 2).with_min_in_sync(2));
+}
+
+#[test]
+fn copies_do_not_pile_up_while_the_replication_factor_rises() {
+    let mut world = World::formed(8, 64, 2).with_min_in_sync(2);
+    world.apply(&Command::SetReplicationFactor { replication_factor: 3 }).unwrap();
+    run_without_copies(&mut world);
+    check_copies_after_restarts(world);
 }
 
 /// Starts a move that unblocks partition 0 while other moves use up the limit, and returns the dead follower.
@@ -356,6 +368,33 @@ fn a_copy_continues_if_it_can_replace_a_replica_that_is_gone() {
     world.report(dead, Liveness::Alive);
     run_without_copies(&mut world);
     assert!(world.record(0).replica_move.is_some());
+    // A new controller doesn't know yet which nodes are gone.
+    world.gone.clear();
+    run_without_copies(&mut world);
+    assert!(world.record(0).replica_move.is_some());
+}
+
+/// Moves the leader's replica of a partition with two replicas, until the target is in sync. Returns the
+/// follower and the target.
+fn move_until_in_sync(world: &mut World) -> [u64; 2] {
+    let record = world.record(0).clone();
+    let follower = (1..=5).find(|number| record.followers().any(|id| *id == node(*number))).unwrap();
+    let target = (1..=5).find(|number| !record.holds(&node(*number))).unwrap();
+    let movement = ReplicaMove { source: record.leader.clone(), target: node(target) };
+    world.apply(&Command::StartMove { partition: record.id, version: record.version, movement }).unwrap();
+    world.round();
+    assert!(world.record(0).in_sync.contains(&node(target)) && world.record(0).leader == record.leader);
+    [follower, target]
+}
+
+#[test]
+fn a_partition_is_repaired_if_the_target_of_its_move_dies_in_sync() {
+    let mut world = World::formed(5, 1, 2).with_min_in_sync(2);
+    for number in move_until_in_sync(&mut world) {
+        world.report(number, Liveness::Dead);
+    }
+    world.settle();
+    assert!(world.state.topology.is_writable(PartitionId(0)), "{:?}", world.record(0));
 }
 
 #[test]

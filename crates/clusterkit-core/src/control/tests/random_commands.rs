@@ -299,6 +299,53 @@ fn invariants_hold_for_random_commands() {
     assert!(came_true.values().all(|count| *count > 0), "some commands were never accepted: {came_true:?}");
 }
 
+/// Lets the controller run, and checks that it repairs each partition that has a complete, live replica.
+fn check_recovery(world: &mut World, context: &str) {
+    world.settle();
+    let topology = &world.state.topology;
+    let live_count = topology.nodes.keys().filter(|node| topology.is_live(node)).count();
+    for record in topology.partitions.iter().filter(|record| !record.lacks_data(topology)) {
+        let has_nodes = live_count >= record.min_in_sync as usize;
+        assert!(topology.is_writable(record.id) || !has_nodes, "{context}: {record:?}");
+        let awaits_dead = record.holders().any(|node| !topology.is_live(node) && !world.gone.contains(node));
+        let is_busy = record.replica_move.is_some() || record.transfer_target.is_some();
+        assert!(!is_busy || awaits_dead, "{context}: {record:?}");
+    }
+}
+
+#[test]
+fn the_controller_repairs_partitions_after_random_commands_and_failures() {
+    for seed in 0..600 {
+        let mut draw = Draw { random: Random::new(seed), boots: 0 };
+        let mut world = World::formed(NODES, PARTITIONS, 2 + (seed % 2) as u32);
+        if draw.percent(50) {
+            world = world.with_min_in_sync(2);
+        }
+        for _ in 0..draw.random.below(40) {
+            let command = draw.command(&world);
+            world.apply(&command).ok();
+            if draw.percent(10) {
+                world.round();
+            }
+        }
+        // The failures interrupt a move at a random stage.
+        let record = world.record(0);
+        let movement = ReplicaMove { source: Some(draw.member(record)), target: draw.node() };
+        world.apply(&Command::StartMove { partition: record.id, version: record.version, movement }).ok();
+        for _ in 0..draw.random.below(4) {
+            world.round();
+        }
+        let members = (1..=NODES).filter(|number| world.state.topology.node(&node(*number)).is_some());
+        for number in members.collect::<Vec<_>>() {
+            world.report(number, if draw.percent(35) { Liveness::Dead } else { Liveness::Alive });
+        }
+        check_recovery(&mut world, &format!("seed {seed}"));
+        let topology = &world.state.topology;
+        world.gone = topology.nodes.keys().filter(|node| !topology.is_live(node)).cloned().collect();
+        check_recovery(&mut world, &format!("seed {seed}, with gone nodes"));
+    }
+}
+
 fn name(command: &Command) -> String {
     format!("{command:?}").split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_string()
 }
