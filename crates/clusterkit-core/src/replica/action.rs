@@ -319,7 +319,8 @@ pub enum ReadError {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReadConsistency {
     /// Any in-sync replica may answer, from the records that it has applied. Consecutive reads from the
-    /// same node never return older state, not even after a restart. Reads from different nodes may.
+    /// same node never return older state, except for responses marked as stale after a restart without a
+    /// majority. Reads from different nodes may.
     Any,
     /// The leader answers from the records that it has applied, which include everything that earlier
     /// leaders showed to readers. A leader that was replaced while it was cut off answers, possibly with

@@ -18,7 +18,7 @@ pub const WRITES_MAX: usize = 4_096;
 /// rolling change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Time without progress after which a member is removed from the in-sync set (T_lag). Default 500 ms.
+    /// Time in which a member has to reach the leader's log end, or is removed from the in-sync set. Default 500 ms.
     /// Until then, every write waits for the slow member. A lower value removes healthy members during
     /// short disk stalls.
     pub lag_max: Duration,
@@ -38,7 +38,7 @@ pub struct Config {
     /// Doubles with each removal.
     pub expand_after: Duration,
     /// Upper limit for `expand_after` after it was doubled. Default 20 s. A member that was removed many
-    /// times stays out this long after it has recovered.
+    /// times stays out this long after it has recovered, unless writes wait for it.
     pub expand_after_max: Duration,
     /// Longest time for which writes are refused during a handover. Afterwards writes continue, and the
     /// handover is tried again later. Default 500 ms.

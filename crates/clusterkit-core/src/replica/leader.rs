@@ -157,7 +157,7 @@ impl Replica {
 
 // Writes.
 impl Replica {
-    /// Accepts a write (rules W2, W3). The response follows as `Action::Reply`.
+    /// Accepts a write (rules W1 to W3). The response follows as `Action::Reply`.
     pub(super) fn propose(
         &mut self,
         cx: &Context<'_>,

@@ -1,4 +1,4 @@
-//! Timestamps of records: wall-clock time that never decreases and never jumps (rule W3).
+//! Timestamps of records: wall-clock time that never decreases, and doesn't jump within an epoch (rule W3).
 
 use core::time::Duration;
 

@@ -47,7 +47,7 @@ mistakes! {
     CommitByMajority, "W6: records are committed when only a majority has them";
     CommitOwnUnsynced, "W6: records are committed that are not durable on the leader";
     CommitWhileWaiting, "L3: a new leader commits before the promises that it gave have expired";
-    DivergeUnchecked, "T2: a follower obeys an outdated Diverge message";
+    DivergeUnchecked, "T3: a follower obeys an outdated Diverge message";
     ExpandEarly, "S2: a member is added before it has all records that the leader had at its election";
     LeaseByInSync, "L2: a lease needs no support from proposed members of the in-sync set";
     LeaseKeptInHandoff, "M3: a leader still reads by its lease after it handed over";

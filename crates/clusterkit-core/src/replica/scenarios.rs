@@ -174,6 +174,23 @@ fn a_new_leader_waits_until_its_promises_have_expired() {
 }
 
 #[test]
+fn a_new_leader_waits_for_a_process_whose_id_was_registered_again() {
+    let mut lab = TestCluster::led_by("a", &["a", "b", "c"]);
+    lab.pass(1_000);
+    lab.read("a");
+    lab.settle();
+    lab.cut("a");
+    lab.register_again("a");
+    lab.elect("b", "a");
+    lab.record(|record| record.in_sync = [node("b"), node("c")].into());
+    let write = lab.write("b", "x", Ack::InSync);
+    lab.settle();
+    assert_eq!(lab.outcome(&write), None, "the earlier process of a may still read under its lease");
+    lab.pass(200);
+    assert!(lab.is_done(&write));
+}
+
+#[test]
 fn a_new_leader_without_valid_promises_does_not_wait() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
     lab.pass(1_000);
@@ -475,6 +492,39 @@ fn leave_out(lab: &mut TestCluster) {
     lab.pass(600);
     let left_out = lab.proposals().pop().expect("c lags");
     lab.accept(&left_out);
+}
+
+/// Removes c six times, so that its trial period is the longest, and lets it catch up again.
+fn with_c_on_trial() -> TestCluster {
+    let mut lab = TestCluster::led_by("a", &["a", "b", "c"]);
+    for _ in 0..6 {
+        lab.record(|record| record.in_sync = [node("a"), node("b"), node("c")].into());
+        lab.hold_disk("c");
+        lab.write("a", "x", Ack::InSync);
+        leave_out(&mut lab);
+        lab.release_disk("c");
+        lab.pass(10);
+    }
+    lab
+}
+
+#[test]
+fn a_follower_that_was_removed_often_has_a_long_trial_period() {
+    let mut lab = with_c_on_trial();
+    let before = lab.proposals().len();
+    lab.pass(19_000);
+    assert_eq!(lab.proposals().len(), before);
+    lab.pass(1_100);
+    assert!(lab.proposals()[before].added.contains_key(&node("c")));
+}
+
+#[test]
+fn writes_do_not_wait_for_a_long_trial_period() {
+    let mut lab = with_c_on_trial();
+    lab.cut("b");
+    lab.write("a", "y", Ack::InSync);
+    lab.pass(1_100);
+    assert_eq!(lab.proposals().pop().expect("a proposal").in_sync, [node("a"), node("c")].into());
 }
 
 #[test]

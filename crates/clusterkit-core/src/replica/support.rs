@@ -108,16 +108,15 @@ impl Support {
     /// Returns the time until which this node has to stay inactive after it was elected leader of `record`.
     ///
     /// There is no need to wait if the previous leader handed over, because it gave up its lease. Promises
-    /// to a leader that announced that it had stopped, and promises to earlier runs of a node, don't count
-    /// either. Promises to a removed node do count, because that node may still be running.
+    /// to a leader that announced that it had stopped don't count either. Promises to a removed node and to an
+    /// earlier run of a node do count, because that process may still be running.
     pub(super) fn owed(&self, cx: &Context<'_>, record: &Partition) -> Instant {
         let is_first = matches!(record.origin, EpochOrigin::Handover | EpochOrigin::First);
         if is_first || cx.makes(Mistake::NoWait) {
             return Instant::ORIGIN;
         }
         let owed = |(node, promise): (&NodeId, &Promise)| {
-            let is_over = cx.topology.node(node).is_some_and(|known| known.incarnation > promise.incarnation);
-            let is_exempt = node == cx.me || record.stepped_down_leader.as_ref() == Some(node) || is_over;
+            let is_exempt = node == cx.me || record.stepped_down_leader.as_ref() == Some(node);
             (!is_exempt).then_some(promise.until)
         };
         let predecessor_only = cx.makes(Mistake::WaitForPredecessorOnly);

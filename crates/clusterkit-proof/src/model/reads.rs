@@ -112,12 +112,7 @@ impl ModelState {
         if !self.is_enabled(Rule::WaitForAllPromises) {
             owed_to = owed_to.and(NodeSet(1_u8.checked_shl(u32::from(view.predecessor)).unwrap_or(0)));
         }
-        let is_strict = self.is_enabled(Rule::RunExemptsOlderOnly);
-        let is_owed = |other: &usize| {
-            let (promised, known) = (holder.promised_inc[*other], holder.topology.inc[*other]);
-            if is_strict { known <= promised } else { known < promised }
-        };
-        owed_to.into_iter().filter(is_owed).map(|other| holder.promised[other]).max().unwrap_or(0)
+        owed_to.into_iter().map(|other| holder.promised[other]).max().unwrap_or(0)
     }
 
     /// L3: after a restart a node has forgotten its promises, and so counts as having promised support to

@@ -113,10 +113,10 @@ rules! {
     TruncateByEpoch, Safety(I3), "T2: divergence is found by the epoch index, not by the follower's commit";
     TruncateAtAll, Safety(I5), "T2: a follower's log is compared with the leader's before it is extended";
     TruncateUntilMatch, Safety(I5), "T3: after a truncation the logs are compared again";
-    DivergeEchoed, Safety(I6), "T2: a follower drops a Diverge that was sent for another end of its log";
+    DivergeEchoed, Safety(I6), "T3: a follower drops a Diverge that was sent for another end of its log";
     SnapshotOfCommitted, Safety(I8), "T4: a snapshot contains only committed records";
     SnapshotOnlyForward, Safety(I3), "T4: a snapshot replaces only a shorter log";
-    SnapshotKeepsSessions, Safety(I7), "M6: a snapshot contains the client sessions";
+    SnapshotKeepsSessions, Safety(I7), "T4: a snapshot contains the client sessions";
     SnapshotKeepsEpochIndex, Safety(I6), "T2: the epoch index covers records that a snapshot has replaced";
     SnapshotChecksIncarnation, Optimization, "T4: a snapshot for another incarnation or replica is dropped";
     // In-sync set.
@@ -158,10 +158,9 @@ rules! {
     NoStopWhileWaiting, Safety(I10), "L3: a waiting leader sends no Stop";
     PromisesOutliveRestart, Safety(I10), "L3: a restarted node counts as having promised support to all";
     StopExemptsSenderOnly, Safety(I10), "L3: a Stop ends only the promises of support to its sender";
-    RunExemptsOlderOnly, Safety(I10), "L3: a promise ends early only if its node has a higher incarnation";
     AnswerNamesVersion, Safety(I10), "L3: a promise names the topology version under which it was given";
     AnswerWaitsForVersion, Safety(I10), "L3: a promise counts once the leader has adopted that version";
-    SupportEndsWithRun, Safety(I10), "L1: a promise to an earlier incarnation of the leader does not count";
+    SupportEndsWithRun, Safety(I10), "R1: a promise to an earlier incarnation of the leader does not count";
     ClockMargin, Safety(I10), "L1: the leader counts a promise for a shorter time than the follower";
     ClockFromSending, Safety(I10), "L1: the leader counts a promise from when it sent the request";
     LeaseByMaximalSet, Safety(I10), "L2: a lease needs the support of the whole maximal set";

@@ -95,13 +95,14 @@ impl Replica {
     /// Returns the replicas that are tainted or not in the in-sync set and that have all records (rules S2,
     /// R4).
     fn ready(&self, cx: &Context<'_>, leader: &Leader) -> BTreeMap<NodeId, Incarnation> {
+        let is_needed = self.lacks_members(cx, leader);
         let is_ready = |(node, progress): &(&NodeId, &Progress)| {
             !self.record.is_electable(node)
                 && cx.topology.is_live_run(node, progress.incarnation)
-                && progress.has_kept_up(cx)
+                && progress.has_kept_up(cx, is_needed)
                 && !progress.lags(cx)
                 // A member may become leader at any time, and then responds only after it has applied its log.
-                && (progress.has_applied_backlog() || self.record.in_sync.contains(node) || self.lacks_members(cx, leader))
+                && (progress.has_applied_backlog() || self.record.in_sync.contains(node) || is_needed)
         };
         let ready = leader.followers.iter().filter(is_ready);
         ready.map(|(node, progress)| (node.clone(), progress.incarnation)).collect()

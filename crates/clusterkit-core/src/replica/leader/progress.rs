@@ -180,7 +180,7 @@ impl Progress {
         }
     }
 
-    /// Returns true if the follower has made no progress for too long (rule S1).
+    /// Returns true if the follower has been behind the same log end for too long (rule S1).
     pub(super) fn lags(&self, cx: &Context<'_>) -> bool {
         self.is_behind() && cx.now.since(self.lag_since) >= cx.config.lag_max
     }
@@ -195,8 +195,8 @@ impl Progress {
     }
 
     /// Returns true if the follower has kept up long enough to be added to the in-sync set (rule S6).
-    pub(super) fn has_kept_up(&self, cx: &Context<'_>) -> bool {
-        self.is_level && self.caught_up_since.is_some_and(|since| cx.now.since(since) >= self.probation(cx))
+    pub(super) fn has_kept_up(&self, cx: &Context<'_>, is_needed: bool) -> bool {
+        self.is_level && self.trial_end(cx, is_needed).is_some_and(|end| end <= cx.now)
     }
 
     /// Returns true if a follower outside of the in-sync set has applied the records with which it caught up. Later
@@ -205,11 +205,14 @@ impl Progress {
         self.backlog_end.is_some_and(|end| self.commit_known >= end)
     }
 
-    fn probation(&self, cx: &Context<'_>) -> Duration {
-        match self.expulsions {
+    /// Returns the end of the trial period, which is short if writes wait for another member.
+    fn trial_end(&self, cx: &Context<'_>, is_needed: bool) -> Option<Instant> {
+        let period = match self.expulsions {
             0 => Duration::ZERO,
+            _ if is_needed => cx.config.expand_after,
             count => backoff(cx.config.expand_after, count - 1, cx.config.expand_after_max),
-        }
+        };
+        Some(self.caught_up_since? + period)
     }
 
     pub(super) fn note_expelled(&mut self) {
@@ -280,7 +283,6 @@ impl Progress {
     pub(super) fn timeouts(&self, cx: &Context<'_>) -> impl Iterator<Item = Instant> {
         let resend = self.waiting_since.map(|since| since + self.response_timeout(cx));
         let lag = self.is_behind().then(|| self.lag_since + cx.config.lag_max);
-        let proved = self.caught_up_since.map(|since| since + self.probation(cx));
-        [resend, lag, proved].into_iter().flatten()
+        [resend, lag, self.trial_end(cx, true), self.trial_end(cx, false)].into_iter().flatten()
     }
 }

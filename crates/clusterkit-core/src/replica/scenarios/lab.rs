@@ -227,10 +227,15 @@ impl TestCluster {
             RecoveredReplica { log_start: old.log_start, log_end, epochs, ..RecoveredReplica::default() };
         let mut machine = Machine::new(name, incarnation, [(key, recovered)].into());
         (machine.log, machine.log_start) = (old.log, old.log_start);
-        self.nodes.insert(id.clone(), machine);
-        let mut record = self.topology.nodes[&id].as_ref().clone();
-        record.incarnation = Incarnation(incarnation);
-        self.topology.nodes.insert(id, Arc::new(record));
+        self.nodes.insert(id, machine);
+        self.register_again(name);
+    }
+
+    /// Registers a new run of a node, without ending its process.
+    pub(super) fn register_again(&mut self, name: &str) {
+        let mut record = self.topology.nodes[&node(name)].as_ref().clone();
+        record.incarnation = Incarnation(record.incarnation.0 + 1);
+        self.topology.nodes.insert(node(name), Arc::new(record));
         self.publish();
     }
 

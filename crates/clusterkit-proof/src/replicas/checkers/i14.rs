@@ -1,6 +1,6 @@
 //! I14: versions, epochs and incarnations never decrease, neither in the record nor on any node.
 //!
-//! Reasons: every change of a configuration is a compare-and-set; rule F7.
+//! Reasons: every change of a configuration is a compare-and-set (rules F3, S5).
 
 use clusterkit_core::id::TopologyVersion;
 use clusterkit_core::replica::ReplicaStatus;
