@@ -190,13 +190,23 @@ impl Controller {
         self.step(now);
     }
 
-    /// Returns true if this run of `node` may keep the partitions that it leads: the node is alive in the
-    /// newest state, and no pending proposal declares it dead. Call this directly after handling the node's
-    /// heartbeat, and send [`version`](Self::version) with the response: the support is valid only for a node
-    /// that has adopted that version.
+    /// Returns how long this run of `node` may keep the partitions that it leads: `span`, which must be shorter
+    /// than `dead_after`, minus the time that already counts as the node's silence. Returns `None` if the node
+    /// is down or is being declared dead.
+    ///
+    /// Call this directly after handling the node's heartbeat, and send [`version`](Self::version) with the
+    /// response: the support is valid only for a node that has adopted that version.
     #[must_use]
-    pub fn supports(&self, node: &NodeId, incarnation: Incarnation) -> bool {
-        self.state.topology.is_live_run(node, incarnation) && !self.pending_deaths.contains_key(node)
+    pub fn support(
+        &self,
+        now: Instant,
+        node: &NodeId,
+        incarnation: Incarnation,
+        span: Duration,
+    ) -> Option<Duration> {
+        let is_live =
+            self.state.topology.is_live_run(node, incarnation) && !self.pending_deaths.contains_key(node);
+        span.checked_sub(now.since(self.detector.silent_since(node).filter(|_| is_live)?))
     }
 
     /// Returns the topology version of the newest state that this controller knows.

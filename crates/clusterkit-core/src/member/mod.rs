@@ -197,6 +197,11 @@ impl Detector {
     }
 
     /// Applies `change` to the watch of `node`. A changed liveness is reported.
+    /// Returns the start of the silence of `node`, or `None` if the node is down or isn't watched.
+    pub(crate) fn silent_since(&self, node: &NodeId) -> Option<Instant> {
+        self.watched.get(node).filter(|watch| !watch.verdict.is_down()).map(|watch| watch.heard_at)
+    }
+
     fn update(&mut self, now: Instant, node: &NodeId, change: impl FnOnce(&mut Watch)) {
         self.advance(now);
         let Some(watch) = self.watched.get_mut(node) else { return };

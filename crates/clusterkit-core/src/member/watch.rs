@@ -20,7 +20,7 @@ pub(super) struct Watch {
     /// Time of the last report, `None` before the first one.
     reported_at: Option<Instant>,
     /// Start of the node's silence.
-    heard_at: Instant,
+    pub(super) heard_at: Instant,
     /// True if `heard_at` is the time of a heartbeat, not an assumption.
     heard: bool,
     /// Time since when the detector has responded to the node's heartbeats without a pause. Responses before

@@ -291,7 +291,9 @@ impl ControllerTerm<'_> {
                 controller.handle_heartbeat(now, &node, incarnation, unanswered);
                 // Must run in the controller's task: a node that is being declared dead must not be promised
                 // support at the same time.
-                let given = self.shared.support_given().filter(|_| controller.supports(&node, incarnation));
+                let for_node = controller.support(now, &node, incarnation, self.shared.support_span());
+                // `None` is less than any duration.
+                let given = for_node.min(self.shared.support_given());
                 // An error means that the sender no longer waits.
                 reply.send(Support { given, version: controller.version() }).ok();
             }

@@ -455,8 +455,12 @@ impl Shared {
     /// counts the silence of each node from then at the earliest, so support is counted from then, too.
     pub(crate) fn support_given(&self) -> Option<Duration> {
         let raft = self.raft.get().filter(|_| self.is_active_controller())?;
-        let span = self.patience() / 100 * SUPPORT_PERCENT;
-        span.checked_sub(raft.quorum_age()?)
+        self.support_span().checked_sub(raft.quorum_age()?)
+    }
+
+    /// Returns the longest support, which leaves a margin to `dead_after` for the rates of clocks.
+    pub(crate) fn support_span(&self) -> Duration {
+        self.patience() / 100 * SUPPORT_PERCENT
     }
 
     /// Asks the program for the positions of its replicas, once this node has adopted the given versions of

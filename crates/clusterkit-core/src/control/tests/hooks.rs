@@ -408,14 +408,62 @@ fn progress_before_a_lapse_is_ignored() {
     );
 }
 
+const SUPPORT: Duration = Duration::from_millis(900);
+
+/// The responses to some heartbeats are late, and proposals take a while.
+#[test]
+fn no_node_is_declared_dead_while_its_support_lasts() {
+    let world = World::formed(3, 1, 3);
+    let other = node(2);
+    for seed in 0..200 {
+        let (mut controller, mut random) = (controller(&world), Random::new(seed));
+        let (mut supported_until, mut answered_at) = (Instant::ORIGIN, Instant::ORIGIN);
+        let (mut pending, mut is_dead) = (None, false);
+        for step in 0..100 {
+            let now = Instant::ORIGIN + Duration::from_millis(50 * step);
+            controller.handle_heartbeat(now, &node(3), Incarnation(1), Duration::ZERO);
+            if random.below(12) == 0 {
+                answered_at = now;
+            }
+            if step < 40 && random.below(4) == 0 {
+                controller.handle_heartbeat(now, &other, Incarnation(1), now.since(answered_at));
+                let support = controller.support(now, &other, Incarnation(1), SUPPORT);
+                supported_until =
+                    supported_until.max(support.map_or(Instant::ORIGIN, |support| now + support));
+            }
+            controller.handle_timeout(now);
+            if let Some(token) = pending.take_if(|_| random.below(8) == 0) {
+                controller.handle_proposed(now, token, world.state.clone());
+            }
+            for action in actions(&mut controller) {
+                let Action::Propose { token, commands } = action else { continue };
+                pending = Some(token);
+                is_dead = commands.iter().any(|command| declares_dead(command, &other));
+            }
+            if is_dead {
+                assert!(
+                    supported_until < now,
+                    "seed {seed}: supported until {supported_until:?}, dead at {now:?}"
+                );
+                break;
+            }
+        }
+        assert!(is_dead, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_node_with_a_pending_death_proposal_gets_no_support() {
     let world = World::formed(3, 1, 3);
     let mut controller = controller(&world);
     drop(actions(&mut controller));
     let other = node(2);
-    assert!(controller.supports(&other, Incarnation(1)));
-    assert!(!controller.supports(&other, Incarnation(2)), "this is another incarnation");
+    assert_eq!(controller.support(Instant::ORIGIN, &other, Incarnation(1), SUPPORT), Some(SUPPORT));
+    assert_eq!(
+        controller.support(Instant::ORIGIN, &other, Incarnation(2), SUPPORT),
+        None,
+        "this is another incarnation"
+    );
     // Node 2 is silent, so its death is proposed. It is heard again before the outcome of the proposal is
     // known.
     let mut now = Instant::ORIGIN;
@@ -439,13 +487,17 @@ fn a_node_with_a_pending_death_proposal_gets_no_support() {
     }
     let token = token_of_death.expect("a silent node is declared dead");
     controller.handle_heartbeat(now, &other, Incarnation(1), Duration::ZERO);
-    assert!(!controller.supports(&other, Incarnation(1)));
+    assert_eq!(controller.support(now, &other, Incarnation(1), SUPPORT), None);
     controller.handle_proposal_lost(now, token);
-    assert!(!controller.supports(&other, Incarnation(1)), "the proposal may still be in the log");
+    assert_eq!(
+        controller.support(now, &other, Incarnation(1), SUPPORT),
+        None,
+        "the proposal may still be in the log"
+    );
     // A later proposal is applied, so the earlier one either was applied before or never will be.
     controller.handle_proposed(now, token + 1, world.state.clone());
-    assert!(controller.supports(&other, Incarnation(1)));
-    assert!(controller.supports(&node(3), Incarnation(1)));
+    assert_eq!(controller.support(now, &other, Incarnation(1), SUPPORT), Some(SUPPORT));
+    assert_eq!(controller.support(now, &node(3), Incarnation(1), SUPPORT), Some(SUPPORT));
 }
 
 fn declares_dead(command: &Command, node: &NodeId) -> bool {
