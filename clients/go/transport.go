@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	errNeedsTLS = errors.New("addresses other than loopback are reached only with https://; use https:// in the seeds")
+	errNeedsTLS = errors.New("this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure")
 	errTimedOut = errors.New("no response in time")
 )
 

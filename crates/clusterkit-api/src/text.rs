@@ -1,4 +1,4 @@
-//! Bytes as text: base64 (RFC 4648), percent-encoding (RFC 3986) and JSON fields that hold either text or bytes.
+//! Text: counts, base64 (RFC 4648), percent-encoding (RFC 3986) and JSON fields that hold either text or bytes.
 
 use std::fmt::{Display, Write as _};
 
@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
+pub use clusterkit_core::text::counted;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::value::RawValue;
 

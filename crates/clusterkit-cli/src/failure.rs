@@ -126,7 +126,7 @@ pub(crate) enum Failure {
     /// An import has left out edges that the cluster refuses. All other lines are stored.
     #[error(
         "left out {}, such as {first}; all other lines are stored; correct these edges, and import again",
-        crate::terminal::counted(*count, "edge")
+        clusterkit_api::text::counted(*count, "edge")
     )]
     EdgesLeftOut { first: String, count: usize },
     /// Clients saw errors although there was no fault.

@@ -31,5 +31,6 @@ pub mod limits;
 pub mod member;
 pub mod placement;
 pub mod replica;
+pub mod text;
 pub mod time;
 pub mod topology;

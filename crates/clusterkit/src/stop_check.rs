@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clusterkit_core::handoff::Stage;
 use clusterkit_core::id::{NodeId, PartitionId};
+use clusterkit_core::text::counted;
 use clusterkit_core::topology::{HealthReason, Liveness, MembershipStage, Partition, Topology};
 
 use crate::changes::Admin;
@@ -13,7 +14,7 @@ use crate::changes::Admin;
 #[non_exhaustive]
 pub enum StopObstacle {
     /// Replicas of these partitions on the node are catching up and would have to start again.
-    #[error("{} replicas on the node are still catching up and would have to start again; wait until they are in sync", partitions.len())]
+    #[error("the node is still catching up on {} and would have to start again; wait until it is in sync", counted(partitions.len(), "partition"))]
     CatchingUp {
         /// The partitions.
         partitions: Vec<PartitionId>,
@@ -30,19 +31,19 @@ pub enum StopObstacle {
         alive: usize,
     },
     /// The node is handing these partitions over. Their new leaders would have to be elected instead.
-    #[error("the node is handing over {} partitions; wait until this is done", partitions.len())]
+    #[error("the node is handing over {}; wait until this is done", counted(partitions.len(), "partition"))]
     HandingOver {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// These partitions would have no replica that can lead, although there is one now.
-    #[error("{} partitions would have no leader; wait until another replica is in sync, or drain the node first", partitions.len())]
+    #[error("{} would have no leader; wait until another replica is in sync, or drain the node first", counted(partitions.len(), "partition"))]
     Leaderless {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// These partitions accept writes now, but would not without the node.
-    #[error("{} partitions would reject writes; wait until more replicas are in sync, or drain the node first", partitions.len())]
+    #[error("{} would reject writes; wait until more replicas are in sync, or drain the node first", counted(partitions.len(), "partition"))]
     LosesQuorum {
         /// The partitions.
         partitions: Vec<PartitionId>,
@@ -137,6 +138,7 @@ fn is_heard(topology: &Topology, node: &NodeId) -> bool {
 mod tests {
     use clusterkit_core::control::{Command, ControlState, LivenessChange, Registration};
     use clusterkit_core::id::{BootId, ClusterId, Incarnation, StoreId};
+    use clusterkit_core::text::counted;
     use clusterkit_core::topology::{Cluster, ClusterConfig, ReplicaMove};
 
     use super::*;

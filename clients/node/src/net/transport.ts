@@ -75,7 +75,7 @@ export class Transport {
     if (signal.aborted) return { failure: "cancelled before the request was sent", wasSent: false };
     if (target === undefined) return { failure: "the address is invalid", wasSent: false };
     if (!this.mayAsk(address)) {
-      const failure = "addresses other than loopback are reached only with https://; use https:// in the seeds";
+      const failure = "this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure";
       return { failure, wasSent: false };
     }
     const headers: Record<string, string> = { ...request.headers, "user-agent": USER_AGENT };

@@ -166,7 +166,7 @@ class Http:
         if self.is_closed:
             raise AttemptError(Failure.NOT_DONE, "the client is closed")
         if not self._settings.may_ask(address):
-            reason = "addresses other than loopback are reached only with https://; use https:// in the seeds"
+            reason = "this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure"
             raise AttemptError(Failure.NOT_DONE, reason)
         if idle := self._idle.get(address):
             connection, timer = idle.popitem()  # the most recent one, so that surplus connections expire

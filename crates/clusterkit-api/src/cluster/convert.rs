@@ -2,6 +2,7 @@
 
 use clusterkit_core::control::Applied;
 use clusterkit_core::hash::{KeyHash, SLOT_COUNT};
+use clusterkit_core::text::counted;
 use clusterkit_core::topology;
 
 use super::{
@@ -123,7 +124,6 @@ impl Health {
 /// Formats the health and its reasons as one line.
 fn sentence(health: &topology::Health, node_count: usize, partition_count: usize) -> String {
     if health.reasons.is_empty() {
-        let counted = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
         let (nodes, partitions) = (counted(node_count, "node"), counted(partition_count, "partition"));
         return format!("{}: {nodes}, {partitions}, all led and in sync", health.state);
     }

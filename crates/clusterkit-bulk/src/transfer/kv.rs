@@ -2,6 +2,7 @@
 
 use clusterkit_api::kv::json::{KvBatch, KvOperation, KvOperationKind, KvResults};
 use clusterkit_api::kv::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use clusterkit_api::kv::{KvLimit, KvRefusal};
 use clusterkit_api::text::from_base64;
 use clusterkit_client::{Admin, Error};
 use futures_util::future::BoxFuture;
@@ -43,16 +44,16 @@ impl Line {
             }
             _ => return invalid("exactly one of `key` and `key_base64` is required".to_owned()),
         };
-        if !(1..=KEY_BYTES_MAX).contains(&key_bytes) {
-            return invalid(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {key_bytes}"));
+        if key_bytes == 0 {
+            return invalid(KvRefusal::KeyEmpty.to_string());
         }
-        match from_base64(&self.value_base64) {
-            None => invalid("`value_base64` is not base64; encode it as in /wA=".to_owned()),
-            Some(value) if value.len() > VALUE_BYTES_MAX => {
-                invalid(format!("a value has at most {VALUE_BYTES_MAX} bytes, not {}", value.len()))
-            }
-            Some(_) => Ok(()),
-        }
+        let Some(value) = from_base64(&self.value_base64) else {
+            return invalid("`value_base64` is not base64; encode it as in /wA=".to_owned());
+        };
+        KvLimit::KeyBytes
+            .check(key_bytes, KEY_BYTES_MAX)
+            .and(KvLimit::ValueBytes.check(value.len(), VALUE_BYTES_MAX))
+            .or_else(|refusal| invalid(refusal.to_string()))
     }
 }
 
@@ -113,9 +114,12 @@ mod tests {
         );
         check(r#"{"key_base64":"?","value_base64":""}"#, "`key_base64` is not base64; encode it as in /wA=");
         check(r#"{"key":"a","value_base64":"?"}"#, "`value_base64` is not base64; encode it as in /wA=");
-        check(r#"{"key":"","value_base64":""}"#, "a key has 1 to 4096 bytes, not 0");
+        check(r#"{"key":"","value_base64":""}"#, "the key is empty; use at least one byte");
         let value = "A".repeat(VALUE_BYTES_MAX / 3 * 4 + 4);
         let long = format!(r#"{{"key":"a","value_base64":"{value}"}}"#);
-        check(&long, "a value has at most 4194304 bytes, not 4194306");
+        check(
+            &long,
+            "the value has too many bytes (4194306, limit 4194304); split the value across several keys",
+        );
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use clusterkit_api::cluster::{Changed, DataLoss, MissingCopy};
+use clusterkit_api::text::counted;
 
 use super::{admin, print, table};
 use crate::cli::{self, Remote, Sent};
 use crate::failure::Result;
-use crate::terminal::counted;
 
 pub(crate) async fn run(Sent { command, to }: Sent<cli::DataLoss, Remote>) -> Result {
     match command {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use clusterkit_api::cluster::{DrainPlan, Move, Status};
+use clusterkit_api::text::counted;
 use clusterkit_client::Admin;
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use super::node::print_change;
 use super::{print, table};
 use crate::cli::{Drain, Output};
 use crate::failure::{EXIT_FAILED, EXIT_INTERRUPTED, Failure, Result, is_unreachable};
-use crate::terminal::{self, Progress, counted};
+use crate::terminal::{self, Progress};
 
 /// Time between two status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -144,7 +145,10 @@ fn outcome(state: Option<&str>, was_leaving: bool, waited: Duration) -> Option<b
 
 fn line(node: &str, replicas: u32, all: u32, leads: u32) -> String {
     let moved = all - replicas;
-    format!("{node} is leaving: {moved} of {all} replicas handed over, leader of {leads} partitions")
+    format!(
+        "{node} is leaving: {moved} of {all} replicas handed over, leader of {}",
+        counted(leads, "partition")
+    )
 }
 
 /// Describes the hooks that the moves from `node` wait for, and the first of them that is late.

@@ -9,7 +9,7 @@ use clusterkit_api::graph::json::{
 };
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::graph::{ChangedElement, Edge, ElementId, Node, Properties, PropertyIndex, QueryLimit};
-use clusterkit_api::text::{Query, escaped};
+use clusterkit_api::text::{Query, counted, escaped};
 use clusterkit_bulk::transfer::graph::{self as elements, Created, Importer, Line};
 use clusterkit_client::Admin;
 use parking_lot::Mutex;
@@ -20,7 +20,6 @@ use super::transfer::{LineReader, LineWriter, import_lines};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
 use crate::cli::{Freshness, Graph, GraphIndex, KvRemote, OneElement, OneIndex, Sent, value_name};
 use crate::failure::{Failure, Result};
-use crate::terminal::counted;
 
 /// Number of lines that an import reads before it sends them.
 const LINES_AT_ONCE: usize = 512;
@@ -155,7 +154,7 @@ fn plan(explained: &GraphExplained) -> String {
     if ways.is_empty() {
         ways.push("by following edges from node to node".to_owned());
     }
-    format!("the query starts in {}: {}", counted(*partitions as usize, "partition"), ways.join(", "))
+    format!("the query starts in {}: {}", counted(partitions, "partition"), ways.join(", "))
 }
 
 async fn query(query: Option<String>, explain: bool, to: &KvRemote) -> Result {

@@ -3,12 +3,12 @@
 use clusterkit_api::cluster::{
     Attempt, Changed, Epoch, Movement, Partition, PartitionDetail, PartitionMove, Route, RouteNode, Stage,
 };
+use clusterkit_api::text::counted;
 
 use super::table::{self, or_dash, row};
 use super::{admin, print};
 use crate::cli::{self, KeyText, Remote, Sent};
 use crate::failure::Result;
-use crate::terminal::counted;
 
 pub(crate) async fn run(Sent { command, to }: &Sent<cli::Partition, Remote>) -> Result {
     let (admin, output) = (admin(&to.endpoint)?, to.output());

@@ -4,12 +4,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use clusterkit::recovery::{RecoveredData, Recovery};
+use clusterkit_api::text::counted;
 use serde_json::json;
 
 use super::{print, table};
 use crate::cli::{Output, Recover};
 use crate::failure::{Failure, Result};
-use crate::terminal::{self, counted};
+use crate::terminal;
 
 pub(crate) fn run(options: &Recover) -> Result {
     check_owner(&options.data_dir)?;

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use clusterkit_api::text::counted;
 use clusterkit_bulk::transfer::{InvalidLine, LINE_BYTES_MAX, Page};
 use serde_json::json;
 use tokio::fs::File;
@@ -14,7 +15,7 @@ use super::print;
 use crate::cli::Output;
 use crate::failure::{EXIT_INTERRUPTED, Failure, Result};
 use crate::local_cluster;
-use crate::terminal::{Meter, counted};
+use crate::terminal::Meter;
 
 /// Size of the lines at which a batch of an import is full, in bytes. The last line may exceed it.
 const BATCH_BYTES_MAX: usize = 2 << 20;

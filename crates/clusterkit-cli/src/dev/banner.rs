@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clusterkit_api::cluster::Topology;
+use clusterkit_api::text::counted;
 
 use super::layout::{Home, NodePlan};
 use crate::local_cluster::count_led;
-use crate::terminal::counted;
 
 /// The topology after the cluster has formed, and the times until then.
 pub(super) struct Formed {
@@ -62,7 +62,7 @@ pub(super) fn next_steps(nodes: &[NodeWithPid<'_>]) -> String {
 
 /// Describes how many partitions each node leads, and how many replicas a partition has.
 fn shares(nodes: &[NodeWithPid<'_>], topology: &Topology) -> String {
-    let copies = counted(topology.replication_factor.unwrap_or_default() as usize, "replica");
+    let copies = counted(topology.replication_factor.unwrap_or_default(), "replica");
     let mut led: Vec<_> = nodes.iter().map(|(node, _)| count_led(topology, &node.id)).collect();
     led.sort_unstable();
     match led.as_slice() {

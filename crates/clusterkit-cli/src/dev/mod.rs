@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clusterkit_api::cluster::Topology;
+use clusterkit_api::text::counted;
 use clusterkit_client::{Admin, Error};
 use tokio::signal::unix::SignalKind;
 
@@ -18,7 +19,7 @@ use crate::cli::Dev;
 use crate::commands::get_request;
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, STARTS_MAX, count_alive, is_whole};
-use crate::terminal::{self, Signals, counted};
+use crate::terminal::{self, Signals};
 
 /// Maximum number of nodes of a test cluster.
 pub(crate) const NODES_MAX: u32 = 9;
@@ -56,7 +57,7 @@ pub(crate) async fn start(
     options: &ClusterOptions,
     signals: &mut Signals,
 ) -> Result<Option<LocalCluster>> {
-    terminal::print(&format!("   starting {} on this machine", counted(options.count as usize, "node")))?;
+    terminal::print(&format!("   starting {} on this machine", counted(options.count, "node")))?;
     let mut starts = 1;
     loop {
         let begun = Instant::now();

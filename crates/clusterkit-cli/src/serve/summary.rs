@@ -4,9 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use clusterkit::{ClusterKit, StartError};
+use clusterkit_api::text::counted;
 
 use crate::config::{Cluster, Config, LogFormat};
-use crate::terminal::{self, counted};
+use crate::terminal;
 
 /// The data for the messages.
 #[derive(Debug, Clone)]

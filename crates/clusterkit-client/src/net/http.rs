@@ -110,7 +110,7 @@ impl Http {
         head.uri = uri.map_err(|error| AttemptError::Unreachable(Arc::new(error)))?;
         if !self.may_ask(addr) {
             let refusal = std::io::Error::other(
-                "addresses other than loopback are reached only with https://; use https:// in the seeds",
+                "this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure",
             );
             return Err(AttemptError::Unreachable(Arc::new(refusal)));
         }
@@ -205,7 +205,7 @@ mod tests {
         );
         let http = http.expect("valid options");
         let error = http.open("192.0.2.1:8080", Request::default()).await.expect_err("refused");
-        assert!(format!("{error:?}").contains("only with https"), "{error:?}");
+        assert!(format!("{error:?}").contains("needs TLS"), "{error:?}");
         assert!(!format!("{http:?}").contains("secret"));
     }
 

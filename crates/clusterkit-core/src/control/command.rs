@@ -419,7 +419,10 @@ pub enum Rejected {
         min_in_sync: u32,
     },
     /// The node still holds replicas. Drain it first, or force the removal.
-    #[error("{node} still holds {replicas} replicas; drain it first, or force the removal")]
+    #[error(
+        "{node} still holds {}; drain it first, or force the removal",
+        crate::text::counted(replicas, "replica")
+    )]
     HoldsReplicas {
         /// The node.
         node: NodeId,

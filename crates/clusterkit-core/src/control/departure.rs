@@ -7,6 +7,7 @@ use core::fmt;
 
 use super::state::ControlState;
 use crate::id::{NodeId, StoreId};
+use crate::text::counted;
 use crate::topology::{MembershipStage, Node, Partition};
 
 /// Why a drained node can't leave the cluster. Replicas that are still being copied are not a reason.
@@ -32,11 +33,16 @@ impl fmt::Display for DrainBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Copies { partitions, missing } if missing.is_empty() => {
-                write!(f, "no other node can take its replicas of {partitions} partitions; add a node")
+                write!(
+                    f,
+                    "no other node can take its replicas of {}; add a node",
+                    counted(partitions, "partition")
+                )
             }
             Self::Copies { partitions, missing } => write!(
                 f,
-                "no other node can take its replicas of {partitions} partitions while {} down; start the nodes that are down, add a node, or remove lost nodes with `clusterkit node remove`",
+                "no other node can take its replicas of {} while {} down; start the nodes that are down, add a node, or remove lost nodes with `clusterkit node remove`",
+                counted(partitions, "partition"),
                 are(missing)
             ),
             Self::Vote { missing } => write!(

@@ -8,6 +8,7 @@ use core::fmt;
 use super::{DataLoss, NodeStatus, Partition, PartitionHealth, Topology, UnavailableReplica};
 use crate::handoff;
 use crate::id::{NodeId, PartitionId};
+use crate::text::counted;
 
 /// Health of the cluster. The HTTP interface, the command line and the metrics all report this value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -209,7 +210,7 @@ impl fmt::Display for HealthReason {
                 f.write_str("this node can't reach a majority of the voters, so it can't change the cluster")
             }
             Self::DataMissing { partitions, copies } => {
-                write!(f, "{partitions} partitions have no complete copy available")?;
+                write!(f, "{} no complete copy available", partitions_have(*partitions))?;
                 for (number, copy) in copies.iter().enumerate() {
                     let separator = if number == 0 { "; complete copies are on: " } else { ", " };
                     write!(f, "{separator}{}", copy.node)?;
@@ -223,12 +224,13 @@ impl fmt::Display for HealthReason {
             }
             Self::DataLossAccepted { partitions } => write!(
                 f,
-                "{partitions} partitions lost acknowledged writes, because an operator accepted \
-                 the data loss; to clear this warning, run `clusterkit data-loss dismiss`"
+                "{} lost acknowledged writes, because an operator accepted the data loss; to clear this \
+                 warning, run `clusterkit data-loss dismiss`",
+                counted(partitions, "partition")
             ),
-            Self::Leaderless { partitions } => write!(f, "{partitions} partitions have no leader"),
+            Self::Leaderless { partitions } => write!(f, "{} no leader", partitions_have(*partitions)),
             Self::BelowMinInSync { partitions } => {
-                write!(f, "{partitions} partitions cannot be written until another copy is back")
+                write!(f, "{} cannot be written until another copy is back", counted(partitions, "partition"))
             }
             Self::DiskFull { node, free_bytes, needed_bytes } => {
                 let (free, needed) = (free_bytes >> 20, needed_bytes >> 20);
@@ -258,10 +260,19 @@ impl fmt::Display for HealthReason {
             Self::NodeStarting { waits_for } => write!(f, "the contacted node is starting: {waits_for}"),
             Self::UnderReplicated { partitions, wanted, too_few_nodes } => {
                 let cause = if *too_few_nodes { " (there are fewer nodes than replicas)" } else { "" };
-                write!(f, "{partitions} partitions have fewer than {wanted} in-sync replicas{cause}")
+                write!(
+                    f,
+                    "{} fewer than {}{cause}",
+                    partitions_have(*partitions),
+                    counted(wanted, "in-sync replica")
+                )
             }
         }
     }
+}
+
+fn partitions_have(count: u32) -> String {
+    alloc::format!("{} {}", counted(count, "partition"), if count == 1 { "has" } else { "have" })
 }
 
 impl Topology {

@@ -282,7 +282,7 @@ fn health_lists_the_most_severe_reason_first() {
     assert_eq!(health.state, HealthState::Unavailable);
     let words: Vec<_> = health.reasons.iter().map(ToString::to_string).collect();
     let expect =
-        ["1 partitions have no leader", "3 partitions have fewer than 3 in-sync replicas", "n3 is dead"];
+        ["1 partition has no leader", "3 partitions have fewer than 3 in-sync replicas", "n3 is dead"];
     assert_eq!(words, expect);
     assert_eq!(Topology::default().health(true).reasons, vec![HealthReason::NotFormed]);
 }

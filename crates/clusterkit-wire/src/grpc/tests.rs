@@ -208,7 +208,7 @@ fn health_includes_its_reasons() {
         message: message.to_owned(),
         ..v1::HealthReason::default()
     };
-    let leaderless = reason("leaderless", v1::HealthState::Unavailable, "1 partitions have no leader");
+    let leaderless = reason("leaderless", v1::HealthState::Unavailable, "1 partition has no leader");
     let down = reason("node_down", v1::HealthState::Degraded, "a is dead");
     let expect = [
         v1::HealthReason { partitions: Some(1), ..leaderless },

@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use axum::http::{HeaderMap, HeaderName, Method, Request, header};
 use clusterkit_api::kv::json::{KvDeleted, KvEntry, KvPage, KvTtl, KvWritten};
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
-use clusterkit_api::text::{Query, from_base64, key_path, text_or_base64, to_base64};
+use clusterkit_api::text::{Query, counted, from_base64, key_path, text_or_base64, to_base64};
 use serde_json::{Value, json};
 
 use super::table::{self, or_dash, row};
@@ -20,7 +20,7 @@ use super::{EMPTY, Target, argument_or_input, get_request, print, show};
 use crate::cli::{Freshness, KeyText, Kv, KvPut, KvRemote, Output, Sent, is_visible, value_name};
 use crate::config::Span;
 use crate::failure::{Failure, Result};
-use crate::terminal::{self, counted};
+use crate::terminal;
 
 pub(crate) async fn run(Sent { command, to }: Sent<Kv>) -> Result {
     let to = &to;
@@ -30,7 +30,7 @@ pub(crate) async fn run(Sent { command, to }: Sent<Kv>) -> Result {
         Kv::Del { key: Some(key), if_version, .. } => delete(&key, if_version, to).await,
         Kv::Del { key: None, prefix, all, .. } => {
             let query = Query::new().bytes("prefix", prefix.unwrap_or_default().as_bytes());
-            let text = |gone: &KvDeleted| format!("{} removed", counted(gone.deleted as usize, "key"));
+            let text = |gone: &KvDeleted| format!("{} removed", counted(gone.deleted, "key"));
             let path = query.flag("all", all).after("/v1/kv");
             let deleted =
                 Target::new(to)?.long_request(Method::DELETE, &path, EMPTY, "removing keys").await?;

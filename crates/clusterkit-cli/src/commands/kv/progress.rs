@@ -3,13 +3,13 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use clusterkit_api::text::counted;
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 
 use super::super::print;
 use crate::cli::Output;
 use crate::failure::Result;
-use crate::terminal::counted;
 
 /// Time between two progress lines if standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
@@ -88,12 +88,12 @@ impl Progress {
     }
 
     fn total(&self) -> String {
-        format!("{} {}", counted(self.keys as usize, "key"), self.plan.verb)
+        format!("{} {}", counted(self.keys, "key"), self.plan.verb)
     }
 }
 
 fn sentence(plan: &Plan, keys: u64, elapsed: Duration, left: Option<Duration>) -> String {
-    let mut text = format!("{} {}", counted(keys as usize, "key"), plan.verb);
+    let mut text = format!("{} {}", counted(keys, "key"), plan.verb);
     text += &match (plan.steps, plan.total) {
         (Steps::Bytes, Some(total)) => format!(", {} of {}", HumanBytes(plan.done), HumanBytes(total)),
         (Steps::Bytes, None) => format!(", {}", HumanBytes(plan.done)),

@@ -14,7 +14,7 @@ use clusterkit_api::queue::json::{
     QueueNewJob, QueueRate, QueueRemoved, QueueReplayed, QueueSettings, QueueSuccess, Queues,
 };
 use clusterkit_api::queue::limits::JOB_BYTES_MAX;
-use clusterkit_api::text::{Query, to_base64};
+use clusterkit_api::text::{Query, counted, to_base64};
 use serde_json::value::RawValue;
 
 use super::kv::{readable, shown, write_value};
@@ -24,7 +24,6 @@ use super::{EMPTY, Target, argument_or_input, body, print, show};
 use crate::cli::{self, ConfirmedQueue, Dead, Dlq, Enqueue, HeldJob, KvRemote, Lease, Peek, QueueOnly, Sent};
 use crate::config::Span;
 use crate::failure::{EXIT_FAILED, Failure, Result};
-use crate::terminal::counted;
 
 /// Maximum time that a single request waits for jobs. Must be less than the timeout of a request.
 const WAIT_AT_ONCE: Duration = Duration::from_secs(5);
@@ -100,7 +99,7 @@ fn millis(Span(time): Span) -> u64 {
 }
 
 fn jobs(count: u64) -> String {
-    counted(count as usize, "job")
+    counted(count, "job")
 }
 
 /// Sends a change whose response has no details, and prints `text`.

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use clusterkit_api::text::counted;
 use clusterkit_client::{Client, Kv};
 use tokio::task::JoinSet;
 
 use crate::demo::ledger::{Ledger, Verdict};
 use crate::demo::load::{Load, write_keys};
 use crate::failure::{Failure, Result};
-use crate::terminal::counted;
 
 /// Maximum number of finished rounds that are kept for a check. While there are more, the load pauses.
 const ROUNDS_MAX: usize = 12;
@@ -84,7 +84,7 @@ impl Traffic {
             parts.push(format!("longest wait {longest} ms, median of the partitions {median} ms"));
         }
         let error_count: u64 = ledger.errors.values().sum();
-        parts.push(format!("{} seen by clients", counted(error_count as usize, "error")));
+        parts.push(format!("{} seen by clients", counted(error_count, "error")));
         Ok(parts.join("; "))
     }
 
