@@ -210,7 +210,7 @@ impl EventLog {
 fn log(event: &TopologyEvent) {
     match event {
         TopologyEvent::DataLossPossible { partition, .. } => {
-            tracing::warn!(target: "clusterkit::events", %partition, "acknowledged writes may be missing");
+            tracing::warn!(target: "clusterkit::events", %partition, "acknowledged writes may be missing; check the data of this partition, and write again what is lost");
         }
         TopologyEvent::NodeFailed { node } => {
             tracing::warn!(target: "clusterkit::events", %node, "node_failed");

@@ -129,7 +129,7 @@ pub enum RecoveryError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The node was not a member in the last topology that it knew.
-    #[error("the data directory does not describe a cluster with this node: {0}; recover from another node")]
+    #[error("the data directory does not describe a cluster with this node; recover from another node")]
     State(#[from] Rejected),
     /// The operating system returned no random bytes for the id of the new cluster.
     #[error("cannot create an id for the new cluster; try again")]

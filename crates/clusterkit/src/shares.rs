@@ -126,7 +126,7 @@ impl Share {
                 usage.warned_at = Some(Instant::now());
                 tracing::warn!(
                     target: "clusterkit::http", resource = name, client = %self.client, capacity,
-                    "a client has used up its share; its further requests are refused"
+                    "a client has used up its share; its further requests are refused; make it send fewer or smaller requests at a time"
                 );
             }
             return false;

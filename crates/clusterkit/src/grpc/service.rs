@@ -65,7 +65,7 @@ fn partition_of(topology: &Topology, key: &[u8]) -> Result<PartitionId, Status> 
 fn record(topology: &Topology, partition: PartitionId) -> Result<&Partition, Status> {
     topology.partition(partition).ok_or_else(|| {
         let count = topology.partitions.len();
-        let message = format!("there is no {partition}; the cluster has {count} partitions, numbered from 0");
+        let message = format!("there is no {partition}; use a number below {count}, the partition count");
         Status::not_found(message)
     })
 }

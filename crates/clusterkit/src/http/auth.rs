@@ -295,7 +295,7 @@ impl hyper::body::Body for RevocableBody {
             return Poll::Ready(frame);
         }
         let waiting = waiting.get_or_insert_with(|| Box::pin(revoked.clone().cancelled_owned()));
-        waiting.as_mut().poll(context).map(|()| Some(Err(axum::Error::new("the credential was revoked"))))
+        waiting.as_mut().poll(context).map(|()| Some(Err(axum::Error::new("the credential expired, was revoked or lost a permission; repeat the request with a valid one"))))
     }
 
     fn is_end_stream(&self) -> bool {

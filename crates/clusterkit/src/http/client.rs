@@ -41,7 +41,7 @@ pub struct HttpClient {
 #[non_exhaustive]
 pub enum RequestError {
     /// Nothing was sent: there is no such node, the request is invalid, or no connection could be opened.
-    #[error("the request to node {node} was not sent: {reason}")]
+    #[error("the request to node {node} was not sent: {reason}; once this is fixed, it is safe to retry")]
     NotSent {
         /// Requested node.
         node: NodeId,
@@ -125,7 +125,7 @@ impl HttpClient {
         node: &NodeId,
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, RequestError> {
-        const ADVICE: &str = "check the node and the network, then retry";
+        const ADVICE: &str = "check the node and the network";
         let no_response = |source| RequestError::NoResponse { node: node.clone(), source };
         let request = self.address(node, request).map_err(|error| not_sent(node, error))?;
         let addr = request.uri().authority().expect("`address` sets the authority").clone();

@@ -159,7 +159,7 @@ fn unknown_field(unknown: &str, known: &[&str]) -> String {
     }
     let known: Vec<_> = known.iter().map(|name| format!("`{name}`")).collect();
     match known.is_empty() {
-        true => format!("unknown field `{unknown}`; there are no fields here"),
+        true => format!("unknown field `{unknown}`; remove it, this request takes no fields"),
         false => format!("unknown field `{unknown}`; use one of {}", known.join(", ")),
     }
 }
@@ -276,7 +276,7 @@ pub(super) fn find_partition(topology: &Topology, partition: PartitionId) -> Res
         return Err(Problem::not_formed());
     }
     topology.partition(partition).ok_or_else(|| {
-        let detail = format!("there is no {partition}; partitions are numbered from 0 to {}", count - 1);
+        let detail = format!("there is no {partition}; use a number from 0 to {}", count - 1);
         Problem::new(code::UNKNOWN_PARTITION, detail).partition(partition)
     })
 }
@@ -358,7 +358,7 @@ mod tests {
             |unknown: &str, known: &[&str], expect: &str| assert_eq!(unknown_field(unknown, known), expect);
         check("nodeId", &["node_id", "addr"], "unknown field `nodeId`; did you mean `node_id`?");
         check("colour", &["node_id", "addr"], "unknown field `colour`; use one of `node_id`, `addr`");
-        check("colour", &[], "unknown field `colour`; there are no fields here");
+        check("colour", &[], "unknown field `colour`; remove it, this request takes no fields");
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub enum CopyError {
     #[error("entries were damaged in transit; repeat the copy")]
     Damaged(#[from] StreamError),
     /// The other node did not respond, or refused the copy. The status says why, and whether to retry.
-    #[error("the copy was refused or interrupted ({:?}): {}", .0.code(), .0.message())]
+    #[error("the copy was refused or interrupted ({:?}): {}; if the node gave no reason, check that it is reachable and serves `MigrationService`", .0.code(), .0.message())]
     Remote(Box<Status>),
     /// The program's own storage failed. Retry once it works again.
     #[error("the storage of this node failed; check it, then repeat the copy")]

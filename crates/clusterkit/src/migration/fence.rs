@@ -68,7 +68,9 @@ impl Fence {
 
     pub(super) fn from_message(partition: u32, message: Option<v1::Fence>) -> Result<Self, Status> {
         let invalid = |reason: String| {
-            Status::invalid_argument(format!("invalid `fence` in the copy request: {reason}"))
+            Status::invalid_argument(format!(
+                "invalid `fence` in the copy request: {reason}; take `cluster_id`, `source` and `target` from the current topology"
+            ))
         };
         let node = |id: &str| NodeId::new(id).map_err(|error| invalid(error.to_string()));
         let message =

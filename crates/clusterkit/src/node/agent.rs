@@ -347,7 +347,7 @@ pub(super) async fn release(shared: &Shared) {
     };
     let patience = shared.settings.hooks.release_deadline;
     if tokio::time::timeout(patience, released).await.is_err() {
-        warn!(target: "clusterkit::hooks", "leaving before all replicas are released");
+        warn!(target: "clusterkit::hooks", "leaving before all replicas are released; check what blocks the `release` hook");
     }
 }
 
@@ -361,7 +361,7 @@ pub(super) async fn seal(shared: &Shared) {
     };
     let patience = shared.settings.hooks.seal_deadline + shared.settings.hooks.cancel_grace;
     if tokio::time::timeout(patience, asked).await.is_err() {
-        warn!(target: "clusterkit::hooks", "stopping before all partitions that this node leads are sealed");
+        warn!(target: "clusterkit::hooks", "stopping before all partitions that this node leads are sealed; check what blocks running writes or the `seal` hook");
     }
 }
 

@@ -210,7 +210,9 @@ impl ControllerTerm<'_> {
         let Ok(command) = command else { return false };
         match self.raft.propose(&[command]).await.as_deref() {
             Ok([Ok(_)]) => return true,
-            Ok(refused) => error!(target: LOG, ?refused, "the first entry of the cluster was refused"),
+            Ok(refused) => {
+                error!(target: LOG, ?refused, "the first entry of the cluster was refused; check the settings of the nodes that form it");
+            }
             Err(error) => warn!(target: LOG, %error, "cannot write the first entry; trying again"),
         }
         false

@@ -269,7 +269,7 @@ async fn become_member(
         Err(error @ (DataDirError::Damaged { .. } | DataDirError::Unreadable { .. })) => {
             warn!(
                 target: "clusterkit::membership", %error,
-                "starting without the last known addresses of the other members"
+                "starting without the last known addresses of the other members; the node rewrites the file, so keep the data directory"
             );
             KnownMembers::default()
         }
@@ -328,7 +328,7 @@ async fn observe(shared: Arc<Shared>) {
                     shared.settings.handler.handle_event(ClusterKit::for_handler(&shared), event).await;
                 };
                 if AssertUnwindSafe(handled).catch_unwind().await.is_err() {
-                    tracing::error!(target: "clusterkit::hooks", "the handler of events panicked; it still gets the next events");
+                    tracing::error!(target: "clusterkit::hooks", "the handler of events panicked; it still gets the next events; see the panic message and fix the handler");
                 }
             }
             // Most handlers ignore events, so this is rarely a problem.
@@ -512,7 +512,7 @@ async fn reachable(settings: &Settings, addr: &str) -> String {
     }
     warn!(
         target: LOG, %addr,
-        "the advertised address has no host; using loopback, so other machines cannot connect"
+        "the advertised address has no host; using loopback, so other machines cannot connect; set --advertise to an address that they can reach"
     );
     format!("127.0.0.1:{port}")
 }

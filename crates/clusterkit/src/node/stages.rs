@@ -234,9 +234,9 @@ impl StageRunner {
         self.shared.counters.overran(stage);
         if let Some((permits, since)) = self.shared.leases.gate(partition).outstanding() {
             let held = self.shared.now().since(since);
-            warn!(target: LOG, %partition, permits, ?held, "running writes delay a handover");
+            warn!(target: LOG, %partition, permits, ?held, "running writes delay a handover; check why their permits are held so long");
         }
-        warn!(target: LOG, %partition, %stage, "hook has passed its deadline");
+        warn!(target: LOG, %partition, %stage, "hook has passed its deadline; check what blocks it, such as a slow disk or a large copy");
     }
 }
 
@@ -336,7 +336,7 @@ impl StageRunner {
                 }
                 Outcome::Refused(reason) => warn!(
                     target: LOG, %partition, %stage, reason,
-                    "hook refused; the controller tries another node, or the hook is called again later"
+                    "hook refused; the controller tries another node, or the hook is called again later; if this repeats, fix the cause in `reason`"
                 ),
                 _ => {}
             }
@@ -435,7 +435,7 @@ async fn end_copy(shared: &Shared, leader: &Node, notice: CopyNotice) -> HookRes
             Some(true) => return Ok(()),
             Some(false) => {
                 return Err(HookError::refuse(
-                    "the copy is incomplete, because the leader could not send a write to this node meanwhile",
+                    "the copy is incomplete, because the leader could not send a write to this node meanwhile; if this repeats, check the network and the load of this node",
                 ));
             }
             None => tokio::time::sleep(ADOPTION_PAUSE).await,

@@ -55,7 +55,7 @@ pub(super) async fn shut_down(shared: &Arc<Shared>, reason: &StopReason) {
         raft.close_files().await;
     }
     if timeout(TASKS_TIMEOUT, shared.tracker.wait()).await.is_err() {
-        warn!(target: LOG, tasks = shared.tracker.len(), "stopping while hooks or tasks are still running");
+        warn!(target: LOG, tasks = shared.tracker.len(), "stopping while hooks or tasks are still running; check for a hook that blocks its thread, and check the disk");
     }
 }
 
@@ -108,7 +108,7 @@ async fn hand_over_partitions(shared: &Shared) -> bool {
         warn!(
             target: LOG, partitions,
             "stopping while this node still leads partitions, because their other replicas are not in sync \
-             or a hook hangs; clients have to wait for an election"
+             or a hook hangs; clients have to wait for an election; next time, run `clusterkit node stop-check` first"
         );
     }
     outcome.unwrap_or(true)
@@ -124,7 +124,7 @@ async fn close_ports(shared: &Shared) {
     shared.closing.cancel();
     shared.ports.close();
     if timeout(PORTS_TIMEOUT, shared.ports.wait()).await.is_err() {
-        warn!(target: LOG, ports = shared.ports.len(), "stopping while ports of the program are still open");
+        warn!(target: LOG, ports = shared.ports.len(), "stopping while ports of the program are still open; check for requests that do not end");
     }
 }
 

@@ -83,7 +83,7 @@ pub enum NotSent {
     TimedOut,
     /// The TLS handshake failed: a node has no certificate, or doesn't accept the other node's certificate. A retry
     /// helps only if a node is starting or busy.
-    #[error("{0}")]
+    #[error("{0}; if this lasts, check the TLS settings and clocks of both nodes")]
     Tls(Arc<io::Error>),
     /// The connection could not be established. Retry; this node tries to connect again after at most one
     /// second.

@@ -31,7 +31,7 @@ pub(super) async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>)
             Ok(connection) => admit(&shared, connection),
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                warn!(%error, "could not accept a connection");
+                warn!(%error, "could not accept a connection; trying again; if this repeats, check the limit of open files");
                 stop.run_until_cancelled(sleep(ACCEPT_RETRY)).await;
             }
         }
@@ -138,7 +138,7 @@ impl RequestReader {
         let service = &self.shared.options.service;
         let begun = catch_unwind(AssertUnwindSafe(|| service.call(peer, kind, body)));
         let panicked = move |_| {
-            error!(kind, "the service panicked");
+            error!(kind, "the service panicked; report the panic message as a bug");
             Err(ServiceError::of(ServiceError::PANICKED))
         };
         let future = begun.unwrap_or_else(|panic| Box::pin(ready(panicked(panic))));

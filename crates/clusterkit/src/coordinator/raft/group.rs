@@ -377,7 +377,7 @@ impl RaftGroup {
         }
         self.forced_term.store(term + 1, Ordering::Relaxed);
         if let Err(error) = self.raft().trigger().elect(false).await {
-            tracing::warn!(target: "clusterkit::raft", %error, "cannot start an election");
+            tracing::warn!(target: "clusterkit::raft", %error, "cannot start an election; unless this node was asked to stop, see the log and restart it");
         }
     }
 
@@ -430,9 +430,11 @@ impl RaftGroup {
         match timeout(STOP_TIMEOUT, self.raft().try_shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(target: "clusterkit::raft", %error, "error while stopping the Raft group");
+                tracing::warn!(target: "clusterkit::raft", %error, "error while stopping the Raft group; the node stops anyway; see the log for the cause");
             }
-            Err(_) => tracing::warn!(target: "clusterkit::raft", "the Raft group did not stop in time"),
+            Err(_) => {
+                tracing::warn!(target: "clusterkit::raft", "the Raft group did not stop in time; the node stops anyway; check the disk");
+            }
         }
     }
 
@@ -478,17 +480,23 @@ pub(crate) type ProposeResult = Result<BatchOutcome, ProposeError>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProposeError {
     /// The group has failed or was stopped. Nothing more can be written on this node.
-    #[error("the control plane of this node has stopped: {0}")]
+    #[error(
+        "the control plane of this node has stopped: {0}; unless the node was asked to stop, see the log and restart it"
+    )]
     Stopped(String),
     /// This node is not the leader. Nothing was written.
-    #[error("this node is not the controller")]
+    #[error("this node is no longer the controller; the next controller takes over")]
     NotController,
     /// The leadership changed, or the timeout expired, before the entry was committed. It may still be
     /// committed.
-    #[error("the outcome is unknown, because the controller changed or the request timed out")]
+    #[error(
+        "the outcome is unknown, because the controller changed or the request timed out; if this repeats, check the network and the disks of the voters"
+    )]
     OutcomeUnknown,
     /// The membership can't be changed now, for example because another change is in progress.
-    #[error("cannot change the members of the control plane: {0}")]
+    #[error(
+        "cannot change the members of the control plane: {0}; if this repeats, check that the voters are reachable"
+    )]
     Membership(String),
     /// The commands don't fit into one log entry. Nothing was written; propose fewer commands at once.
     #[error(transparent)]

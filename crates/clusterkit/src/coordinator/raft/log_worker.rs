@@ -106,7 +106,7 @@ impl LogWorkerHandle {
         if timeout(END_TIMEOUT, ended).await.is_err() {
             tracing::warn!(
                 target: "clusterkit::storage",
-                "the disk does not respond; the data directory stays locked until it does"
+                "the disk does not respond; the data directory stays locked until it does; check the disk"
             );
         }
     }
@@ -226,7 +226,7 @@ impl LogWorker {
         action(self).map_err(io::Error::other).map_err(|error| {
             tracing::error!(
                 target: "clusterkit::storage", %error,
-                "the control-plane log failed; this node is stopping"
+                "the control-plane log failed; this node is stopping; check the disk and its free space, then restart the node"
             );
             let error = self.failure.get_or_init(|| Arc::new(error));
             io::Error::new(error.kind(), Arc::clone(error))

@@ -208,7 +208,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             AppendResponse::PartialSuccess(stored) => Ok(stored),
             AppendResponse::Conflict => {
                 let log_id = rpc.prev_log_id.ok_or_else(|| {
-                    NetworkError::from_string("the follower reports a conflict before the first entry")
+                    NetworkError::from_string("the follower reports a conflict before the first entry; if this repeats, report it as a bug")
                 })?;
                 Err(AppendError::Conflict { log_id, hint: None })
             }

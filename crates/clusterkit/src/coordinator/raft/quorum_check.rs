@@ -54,7 +54,7 @@ struct Unanswered {
 /// The leader must not send messages now.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "a majority of the voters does not respond; this leader sends nothing, so that another one can be elected"
+    "a majority of the voters does not respond; this leader sends nothing, so that another one can be elected; check the other voters and the network"
 )]
 pub(super) struct QuorumLost;
 

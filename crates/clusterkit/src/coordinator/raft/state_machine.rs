@@ -209,10 +209,10 @@ pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     /// The snapshot was written by an incompatible release, or is damaged although its checksum is correct.
-    #[error("cannot decode the snapshot")]
+    #[error("cannot decode the snapshot; check that all nodes run compatible versions")]
     Decode(#[from] versioned::DecodeError),
     /// The snapshot was decoded, but its state violates an invariant.
-    #[error("the snapshot contains an invalid state")]
+    #[error("the snapshot contains an invalid state; report this as a bug")]
     State(#[from] InvalidState),
 }
 

@@ -120,7 +120,9 @@ impl fmt::Display for CommandBatch {
 /// The commands are too large for one log entry, so they couldn't be sent to the other voters. Nothing
 /// changed; propose fewer commands at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the commands need {bytes} bytes, but a log entry holds at most {ENTRY_BYTES_MAX}")]
+#[error(
+    "the commands need {bytes} bytes, but a log entry holds at most {ENTRY_BYTES_MAX}; report this as a bug"
+)]
 pub(crate) struct BatchTooLarge {
     pub(crate) bytes: usize,
 }

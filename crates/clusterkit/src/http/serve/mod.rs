@@ -82,7 +82,7 @@ pub fn serve(
                         tokio::task::yield_now().await;
                     }
                     Err(error) => {
-                        tracing::warn!(target: "clusterkit::http", %error, "cannot accept a connection");
+                        tracing::warn!(target: "clusterkit::http", %error, "cannot accept a connection; trying again; if this repeats, check the limit of open files");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
