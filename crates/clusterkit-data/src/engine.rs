@@ -751,7 +751,9 @@ impl Engine {
                     );
                 }
             }
-            _ => tracing::warn!(target: "clusterkit::data", %partition, ?alarm, "a replica needs attention"),
+            _ => {
+                tracing::warn!(target: "clusterkit::data", %partition, ?alarm, "a replica raised an unknown alarm; report this as a bug");
+            }
         }
     }
 

@@ -102,7 +102,7 @@ impl PartitionHandler for Hooks {
             })
         });
         let done = watch(&shared, partition, &stage.context, async { in_sync.await.is_some() }).await;
-        if done { Ok(()) } else { Err(HookError::outdated("the stage was cancelled")) }
+        if done { Ok(()) } else { Err(HookError::outdated("the stage was cancelled; no action is needed")) }
     }
 
     /// A leader that has to hand over does so by itself and reports it to the control plane, which then
@@ -139,7 +139,7 @@ impl PartitionHandler for Hooks {
             () = resigning, if stage.cause == SealCause::Stopping => Ok(()),
             // This node no longer acknowledges any writes, so there is nothing to wait for.
             () = shared.stop.cancelled() => Ok(()),
-            () = stage.context.cancelled().cancelled() => Err(HookError::outdated("the stage was cancelled")),
+            () = stage.context.cancelled().cancelled() => Err(HookError::outdated("the stage was cancelled; no action is needed")),
         }
     }
 
@@ -150,7 +150,7 @@ impl PartitionHandler for Hooks {
         };
         match call_engine(&*self.shared()?, partition, &stage.context, activate).await {
             Some(true) => Ok(()),
-            Some(false) => Err(HookError::outdated("a newer epoch has begun")),
+            Some(false) => Err(HookError::outdated("a newer epoch has begun; no action is needed")),
             None => Err(not_running()),
         }
     }
@@ -184,5 +184,5 @@ impl PartitionHandler for Hooks {
 }
 
 fn not_running() -> HookError {
-    HookError::outdated("the replicas of this node are not running")
+    HookError::outdated("the replicas of this node are not running; unless it is stopping, see its log")
 }

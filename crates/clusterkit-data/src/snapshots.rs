@@ -36,7 +36,7 @@ pub(crate) async fn send(
     let sent = try_send(shared, node, key, to).await;
     if let Err(error) = &sent {
         let error = error.as_ref() as &(dyn Error + 'static);
-        tracing::info!(target: "clusterkit::data", partition = %key.partition, %to, error, "a snapshot could not be sent");
+        tracing::info!(target: "clusterkit::data", partition = %key.partition, %to, error, "a snapshot could not be sent; the leader retries while the follower needs it; if this repeats, see the logs of both nodes");
     }
     sent.ok()
 }
@@ -104,7 +104,8 @@ async fn try_send(
     key: ReplicaKey,
     to: &NodeId,
 ) -> Result<u64, BoxError> {
-    let snapshots = shared.storage_handles().ok_or("the storage is not open")?.snapshots;
+    let snapshots =
+        shared.storage_handles().ok_or("the storage is not open; report this as a bug")?.snapshots;
     let tail = snapshots.keep_tail(key);
     let opened = shared.io.run(0, move || snapshots.open_snapshot(key)).await?;
     let (end, mut reader) = opened.ok_or("the replica has no state")?;
@@ -186,7 +187,7 @@ pub(crate) async fn salvage(shared: Arc<Shared>, from: ReplicaKey, empty: Snapsh
         match try_salvage(&shared, from, empty.clone()).await {
             Ok(header) => break header.unwrap_or(empty),
             Err(error) => {
-                tracing::error!(target: "clusterkit::data", %partition, %error, "could not copy the state of a replaced replica; trying again");
+                tracing::error!(target: "clusterkit::data", %partition, %error, "could not copy the state of a replaced replica; trying again; if this repeats, check the disk and its free space");
             }
         }
         shared.sleep(SALVAGE_PAUSE).await;
@@ -203,7 +204,8 @@ async fn try_salvage(
     mut header: SnapshotHeader,
 ) -> Result<Option<SnapshotHeader>, BoxError> {
     let _permit = shared.salvage_permit.acquire().await?;
-    let snapshots = shared.storage_handles().ok_or("the storage is not open")?.snapshots;
+    let snapshots =
+        shared.storage_handles().ok_or("the storage is not open; report this as a bug")?.snapshots;
     let opened = shared.io.run(0, move || {
         let reader = snapshots.open_replaced(from, &mut header)?;
         Some(snapshots.begin_install(header.receiver()).map(|receiver| (reader, receiver, header)))
@@ -383,7 +385,7 @@ impl Incoming {
         match shared.io.run(0, move || stored.receiver.push(&entries).map(|()| stored.receiver)).await {
             Ok(receiver) => *chunks = Some(StoredChunks { receiver, count: number + 1 }),
             Err(error) => {
-                tracing::warn!(target: "clusterkit::data", from = %transfer.0, error = &error as &dyn Error, "could not store an incoming snapshot; the leader sends it again");
+                tracing::warn!(target: "clusterkit::data", from = %transfer.0, error = &error as &dyn Error, "could not store an incoming snapshot; the leader sends it again; if this repeats, check the disk and its free space");
                 self.remove(transfer);
                 return false;
             }

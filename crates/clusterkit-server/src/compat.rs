@@ -275,8 +275,9 @@ fn published(jobs: Vec<(JobHandle, bool)>, request: &HttpRequest) -> Result<Json
 
 fn text_value(request: &HttpRequest, value: Bytes) -> Result<Json<CompatGet>> {
     let text = |bytes: Bytes| {
-        String::from_utf8(bytes.into())
-            .map_err(|_| invalid("the key or the value is not text; GET /v1/kv/{key} returns bytes"))
+        String::from_utf8(bytes.into()).map_err(|_| {
+            invalid("the key or the value is not text; use GET /v1/kv/{key}, which returns bytes")
+        })
     };
     Ok(Json(CompatGet { key: text(key(request)?)?, value: text(value)? }))
 }

@@ -132,7 +132,7 @@ impl RawClient {
         };
         let read = read.and_then(|found| match found == key.as_bytes() {
             true => Ok(()),
-            false => Err("a read did not return the previous write".to_owned()),
+            false => Err("a read did not return the previous write (report this as a bug)".to_owned()),
         });
         let mut ledger = self.ledger.lock();
         // After an error, the client cannot know whether the write was applied.
@@ -159,8 +159,10 @@ impl RawClient {
     fn node(&mut self) -> Result<&Admin, String> {
         let ready = self.ready.borrow().clone();
         if self.node.as_ref().is_none_or(|(url, _)| !ready.contains(url)) {
-            let url =
-                ready.iter().nth(self.number as usize % ready.len().max(1)).ok_or("no node is ready")?;
+            let url = ready
+                .iter()
+                .nth(self.number as usize % ready.len().max(1))
+                .ok_or("no node is ready (see the logs of the nodes)")?;
             self.node = Some((url.clone(), Admin::new(url).map_err(|error| error.to_string())?));
         }
         Ok(&self.node.as_ref().expect("a node was chosen").1)

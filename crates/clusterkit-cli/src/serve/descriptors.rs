@@ -23,13 +23,13 @@ pub(super) fn raise() -> Result {
     let Some(limit) = raised(&getrlimit(Resource::Nofile))? else { return Ok(()) };
     let allowed = limit.current.unwrap_or(u64::MAX);
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        warn!(%error, "could not raise the limit of open files");
+        warn!(%error, "could not raise the limit of open files; raise it with ulimit -n before the node starts");
     }
     if allowed < WANTED {
         warn!(
             allowed,
             wanted = WANTED,
-            "the limit of open files is low, so this node accepts fewer connections"
+            "the limit of open files is low, so this node accepts fewer connections; raise the hard limit, for example with ulimit -Hn"
         );
     }
     Ok(())

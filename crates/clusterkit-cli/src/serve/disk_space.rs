@@ -33,7 +33,7 @@ pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &P
         Err(failure) if failure.is_full_disk() => failure,
         outcome => return outcome,
     };
-    tracing::error!(error = %failure, "the node has stopped because its disk is full");
+    tracing::error!(error = %failure, "the node has stopped because its disk is full; it restarts by itself when there is free space");
     let mut stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
     tokio::select! {
         _ = stop_requests.first() => return Err(failure),

@@ -177,8 +177,8 @@ async fn handle_stop_requests(
     }
     tokio::select! {
         // The end of the parent is ignored here, so that it cannot abort the stop that it has started.
-        _ = stop_requests.signals.next() => Failure::StoppedAtOnce { reason: "by a second signal" },
-        () = tokio::time::sleep(patience) => Failure::StoppedAtOnce { reason: "because --grace has elapsed" },
+        _ = stop_requests.signals.next() => Failure::StoppedAtOnce { reason: "by a second signal (send only one for an orderly stop)" },
+        () = tokio::time::sleep(patience) => Failure::StoppedAtOnce { reason: "because --grace has elapsed (raise it if this repeats)" },
         // `until_ended` notices the end of the node.
         () = async { node.stop().await; std::future::pending().await } => unreachable!("the future never completes"),
     }

@@ -116,7 +116,10 @@ const UNKNOWN: &str = "unknown";
 pub(crate) fn problem(response: &Response<Bytes>, request_id: &str) -> Box<Problem> {
     let mut body: ProblemBody = serde_json::from_slice(response.body()).unwrap_or_default();
     if body.detail.is_empty() {
-        body.detail = format!("status {}", response.status());
+        body.detail = format!(
+            "status {}; if this repeats, check the address, the token and the node's log",
+            response.status()
+        );
     }
     problem_of(body, request_id)
 }

@@ -170,7 +170,10 @@ impl RunningJob {
             Some(outcome) = handling.join_next() => outcome,
             () = self.hold() => return,
         };
-        self.end(outcome.unwrap_or_else(|_| Err("the handler panicked".to_owned()))).await;
+        self.end(outcome.unwrap_or_else(|_| {
+            Err("the handler panicked; see the panic message in the worker's output".to_owned())
+        }))
+        .await;
     }
 
     /// Extends the lease regularly. Returns when the lease has expired or is lost.

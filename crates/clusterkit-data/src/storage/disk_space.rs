@@ -145,7 +145,7 @@ impl DiskGauge {
             let is_removed = self.disk.remove(&self.dir.join(SPARE_NAME)).is_ok();
             warn!(
                 is_removed,
-                "the disk is full; removing the spare file, so that small files can still be written"
+                "the disk is full; removing the spare file, so that small files can still be written; free disk space"
             );
         }
     }

@@ -287,7 +287,7 @@ fn check_complete(disk: &dyn Disk, dir: &Path, state: &StateOptions) -> Result<(
 /// committed beyond the end of its log, which counts as damage at every start until the replica is removed.
 fn mark_lost(log: &mut SharedLog, placed: &BTreeMap<PartitionId, ReplicaUid>) -> Result<(), OpenError> {
     for (partition, uid) in placed {
-        warn!(%partition, uid = uid.0, "a replica is lost, because its log is missing");
+        warn!(%partition, uid = uid.0, "a replica is lost, because its log is missing; it will be copied from another node, if one has it");
         let stream = StreamId(uid.0);
         if log.stream(stream).is_none() {
             log.create(stream, 0).map_err(OpenError::LogChange)?;

@@ -167,7 +167,7 @@ impl Shared {
         // After a failure, errors say nothing about the data.
         let is_new = !self.has_failed() && self.replicas.lock(key.partition).damaged.insert(key);
         if is_new {
-            error!(partition = %key.partition, uid = key.uid.0, error = cause, "a replica is damaged");
+            error!(partition = %key.partition, uid = key.uid.0, error = cause, "a replica is damaged; it will be copied from another node, if one has it; check the disk");
             self.emit(StorageEvent::Damaged { key });
         }
     }

@@ -64,7 +64,9 @@ fn keys(key: Option<Bytes>, prefix: Option<Bytes>) -> Result<Keys> {
         (Some(key), None) => Ok(Keys::One(key)),
         (None, Some(prefix)) => Ok(Keys::Prefix(prefix)),
         (Some(_), Some(_)) => Err(invalid("both `key` and `prefix` are set; omit one")),
-        (None, None) => Err(missing("`key` or `prefix` is missing; the key `watch` is at /v1/kv/%77atch")),
+        (None, None) => {
+            Err(missing("`key` or `prefix` is missing; set one, or use /v1/kv/%77atch for the key `watch`"))
+        }
     }
 }
 

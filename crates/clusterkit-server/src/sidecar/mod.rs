@@ -95,7 +95,7 @@ async fn serve_program(listener: UnixListener, owner: Owner) {
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_TIMEOUT));
     if let Err(error) = server.serve_with_incoming(service, connections).await {
-        tracing::error!(%error, "the socket for the program has failed");
+        tracing::error!(%error, "the socket for the program has failed; restart the sidecar and the program");
     }
 }
 

@@ -147,7 +147,8 @@ impl Program {
         context: Option<Context>,
     ) -> Result<(u64, oneshot::Receiver<Outcome>), BoxError> {
         let permit = permits.acquire_owned().await?;
-        let slot = self.calls.reserve().await.map_err(|_| "the program has ended")?;
+        let slot =
+            self.calls.reserve().await.map_err(|_| "the program has ended; restart it and its sidecar")?;
         let (id, (reply, replied)) = (self.call_count.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.open.lock().insert(id, OpenCall { reply, context, _permit: permit });
         slot.send(Call { id, kind: Some(kind) });
@@ -200,7 +201,7 @@ impl MessageHandler for Program {
                 request.sender = message.from.to_string();
                 self.call(Kind::Request(request)).await
             }
-            _ => Err("another node may only send writes and requests".into()),
+            _ => Err("another node may only send writes and requests; check the sidecars' versions".into()),
         }
     }
 }

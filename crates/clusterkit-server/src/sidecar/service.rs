@@ -69,7 +69,10 @@ impl OwnerService for Owner {
         let (program, mut replies) = (self.program.clone(), request.into_inner());
         tokio::spawn(async move {
             let log = |status: &Status| {
-                tracing::error!(reason = status.message(), "the stream of the program has failed");
+                tracing::error!(
+                    reason = status.message(),
+                    "the stream of the program has failed; restart the sidecar and the program"
+                );
             };
             while let Ok(Some(reply)) = replies.message().await.inspect_err(log) {
                 program.handle_reply(reply);
@@ -109,9 +112,9 @@ impl OwnerService for Owner {
         let written = tokio::spawn(write(self.node()?.clone(), self.program.clone(), permit, store));
         match timeout(TIMEOUT + REPORT_GRACE, written).await {
             Ok(Ok(Ok(()))) => Ok(Response::new(v1::ReplicateResponse {})),
-            Ok(Ok(Err(error))) => {
-                Err(Status::unknown(format!("the write may or may not have taken effect: {error}")))
-            }
+            Ok(Ok(Err(error))) => Err(Status::unknown(format!(
+                "the write may or may not have taken effect, so only an idempotent write is safe to repeat: {error}"
+            ))),
             _ => Err(Status::unknown(
                 "the write may or may not have taken effect: it timed out; repeat it if it is idempotent",
             )),

@@ -219,9 +219,10 @@ impl<'a> Shell<'a> {
             Change::Kill(index) | Change::Remove(index) | Change::Stop(index) if !is_running(index) => {
                 Some(format!("{} is not running; start {} starts it", self.cluster.name(*index), index + 1))
             }
-            Change::Start(index) if is_running(index) => {
-                Some(format!("{} is already running", self.cluster.name(*index)))
-            }
+            Change::Start(index) if is_running(index) => Some(format!(
+                "{} is already running; name a node that was stopped or killed",
+                self.cluster.name(*index)
+            )),
             _ => None,
         }
     }
