@@ -138,7 +138,6 @@ fn is_heard(topology: &Topology, node: &NodeId) -> bool {
 mod tests {
     use clusterkit_core::control::{Command, ControlState, LivenessChange, Registration};
     use clusterkit_core::id::{BootId, ClusterId, Incarnation, StoreId};
-    use clusterkit_core::text::counted;
     use clusterkit_core::topology::{Cluster, ClusterConfig, ReplicaMove};
 
     use super::*;

@@ -87,7 +87,8 @@ impl NodeProcess {
     /// Describes why the child has ended, in one line.
     pub(crate) fn exit_report(&self, status: &io::Result<ExitStatus>) -> String {
         let status = || status.as_ref().map_or_else(ToString::to_string, ToString::to_string);
-        let reason = last_error(&self.plan.log).unwrap_or_else(status);
+        let reason = last_error(&self.plan.log)
+            .unwrap_or_else(|| format!("{}; see {}", status(), self.plan.log.display()));
         format!("{} has ended: {reason}", self.plan.id)
     }
 }

@@ -4,8 +4,9 @@
 //! gossip and no vote, because a single authority must record the result anyway. A [`Detector`] is created
 //! when a node becomes the controller and dropped when another node takes over.
 //!
-//! Safety never depends on this module. A wrong decision costs only availability: a leader that is declared
-//! dead while it is alive can neither commit nor serve reads after its lease has expired.
+//! For replicated partitions, a wrong decision costs only availability: a leader that is declared dead while it
+//! is alive can neither commit nor serve reads after its lease has expired. The leases of programs with their
+//! own storage rely on the silence that this module measures.
 //!
 //! Three mechanisms make detection faster or more accurate:
 //! - a connection that was reset is a *hint* and triggers one direct probe. A killed process refuses the
@@ -196,12 +197,12 @@ impl Detector {
         gone.map(|(node, _)| node.clone()).collect()
     }
 
-    /// Applies `change` to the watch of `node`. A changed liveness is reported.
     /// Returns the start of the silence of `node`, or `None` if the node is down or isn't watched.
     pub(crate) fn silent_since(&self, node: &NodeId) -> Option<Instant> {
         self.watched.get(node).filter(|watch| !watch.verdict.is_down()).map(|watch| watch.heard_at)
     }
 
+    /// Applies `change` to the watch of `node`. A changed liveness is reported.
     fn update(&mut self, now: Instant, node: &NodeId, change: impl FnOnce(&mut Watch)) {
         self.advance(now);
         let Some(watch) = self.watched.get_mut(node) else { return };

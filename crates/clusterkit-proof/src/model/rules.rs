@@ -160,7 +160,7 @@ rules! {
     StopExemptsSenderOnly, Safety(I10), "L3: a Stop ends only the promises of support to its sender";
     AnswerNamesVersion, Safety(I10), "L3: a promise names the topology version under which it was given";
     AnswerWaitsForVersion, Safety(I10), "L3: a promise counts once the leader has adopted that version";
-    SupportEndsWithRun, Safety(I10), "R1: a promise to an earlier incarnation of the leader does not count";
+    SupportEndsWithRun, Optimization, "R1: a promise to an earlier incarnation of the leader does not count";
     ClockMargin, Safety(I10), "L1: the leader counts a promise for a shorter time than the follower";
     ClockFromSending, Safety(I10), "L1: the leader counts a promise from when it sent the request";
     LeaseByMaximalSet, Safety(I10), "L2: a lease needs the support of the whole maximal set";
