@@ -348,6 +348,8 @@ impl FoundLog {
         let mut log = empty_log(dir, segment_bytes, mark, active);
         log.segments_without_table =
             replay.segments_without_table.into_iter().filter(|id| held.contains(id)).collect();
+        log.segments_with_hole =
+            replay.segments_with_hole.into_iter().filter(|id| held.contains(id)).collect();
         log.id_next = files.segments.last().map_or(log.id_next, |id| id.next());
         log.index = replay.index;
         log.position = position;
@@ -437,6 +439,7 @@ fn empty_log(dir: SegmentDir, segment_bytes: u64, mark: Arc<dyn DiskFile>, activ
         obsolete_files: Vec::new(),
         mark,
         segments_without_table: BTreeSet::new(),
+        segments_with_hole: BTreeSet::new(),
         cursor: None,
         poisoned: false,
     }

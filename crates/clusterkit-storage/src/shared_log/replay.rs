@@ -27,9 +27,12 @@ pub(super) struct Replay {
     pub(super) holes: Vec<(usize, u64)>,
     /// Segments whose table is lost. Earlier segments are needed to understand them.
     pub(super) segments_without_table: BTreeSet<SegmentId>,
+    /// Segments in which entries of unknown streams are lost. The next table says which streams they affect.
+    pub(super) segments_with_hole: BTreeSet<SegmentId>,
     /// Numbers of lost entries whose streams are not identified yet.
     pub(super) unattributed_losses: Vec<Range<u64>>,
     pub(super) trail: VecDeque<EntryPosition>,
+    /// Numbers of the entries that were lost since the last table.
     pub(super) lost: Vec<Range<u64>>,
 }
 
@@ -73,6 +76,7 @@ impl Replay {
         // earlier segments were freed.
         let is_table = gap.header.is_some() || gap.position == 0 && gap.lost.end - gap.lost.start == 1;
         if gap.jump || !is_table {
+            self.segments_with_hole.insert(source.id);
             self.lost.push(gap.lost.clone());
             self.unattributed_losses.push(gap.lost.clone());
         }
@@ -92,6 +96,7 @@ impl Replay {
         gone.into_iter().for_each(|id| self.index.remove(id));
         table.rows.into_iter().for_each(|row| self.row(row));
         self.unattributed_losses.clear();
+        self.lost.clear();
     }
 
     fn row(&mut self, mut row: Row) {

@@ -11,17 +11,17 @@ use crate::disk::DiskError;
 pub(super) const MARK_BYTES: usize = 12;
 
 impl SharedLog {
-    /// Makes all earlier changes durable with one sync, or does nothing if they already are. After an error,
+    /// Makes all earlier changes durable with one sync, or with none if they already are. After an error,
     /// it is unknown whether the changes since the last sync are durable.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.check_poisoned()?;
-        if self.synced_end == self.number_next {
-            return Ok(());
+        if self.synced_end != self.number_next {
+            // The log stays poisoned if a step fails.
+            self.poisoned = true;
+            self.write_durably()?;
+            self.poisoned = false;
         }
-        // The log stays poisoned if a step fails.
-        self.poisoned = true;
-        self.write_durably()?;
-        self.poisoned = false;
+        // Segments can be dead without a new entry, if a crash has lost the entries that freed them.
         self.free_dead()
     }
 
@@ -65,6 +65,7 @@ impl SharedLog {
                 let number = self.push(EntryKind::Free, StreamId(0), u64::from(id.0), &[])?;
                 let segment = self.sealed.remove(&id).expect("the segment was just found");
                 self.segments_without_table.remove(&id);
+                self.segments_with_hole.remove(&id);
                 self.obsolete_files.push((number, segment.path.to_path_buf()));
             }
         }
@@ -88,7 +89,9 @@ impl SharedLog {
 
     fn is_dead(&self, id: SegmentId) -> bool {
         let needed = self.segments_without_table.range(id.next()..).next().is_some();
-        self.index.live_bytes(id) == 0 && !needed
+        let previous = self.sealed.range(..id).next_back();
+        let follows_hole = previous.is_some_and(|(previous, _)| self.segments_with_hole.contains(previous));
+        self.index.live_bytes(id) == 0 && !needed && !follows_hole
     }
 }
 

@@ -221,6 +221,26 @@ fn a_full_disk_refuses_appends_but_accepts_changes_of_streams() {
 }
 
 #[test]
+fn segments_that_were_released_before_a_crash_are_freed_on_a_full_disk() {
+    let disk = SimDisk::new();
+    let mut log = with_cold_records(&disk, 4);
+    log.prepare_next().unwrap();
+    fill(&disk);
+    let end = append_until_full(&mut log);
+    log.release(COLD, 4).unwrap();
+    log.release(HOT, end).unwrap();
+    log.sync().unwrap();
+    drop(log);
+    disk.kill();
+    let mut log = reopen(&disk);
+    for _ in 0..3 {
+        log.sync().unwrap();
+        log.prepare_next().ok();
+    }
+    log.append(HOT, end, &[record(1)]).unwrap();
+}
+
+#[test]
 fn compaction_frees_space_on_a_full_disk() {
     let disk = SimDisk::new();
     let mut log = with_cold_records(&disk, 12);
