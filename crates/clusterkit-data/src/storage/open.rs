@@ -426,6 +426,10 @@ impl Opened {
         let Some(end) = note.installing else { return Ok((note, status)) };
         let stream = stream_of(key);
         let mut note = Note { installing: None, ..note };
+        // If a later note or entry is lost, records after the snapshot may have been acknowledged.
+        if status.damaged && !status.lacks_only_records {
+            return Ok((note, status));
+        }
         if applied == end {
             note.commit = end;
             if status.records != (end..end) || status.damaged {

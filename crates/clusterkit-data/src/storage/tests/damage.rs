@@ -292,3 +292,23 @@ fn a_flipped_bit_in_the_log_is_reported_as_damage_and_keeps_the_state() {
     }
     assert!(damaged_count > 0);
 }
+
+#[test]
+fn a_damaged_note_after_an_installation_affects_only_its_replica() {
+    let disk = SimDisk::new();
+    let (mut node, _) = Node::open(&disk);
+    let history = [record(1, 1, set("a=1"))];
+    node.create(key(2));
+    node.create(key(1));
+    node.receive(key(1), (&twin_of(key(9), &history), key(9)));
+    node.change_now(key(1), LogChange::Install(header(key(1), &history)));
+    drop(node);
+    let log = Path::new(DIR).join("log");
+    let segment = log.join(disk.list(&log).unwrap().into_iter().min().unwrap());
+    let mut bytes = [0; 4_096];
+    disk.open(&segment, clusterkit_storage::disk::OpenMode::Read).unwrap().read_at(0, &mut bytes).unwrap();
+    // The last entry is the note that ends the installation.
+    disk.flip_bit(&segment, bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64, 0).unwrap();
+    let (_, recovered) = Node::open(&disk);
+    assert_eq!([1, 2].map(|uid| recovered[&key(uid)].is_damaged()), [true, false]);
+}
