@@ -190,7 +190,8 @@ pub struct SharedLog {
     cursor: Option<Cursor>,
     /// Segments whose table is damaged. No segment before them is freed.
     segments_without_table: BTreeSet<SegmentId>,
-    /// Segments with lost entries. The next segment isn't freed, because its table shows which streams are intact.
+    /// Segments from a hole up to the next readable table. That table's segment isn't freed, because it shows which
+    /// streams are intact.
     segments_with_hole: BTreeSet<SegmentId>,
     poisoned: bool,
 }

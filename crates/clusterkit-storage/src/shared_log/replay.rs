@@ -27,7 +27,7 @@ pub(super) struct Replay {
     pub(super) holes: Vec<(usize, u64)>,
     /// Segments whose table is lost. Earlier segments are needed to understand them.
     pub(super) segments_without_table: BTreeSet<SegmentId>,
-    /// Segments in which entries of unknown streams are lost. The next table says which streams they affect.
+    /// Segments from a loss of entries up to the next readable table, which says which streams it affects.
     pub(super) segments_with_hole: BTreeSet<SegmentId>,
     /// Numbers of lost entries whose streams are not identified yet.
     pub(super) unattributed_losses: Vec<Range<u64>>,
@@ -59,6 +59,9 @@ impl Replay {
                 let location = EntryLocation { segment: source.id, position, length: header.length };
                 self.stream_entry(header, found, location);
             }
+        }
+        if !self.lost.is_empty() {
+            self.segments_with_hole.insert(source.id);
         }
     }
 

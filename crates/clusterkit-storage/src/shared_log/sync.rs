@@ -89,7 +89,9 @@ impl SharedLog {
 
     fn is_dead(&self, id: SegmentId) -> bool {
         let needed = self.segments_without_table.range(id.next()..).next().is_some();
-        let previous = self.sealed.range(..id).next_back();
+        // A segment without a table proves nothing, and has to be freed before the earlier ones.
+        let previous =
+            self.sealed.range(..id).next_back().filter(|_| !self.segments_without_table.contains(&id));
         let follows_hole = previous.is_some_and(|(previous, _)| self.segments_with_hole.contains(previous));
         self.index.live_bytes(id) == 0 && !needed && !follows_hole
     }

@@ -632,35 +632,46 @@ fn damage_is_still_reported_after_its_segment_is_freed() {
     }
 }
 
-/// Stream 3 is created in a later segment, whose records are then released. The first segment, with the hole, stays.
+/// Damages a header in the first segment, creates stream 3 in a later segment, and releases the records of that segment.
+fn check_old_hole(created_in: usize, is_next_table_damaged: bool) {
+    let disk = SimDisk::new();
+    let mut log = reopen(&disk);
+    [1, 2, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
+    append(&mut log, 1, 1);
+    append(&mut log, 2, 1);
+    fill_segments(&mut log, 2 + usize::from(is_next_table_damaged));
+    log.close().unwrap();
+    let (segment, position) = place(&disk, &payload(2, 0));
+    disk.flip_bit(&segment, position + 24, 0).unwrap();
+    if is_next_table_damaged {
+        disk.flip_bit(&files(&disk)[1], HEADER + 1, 0).unwrap();
+    }
+    let (mut log, recovery) = open(&disk).unwrap();
+    assert_eq!(recovery.damage.unwrap().streams, [StreamId(2)]);
+    log.remove(StreamId(2)).unwrap();
+    fill_segments(&mut log, created_in);
+    log.create(StreamId(3), 0).unwrap();
+    fill_segments(&mut log, 4);
+    append(&mut log, 3, 1);
+    log.release(StreamId(9), log.stream(StreamId(9)).unwrap().records.end).unwrap();
+    settle(&mut log);
+    log.close().unwrap();
+    let (mut log, recovery) = open(&disk).unwrap();
+    assert_eq!(recovery.damage.unwrap().streams, [], "created in segment {created_in}");
+    log.release(StreamId(1), 1).unwrap();
+    settle(&mut log);
+    assert_eq!(log.segment_count(), 1, "all old segments are freed with the hole");
+}
+
 #[test]
 fn an_old_hole_does_not_damage_streams_of_later_segments() {
-    for created_in in [2, 3] {
-        let disk = SimDisk::new();
-        let mut log = reopen(&disk);
-        [1, 2, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
-        append(&mut log, 1, 1);
-        append(&mut log, 2, 1);
-        fill_segments(&mut log, 2);
-        log.close().unwrap();
-        let (segment, position) = place(&disk, &payload(2, 0));
-        disk.flip_bit(&segment, position + 24, 0).unwrap();
-        let (mut log, recovery) = open(&disk).unwrap();
-        assert_eq!(recovery.damage.unwrap().streams, [StreamId(2)]);
-        log.remove(StreamId(2)).unwrap();
-        fill_segments(&mut log, created_in);
-        log.create(StreamId(3), 0).unwrap();
-        fill_segments(&mut log, 4);
-        append(&mut log, 3, 1);
-        log.release(StreamId(9), log.stream(StreamId(9)).unwrap().records.end).unwrap();
-        settle(&mut log);
-        log.close().unwrap();
-        let (mut log, recovery) = open(&disk).unwrap();
-        assert_eq!(recovery.damage.unwrap().streams, [], "created in segment {created_in}");
-        log.release(StreamId(1), 1).unwrap();
-        settle(&mut log);
-        assert_eq!(log.segment_count(), 1, "all old segments are freed with the hole");
-    }
+    check_old_hole(2, false);
+    check_old_hole(3, false);
+}
+
+#[test]
+fn a_hole_and_a_damaged_table_after_it_do_not_keep_each_other() {
+    check_old_hole(3, true);
 }
 
 #[test]
