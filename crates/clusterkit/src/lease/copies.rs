@@ -59,6 +59,8 @@ enum CopyState {
 struct Copy {
     id: CopyId,
     begun: Instant,
+    /// Start of the connection on which the copy was announced.
+    connected_at: Instant,
     state: CopyState,
 }
 
@@ -91,18 +93,23 @@ impl Replicas {
     }
 
     /// Handles the beginning of a copy on `node`. Returns false if the copy would not count, or if this node
-    /// does not know the copy's epoch yet.
-    pub(crate) fn begin_copy(&self, node: &NodeId, copy: CopyId) -> bool {
+    /// does not know the copy's epoch yet. `connected_at` is the start of the connection that brought the notice.
+    pub(crate) fn begin_copy(&self, node: &NodeId, copy: CopyId, connected_at: Instant) -> bool {
         let topology = self.current();
         let Some(record) = topology.partition(self.partition) else { return false };
         let mut copies = self.copies.lock();
         copies.retain(|node, copy| copy.id.counts(record, node));
-        if !copy.counts(record, node) {
+        // A notice of an earlier attempt would hide the writes that the current attempt has missed.
+        let is_late = copies.get(node).is_some_and(|known| connected_at < known.connected_at);
+        if is_late || !copy.counts(record, node) {
             return false;
         }
         // The end of a copy may have been reported to the controller, so writes must go on waiting for it.
         if copies.get(node).is_none_or(|known| known.state != CopyState::Complete) {
-            copies.insert(node.clone(), Copy { id: copy, begun: Instant::now(), state: CopyState::Running });
+            copies.insert(
+                node.clone(),
+                Copy { id: copy, begun: Instant::now(), connected_at, state: CopyState::Running },
+            );
         }
         true
     }

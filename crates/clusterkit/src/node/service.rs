@@ -150,7 +150,7 @@ fn copy_counts(shared: &Shared, peer: &Peer, notice: CopyNotice) -> bool {
         return replicas.end_copy(node, copy);
     }
     // Before the lease opens, `prepare` or `activate` may still be loading the data.
-    gate.epoch() == Some(copy.epoch) && replicas.begin_copy(node, copy)
+    gate.epoch() == Some(copy.epoch) && replicas.begin_copy(node, copy, peer.connected_at)
 }
 
 /// Returns the status of the run that sent `beat`, according to `view`.
@@ -233,7 +233,7 @@ mod tests {
     /// Returns a peer that claims to belong to `cluster`.
     fn peer(shared: &Shared, cluster: Option<ClusterId>) -> Peer {
         let identity = Arc::new(shared.identity.borrow().clone());
-        Peer { identity, cluster }
+        Peer { identity, cluster, connected_at: tokio::time::Instant::now() }
     }
 
     async fn ask(
@@ -274,7 +274,7 @@ mod tests {
         let service = NodeService { shared: Arc::downgrade(&shared) };
         let own = shared.identity.borrow().clone();
         let check = async |identity: Identity, expect: u8| {
-            let peer = Peer { cluster: own.cluster, identity: Arc::new(identity) };
+            let peer = Peer { identity: Arc::new(identity), ..peer(&shared, own.cluster) };
             for kind in [kind::NOTICE, kind::REQUEST] {
                 let answer = service.call(peer.clone(), kind, Bytes::new()).await;
                 assert_eq!(answer.map_err(|error| error.code), Err(expect), "kind {kind}");

@@ -12,7 +12,7 @@ use clusterkit_wire::hello::{Identity, TrafficClass};
 use clusterkit_wire::limits::FRAME_HEADER_BYTES;
 use futures_util::FutureExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, error, warn};
 
 use super::call::permits;
@@ -48,19 +48,25 @@ fn admit(shared: &Arc<Shared>, connection: Connection) {
 }
 
 async fn serve(shared: Arc<Shared>, connection: Connection, slot: Slot<String>) {
+    let connected_at = Instant::now();
     let peer_addr = connection.peer_addr().to_owned();
     let answering = timeout(HELLO_TIMEOUT, Box::pin(answer(&shared, connection, &slot.evicted)));
     let Some(answered) = shared.options.stop.run_until_cancelled(answering).await else { return };
     drop(slot);
     match answered {
-        Ok(Ok((accepted, permit))) => run_connection(shared, accepted, permit).await,
+        Ok(Ok((accepted, permit))) => run_connection(shared, accepted, connected_at, permit).await,
         Ok(Err(error)) => debug!(peer = peer_addr, %error, "incoming connection refused"),
         Err(_) => debug!(peer = peer_addr, "handshake timed out"),
     }
 }
 
 /// Handles the requests of a connection until it ends.
-async fn run_connection(shared: Arc<Shared>, accepted: EstablishedConnection, _permit: OwnedSemaphorePermit) {
+async fn run_connection(
+    shared: Arc<Shared>,
+    accepted: EstablishedConnection,
+    connected_at: Instant,
+    _permit: OwnedSemaphorePermit,
+) {
     let EstablishedConnection { reader, writer, peer, class, distrusted } = accepted;
     let closed = shared.options.stop.child_token();
     let (queue, responses) = mpsc::channel(shared.options.limits.in_flight_max);
@@ -76,8 +82,15 @@ async fn run_connection(shared: Arc<Shared>, accepted: EstablishedConnection, _p
     // One frame more than the sender's window of requests, so that a one-way message always fits.
     let in_flight = Arc::new(Semaphore::new(shared.options.limits.in_flight_max + 1));
     let bodies = Arc::new(Semaphore::new(BODY_BYTES_MAX + class.frame_bytes_max()));
-    let mut request_reader =
-        RequestReader { shared: shared.clone(), reader, peer: peer.clone(), in_flight, bodies, responses };
+    let mut request_reader = RequestReader {
+        shared: shared.clone(),
+        reader,
+        peer: peer.clone(),
+        connected_at,
+        in_flight,
+        bodies,
+        responses,
+    };
     let hearing = shared.heard.begin(peer.store);
     shared.links.note_heard(&peer.node_addr);
     let heard = tokio::select! {
@@ -101,6 +114,7 @@ struct RequestReader {
     shared: Arc<Shared>,
     reader: FrameReader,
     peer: Arc<Identity>,
+    connected_at: Instant,
     /// One permit for each request in progress.
     in_flight: Arc<Semaphore>,
     /// Permits for the bytes of their bodies.
@@ -134,7 +148,7 @@ impl RequestReader {
         let room = self.bodies.clone().acquire_many_owned(permits(&frame.body)).await;
         let (Ok(in_flight), Ok(room)) = (in_flight, room) else { return };
         let Frame { kind, exchange, call, cluster, body, .. } = frame;
-        let peer = Peer { identity: self.peer.clone(), cluster };
+        let peer = Peer { identity: self.peer.clone(), cluster, connected_at: self.connected_at };
         let service = &self.shared.options.service;
         let begun = catch_unwind(AssertUnwindSafe(|| service.call(peer, kind, body)));
         let panicked = move |_| {

@@ -206,6 +206,8 @@ pub struct Peer {
     pub identity: Arc<Identity>,
     /// The cluster of the sender at the time of this request.
     pub cluster: Option<ClusterId>,
+    /// When the connection was accepted. A connection that the sender has given up may still deliver requests.
+    pub connected_at: Instant,
 }
 
 /// Handles the requests of other nodes.

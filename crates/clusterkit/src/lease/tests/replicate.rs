@@ -97,7 +97,7 @@ impl Leader {
     }
 
     fn begin_copy(&self, name: &str, copy: CopyId) -> bool {
-        self.leases.gate(PartitionId(0)).replicas.begin_copy(&id(name), copy)
+        self.leases.gate(PartitionId(0)).replicas.begin_copy(&id(name), copy, tokio::time::Instant::now())
     }
 
     fn end_copy(&self, name: &str, copy: CopyId) -> bool {
@@ -177,6 +177,17 @@ async fn a_copy_that_missed_a_write_does_not_count_until_it_begins_again() {
     assert!(!leader.end_copy("c", copy(3)));
     assert!(leader.begin_copy("c", copy(3)));
     assert!(leader.end_copy("c", copy(3)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_notice_on_an_older_connection_does_not_make_an_incomplete_copy_count() {
+    let leader = Leader::new();
+    let older = tokio::time::Instant::now();
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert!(leader.begin_copy("c", copy(3)));
+    leader.assert_written(&["b"], &["b"]).await;
+    leader.leases.gate(PartitionId(0)).replicas.begin_copy(&id("c"), copy(3), older);
+    assert!(!leader.end_copy("c", copy(3)));
 }
 
 #[tokio::test(start_paused = true)]
