@@ -101,7 +101,8 @@ impl Kv {
     /// of the namespace.
     ///
     /// The deletion isn't atomic. Keys that are created meanwhile may be deleted, too. After an error, some
-    /// keys may be left; call the function again to delete them.
+    /// keys may be left; call the function again to delete them. An attempt that the network has delayed can
+    /// still delete keys after the call has returned, so use a new prefix for new keys.
     ///
     /// # Errors
     ///
