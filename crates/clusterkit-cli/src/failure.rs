@@ -153,7 +153,9 @@ pub(crate) enum Failure {
     #[error("the node has failed: {0}")]
     NodeFailed(StartError),
     /// No request of a benchmark succeeded.
-    #[error("no request succeeded; check the cluster with clusterkit status")]
+    #[error(
+        "the benchmark measured nothing, because no request was sent or none found its data; retry with a larger --seconds"
+    )]
     NothingMeasured,
     /// The interrupted export in the file is of another cluster, prefix or namespace. The file is unchanged.
     #[error("the interrupted export to {} is of another cluster, prefix or namespace; use the same options, or omit --resume to start again", file.display())]

@@ -151,7 +151,7 @@ fn tls_config(is_tls: bool, ca_certificates: Option<&[u8]>) -> Result<ClientConf
         }
         None if is_tls => builder.with_native_roots().map_err(|cause| {
             Error::invalid(format!(
-                "the system has no CA certificates ({cause}); pass the certificate of `clusterkit ca show`"
+                "cannot load the system's CA certificates ({cause}); run `clusterkit ca show` on a node's machine, and pass its output with --ca or `Options::ca_certificates`"
             ))
         })?,
         None => builder.with_root_certificates(roots),

@@ -53,7 +53,9 @@ impl Owner {
         let lease = self.node()?.lead(PartitionId(wanted.partition)).map_err(no_lease)?;
         let epoch = lease.epoch();
         if epoch.0 != wanted.epoch {
-            return Err(no_lease(format_args!("the partition is in {epoch} now; call FindOwner again")));
+            return Err(no_lease(format_args!(
+                "the partition is in epoch {epoch} now; call FindOwner again"
+            )));
         }
         Ok(lease)
     }

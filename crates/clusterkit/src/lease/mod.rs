@@ -244,7 +244,9 @@ pub enum LeaseLost {
     Stopped,
     /// A newer epoch has begun, so this lease never becomes valid again. Retry on the leader that the route
     /// names. That may be this node, in the newer epoch.
-    #[error("a newer epoch began: {epoch}; retry on the leader")]
+    #[error(
+        "the lease ended because epoch {epoch} began; retry on the leader, but repeat a write that has begun only if it is idempotent"
+    )]
     Superseded {
         /// The newest epoch that this node knows.
         epoch: Epoch,
