@@ -39,7 +39,7 @@ const (
 	openCall                       // Opens a session. Can be repeated; an unused session expires.
 	writeCall                      // Has a request number, so it takes effect once even if it is repeated.
 	unnumberedCall                 // A write that isn't sent again once it may have arrived.
-	sweepCall                      // Deletes many keys in several steps. Can be repeated.
+	sweepCall                      // Deletes many keys in several steps. Repeated only if earlier attempts have ended.
 )
 
 // call is a request with the rules for its routing and its retries.

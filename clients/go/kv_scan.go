@@ -60,6 +60,7 @@ func (kv KV) Scan(ctx context.Context, prefix string, options ...ScanOption) ite
 
 // DeletePrefix deletes all keys with a prefix, and returns their number. An empty prefix selects all keys of the
 // namespace. The deletion isn't atomic: after [ErrOutcomeUnknown], call it again to delete the remaining keys.
+// The failed call may also still be under way, so use a new prefix for new keys.
 func (kv KV) DeletePrefix(ctx context.Context, prefix string) (deleted int64, err error) {
 	c := kv.prefixCall(sweepCall, http.MethodDelete, "/v1/kv", prefix)
 	if prefix == "" {

@@ -73,6 +73,10 @@ func (rc *runningCall) retry(ctx context.Context) (*response, error) {
 			}
 			rc.releaseNumber(true)
 		}
+		// The attempt may still be under way, and would delete keys that are written after a retry has succeeded.
+		if rc.kind == sweepCall && (result == maybeExecuted || result == leaderReplaced) {
+			rc.policy.repeatable = false
+		}
 		step := rc.policy.next(result)
 		if step == giveUp || step == retryAfterBackoff && !rc.backOff(ctx) {
 			break
@@ -279,8 +283,8 @@ func (rc *runningCall) handleResponse(addr string, r *response) (*response, outc
 	if delay := r.retryAfter(); delay > 0 && (rc.overloaded || !rc.hasOtherNode(addr)) {
 		rc.retryAfter = delay
 	}
-	if rc.kind == sweepCall { // Some keys may be deleted already.
-		return nil, maybeExecuted
+	if rc.kind == sweepCall { // Some keys may be deleted already, but the attempt has ended.
+		rc.policy.uncertain = true
 	}
 	return nil, notExecuted
 }

@@ -169,7 +169,8 @@ export class Kv {
 
   /**
    * Deletes the keys that begin with `prefix`, or all keys of the namespace if it is empty, and returns their number.
-   * This isn't atomic: after an `OutcomeUnknownError`, call it again to delete the rest.
+   * This isn't atomic: after an `OutcomeUnknownError`, call it again to delete the rest. The failed call may also
+   * still be under way, so use a new prefix for new keys.
    */
   async deletePrefix(prefix: Bytes, options?: WriteOptions): Promise<number> {
     const scope = this.#scope.with(options);

@@ -4,7 +4,8 @@ import type { Query } from "../wire.js";
 
 /**
  * How a call can be retried:
- * - `read`, `stream`, `open` (a session) and `sweep` (a deletion in several steps) can be repeated;
+ * - `read`, `stream` and `open` (a session) can be repeated;
+ * - `sweep`, a deletion in several steps, is repeated only if the earlier attempts are known to have ended;
  * - `write` has a number in a session, so that it takes effect once however often it is sent;
  * - `unnumbered` is a write that isn't sent again once it may have arrived.
  */

@@ -85,6 +85,8 @@ export class RunningCall {
       const result = await withAbort([this.#signal], (controller) => this.#attempt(controller));
       if (result instanceof Reply) return result;
       if (result.type === "session_expired") this.#releaseNumber({ isExpired: true });
+      // The attempt may still be under way, and would delete keys that are written after a retry has succeeded.
+      if (this.#call.kind === "sweep" && result.maybeExecuted) this.#policy.isRepeatable = false;
       const step = this.#policy.next(result, Math.random());
       if (step === "now") continue;
       if (step === "give_up" || step >= this.#restMs) break;
@@ -244,7 +246,8 @@ export class RunningCall {
       if (routes.addresses.some((other) => this.#isUsable(other))) setback.retryAfterMs = undefined;
     }
     // A deletion in several steps may have deleted some keys before it was refused.
-    return this.#call.kind === "sweep" ? { ...setback, maybeExecuted: true } : setback;
+    if (this.#call.kind === "sweep") this.#policy.maybeExecuted = true;
+    return setback;
   }
 
   /** Returns a setback for a refusal that says nothing about earlier attempts, or earlier steps of a deletion. */

@@ -24,7 +24,7 @@ export function backoffMs(earlier: number, random: number): number {
 export class RetryPolicy {
   /** True if an attempt was perhaps executed. */
   maybeExecuted = false;
-  readonly isRepeatable: boolean;
+  isRepeatable: boolean;
   #redirects = 0;
   #renewals = 0;
   #backoffs = 0;

@@ -25,7 +25,7 @@ class CallKind(Enum):
 
     OPEN = auto()  # opens a session; repeatable, because an unused session expires
     READ = auto()
-    SWEEP = auto()  # deletes in several steps; repeatable
+    SWEEP = auto()  # deletes in several steps; repeated only if the earlier attempts are known to have ended
     UNNUMBERED = auto()  # a write that isn't sent again once it may have arrived
     WRITE = auto()  # has a request number, and takes effect once
 
@@ -114,6 +114,9 @@ class RunningCall:
                 return result
             if result is Failure.SESSION_OVER and not self._sessions:
                 return None
+            # The attempt may still be under way, and would delete data that is written after a retry has succeeded.
+            if self._call.kind is CallKind.SWEEP and result in (Failure.REPLACED, Failure.UNKNOWN):
+                self._policy.is_repeatable = False
             delay = self._policy.next_delay(result, self._retry_after, RANDOM.random())
             if delay is None or monotonic() + delay >= self._until:
                 return None
@@ -259,8 +262,7 @@ class RunningCall:
                     self._failed.add(address)
                     if any(self._router.admits(other) for other in set(self._router.addresses) - self._failed):
                         self._retry_after = None
-                if is_sweep:
-                    return Failure.UNKNOWN  # some keys may be deleted already
+                self._policy.is_unknown |= is_sweep  # some keys may be deleted already, but the attempt has ended
         return failure
 
     def _follow_redirect(self, address: str, problem: Problem) -> Failure:

@@ -180,7 +180,8 @@ class KeyValueCalls:
     async def delete_prefix(self, prefix: Data) -> int:
         """Deletes all keys that begin with `prefix`, and returns their number. An empty prefix selects all keys.
 
-        The deletion isn't atomic. After an error, call this again to delete the remaining keys.
+        The deletion isn't atomic. After an error, call this again to delete the remaining keys. After
+        `OutcomeUnknownError`, the failed call may also still be under way, so use a new prefix for new keys.
         """
         encoded = wire.checked_prefix(prefix)
         query: Query = {**self._scope.ack_query, "prefix": encoded, "all": None if encoded else "true"}

@@ -101,8 +101,8 @@ impl Kv {
     /// of the namespace.
     ///
     /// The deletion isn't atomic. Keys that are created meanwhile may be deleted, too. After an error, some
-    /// keys may be left; call the function again to delete them. An attempt that the network has delayed can
-    /// still delete keys after the call has returned, so use a new prefix for new keys.
+    /// keys may be left; call the function again to delete them. After [`Error::OutcomeUnknown`], the deletion
+    /// may also still be under way, so use a new prefix for new keys.
     ///
     /// # Errors
     ///

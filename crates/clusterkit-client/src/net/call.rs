@@ -33,7 +33,7 @@ pub(crate) enum CallKind {
     Open,
     /// Reads. Can be repeated.
     Read(Read),
-    /// Deletes many keys or jobs in several steps. Can be repeated.
+    /// Deletes many keys or jobs in several steps. Is repeated only if the earlier attempts are known to have ended.
     Sweep,
     /// Writes without a request number. Isn't sent again once it may have arrived.
     Unnumbered,

@@ -183,6 +183,12 @@ impl RunningCall<'_> {
             if std::mem::take(&mut self.wants_number) {
                 number = None;
             }
+            // The attempt may still be under way, and would delete data that is written after a retry has succeeded.
+            if call.kind == CallKind::Sweep
+                && matches!(result, AttemptResult::Replaced | AttemptResult::Unknown)
+            {
+                self.policy.is_repeatable = false;
+            }
             match self.policy.next(result, random()) {
                 NextStep::GiveUp => return None,
                 NextStep::Later(wait) => self.pause(wait).await?,
@@ -346,9 +352,9 @@ impl RunningCall<'_> {
                     result => result,
                 };
                 self.note(addr, AttemptError::Refused(problem));
-                // A deletion in several steps may have deleted some keys already.
-                let is_partial = is_sweep && matches!(result, AttemptResult::NotDone { .. });
-                Err(if is_partial { AttemptResult::Unknown } else { result })
+                // A deletion in several steps may have deleted some keys already, but it has ended.
+                self.policy.is_unknown |= is_sweep && matches!(result, AttemptResult::NotDone { .. });
+                Err(result)
             }
             // This refusal is only about the latest copy of the request, or the rest of a deletion in several
             // steps. Earlier ones may have taken effect.

@@ -68,6 +68,8 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
     a_scan_continues_with_the_cursor_after_an_error,
     a_partly_executed_prefix_delete_has_an_unknown_outcome,
+    a_prefix_delete_is_repeated_after_a_refusal,
+    a_prefix_delete_that_may_be_under_way_is_not_repeated,
     a_watch_resumes_after_its_last_position,
     a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
     a_worker_extends_a_lease_that_took_long_to_get,
@@ -682,6 +684,23 @@ async fn a_partly_executed_prefix_delete_has_an_unknown_outcome(language: Langua
     let cluster = Cluster::start(|_, _| Reaction::problem(503, "unavailable", "")).await;
     let delete = json!({"prefix": "u:", "deadline_ms": 1_000});
     connect(&language, &cluster).await.fails("delete_prefix", delete, "outcome_unknown").await;
+}
+
+async fn a_prefix_delete_is_repeated_after_a_refusal(language: Language) {
+    let cluster =
+        Cluster::playing([Reaction::problem(503, "unavailable", ""), Reaction::json(r#"{"deleted":2}"#)])
+            .await;
+    assert_eq!(connect(&language, &cluster).await.ok("delete_prefix", json!({"prefix": "u:"})).await, 2);
+}
+
+async fn a_prefix_delete_that_may_be_under_way_is_not_repeated(language: Language) {
+    for unknown in [Reaction::Cut, Reaction::problem(504, "outcome_unknown", "")] {
+        let refusal = Reaction::problem(503, "unavailable", "");
+        let cluster = Cluster::playing([refusal, unknown, Reaction::json(r#"{"deleted":2}"#)]).await;
+        let client = connect(&language, &cluster).await;
+        client.fails("delete_prefix", json!({"prefix": "u:"}), "outcome_unknown").await;
+        assert_eq!(cluster.seen().len(), 2);
+    }
 }
 
 async fn a_watch_resumes_after_its_last_position(language: Language) {

@@ -1,10 +1,12 @@
 //! The client of the key-value service inside a node.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use clusterkit_api::{LogPosition, Namespace, Reply, ServiceRequest, ServiceResponse};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::LogTime;
-use clusterkit_data::{Data, QueryError, SessionId, WriteOptions};
+use clusterkit_data::{Data, QueryError, SessionId, WriteError, WriteOptions};
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
@@ -208,7 +210,7 @@ impl KvStore {
     /// # Errors
     ///
     /// Fails if a partition doesn't confirm in time. Some entries may have been removed; a retry removes the
-    /// rest.
+    /// rest. Only after [`WriteError::OutcomeUnknown`] can a command still be under way.
     pub async fn delete_prefix(&self, prefix: &Bytes, options: &RequestOptions) -> Result<u64> {
         let delete = async |partition, entries_max| {
             let command = KvCommand::DeletePrefix { prefix: prefix.clone(), entries_max };
@@ -222,11 +224,20 @@ impl KvStore {
         };
         // Small commands run concurrently, so that partitions with few keys take little time. Large commands run one at a
         // time, because other requests wait behind them.
-        let first =
-            stream::iter(self.partitions()?).map(|partition| delete(partition, REMOVED_ENTRIES_FIRST));
-        let first: Vec<_> = first.buffer_unordered(REMOVALS_AT_ONCE_MAX).try_collect().await?;
+        let has_failed = AtomicBool::new(false);
+        let partitions = self.partitions()?.take_while(|_| !has_failed.load(Ordering::Relaxed));
+        let first = stream::iter(partitions).map(|partition| delete(partition, REMOVED_ENTRIES_FIRST));
+        // An abandoned command could delete keys that are written after a retry, so wait for all that were sent.
+        let first: Vec<_> = first
+            .buffer_unordered(REMOVALS_AT_ONCE_MAX)
+            .inspect_err(|_| has_failed.store(true, Ordering::Relaxed))
+            .collect()
+            .await;
+        if first.contains(&Err(WriteError::OutcomeUnknown.into())) {
+            return Err(WriteError::OutcomeUnknown.into());
+        }
         let mut count = 0;
-        for (mut deleted, mut unfinished) in first {
+        for (mut deleted, mut unfinished) in first.into_iter().collect::<Result<Vec<_>>>()? {
             count += deleted;
             while let Some(partition) = unfinished {
                 (deleted, unfinished) =

@@ -6,9 +6,9 @@ use clusterkit::PartitionId;
 use clusterkit_api::graph::PropertyIndex;
 use clusterkit_api::kv::limits::REMOVED_ENTRIES_MAX;
 use clusterkit_api::kv::{Change, Deadline, Expiry, Write};
-use clusterkit_data::ReadConsistency;
-use clusterkit_services::RequestOptions;
+use clusterkit_data::{ReadConsistency, WriteError};
 use clusterkit_services::graph::GraphStore;
+use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
 
 use super::{Node, cluster, leader, put, start};
@@ -78,6 +78,29 @@ fn a_deletion_by_prefix_does_not_wait_for_each_partition_in_turn() {
         assert_eq!(deleted.unwrap().unwrap(), expect);
         assert!(cluster.elapsed() - begun < 64 * SYNC_TIME, "{:?}", cluster.elapsed() - begun);
     }
+}
+
+#[test]
+fn a_refused_deletion_by_prefix_leaves_no_command_under_way() {
+    let mut cluster = Cluster::new(1, |node| start(node.data(), node.builder().partitions(12)));
+    cluster.form(3);
+    cluster.run_for(Duration::from_secs(30));
+    (1..=3).for_each(|node| cluster.set_sync_time(node, SYNC_TIME));
+    let applied = |cluster: &Cluster<Node>, node| -> u64 {
+        let data = cluster.node(node).unwrap().data;
+        (0..12).filter_map(|partition| data.applied_offset(PartitionId(partition))).sum()
+    };
+    // The partitions that other nodes lead refuse at once, while the node's own partitions wait for their disks.
+    let (node, options) =
+        (leader(&cluster).unwrap(), RequestOptions { forward: false, ..RequestOptions::default() });
+    let before = applied(&cluster, node);
+    let deleted =
+        cluster.run_on(node, |node| async move { node.kv.delete_prefix(&"k".into(), &options).await });
+    assert!(matches!(deleted.unwrap(), Err(ServiceError::Write(WriteError::NotLeader { .. }))));
+    let at_return = applied(&cluster, node);
+    cluster.run_for(10 * SYNC_TIME);
+    assert_eq!(applied(&cluster, node), at_return);
+    assert!(at_return > before);
 }
 
 #[test]
