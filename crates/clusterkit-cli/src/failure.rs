@@ -8,7 +8,7 @@ use clusterkit::StartError;
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
 use clusterkit_bulk::transfer::InvalidLine;
 use clusterkit_client::{AttemptError, Error, FailedAttempt};
-use clusterkit_data::{OpenError, StorageError};
+use clusterkit_data::StorageError;
 use clusterkit_server::logging::InvalidLevel;
 
 use crate::config::ConfigError;
@@ -176,7 +176,7 @@ pub(crate) enum Failure {
     #[error("cannot start: {0}; check the limits of processes and open files")]
     Runtime(io::Error),
     /// The node could not start or join its cluster.
-    #[error("{}{}", .0, remedy(.0))]
+    #[error("{0}")]
     Start(#[from] StartError),
     /// The disk of the partitions failed. Acknowledged writes are still on the disk and on other nodes.
     #[error("the node has stopped because its storage failed: {}", with_causes(&**.0))]
@@ -330,27 +330,6 @@ pub(crate) fn reason(cause: &AttemptError) -> String {
 fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
-/// Returns what to do if the files of the partitions are damaged or can't be accessed. The node has not changed damaged
-/// files. Empty for other errors, whose messages have their own advice.
-fn remedy(error: &StartError) -> &'static str {
-    let StartError::OpenStorage { source } = error else { return "" };
-    let Some(error) = source.downcast_ref::<OpenError>() else { return "" };
-    let cause: &(dyn std::error::Error + 'static) = error;
-    let mut causes = std::iter::successors(Some(cause), |error| error.source());
-    let is_io = causes.any(|cause| cause.downcast_ref::<io::Error>().is_some());
-    match error {
-        _ if error.is_damage() => {
-            "; if other nodes have replicas, move the directory away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md"
-        }
-        OpenError::Disk(_) | OpenError::Identity(_) | OpenError::Log(_) | OpenError::StateOpen(_)
-            if is_io =>
-        {
-            "; check the disk, its free space and the permissions of the files, then start the node again"
-        }
-        _ => "",
-    }
 }
 
 #[cfg(test)]

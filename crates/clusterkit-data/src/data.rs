@@ -331,18 +331,17 @@ impl Data {
         for damaged in log_dir.iter().chain([&dir]).filter(|_| !earlier.founded_alone) {
             let Some(error) = opened.as_ref().err().filter(|error| error.is_damage()) else { break };
             let Some(aside) = storage::set_aside(&**disk, damaged)? else { break };
+            // The message of the error would advise a step that is already done.
             tracing::error!(
-                target: "clusterkit::data",
-                error = error as &dyn std::error::Error,
-                aside = %aside.display(),
-                "the stored partitions are damaged and were set aside; the other nodes send them again"
+                target: "clusterkit::data", ?error, aside = %aside.display(),
+                "the stored partitions are damaged and were set aside; the other nodes send them again; check the disk"
             );
             opened = NodeStorage::open(disk, &dir, &options);
         }
         let opened = opened?;
         if !opened.unnamed.is_empty() {
             let uids = &opened.unnamed;
-            tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node");
+            tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node; check the disk");
         }
         let workers = opened.storage.workers(&self.shared.machine, sessions, self.shared.shards.event_sink());
         let running = Running::start(workers, io).map_err(OpenError::Threads)?;

@@ -736,7 +736,7 @@ impl Engine {
                 let record = self.replicas.topology().partition(partition);
                 let replica = record.and_then(|record| record.replica(self.node.node_id()));
                 let Some(uid) = replica.map(|replica| replica.uid) else { return };
-                tracing::error!(target: "clusterkit::data", %partition, "a replica is damaged; it will be copied from another node, if one has it");
+                tracing::error!(target: "clusterkit::data", %partition, "a replica is damaged; it will be copied from another node, if one has it; check the disk");
                 self.node.protocol().report_damaged(partition, uid);
             }
             Alarm::ClockBehind { behind_ms } => {

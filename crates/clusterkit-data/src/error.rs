@@ -1,5 +1,7 @@
 //! Errors of writes and queries, and how to handle them.
 
+use std::error::Error;
+
 use clusterkit_core::id::{Epoch, NodeId};
 use clusterkit_storage::checked::ReadFileError;
 use clusterkit_storage::shared_log::OpenError as LogOpenError;
@@ -173,6 +175,18 @@ impl OpenError {
             ) => true,
             Self::StateOpen(StateOpenError::Foreign { .. } | StateOpenError::ManifestMissing { .. }) => true,
             _ => false,
+        }
+    }
+
+    /// Returns what to do if files are damaged or can't be accessed. Empty for other causes, which have their own advice.
+    pub(crate) fn advice(&self) -> &'static str {
+        let mut causes = std::iter::successors(self.source(), |&cause| cause.source());
+        if self.is_damage() {
+            " (if other nodes have replicas of all partitions, move the directory of the partitions away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md)"
+        } else if causes.any(|cause| cause.downcast_ref::<std::io::Error>().is_some()) {
+            " (check the disk, its free space and the permissions of the files, then start the node again)"
+        } else {
+            ""
         }
     }
 }

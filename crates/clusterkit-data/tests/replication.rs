@@ -637,6 +637,7 @@ async fn the_only_replica_is_not_set_aside() {
         panic!("the node started without its data")
     };
     assert!(source.downcast_ref::<clusterkit_data::OpenError>().unwrap().is_damage(), "{source}");
+    assert!(source.to_string().contains("docs/operations.md"), "{source}");
     assert!(home.join("partitions/log").is_dir());
 }
 

@@ -107,15 +107,15 @@ pub(crate) struct Workers {
 #[non_exhaustive]
 pub enum OpenError {
     /// The disk failed. Retry only in a new process.
-    #[error(transparent)]
+    #[error("the storage cannot be accessed{}", self.advice())]
     Disk(#[from] DiskError),
     /// The identity file of the storage can't be read. Move the directory aside, and have the other nodes
     /// send everything again.
-    #[error("the identity file of the storage cannot be read")]
+    #[error("the identity file of the storage cannot be read{}", self.advice())]
     Identity(#[source] ReadFileError),
     /// The identity file of the storage has an unknown format. Handle this error like
     /// [`Identity`](Self::Identity).
-    #[error("{} has an unknown format", path.display())]
+    #[error("{} has an unknown format{}", path.display(), self.advice())]
     IdentityUnknown {
         /// Path of the file.
         path: PathBuf,
@@ -124,16 +124,16 @@ pub enum OpenError {
     #[error("the identity file of the storage could not be written; check the disk, then restart")]
     IdentityUnwritten(#[source] WriteFileError),
     /// Another process uses the directory, or it can't be locked.
-    #[error("the storage cannot be locked; check that no other process uses the directory")]
+    #[error("the storage cannot be locked{}", self.advice())]
     Lock(#[source] LockError),
     /// The log can't be opened.
-    #[error("the log cannot be opened")]
+    #[error("the log cannot be opened{}", self.advice())]
     Log(#[source] shared_log::OpenError),
     /// The log could not be repaired. Durable data is unchanged.
     #[error("the log cannot be changed; check the disk, then restart")]
     LogChange(#[source] ChangeError),
     /// A part of the storage is missing. Move the rest aside, and have the other nodes send everything again.
-    #[error("{} is missing", path.display())]
+    #[error("{} is missing{}", path.display(), self.advice())]
     Missing {
         /// Path of the missing part.
         path: PathBuf,
@@ -151,7 +151,7 @@ pub enum OpenError {
     #[error("the state store cannot be read; check the disk and its free space, then restart")]
     State(#[source] StateError),
     /// The state store can't be opened.
-    #[error("the state store cannot be opened")]
+    #[error("the state store cannot be opened{}", self.advice())]
     StateOpen(#[source] state_store::OpenError),
     /// The operating system can't start the threads of the storage. Retry when it has free threads.
     #[error("the threads of the storage cannot be started; check the limit of threads")]
@@ -287,7 +287,7 @@ fn check_complete(disk: &dyn Disk, dir: &Path, state: &StateOptions) -> Result<(
 /// committed beyond the end of its log, which counts as damage at every start until the replica is removed.
 fn mark_lost(log: &mut SharedLog, placed: &BTreeMap<PartitionId, ReplicaUid>) -> Result<(), OpenError> {
     for (partition, uid) in placed {
-        warn!(%partition, uid = uid.0, "a replica is lost, because its log is missing; it will be copied from another node, if one has it");
+        warn!(%partition, uid = uid.0, "a replica is lost, because its log is missing; it will be copied from another node, if one has it; check the disk");
         let stream = StreamId(uid.0);
         if log.stream(stream).is_none() {
             log.create(stream, 0).map_err(OpenError::LogChange)?;
@@ -314,7 +314,7 @@ fn open_states(
             Err(state_store::OpenError::State(StateError::Damaged(damage))) if left > 0 => {
                 warn!(
                     error = &damage as &dyn std::error::Error,
-                    "a state file is damaged and was set aside; other replicas, if any, restore its data"
+                    "a state file is damaged and was set aside; other replicas, if any, restore its data; check the disk"
                 );
                 RedbStore::set_aside(&**disk, &dir, &options, &damage).map_err(OpenError::StateOpen)?;
                 left -= 1;
@@ -463,7 +463,7 @@ impl Opened {
     }
 
     fn handle_row_error(&mut self, key: ReplicaKey, error: RowError) -> Result<(), OpenError> {
-        warn!(partition = %key.partition, uid = key.uid.0, error = &error as &dyn std::error::Error, "the state of a replica is damaged; it will be copied from another node, if one has it");
+        warn!(partition = %key.partition, uid = key.uid.0, error = &error as &dyn std::error::Error, "the state of a replica is damaged; it will be copied from another node, if one has it; check the disk");
         let damage = match error {
             RowError::Row(UnknownFormat) => None,
             RowError::State(StateError::Damaged(damage)) => Some(damage),
