@@ -125,7 +125,7 @@ impl Cluster {
     /// If the node is not running.
     #[must_use]
     pub fn node(&self, number: u32) -> &ClusterKit {
-        self.nodes.get(&number).unwrap_or_else(|| panic!("node-{number} is not running"))
+        self.nodes.get(&number).unwrap_or_else(|| panic!("node-{number} is not running; launch it first"))
     }
 
     /// Returns the numbers of the running nodes.
@@ -153,7 +153,7 @@ impl Cluster {
     /// If the node has never been started.
     #[must_use]
     pub fn disk(&self, number: u32) -> &SimDisk {
-        self.disks.get(&number).unwrap_or_else(|| panic!("node-{number} was never started"))
+        self.disks.get(&number).unwrap_or_else(|| panic!("node-{number} was never started; launch it first"))
     }
 
     /// Kills the process of a node. Its connections break without notice. Its disk keeps everything that was

@@ -149,7 +149,8 @@ fn field_problem(text: String) -> Problem {
         Some((missing, _)) if text.contains("missing field") => {
             Problem::new(code::MISSING_PARAMETER, format!("`{missing}` is missing; add it to the request"))
         }
-        _ => Problem::invalid(text),
+        _ if text.contains("expected") || text.contains("use ") => Problem::invalid(text),
+        _ => Problem::invalid(format!("{text}; compare the request with /v1/openapi.json")),
     }
 }
 

@@ -230,28 +230,28 @@ pub enum LeaseLost {
     /// The controller's support expired, because this node was disconnected or its process was suspended.
     /// Another node may already lead the partition. Route the request again once this node is connected to
     /// its cluster.
-    #[error("the lease expired: this node is or was disconnected from its cluster; retry later")]
+    #[error("the lease expired: this node is or was disconnected from its cluster; retry later, {IF_BEGUN}")]
     Expired,
     /// The partition is being handed over to another node. Retry after a moment: route the request again for
     /// the new leader, or use this node if the handover was cancelled.
     #[error("the partition is being handed over to another node; retry shortly")]
     HandingOver,
     /// This node does not lead the partition. Retry on the leader that the route names.
-    #[error("this node does not lead the partition; retry on the leader")]
+    #[error("this node does not lead the partition; retry on the leader, {IF_BEGUN}")]
     NotLeader,
     /// This node is stopping or has stopped. Retry on another node.
-    #[error("this node is stopping; retry on another node")]
+    #[error("this node is stopping; retry on another node, {IF_BEGUN}")]
     Stopped,
     /// A newer epoch has begun, so this lease never becomes valid again. Retry on the leader that the route
     /// names. That may be this node, in the newer epoch.
-    #[error(
-        "the lease ended because epoch {epoch} began; retry on the leader, but repeat a write that has begun only if it is idempotent"
-    )]
+    #[error("the lease ended because epoch {epoch} began; retry on the leader, {IF_BEGUN}")]
     Superseded {
         /// The newest epoch that this node knows.
         epoch: Epoch,
     },
 }
+
+const IF_BEGUN: &str = "but repeat a write that has begun only if it is idempotent";
 
 /// All leases of a node.
 #[derive(Debug)]
