@@ -54,12 +54,11 @@ impl<T> Reply<T> {
 
 /// A command was refused. Nothing changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("operation {position} was refused")]
+#[error("operation {position} was refused: {refusal}")]
 pub struct Refused<R> {
     /// Position of the first operation that failed, counted from 0. Also 0 if the command as a whole was refused.
     pub position: u32,
     /// Reason for the refusal.
-    #[source]
     pub refusal: R,
 }
 
