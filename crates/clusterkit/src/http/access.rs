@@ -187,6 +187,11 @@ async fn create_token(
     let (info, summary) =
         (token_info(&hash, &token), format!("token {hash} is created: {:?}", token.purpose));
     drop(change(&api, &by, AccessChange::AddToken { hash, token }, &summary).await?);
+    // If this node lags, the token may name a replaced CA, whose key could be used to intercept the token.
+    let adopted = access(&api)?;
+    if joins.is_some_and(|ca| !adopted.tokens.contains_key(&hash) || adopted.authority() != Some(&ca)) {
+        return Err(unconfirmed("latest CA"));
+    }
     let access_key = info.user.as_ref().map(|user| access_key(&api, user, &hash)).transpose()?;
     Ok(Json(CreatedToken { token: text, info, access_key }))
 }

@@ -111,7 +111,7 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         None => Ok(response),
     };
     let authenticated = authenticate(shared, &connection, requirement, &mut request).await;
-    // Parameters such as `dry_run` and `force` change what an administrator's request does.
+    // Parameters such as `dry_run` change what an administrator's request does.
     let with_query =
         request.uri().path_and_query().filter(|_| requirement == Requirement::Cluster(Verb::Admin));
     let path = with_query.map_or(request.uri().path(), |target| target.as_str());

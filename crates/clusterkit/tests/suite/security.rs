@@ -171,6 +171,16 @@ async fn a_node_that_lags_creates_no_token_that_it_cannot_return() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_lags_returns_no_join_token_for_a_replaced_ca() {
+    let mut cluster = Secure::found().await;
+    cluster.start_slow(4, Duration::from_secs(60)).await;
+    assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.0, StatusCode::GATEWAY_TIMEOUT);
+    let request = Some(json!({ "kind": "join" }));
+    let (status, body) = send(cluster.0.node(4), "POST /v1/tokens", cluster.1.reveal(), request).await;
+    assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{body}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replaced_controller_does_not_call_a_new_token_unknown() {
     let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
     let mut config = ControllerConfig::default();
