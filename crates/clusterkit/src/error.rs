@@ -465,7 +465,7 @@ pub enum DataDirError {
 pub(crate) type DirResult<T> = Result<T, DataDirError>;
 
 /// Advice for every unusable file. Following the advice discards the contents of the data directory.
-const START_EMPTY: &str = "start with an empty --data-dir: the node then comes back as a new replica";
+const START_EMPTY: &str = "start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
 
 impl DataDirError {
     pub(crate) fn of_lock(dir: &Path, error: LockError) -> Self {

@@ -228,7 +228,7 @@ mod tests {
         check_refused(
             &disk,
             "/data/identity is damaged: its checksum does not match; start with an empty --data-dir: the \
-             node then comes back as a new replica",
+             node then copies its data from other nodes, if they have it; keep the old directory",
         );
 
         write_identity(&disk, &versioned::encode(RECORD_VERSION + 1, "record of a newer version"));
