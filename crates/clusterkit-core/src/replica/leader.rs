@@ -48,6 +48,8 @@ pub(super) struct Leader {
     stamps: LeaderClock,
     /// Writes that wait for a response, by the requested [`Ack`] and in the order of the log.
     writes: [VecDeque<Pending>; 3],
+    /// End of the log after the latest write of a client.
+    writes_end: u64,
     /// Sizes of the uncommitted records, in bytes.
     uncommitted: VecDeque<usize>,
     uncommitted_bytes: usize,
@@ -169,6 +171,7 @@ impl Replica {
         self.append_own(cx, write.entry);
         if let Role::Leader(leader) = &mut self.role {
             leader.writes[write.ack as usize].push_back(Pending { request, offset });
+            leader.writes_end = self.log.end;
         }
         self.advance(cx);
         Ok(())

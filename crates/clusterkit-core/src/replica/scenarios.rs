@@ -348,6 +348,24 @@ fn an_expired_entry_is_reported_at_once_if_no_write_can_be_committed() {
     assert!(matches!(lab.finish_held("a", LogTime(5_000)), ReadOutcome::Done(_)));
 }
 
+/// The write has an earlier time than the expiry, and may extend it.
+#[test]
+fn a_linearizable_read_reports_no_expiry_before_a_stalled_write_is_applied() {
+    let mut lab = TestCluster::led_by("a", &["a", "b"]);
+    lab.hold_disk("a");
+    lab.write("a", "x", Ack::InSync);
+    lab.pass(1_100);
+    lab.hold_reads();
+    let read = lab.read("a");
+    lab.settle();
+    assert_eq!(lab.finish_held("a", LogTime(1_000)), ReadOutcome::Again);
+    lab.release_reads();
+    assert_eq!(lab.answer(&read), None);
+    lab.release_disk("a");
+    lab.settle();
+    assert_eq!(lab.answer(&read), Some(vec!["x"]));
+}
+
 /// Reads must work even if the disk accepts no more writes.
 #[test]
 fn an_expired_entry_is_reported_even_if_the_leader_cannot_write() {

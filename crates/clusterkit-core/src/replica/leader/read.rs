@@ -142,10 +142,15 @@ impl Replica {
     pub(crate) fn finish_read(&mut self, cx: &Context<'_>, id: ReadId, passed: LogTime) -> ReadOutcome {
         let Some(read) = self.reads.0.get(&id) else { return ReadOutcome::Gone };
         let Stage::Serving { leased, applied } = read.stage else { return ReadOutcome::Again };
+        // A write that isn't applied yet may have an earlier time, and extend the life of what looks expired.
+        let writes_end = self.leader().map(|leader| leader.writes_end);
+        let awaited = writes_end.filter(|end| *end > applied && read.read == ReadConsistency::Linearizable);
         let next = if leased && !self.has_lease(cx) {
             Some(Stage::Waiting)
         } else if passed > LogTime(0) {
-            self.log_time(cx, passed).map(|offset| Stage::Ready { offset, leased, by_log: true })
+            let by_log =
+                self.log_time(cx, passed).map(|offset| Stage::Ready { offset, leased, by_log: true });
+            by_log.or(awaited.map(|end| Stage::ready(end, leased)))
         } else {
             None
         };
@@ -163,8 +168,8 @@ impl Replica {
 
     /// Ensures that the log contains a record with the time `passed` or later, so that entries which have
     /// expired by then stay expired under the next leader, whose clock may be behind. Returns the offset
-    /// that has to be applied first. `None` if this replica doesn't lead or can't commit now: then the
-    /// result is returned as it is, because reads must not depend on writes.
+    /// that has to be applied first. `None` if this replica doesn't lead or can't commit now: reads
+    /// must not depend on new records.
     fn log_time(&mut self, cx: &Context<'_>, passed: LogTime) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
         if !leader.step_down.accepts_writes() {
