@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clusterkit_api::queue::limits::VISIBILITY_DEFAULT;
-use clusterkit_api::queue::{HeldJob, JobHandle, Lease, LeasedJob, SettleAction};
+use clusterkit_api::queue::{GetQueue, HeldJob, JobHandle, Lease, LeasedJob, SettleAction};
 use clusterkit_api::text::to_base64;
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, join_all};
@@ -52,7 +52,11 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
     let visibility = input.visibility_timeout.map(|seconds| VISIBILITY.seconds(seconds)).transpose()?;
     let wait = input.wait_time_seconds.map(|seconds| WAIT.seconds(seconds)).transpose()?;
     let settings = queue.settings().await?;
-    let visibility = visibility.or(settings.seconds(&VISIBILITY)).map(|it| it.max(VISIBILITY_MIN));
+    let mut visibility = visibility.or(settings.seconds(&VISIBILITY)).map(|it| it.max(VISIBILITY_MIN));
+    if visibility.is_none() && settings.seconds(&RETENTION).is_some() {
+        // Without the duration of the lease, the age of a message is unknown, and no message is dropped.
+        visibility = queue.call(GetQueue(queue.name.clone())).await.ok().map(|it| it.settings.visibility.0);
+    }
     let until = Instant::now() + wait.or(settings.seconds(&WAIT)).unwrap_or_default();
     for _ in (0..ROUNDS_MAX).take_while(|_| until.elapsed() < OVERTIME_MAX) {
         let wait = until.saturating_duration_since(Instant::now());
@@ -60,10 +64,11 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
         let Some((_, first)) = leased.first() else { break };
         // The work queue may have a shorter visibility timeout than its attributes say.
         let lease_left = visibility.unwrap_or_else(|| {
-            Duration::from_millis(first.until.0).saturating_sub(unix_time()).min(VISIBILITY_DEFAULT)
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+            Duration::from_millis(first.until.0).saturating_sub(now).min(VISIBILITY_DEFAULT)
         });
         let removals: Vec<_> =
-            leased.iter().map(|(handle, job)| retire(&queue, &settings, *handle, job)).collect();
+            leased.iter().map(|(handle, job)| retire(&queue, &settings, visibility, *handle, job)).collect();
         // The leases of the other messages are already running.
         let patience = match removals.iter().any(Option::is_none) {
             true => (lease_left / 4).max(RETIRE_TIMEOUT_MIN),
@@ -90,11 +95,14 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
 fn retire(
     queue: &Queue<'_>,
     settings: &Settings,
+    visibility: Option<Duration>,
     handle: JobHandle,
     job: &LeasedJob,
 ) -> Option<impl Future<Output = bool>> {
-    let age = unix_time().saturating_sub(Duration::from_millis(job.enqueued_at.0));
-    if settings.seconds(&RETENTION).is_some_and(|retention| age > retention) {
+    // Both times are those of the partition's log, which can differ from the clock of this node.
+    let age_at_lease_end = Duration::from_millis(job.until.0.saturating_sub(job.enqueued_at.0));
+    let limits = settings.seconds(&RETENTION).zip(visibility);
+    if limits.is_some_and(|(retention, visibility)| age_at_lease_end > retention + visibility) {
         let removal = settle_one(queue, HeldJob { job: handle, lease: job.lease }, SettleAction::Ack);
         return Some(Either::Left(removal.map(|_| true)));
     }
@@ -104,10 +112,6 @@ fn retire(
         // If the dead-letter queue is deleted, delivering the message is the only way not to lose it.
         !moved.is_err_and(|error| error.kind.is_sender_fault())
     }))
-}
-
-fn unix_time() -> Duration {
-    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 fn to_message(queue: &Queue<'_>, input: &ReceiveInput, handle: JobHandle, job: &LeasedJob) -> Value {

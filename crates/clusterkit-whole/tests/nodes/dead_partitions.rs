@@ -60,6 +60,24 @@ fn arn(queue: &str) -> String {
 }
 
 #[test]
+fn the_retention_of_a_message_follows_the_time_of_its_partition() {
+    let mut cluster = formed();
+    for (queue, attributes) in [
+        ("plain", json!({"MessageRetentionPeriod": "60"})),
+        ("visible", json!({"MessageRetentionPeriod": "60", "VisibilityTimeout": "40"})),
+    ] {
+        assert!(received(&mut cluster, queue, &attributes).is_string(), "{queue}");
+        sqs(&mut cluster, "SendMessage", &json!({"QueueUrl": queue, "MessageBody": "second"}));
+        let receive = json!({"QueueUrl": queue, "MaxNumberOfMessages": 10});
+        cluster.run_for(Duration::from_secs(55));
+        let (_, young) = sqs(&mut cluster, "ReceiveMessage", &receive);
+        assert_eq!(young["Messages"].as_array().map(Vec::len), Some(2), "{queue}");
+        cluster.run_for(Duration::from_secs(45));
+        assert_eq!(sqs(&mut cluster, "ReceiveMessage", &receive).1, json!({}), "{queue}");
+    }
+}
+
+#[test]
 fn a_batch_reads_all_keys_of_the_other_partitions() {
     // Small and large values are read in different ways.
     for bytes in [1, 1 << 20] {
