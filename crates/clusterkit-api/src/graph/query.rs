@@ -246,10 +246,11 @@ impl GraphQuery {
         if json.len() > QUERY_BYTES_MAX {
             return Err(InvalidQuery::new("", format!("too long; use at most {QUERY_BYTES_MAX} bytes")));
         }
+        let describe = |error: &serde_json::Error| format!("{error}; see \"Queries\" in docs/graph.md");
         let mut reader = serde_json::Deserializer::from_slice(json);
         let query: Self = serde_path_to_error::deserialize(&mut reader)
-            .map_err(|error| InvalidQuery::new(pointer(error.path()), error.inner().to_string()))?;
-        reader.end().map_err(|error| InvalidQuery::new("", error.to_string()))?;
+            .map_err(|error| InvalidQuery::new(pointer(error.path()), describe(error.inner())))?;
+        reader.end().map_err(|error| InvalidQuery::new("", describe(&error)))?;
         query.check()?;
         Ok(query)
     }

@@ -29,6 +29,7 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_CALLS_MAX: usize = 1_024;
 /// Number of calls that are buffered for the stream. Further ones wait.
 const BUFFERED_CALLS_MAX: usize = 16;
+const ENDED: &str = "the program has ended; restart it and its sidecar";
 
 /// The program that keeps the data of this node.
 ///
@@ -128,7 +129,7 @@ impl Program {
         let outcome = match context.cancelled().run_until_cancelled(&mut reply).await {
             Some(outcome) => outcome?,
             None => {
-                self.calls.send(Call { id, kind: Some(Kind::Cancel(Cancel {})) }).await?;
+                self.calls.send(Call { id, kind: Some(Kind::Cancel(Cancel {})) }).await.map_err(|_| ENDED)?;
                 reply.await?
             }
         };
@@ -147,8 +148,7 @@ impl Program {
         context: Option<Context>,
     ) -> Result<(u64, oneshot::Receiver<Outcome>), BoxError> {
         let permit = permits.acquire_owned().await?;
-        let slot =
-            self.calls.reserve().await.map_err(|_| "the program has ended; restart it and its sidecar")?;
+        let slot = self.calls.reserve().await.map_err(|_| ENDED)?;
         let (id, (reply, replied)) = (self.call_count.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.open.lock().insert(id, OpenCall { reply, context, _permit: permit });
         slot.send(Call { id, kind: Some(kind) });
