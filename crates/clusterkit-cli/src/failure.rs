@@ -56,7 +56,7 @@ pub(crate) enum Failure {
     )]
     OtherCount { path: PathBuf, present: u32, wanted: u32 },
     /// A founding token cannot be created.
-    #[error("cannot create the token: {0}")]
+    #[error("cannot create the token: {0}; check the system's source of randomness, and retry")]
     Founding(clusterkit::BoxError),
     /// The user has no directory for contexts.
     #[error("there is no directory for contexts; set HOME or XDG_CONFIG_HOME")]
@@ -103,7 +103,7 @@ pub(crate) enum Failure {
     )]
     FileLimit { needed: u64, allowed: u64 },
     /// A file, a directory or standard input cannot be read, written or used.
-    #[error("cannot {verb} {}: {source}; check the path, its permissions and the disk", file.display())]
+    #[error("cannot {verb} {}: {source}; check the file, its path, its permissions and the disk", file.display())]
     File { verb: &'static str, file: PathBuf, source: io::Error },
     /// A line of an import has a format that no export writes. Earlier lines are imported. The next line starts at
     /// the offset `behind`.

@@ -52,7 +52,7 @@ pub(crate) fn security(settings: &Layer) -> Result<Option<Security>, ConfigError
         (None, None, None, _) => {}
         _ => {
             return Err(ConfigError::Security(
-                "--tls-cert, --tls-key or --tls-ca is missing, or a join token is set; set only those three",
+                "--tls-cert, --tls-key or --tls-ca is missing, or a join token is set; set all three, and no token",
             ));
         }
     }
