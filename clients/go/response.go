@@ -106,6 +106,9 @@ func (r *response) errOfKind(kind ErrorKind) error {
 func (p *problem) toError(kind ErrorKind, requestID string) *Error {
 	err := newError(kind, cmp.Or(p.RequestID, requestID), "%s", p.Error())
 	err.Code = p.Code
+	if p.Code == noCode {
+		err.Message += "; if this repeats, check the address, the token and the node's log"
+	}
 	if kind == ErrNoSpace || kind == ErrRefused {
 		err.Retryable = p.Retryable
 	}

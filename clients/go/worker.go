@@ -135,7 +135,7 @@ func (w *worker) handle(ctx context.Context, job Job, result chan<- error) {
 	err := errors.New("the handler ended its goroutine; return from the handler instead")
 	defer func() {
 		if value := recover(); value != nil {
-			err = fmt.Errorf("the handler of job %s panicked: %v\n%s", job.ID, value, debug.Stack())
+			err = fmt.Errorf("the handler of job %s panicked: %v; fix the handler:\n%s", job.ID, value, debug.Stack())
 			w.report(err)
 		}
 		result <- err

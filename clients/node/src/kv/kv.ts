@@ -4,7 +4,7 @@ import { InvalidArgumentError, VersionMismatchError } from "../errors.js";
 import type { Unchecked } from "../json.js";
 import { PAGE_ENTRIES_MAX } from "../limits.js";
 import type { Call } from "../net/call.js";
-import type { Reply } from "../net/reply.js";
+import { messageOf, type Reply } from "../net/reply.js";
 import type { ReadOptions, ServiceOptions, WriteOptions } from "../options.js";
 import type { Scope } from "../scope.js";
 import * as wire from "../wire.js";
@@ -244,6 +244,6 @@ function condition({ ifVersion, ifAbsent, ifExists }: SetOptions): Record<string
 /** Fails if the key is missing, which a write only reports if its condition requires the key. */
 function existing(reply: Reply): Reply {
   if (reply.problem === undefined) return reply;
-  const { detail, code, requestId } = reply.problem;
-  throw new VersionMismatchError(detail, { code, requestId });
+  const { code, requestId } = reply.problem;
+  throw new VersionMismatchError(messageOf(reply.problem), { code, requestId });
 }

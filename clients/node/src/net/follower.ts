@@ -6,7 +6,7 @@ import { backoffMs } from "../plan/retry-policy.js";
 import { Topology } from "../topology.js";
 import { formatDuration, withQuery } from "../wire.js";
 import { AttemptLog, newRequestId } from "./attempt-log.js";
-import { Reply } from "./reply.js";
+import { messageOf, Reply } from "./reply.js";
 import type { Routes } from "./routes.js";
 import type { Transport } from "./transport.js";
 
@@ -154,7 +154,7 @@ export class Follower {
     if (reply.problem !== undefined) {
       const { status, code, detail } = reply.problem;
       if (status >= 500 || status === 429) return { failure: detail };
-      if (status === 401 || status === 403) return new DeniedError(detail, { code, requestId });
+      if (status === 401 || status === 403) return new DeniedError(messageOf(reply.problem), { code, requestId });
       return new ProtocolError(`${address} responded with: ${detail}`, { requestId });
     }
     try {

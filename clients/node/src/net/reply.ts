@@ -37,9 +37,15 @@ export function problemOf(fields: Unchecked, status: number, requestId: string):
   };
 }
 
+/** Returns the message of a final problem. Only the problems of ClusterKit have their own advice. */
+export function messageOf({ code, detail }: Problem): string {
+  return code === UNKNOWN ? `${detail}; if this repeats, check the address, the token and the node's log` : detail;
+}
+
 /** Converts a final problem to an error. `current` is the version of the key, if the response has one. */
 export function refusal(problem: Problem, current?: bigint): errors.ClusterKitError {
-  const { status, code, detail, requestId, retryable } = problem;
+  const { status, code, requestId, retryable } = problem;
+  const detail = messageOf(problem);
   const details = { code, requestId, current };
   switch (code) {
     case "exists":

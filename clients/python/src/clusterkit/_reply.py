@@ -92,7 +92,8 @@ class Problem:
         if self.code == _NO_CODE and self.status in (401, 403):  # the response to HEAD has no body
             kind = kind or errors.DeniedError
         kind = kind or _BY_CODE.get(self.code) or _BY_STATUS.get(self.status, errors.RefusedError)
-        error = kind(self.detail, code=self.code, request_id=self.request_id)
+        advice = "; if this repeats, check the address, the token and the node's log" if self.code == _NO_CODE else ""
+        error = kind(self.detail + advice, code=self.code, request_id=self.request_id)
         if isinstance(error, errors.NoSpaceError | errors.RefusedError):
             error.retryable = self.retryable
         return error

@@ -95,7 +95,8 @@ class Worker(Blocking[AsyncWorker]):
             raise
         if error := thread.result():
             # `SystemExit` would end the background loop.
-            raise error if isinstance(error, Exception) else RuntimeError(f"the handler raised {error!r}")
+            advice = "to fail a job, raise a subclass of Exception"
+            raise error if isinstance(error, Exception) else RuntimeError(f"the handler raised {error!r}; {advice}")
 
     def _call_handler(self, job: Job, cancelled: threading.Event) -> BaseException | None:
         try:

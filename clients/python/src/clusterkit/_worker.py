@@ -117,7 +117,8 @@ class AsyncWorker:
         try:
             done, _ = await asyncio.wait([handling, holding], return_when=asyncio.FIRST_COMPLETED)
             if handling not in done:
-                _log.warning("lost the lease of job %s of queue %s; cancelling its handler", job.id, self._queue.name)
+                text = "lost the lease of job %s of queue %s; cancelling its handler; if frequent, raise `visibility`"
+                _log.warning(text, job.id, self._queue.name)
                 return
         finally:
             await _cancel([handling, holding])
