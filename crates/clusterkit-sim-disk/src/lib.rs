@@ -133,6 +133,12 @@ impl SimDisk {
         self.state().capacity_bytes = capacity_bytes;
     }
 
+    /// Limits the number of files, like the inodes of a file system; `None` removes the limit. At the limit,
+    /// creating a file fails with [`io::ErrorKind::StorageFull`]. Directories don't count.
+    pub fn set_file_count_max(&self, file_count_max: Option<usize>) {
+        self.state().file_count_max = file_count_max;
+    }
+
     /// Flips a bit of a file, on the disk and in the cache. Does nothing if `byte` is beyond the end of the
     /// file.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u32) -> Result<(), DiskError> {

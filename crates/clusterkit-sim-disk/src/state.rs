@@ -19,6 +19,7 @@ pub(super) type InodeId = u64;
 pub(super) struct State {
     pub(super) boot: u64,
     pub(super) capacity_bytes: Option<u64>,
+    pub(super) file_count_max: Option<usize>,
     pub(super) random: Random,
     pub(super) inodes: BTreeMap<InodeId, Inode>,
     pub(super) locks: BTreeSet<PathBuf>,
@@ -66,6 +67,7 @@ impl State {
         State {
             boot: 0,
             capacity_bytes: None,
+            file_count_max: None,
             random: Random::new(0),
             inodes: BTreeMap::new(),
             locks: BTreeSet::new(),
@@ -118,6 +120,9 @@ impl State {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         self.check_dir(parent(path))?;
+        if self.file_count_max.is_some_and(|max| self.names.len() >= max) {
+            return fate.answer().and(Err(io::ErrorKind::StorageFull.into()));
+        }
         let inode = self.inode_next;
         if fate != OperationOutcome::Fails {
             self.inode_next += 1;

@@ -73,7 +73,10 @@ impl SegmentDir {
         let unfinished = path.with_extension(&SUFFIX_UNFINISHED[1..]);
         let file = match self.fill(&unfinished, bytes) {
             Err(error) if is_full(&error) => {
-                self.disk.remove(&unfinished)?;
+                // Without a free inode, the file was never created.
+                if self.disk.exists(&unfinished)? {
+                    self.disk.remove(&unfinished)?;
+                }
                 return Err(error);
             }
             outcome => outcome?,

@@ -279,6 +279,23 @@ fn changes_refused_on_a_full_disk_lose_no_data() {
 }
 
 #[test]
+fn a_disk_without_free_inodes_counts_as_full() {
+    let disk = SimDisk::new();
+    let mut log = reopen(&disk);
+    log.create(HOT, 0).unwrap();
+    disk.set_file_count_max(Some(disk.list(Path::new(DIR)).unwrap().len()));
+    let upkeep = log.prepare_next();
+    assert!(matches!(upkeep, Err(ChangeError::DiskFull(_))), "{upkeep:?}");
+    let end = append_until_full(&mut log);
+    disk.set_file_count_max(None);
+    log.append(HOT, end, &[record(1)]).unwrap();
+    log.sync().unwrap();
+    let expected = contents(&log);
+    disk.crash_clean();
+    assert_eq!(contents(&reopen(&disk)), expected);
+}
+
+#[test]
 fn a_log_with_too_many_segments_refuses_appends_until_some_are_freed() {
     let disk = SimDisk::new();
     let mut log = reopen(&disk);
