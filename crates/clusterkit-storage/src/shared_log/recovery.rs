@@ -398,11 +398,12 @@ impl FoundLog {
     fn cut(&self, active: &Segment) -> Result<Option<TornTail>, DiskError> {
         let position = self.position;
         let written_end = self.written_end(self.at, position)?;
+        write_zeros(&*active.file, position, written_end)?;
+        // Sync even if there is nothing to cut: an earlier process may have ended before it synced its zeros.
+        active.file.sync_data()?;
         if written_end <= position {
             return Ok(None);
         }
-        write_zeros(&*active.file, position, written_end)?;
-        active.file.sync_data()?;
         Ok(Some(TornTail { segment: active.path.to_path_buf(), position, bytes: written_end - position }))
     }
 

@@ -510,6 +510,47 @@ fn a_torn_tail_is_cut_off_and_later_entries_do_not_come_back() {
 }
 
 #[test]
+fn a_torn_tail_does_not_come_back_after_a_start_was_killed_while_cutting_it() {
+    let torn = SimDisk::new();
+    let mut log = reopen(&torn);
+    log.create(StreamId(1), 0).unwrap();
+    append(&mut log, 1, 1);
+    log.sync_with_mark().unwrap();
+    let synced = payload(1, 0);
+    let (segment, position) = place(&torn, &synced);
+    let tail = position + HEADER + synced.len() as u64;
+    // Record 1 fills its page, so that a crash can keep a new record 1 and the old record 2.
+    let filler = |byte| Bytes::from(vec![byte; PAGE_BYTES - (tail + HEADER) as usize]);
+    log.append(StreamId(1), 1, &[filler(1), Bytes::from("cut off")]).unwrap();
+    // Both records reach the disk, but the first one is torn and the mark doesn't cover them.
+    log.sync().unwrap();
+    torn.crash_clean();
+    torn.flip_bit(&segment, tail, 0).unwrap();
+
+    let appended = [synced, filler(2)];
+    for count in 0.. {
+        let killed = torn.fork();
+        killed.stop_after(count);
+        if let Ok((_, recovery)) = open(&killed) {
+            assert_eq!(recovery.torn.map(|torn| torn.position), Some(tail));
+            break;
+        }
+        killed.kill();
+        let mut log = reopen(&killed);
+        log.append(StreamId(1), 1, &appended[1..]).unwrap();
+        // The power fails after the write, during the sync.
+        killed.stop_after(1);
+        log.sync().unwrap_err();
+        for seed in 0..50 {
+            let disk = killed.fork();
+            disk.crash(seed);
+            let records = &contents(&reopen(&disk))[&1].records;
+            assert!(appended.starts_with(records), "operation {count}, seed {seed}: {:?}", records.last());
+        }
+    }
+}
+
+#[test]
 fn a_log_without_its_format_is_not_a_new_log() {
     let (disk, _) = closed();
     disk.remove(&Path::new(DIR).join("format")).unwrap();
