@@ -372,10 +372,10 @@ pub struct FailedAttempt {
 
 impl fmt::Display for FailedAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.node.as_str() {
-            "" => self.cause.fmt(f),
-            node => write!(f, "{node}: {}", self.cause),
-        }
+        write!(f, "{}{}{}", self.node, if self.node.is_empty() { "" } else { ": " }, self.cause)?;
+        // The error of the call has no source, and only the last cause shows a refused certificate.
+        let causes = std::iter::successors(self.cause.source(), |&cause| cause.source());
+        causes.last().map_or(Ok(()), |cause| write!(f, ": {cause}"))
     }
 }
 
@@ -426,6 +426,13 @@ mod tests {
         check(code::NODE_STOPPED, true);
         check(code::REFUSED, false);
         check(code::NO_CONTROLLER, false);
+    }
+
+    #[test]
+    fn a_failed_connection_shows_its_cause() {
+        let mut reasons = FailedAttempts::new("r".to_owned());
+        reasons.push("a:1", AttemptError::Unreachable(Arc::new(std::io::Error::other("unknown issuer"))));
+        assert_eq!(reasons.to_string(), "a:1: could not connect: unknown issuer");
     }
 
     #[test]
