@@ -51,7 +51,7 @@ class Call:
 
     def patience(self, rest: float, failed_nodes: int) -> float:
         """Returns the time that a node has to respond. If any replica can, the client soon tries another one."""
-        if self.key is None and self.address is None:
+        if (self.key is None and self.address is None) or self.kind is CallKind.SWEEP:
             return rest
         longest = limits.ATTEMPT_TIMEOUT
         if self.kind is CallKind.READ and not self.needs_leader:

@@ -121,7 +121,10 @@ class AsyncQueue:
         return reply.json(lambda body: QueueStats(*(typed(body[name], int) for name in QueueStats.__match_args__)))
 
     async def delete(self) -> int:
-        """Deletes the queue with all its jobs, and returns their number; 0 if the queue doesn't exist."""
+        """Deletes the queue with all its jobs, and returns their number; 0 if the queue doesn't exist.
+
+        After `OutcomeUnknownError`, the deletion may still be under way, so use a new name for new jobs.
+        """
         reply = await self._scope.run(Call(CallKind.SWEEP, "DELETE", self._path, key=self._key))
         return 0 if reply.is_missing else reply.field("removed", int)
 

@@ -81,11 +81,11 @@ impl Call {
         !matches!(self.kind, CallKind::Sweep | CallKind::Read(Read::After(_) | Read::Any | Read::Session))
     }
 
-    /// Returns the time that a node has to respond. Requests to all partitions have until the deadline. If
-    /// any replica can respond, the client soon tries another one; this time doubles with each failed node.
+    /// Returns the time that a node has to respond. Requests to all partitions and sweeps have until the
+    /// deadline. If any replica can respond, the client soon tries another one; this time doubles with each failed node.
     pub(super) fn attempt_timeout(&self, deadline: Instant, failed_nodes: usize) -> Duration {
         let rest = deadline.saturating_duration_since(Instant::now());
-        if self.target == Target::Any {
+        if self.target == Target::Any || self.kind == CallKind::Sweep {
             return rest;
         }
         let longest = match &self.kind {

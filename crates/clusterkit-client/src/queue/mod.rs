@@ -205,7 +205,8 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// See [`Queue`].
+    /// See [`Queue`]. After [`Error::OutcomeUnknown`], the deletion may still be under way, so use a new name
+    /// for new jobs.
     pub async fn delete(&self) -> Result<u64, Error> {
         let call = self.call(Method::DELETE, &self.path(""), CallKind::Sweep);
         match self.scope.run(&call).await?.unless_missing() {
