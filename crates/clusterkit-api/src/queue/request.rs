@@ -108,6 +108,10 @@ pub struct SetQueueAttributes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetQueueAttributes(pub QueueName);
 
+/// Reads the default duration of the leases of a queue. Needs only its first lane.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GetVisibility(pub QueueName);
+
 /// Changes many jobs of a queue. Returns their number. After an error, some jobs may be changed, and the same request
 /// changes the rest.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use clusterkit::PartitionId;
 use clusterkit_api::code;
 use clusterkit_api::queue::{
     CancelJobs, ChangeQueue, ConfigureQueue, CreateQueue, Enqueue, GetJob, GetQueue, GetQueueAttributes,
-    HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAttributes, QueueLimit,
-    QueueName, QueueRefusal, QueueSetting, QueueStatus, SetQueueAttributes, Settle, SettleAction,
+    GetVisibility, HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAttributes,
+    QueueLimit, QueueName, QueueRefusal, QueueSetting, QueueStatus, SetQueueAttributes, Settle, SettleAction,
     SettleOutcome, WaitForJob,
 };
 use clusterkit_services::queue::{JobPage, LeaseRequest, Readiness};
@@ -63,6 +63,8 @@ operations! {
         |change, call| call.server.queue.set_attributes(change.queue, change.set, change.remove, call.options);
     GetQueueAttributes => QueueAttributes: "queue.get_attributes", needs Read, Read [0],
         |GetQueueAttributes(queue), call| call.server.queue.attributes(queue, call.options);
+    GetVisibility => Duration: "queue.get_visibility", needs Read, Read [0],
+        |GetVisibility(queue), call| call.server.queue.visibility(&queue, call.options);
     // Returns the number of jobs.
     ChangeQueue => u64: "queue.change", needs Admin audits (|it| format!("{} {:?}", it.queue, it.action)), Write [queue],
         |change, call| call.server.queue.change(&change.queue, change.action, call.options);

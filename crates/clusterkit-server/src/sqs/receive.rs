@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clusterkit_api::queue::limits::VISIBILITY_DEFAULT;
-use clusterkit_api::queue::{GetQueue, HeldJob, JobHandle, Lease, LeasedJob, SettleAction};
+use clusterkit_api::queue::{GetVisibility, HeldJob, JobHandle, Lease, LeasedJob, SettleAction};
 use clusterkit_api::text::to_base64;
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, join_all};
@@ -54,8 +54,8 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
     let settings = queue.settings().await?;
     let mut visibility = visibility.or(settings.seconds(&VISIBILITY)).map(|it| it.max(VISIBILITY_MIN));
     if visibility.is_none() && settings.seconds(&RETENTION).is_some() {
-        // Without the duration of the lease, the age of a message is unknown, and no message is dropped.
-        visibility = queue.call(GetQueue(queue.name.clone())).await.ok().map(|it| it.settings.visibility.0);
+        // The age of a message follows from the end and the duration of its lease.
+        visibility = Some(queue.call(GetVisibility(queue.name.clone())).await?);
     }
     let until = Instant::now() + wait.or(settings.seconds(&WAIT)).unwrap_or_default();
     for _ in (0..ROUNDS_MAX).take_while(|_| until.elapsed() < OVERTIME_MAX) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use clusterkit_api::queue::limits::LANES_MAX;
 use clusterkit_api::queue::{
@@ -157,6 +158,16 @@ impl QueueStore {
             QueueQueryResult::Attributes(attributes) => Ok(attributes),
             _ => Err(UNEXPECTED),
         }
+    }
+
+    /// Returns the default duration of the leases of a queue.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue doesn't exist ([`ServiceError::Queue`]) or its first lane doesn't respond in time
+    /// ([`ServiceError::Query`]).
+    pub async fn visibility(&self, queue: &QueueName, options: &RequestOptions) -> Result<Duration> {
+        Ok(self.status_in(queue, 0, options).await?.settings.visibility.0)
     }
 
     /// Deletes a queue, or changes many of its jobs. Returns the number of jobs.
