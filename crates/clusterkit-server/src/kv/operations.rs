@@ -10,7 +10,7 @@ use clusterkit_api::kv::{
     WriteOutcome,
 };
 use clusterkit_api::{Reply, code};
-use clusterkit_data::{Ack, LogTime};
+use clusterkit_data::{Ack, LogTime, WriteError};
 use clusterkit_services::kv::ScanPage;
 use clusterkit_services::{RequestOptions, ServiceError};
 
