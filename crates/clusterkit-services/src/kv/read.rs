@@ -76,7 +76,7 @@ impl Reader<'_> {
             let bytes_max = if scan.with_values { bytes_left.min(examined_left) } else { examined_left };
             let query = first(&range, after.as_ref(), rows_next.min(rows_left));
             let found = self.state.range(&Query { bytes_max, ..query })?;
-            rows_next *= 2;
+            rows_next = (rows_next * 2).min(EXAMINED_ENTRIES_MAX);
             for (at, row) in &found.entries {
                 let key = row::key_of(self.namespace, at);
                 let (description, inline) = row::read_entry(row.clone());

@@ -41,6 +41,19 @@ fn a_scan_returns_live_entries_with_the_prefix() {
     check("d", &[]);
 }
 
+/// With little room in the page, each step of the scan reads one row.
+#[test]
+fn a_scan_of_a_nearly_full_page_ends_after_many_expired_entries() {
+    let mut lab = Lab::default();
+    for number in 0..100 {
+        lab.write(put_until(format!("k{number}").leak(), "old", 10));
+    }
+    lab.write(Write::put("z", "value"));
+    lab.now = 10;
+    let scan = Scan { bytes_max: 1, with_values: true, ..Scan::new("") };
+    assert_eq!(page(&lab, scan), (vec!["z".to_owned()], None));
+}
+
 #[test]
 fn the_pages_of_a_scan_return_every_entry_once() {
     for (entries_max, bytes_max) in [(1, u32::MAX), (2, u32::MAX), (9, 1), (9, 6), (2, 16)] {
