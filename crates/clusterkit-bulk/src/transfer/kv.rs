@@ -25,10 +25,21 @@ pub struct Line {
     expires_at_ms: Option<u64>,
 }
 
+/// A [`Line`] without other fields, so that a misspelled expiry isn't dropped. The listings of nodes have more fields.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ImportedLine {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value_base64: String,
+    expires_at_ms: Option<u64>,
+}
+
 impl Line {
     /// Parses and checks a line.
     pub fn parse(text: &[u8]) -> Result<Self, InvalidLine> {
-        let line: Self = serde_json::from_slice(text)?;
+        let ImportedLine { key, key_base64, value_base64, expires_at_ms } = serde_json::from_slice(text)?;
+        let line = Self { key, key_base64, value_base64, expires_at_ms };
         line.check().map(|()| line)
     }
 
@@ -99,6 +110,12 @@ mod tests {
         };
         check(r#""key":"a","value_base64":"aGk=""#);
         check(r#""key_base64":"/w==","value_base64":"","expires_at_ms":5"#);
+    }
+
+    #[test]
+    fn a_line_with_an_unknown_field_is_invalid() {
+        let error = Line::parse(br#"{"key":"a","value_base64":"","ttl":"30s"}"#).expect_err("refused");
+        assert!(error.to_string().contains("unknown field `ttl`"), "{error}");
     }
 
     #[test]
