@@ -53,7 +53,8 @@ pub(crate) fn run(options: &Recover) -> Result {
     print(output, &report, |_| {
         format!(
             "{node} is the only node of the new cluster {cluster}. Start it, then start the others with empty data directories \
-         and its address as a seed. If cluster_id is configured, change it to {cluster} first."
+         and its address as a seed. If cluster_id is configured, change it to {cluster} first. \
+         Keep their old directories: they may have the only copy of partitions that are incomplete or missing here."
         )
     })
 }
