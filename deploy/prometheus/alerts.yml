@@ -24,7 +24,7 @@ groups:
 
       - alert: ClusterKitErrors
         expr: >
-          sum by (job) (rate(clusterkit_service_call_errors_total{code=~"internal|no_space|not_enough_replicas|outcome_unknown|overloaded|unavailable"}[5m]))
+          sum by (job) (rate(clusterkit_service_call_errors_total{code=~"internal|no_space|not_all_replicas|not_enough_replicas|outcome_unknown|overloaded|unavailable"}[5m]))
           / sum by (job) (rate(clusterkit_service_calls_total[5m])) > 0.01
         for: 5m
         labels: { severity: critical }

@@ -69,7 +69,7 @@ fn partition_of(server: &Server, key: &[u8]) -> Option<PartitionId> {
 
 operations! {
     // Returns a result for each operation.
-    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_access),
+    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_access) parts (<[_]>::iter),
         Write, |Batch(operations), call| batch(operations, call);
     // Returns the number of deleted keys.
     DeletePrefix => u64: "kv.delete_prefix", needs Write, Write, |request, call| delete_prefix(request, call);

@@ -159,7 +159,8 @@ impl CallMetrics {
     }
 }
 
-fn is_failure_of_cluster(error: Code) -> bool {
+/// Returns true if the error is caused by the state of the cluster, and not by the request.
+pub(crate) fn is_failure_of_cluster(error: Code) -> bool {
     error == code::INTERNAL
         || error == code::OUTCOME_UNKNOWN
         || error.is_retryable() && error != code::NOT_LEADER

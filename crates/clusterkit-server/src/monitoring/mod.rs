@@ -17,7 +17,7 @@ use clusterkit_data::Data;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-pub(crate) use self::calls::{CallMetrics, FinishedCall};
+pub(crate) use self::calls::{CallMetrics, FinishedCall, is_failure_of_cluster};
 use self::calls::{SECONDS_KEPT, Second};
 use crate::service::Server;
 

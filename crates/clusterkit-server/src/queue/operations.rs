@@ -49,10 +49,10 @@ operations! {
     Pop => Option<(JobHandle, LeasedJob)>: "queue.pop", needs Write, Write [queue], |request, call| pop(request, call);
     WaitForJob => bool: "queue.wait", needs Read, Read [queue], |request, call| wait(request, call);
     // `Settle` and `CancelJobs` return a result for each job.
-    Settle => Vec<Result<()>>: "queue.settle", needs Write,
+    Settle => Vec<Result<()>>: "queue.settle", needs Write parts (<[_]>::iter),
         SessionWrite (|settle, _| common_partition(settle.jobs.iter().map(|held| held.job))),
         |request, call| settle(request, call);
-    CancelJobs => Vec<Result<()>>: "queue.cancel", needs Write,
+    CancelJobs => Vec<Result<()>>: "queue.cancel", needs Write parts (<[_]>::iter),
         Write (|CancelJobs(jobs), _| common_partition(jobs.iter().copied())),
         |CancelJobs(jobs), call| cancel(jobs, call);
     ConfigureQueue => (): "queue.configure", needs Admin audits (|it| it.queue.to_string()), Write [queue],

@@ -22,7 +22,7 @@ use super::admission::{ReadSize, TURN_MAX};
 use super::error::{CallError, Result, invalid};
 use super::options::{grpc_options, session_signature};
 use super::{GrpcResult, Server};
-use crate::monitoring::{FinishedCall, unix_seconds};
+use crate::monitoring::{FinishedCall, is_failure_of_cluster, unix_seconds};
 
 /// Maximum length of the details of a request in the audit log. They are logged before the request is validated.
 const AUDIT_DETAILS_CHARS_MAX: usize = 400;
@@ -146,6 +146,11 @@ pub(crate) trait Operation: Send + Sized + 'static {
         None
     }
 
+    /// Returns the errors of the parts of a request, if each part has its own result.
+    fn part_errors(_output: &Self::Output) -> impl Iterator<Item = &CallError> {
+        std::iter::empty()
+    }
+
     /// Carries out the request.
     fn run(self, call: Call<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
 }
@@ -156,6 +161,7 @@ pub(crate) trait Operation: Send + Sized + 'static {
 /// - after `needs`: a [`Verb`], or in parentheses a function that returns the [`Access`];
 /// - optionally after `reads`: a function that returns the [`ReadSize`];
 /// - optionally after `audits`: a function that returns the details for the audit log;
+/// - optionally after `parts`: a function that iterates over the results, if each part of the request has its own;
 /// - the [`OperationKind`];
 /// - for a request to one partition: in brackets the field that `partition_of` maps to the partition, or in parentheses
 ///   a function that returns the partition;
@@ -163,7 +169,8 @@ pub(crate) trait Operation: Send + Sized + 'static {
 macro_rules! operations {
     ($(
         $request:ident => $output:ty: $name:literal,
-        needs $($verb:ident)? $(($access:expr))? $(reads ($size:expr))? $(audits ($details:expr))?,
+        needs $($verb:ident)? $(($access:expr))? $(reads ($size:expr))? $(audits ($details:expr))?
+        $(parts ($parts:expr))?,
         $kind:ident $([$key:tt])? $((|$located:pat_param, $server:pat_param| $partition:expr))?,
         |$operation:pat_param, $call:ident| $run:expr;
     )+) => {$(
@@ -185,6 +192,10 @@ macro_rules! operations {
             $(fn audit_details(&self) -> Option<String> {
                 let details: fn(&Self) -> String = $details;
                 Some(details(self))
+            })?
+
+            $(fn part_errors(output: &$output) -> impl Iterator<Item = &CallError> {
+                $parts(output).filter_map(|result| result.as_ref().err())
             })?
 
             $(fn partition(&self, server: &Server) -> Option<PartitionId> {
@@ -273,7 +284,11 @@ impl Caller {
         let result = result
             .await
             .map_err(|error| error.at(partition).explain(&self.server.ck, options.redirect.as_ref()));
-        self.record(&request, result.as_ref().err());
+        let error = match &result {
+            Ok(output) => O::part_errors(output).find(|error| is_failure_of_cluster(error.code())),
+            Err(error) => Some(error),
+        };
+        self.record(&request, error);
         result
     }
 

@@ -92,6 +92,17 @@ fn a_batch_reads_all_keys_of_the_other_partitions() {
 }
 
 #[test]
+fn a_batch_with_an_unavailable_key_counts_as_failed() {
+    let mut cluster = formed();
+    let (alive, dead) = names(&cluster);
+    kill(&mut cluster);
+    let gets = [&alive[0], &dead[0]].map(|key| json!({"op": "get", "key": key}));
+    send(&mut cluster, request_to("POST", "/v1/kv/batch", &json!({"operations": gets}).to_string()));
+    let metrics = send(&mut cluster, request_to("GET", "/metrics", ""));
+    assert!(metrics.contains(r#"clusterkit_service_call_errors_total{code="unavailable"} 1"#), "{metrics}");
+}
+
+#[test]
 fn a_partial_query_finds_all_nodes_of_the_other_partitions() {
     let mut cluster = formed();
     let (alive, _) = names(&cluster);
