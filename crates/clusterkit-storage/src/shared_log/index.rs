@@ -106,8 +106,8 @@ impl Index {
         }
     }
 
-    /// Applies the row of a stream that misses no entries except those of freed segments. Records whose location
-    /// is still unknown were moved by later entries, if they are still needed.
+    /// Applies the row of a stream that is not in the index, or that misses no entries except those of freed
+    /// segments. Records whose location is unknown count as lost until later entries move or remove them.
     pub(super) fn adopt(&mut self, row: &Row) {
         if !self.streams.contains_key(&row.stream) {
             self.create(row.stream, row.start);

@@ -42,6 +42,10 @@
 //! [`OpenError::Damaged`]. A damaged table that follows freed segments can affect all streams, because only
 //! that table says what happened to them in those segments.
 //!
+//! If only a table shows that a stream may have lost an entry, the stream gets its range and note from that
+//! table, and is damaged if it still needs a record from before the table. This can include an intact stream
+//! that was changed in a freed segment between the hole and the table.
+//!
 //! # Files
 //!
 //! Segments are filled with zeros before they are used ([upkeep](SharedLog::begin_upkeep)), so that a sync

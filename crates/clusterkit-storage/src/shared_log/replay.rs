@@ -32,7 +32,7 @@ pub(super) struct Replay {
     /// Numbers of lost entries whose streams are not identified yet.
     pub(super) unattributed_losses: Vec<Range<u64>>,
     pub(super) trail: VecDeque<EntryPosition>,
-    /// Numbers of the entries that were lost since the last table.
+    /// Numbers of the entries that were lost since the last table, except holes that are fully explained.
     pub(super) lost: Vec<Range<u64>>,
 }
 
@@ -106,8 +106,13 @@ impl Replay {
         // Copy the note: otherwise it would keep the large read buffer in memory.
         row.note = row.note.map(|note| Bytes::copy_from_slice(&note));
         let hit = self.lost_between(self.index.last(row.stream), row.last);
-        if hit || row.loss.broken {
+        let is_broken = self.index.stream(row.stream).is_some_and(|stream| stream.broken);
+        if row.loss.broken || hit && is_broken {
             self.index.break_stream(row.stream, row.last);
+        } else if hit {
+            // The hole may have replaced any record, so no known location can be trusted. The row has the range
+            // and the note. Its records count as lost unless later entries move or remove them.
+            self.index.remove(row.stream);
         }
         match self.index.stream(row.stream) {
             Some(stream) if stream.broken => self.index.adopt_note(&row),
@@ -115,7 +120,8 @@ impl Replay {
         }
     }
 
-    /// Returns true if an entry after `last`, up to and including `next`, is lost.
+    /// Returns true if an entry after `last`, up to and including `next`, is lost. After freed segments, the lost
+    /// entry may belong to another stream.
     fn lost_between(&self, last: u64, next: u64) -> bool {
         self.lost.iter().any(|lost| lost.start.max(last + 1) < lost.end.min(next.saturating_add(1)))
     }
@@ -149,10 +155,12 @@ impl Replay {
 
     /// Handles an entry that doesn't follow the last known entry of its stream, which proves that a hole
     /// affects this stream. If a hole lost exactly one entry and this entry names it as its previous one, the
-    /// hole is fully explained.
+    /// hole is fully explained and affects no other stream.
     fn attribute_loss(&mut self, header: &EntryHeader) {
         let previous = header.previous();
-        self.unattributed_losses.retain(|lost| *lost != (previous..previous + 1));
+        let explained = previous..previous + 1;
+        self.unattributed_losses.retain(|lost| *lost != explained);
+        self.lost.retain(|lost| *lost != explained);
     }
 
     /// Handles an entry whose payload is lost but whose header is valid.

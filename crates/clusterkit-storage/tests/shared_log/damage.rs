@@ -690,6 +690,8 @@ fn check_old_hole(created_in: usize, is_next_table_damaged: bool) {
     let (mut log, recovery) = open(&disk).unwrap();
     assert_eq!(recovery.damage.unwrap().streams, [StreamId(2)]);
     log.remove(StreamId(2)).unwrap();
+    // From now on, only the first table after the hole shows that stream 1 lost nothing.
+    log.set_note(StreamId(1), b"note").unwrap();
     fill_segments(&mut log, created_in);
     log.create(StreamId(3), 0).unwrap();
     fill_segments(&mut log, 4);
@@ -713,6 +715,87 @@ fn an_old_hole_does_not_damage_streams_of_later_segments() {
 #[test]
 fn a_hole_and_a_damaged_table_after_it_do_not_keep_each_other() {
     check_old_hole(3, true);
+}
+
+/// Creates streams 1 and 2 with one record each, and makes further changes in the first, second and third
+/// segment. Frees the second segment, and only then damages the header of the first record of stream 2. Checks
+/// that exactly the `damaged` streams are reported and that the others are unchanged, also after further segments
+/// were freed.
+fn check_hole_before_freed_segment(changes: [fn(&mut SharedLog); 3], damaged: &[u64]) {
+    let disk = SimDisk::new();
+    let mut log = reopen(&disk);
+    [1, 2, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
+    append(&mut log, 1, 1);
+    append(&mut log, 2, 1);
+    for (count, change) in (1..).zip(changes) {
+        fill_segments(&mut log, count);
+        change(&mut log);
+    }
+    log.release(StreamId(9), log.stream(StreamId(9)).unwrap().records.end).unwrap();
+    settle(&mut log);
+    assert_eq!(log.segment_count(), 2, "the second segment is freed");
+    let mut expected = contents(&log);
+    expected.retain(|stream, _| !damaged.contains(stream));
+    log.close().unwrap();
+    let (segment, position) = place(&disk, &payload(2, 0));
+    disk.flip_bit(&segment, position + 24, 0).unwrap();
+    for round in 0..3 {
+        let (mut log, recovery) = open(&disk).unwrap();
+        let reported: Vec<u64> = recovery.damage.unwrap().streams.iter().map(|stream| stream.0).collect();
+        assert_eq!(reported, damaged, "round {round}");
+        assert_eq!(contents(&log), expected, "round {round}");
+        log.create(StreamId(8), 0).unwrap();
+        append(&mut log, 8, 100);
+        log.remove(StreamId(8)).unwrap();
+        settle(&mut log);
+    }
+}
+
+#[test]
+fn a_new_hole_does_not_damage_a_stream_created_in_a_freed_segment() {
+    let create = |log: &mut SharedLog| {
+        log.create(StreamId(3), 0).unwrap();
+        log.set_note(StreamId(3), b"note").unwrap();
+        append(log, 3, 1);
+    };
+    let continue_after = |log: &mut SharedLog| {
+        append(log, 3, 1);
+        log.release(StreamId(3), 1).unwrap();
+    };
+    check_hole_before_freed_segment([|_| {}, create, continue_after], &[2]);
+}
+
+#[test]
+fn an_identified_hole_does_not_damage_a_stream_changed_in_a_freed_segment() {
+    let set_note = |log: &mut SharedLog| log.set_note(StreamId(1), b"note").unwrap();
+    check_hole_before_freed_segment([|log| append(log, 2, 1), set_note, |_| {}], &[2]);
+}
+
+#[test]
+fn a_hole_that_hides_a_replaced_record_does_not_bring_back_the_old_one() {
+    let disk = SimDisk::new();
+    let mut log = reopen(&disk);
+    [1, 2, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
+    append(&mut log, 1, 1);
+    append(&mut log, 2, 1);
+    fill_segments(&mut log, 2);
+    let newer = Bytes::from("newer record");
+    log.truncate(StreamId(2), 0).unwrap();
+    log.append(StreamId(2), 0, std::slice::from_ref(&newer)).unwrap();
+    fill_segments(&mut log, 4);
+    log.release(StreamId(9), log.stream(StreamId(9)).unwrap().records.end).unwrap();
+    settle(&mut log);
+    log.close().unwrap();
+    let (segment, position) = place(&disk, &newer);
+    for header in [position - HEADER, position] {
+        disk.flip_bit(&segment, header + 24, 0).unwrap();
+    }
+    // The first round frees the segment with the hole. The segment with the old record stays.
+    for count in [3, 2] {
+        let (mut log, recovery) = open(&disk).unwrap();
+        assert_eq!((log.segment_count(), recovery.damage.unwrap().streams), (count, vec![StreamId(2)]));
+        settle(&mut log);
+    }
 }
 
 #[test]
