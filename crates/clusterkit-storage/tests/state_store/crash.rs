@@ -2,6 +2,7 @@
 //! mixture.
 
 use clusterkit_sim_disk::SimDisk;
+use clusterkit_storage::disk::Operation;
 use clusterkit_storage::state_store::{Change, ReplicaKey, StateStore};
 
 use crate::model::{Model, Step, contents, open, reopen, run, scripts};
@@ -71,4 +72,52 @@ fn a_crash_during_recovery_leaves_a_possible_state() {
         open,
         |disk, model, context| check_recovered(disk, model.clone(), context),
     );
+}
+
+/// Ends the process during its second checkpoint, and cuts the power early in the next opening. Returns false if
+/// `interrupt` didn't make the checkpoint fail.
+fn check_crash_after_interrupted_checkpoint(context: &str, interrupt: impl Fn(&SimDisk)) -> bool {
+    let killed = SimDisk::new();
+    let store = reopen(&killed);
+    let changes = [Change::Put { key: "key".into(), value: "value".into() }];
+    store.apply(ReplicaKey(0), &changes, 1).unwrap();
+    store.checkpoint().unwrap();
+    store.apply(ReplicaKey(0), &changes, 2).unwrap();
+    interrupt(&killed);
+    if store.checkpoint().is_ok() {
+        return false;
+    }
+    drop(store);
+    killed.kill();
+    for seed in 0..16 {
+        let disk = killed.fork();
+        disk.stop_after(seed % 8);
+        drop(open(&disk));
+        disk.crash(seed);
+        let store = open(&disk).unwrap_or_else(|error| panic!("{context}, seed {seed}: {error:?}"));
+        let applied = contents(&store)[&ReplicaKey(0)].applied;
+        assert!(matches!(applied, 1 | 2), "{context}, seed {seed}: {applied}");
+    }
+    true
+}
+
+#[test]
+fn a_crash_after_a_killed_checkpoint_damages_no_file() {
+    let mut count = 0;
+    while check_crash_after_interrupted_checkpoint(&format!("operation {count}"), |disk| {
+        disk.stop_after(count);
+    }) {
+        count += 1;
+    }
+    assert!(count > 4, "{count}");
+}
+
+#[test]
+fn a_crash_after_a_failed_sync_and_a_restart_damages_no_file() {
+    for seed in 0..8 {
+        assert!(check_crash_after_interrupted_checkpoint(&format!("fault {seed}"), |disk| {
+            disk.set_fault_seed(seed);
+            disk.fail(Operation::Sync, seed % 2);
+        }));
+    }
 }

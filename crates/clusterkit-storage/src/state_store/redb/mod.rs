@@ -152,7 +152,7 @@ struct ScrubCursor {
 
 impl RedbStore {
     /// Opens the store in a directory, or creates it. Reads only the two header slots and the checksum pages
-    /// of each file, even after a crash.
+    /// of each file, even after a crash, and syncs each file.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result<Self, OpenError> {
         disk.create_dir_all(dir)?;
         let manifest = manifest_of(&*disk, dir, options)?;

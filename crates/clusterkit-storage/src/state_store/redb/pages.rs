@@ -8,7 +8,8 @@
 //! and the epoch. So no entry crosses a sector boundary. The epoch of a page is the number of the first sync
 //! after the page was written. redb overwrites its page 0 in place, so that page is stored in the header
 //! slots, together with the length of redb's file and the number of the sync. The slots are written
-//! alternately, so that one of them is always valid.
+//! alternately, so that one of them is always valid. Opening makes the newest slot durable before the other
+//! one is overwritten.
 //!
 //! Syncs are counted in 32 bits. A checkpoint takes two, so one checkpoint a second is possible for 68 years;
 //! then the file refuses writes.
@@ -150,7 +151,7 @@ impl Pages {
         Ok(Self::new(file, path, identity, health, State::of(header, HEADERS_BYTES)))
     }
 
-    /// Opens an existing file that was synced before.
+    /// Opens an existing file that was synced before, and makes its newest header slot durable.
     pub(super) fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -164,6 +165,10 @@ impl Pages {
             other => other?,
         };
         let header = header::read_newest(&*file, path, identity)?;
+        // The next sync overwrites the other slot, which is the only durable one if an earlier process ended
+        // during a sync. Write the slot again: after a failed sync, the operating system considers it written.
+        file.write_at(header::slot_offset(header.synced), &header.encode(identity))?;
+        file.sync_data()?;
         let mut state = State::of(header, file.length()?);
         state.load_entries(&*file)?;
         Ok(Self::new(file, path, identity, health, state))
