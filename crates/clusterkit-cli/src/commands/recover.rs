@@ -25,12 +25,14 @@ pub(crate) fn run(options: &Recover) -> Result {
     let node = recovery.node().to_string();
     let others = recovery.topology().nodes.keys().filter(|other| other.as_str() != node);
     let others: Vec<_> = others.map(ToString::to_string).collect();
+    let version = recovery.topology().version.0;
     let output = options.format.output();
     if output == Output::Table {
         terminal::print(&table::properties([
             ("node", node.clone()),
             ("store", recovery.store().to_string()),
             ("other members", table::or_dash(Some(others.join(" ")))),
+            ("topology", format!("version {version}")),
             ("complete", counted(complete.len(), "partition")),
             ("lack writes", listed(&incomplete)),
             ("not here", listed(&missing)),
@@ -41,7 +43,7 @@ pub(crate) fn run(options: &Recover) -> Result {
     }
     let mut report = json!({
         "node": node, "store": recovery.store().to_string(), "other_members": others,
-        "complete": complete, "incomplete": incomplete, "missing": missing,
+        "topology_version": version, "complete": complete, "incomplete": incomplete, "missing": missing,
     });
     if !options.yes {
         return print(output, &report, |_| {
@@ -54,7 +56,7 @@ pub(crate) fn run(options: &Recover) -> Result {
         format!(
             "{node} is the only node of the new cluster {cluster}. Start it, then start the others with empty data directories \
          and its address as a seed. If cluster_id is configured, change it to {cluster} first. \
-         Keep their old directories: they may have the only copy of partitions that are incomplete or missing here."
+         Keep their old directories: they may have the only copy of data that this node lacks."
         )
     })
 }
