@@ -558,7 +558,9 @@ pub enum InvalidReason {
     )]
     FirstTable,
     /// A new cluster has no members, too many, or the same node or store twice.
-    #[error("the members can't form a cluster; use 1 to 64 with distinct node ids and data directories")]
+    #[error(
+        "the members can't form a cluster; use 1 to 64 members with distinct node ids and data directories"
+    )]
     Members,
     /// The minimum number of in-sync replicas is out of range.
     #[error("min_in_sync is out of range; use 1 to 15")]

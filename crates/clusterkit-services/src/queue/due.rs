@@ -47,7 +47,9 @@ impl Changes<'_, '_> {
                 self.queue(id.queue)?.totals.expired += 1;
                 job.lost_leases = job.lost_leases.saturating_add(1);
                 if job.lost_leases >= LOST_LEASES_MAX && job.retries_max != RETRIES_UNLIMITED {
-                    let reason = format!("{LOST_LEASES_MAX} leases ran out; the job may end its workers");
+                    let reason = format!(
+                        "{LOST_LEASES_MAX} leases expired; check if the job crashes its workers or needs a longer lease"
+                    );
                     JobState::Dead { at: until, reason }
                 } else {
                     JobState::Ready { since: until }

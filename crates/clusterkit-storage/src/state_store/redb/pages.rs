@@ -167,6 +167,7 @@ impl Pages {
         let header = header::read_newest(&*file, path, identity)?;
         // The next sync overwrites the other slot, which is the only durable one if an earlier process ended
         // during a sync. Write the slot again: after a failed sync, the operating system considers it written.
+        // The bytes are the same, so a torn write is harmless.
         file.write_at(header::slot_offset(header.synced), &header.encode(identity))?;
         file.sync_data()?;
         let mut state = State::of(header, file.length()?);

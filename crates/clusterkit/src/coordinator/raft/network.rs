@@ -181,7 +181,11 @@ impl Network {
         let target = Target { addr, node: NodeId::new(&self.node.node).ok() };
         let response =
             self.common.transport.call(&target, class, kind, body, ttl).await.map_err(rpc_error)?;
-        message::decode(&response).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+        message::decode(&response).map_err(|error| {
+            let text =
+                format!("invalid Raft response: {error}; check that all nodes run compatible versions");
+            RPCError::Network(NetworkError::new(&std::io::Error::other(text)))
+        })
     }
 }
 
