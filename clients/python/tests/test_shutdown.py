@@ -36,6 +36,23 @@ class ShutdownTest(unittest.IsolatedAsyncioTestCase):
     def test_a_worker_runs_handlers_after_the_main_thread_has_returned(self) -> None:
         self.assertEqual(subprocess.check_output([sys.executable, __file__], timeout=PATIENCE, text=True), "handled\n")
 
+    def test_a_worker_fails_a_job_whose_exception_is_falsy(self) -> None:
+        class EmptyError(Exception):
+            def __len__(self) -> int:
+                return 0
+
+        def handle(*_: object) -> None:
+            worker.stop()
+            raise EmptyError
+
+        queue = AsyncMock(lease=AsyncMock(return_value=[Mock()]))
+        queue.worker = lambda handler, **options: ck.AsyncWorker(queue, handler, **options)
+        worker = ck.Worker(queue, handle, 1, PATIENCE)
+        with self.assertLogs():
+            worker.run()
+        queue.ack.assert_not_awaited()
+        queue.nack.assert_awaited_once()
+
     async def test_a_worker_gives_up_a_lease_when_its_client_is_closed(self) -> None:
         queue = Mock(extend=AsyncMock(side_effect=[closed_error(), AssertionError("a second attempt")]))
         await ck.AsyncWorker(queue, AsyncMock(), 1, 3 * PATIENCE)._hold(Mock(), monotonic() + PATIENCE)

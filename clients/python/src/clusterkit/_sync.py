@@ -93,7 +93,7 @@ class Worker(Blocking[AsyncWorker]):
             cancelled.set()
             await asyncio.wait([thread])
             raise
-        if error := thread.result():
+        if (error := thread.result()) is not None:
             # `SystemExit` would end the background loop.
             advice = "to fail a job, raise a subclass of Exception"
             raise error if isinstance(error, Exception) else RuntimeError(f"the handler raised {error!r}; {advice}")
