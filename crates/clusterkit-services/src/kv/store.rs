@@ -385,7 +385,7 @@ impl KvStore {
         if partitions.peek().is_none() {
             return Err(KvRefusal::CursorInvalid.into());
         }
-        let (mut entries, mut bytes_left) = (Vec::new(), scan.bytes_max);
+        let (mut entries, mut bytes_left) = (Vec::new(), scan.bytes_max.max(1));
         for partition in partitions {
             let entries_max = scan.entries_max.max(1).saturating_sub(entries.len() as u32);
             if entries_max == 0 || bytes_left == 0 {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clusterkit::PartitionId;
-use clusterkit_api::kv::Write;
+use clusterkit_api::kv::{Scan, Write};
 use clusterkit_data::{QueryError, ReadConsistency, WriteError};
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
@@ -19,6 +19,16 @@ fn with_broken_link(one: u32, other: u32) -> (Cluster<Node>, u32) {
     cluster.block(one, other);
     cluster.block(other, one);
     (cluster, first)
+}
+
+#[test]
+fn a_scan_without_room_returns_its_first_entry() {
+    let mut cluster = cluster();
+    put(&mut cluster, 1, "value");
+    let page = cluster.run_on(1, |node| async move {
+        node.kv.scan(None, &Scan { bytes_max: 0, ..Scan::new("") }, &RequestOptions::default()).await
+    });
+    assert_eq!(page.unwrap().unwrap().entries.len(), 1);
 }
 
 /// Returns the value of the key.
