@@ -38,7 +38,8 @@ func (kv KV) GetMany(ctx context.Context, keys []string) []GetResult {
 			continue
 		}
 		partition, _ := topology.Partition(key)
-		if kv.read == ReadAny && partition != noPartition { // A batch would need the leader.
+		// A batch would need the leader, and its response has no offsets for the session.
+		if (kv.read == ReadAny || kv.read == ReadSession) && partition != noPartition {
 			batches.addAlone(i)
 		} else {
 			leader, _ := kv.scope.client.router.leader(partition)

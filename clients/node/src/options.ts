@@ -43,7 +43,8 @@ export interface ServiceOptions extends CallOptions {
  * What a read reflects:
  * - `linearizable`: all writes acknowledged to any client;
  * - `leader`: what the leader has applied, which right after a failover may lack the writes of its successor;
- * - `session`: everything that this client has written or read; served by any replica;
+ * - `session`: everything that this client has written or read, except in scans and in linearizable reads of many
+ *   keys; served by any replica;
  * - `any`: what any in-sync replica has applied.
  */
 export type ReadConsistency = "linearizable" | "leader" | "session" | "any";

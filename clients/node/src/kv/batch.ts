@@ -33,10 +33,11 @@ interface Plan<Input, Result> {
 export async function getMany(scope: Scope, keys: Bytes[], get: (key: Buffer) => Promise<Entry | undefined>) {
   const topology = await scope.cluster.topology(scope.settings);
   const leaderOf = (key: Buffer) => scope.cluster.routes.leader(topology.partitionOf(key));
+  // A batch would need the leader, and its response has no offsets for the session.
+  const isAlone = scope.settings.read === "any" || scope.settings.read === "session";
   return execute(keys, {
     operation: (key) => ({ key: checkedKey(key) }),
-    // A batch is linearizable. With `any`, each key is read alone, so that any replica can respond.
-    destination: (key) => (scope.settings.read === "any" ? undefined : (leaderOf(key) ?? "any node")),
+    destination: (key) => (isAlone ? undefined : (leaderOf(key) ?? "any node")),
     alone: ({ key }) => get(key),
     together: (operations) =>
       scope.post(

@@ -128,8 +128,8 @@ class KeyValueCalls:
             return router.leader(router.topology.partition_of(key))
 
         def destination(key: bytes) -> Hashable:
-            # With `any`, each key is read separately, so that any of its replicas can respond.
-            return key if self._scope.read == "any" and router.topology.key_hash else leader(key)
+            # A batch would need the leader, and its response has no offsets for the session.
+            return key if self._scope.read in ("any", "session") and router.topology.key_hash else leader(key)
 
         pairs = ((key, b"") for key in keys)
         results = await run_batch(pairs, destination, lambda parts: self._get_parts(parts, leader(parts[0].key)))

@@ -162,13 +162,13 @@ impl Kv {
         Ok(results.into_iter().map(parse).collect())
     }
 
-    /// Returns the group of a read. Keys with the same leader are read together, linearizably. With
-    /// [`Read::Any`], each key is read separately, so that any replica can respond.
+    /// Returns the group of a read. Keys with the same leader are read together, linearizably. If any
+    /// replica may respond, each key is read separately. Only then does the response have an offset for the session.
     fn read_group_key(&self, key: &Bytes) -> GroupKey {
         let client = &self.scope.client;
         let Some(partition) = client.partition_of(key) else { return GroupKey::Any };
         match self.read {
-            Read::Any => GroupKey::Key(key.clone()),
+            Read::After(_) | Read::Any | Read::Session => GroupKey::Key(key.clone()),
             _ => client.shared.cache.leader(partition).map_or(GroupKey::Any, GroupKey::Node),
         }
     }

@@ -107,7 +107,8 @@ impl Kv {
     }
 
     /// Returns a token for everything that this client and its clones have written and read so far. Another
-    /// client that reads with [`Read::After`] and this token sees at least as much.
+    /// client that reads with [`Read::After`] and this token sees at least as much. Scans and linearizable reads
+    /// of many keys don't count.
     #[must_use]
     pub fn token(&self) -> Token {
         self.scope.client.shared.token()

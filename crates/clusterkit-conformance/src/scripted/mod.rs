@@ -61,6 +61,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     concurrent_requests_to_a_node_are_limited,
     a_request_that_has_waited_for_the_limit_goes_to_the_new_leader,
     a_session_read_names_the_offset_of_the_last_write,
+    a_session_read_names_the_offset_of_an_earlier_read_of_many_keys,
     batch_reads_are_grouped_by_node_and_batch_writes_by_partition,
     an_invalid_key_in_a_batch_fails_alone,
     batches_of_large_values_fit_into_the_limits,
@@ -598,6 +599,19 @@ async fn a_session_read_names_the_offset_of_the_last_write(language: Language) {
     client.ok("put", put_a()).await;
     client.ok("get", json!({"key": "a", "read": "session"})).await;
     assert_eq!(cluster.seen()[2].line, "GET /v1/kv/a?min_index=17&read=session");
+}
+
+async fn a_session_read_names_the_offset_of_an_earlier_read_of_many_keys(language: Language) {
+    // Like a node, this names no offset in the response to a batch.
+    let cluster = Cluster::start(|seen, number| match seen.body.is_empty() {
+        true => Reaction::put(9).with("ck-partition", "0").with("ck-index", "17"),
+        false => batch(seen, number),
+    })
+    .await;
+    let client = connect(&language, &cluster).await;
+    client.ok("get_many", json!({"keys": ["a", "{a}2"], "read": "session"})).await;
+    client.ok("get", json!({"key": "a", "read": "session"})).await;
+    assert_eq!(cluster.seen().last().unwrap().line, "GET /v1/kv/a?min_index=17&read=session");
 }
 
 /// Responds to a batch: each read finds nothing, and each write gets version 4.
