@@ -81,8 +81,13 @@ export async function requestData<T>(path: string, options?: RequestOptions): Pr
   );
 }
 
+/** Returns two hexadecimal digits for each byte, with `lead` before each pair. */
+export function toHex(bytes: Uint8Array, lead = ""): string {
+  return Array.from(bytes, (byte) => lead + byte.toString(16).padStart(2, "0")).join("");
+}
+
 /** Returns a query string with the parameters that have a value. */
-export function query(parameters: Record<string, string | number | null | undefined>): string {
+export function query(parameters: Record<string, string | number | Uint8Array | null | undefined>): string {
   const given = Object.entries(parameters).filter(([, value]) => value !== null && value !== undefined);
-  return "?" + given.map(([name, value]) => `${name}=${encodeURIComponent(value!)}`).join("&");
+  return "?" + given.map(([name, value]) => `${name}=${value instanceof Uint8Array ? toHex(value, "%") : encodeURIComponent(value!)}`).join("&");
 }

@@ -137,14 +137,17 @@ interface SelectProps {
   onChange: (value: string) => void;
 }
 
+/** Shows `value` even if it is not among the options. */
 export function Select({ label, value, options, onChange }: SelectProps) {
   const id = useId();
   return (
     <span class="field">
       <label for={id}>{label}</label>
       <select id={id} value={value} onChange={(event) => onChange(event.currentTarget.value)}>
-        {options.map((option) => (
-          <option value={option}>{words(option)}</option>
+        {(options.includes(value) ? options : [value, ...options]).map((option) => (
+          <option key={option} value={option}>
+            {words(option)}
+          </option>
         ))}
       </select>
     </span>
@@ -173,11 +176,14 @@ export function Form({ label, command, run, children }: FormProps) {
       setState({ error: (error as Error).message });
     }
   };
+  // The first click can turn the button into its opposite, as from Pause to Resume.
+  const ignoreDoubleClick = (event: MouseEvent) => event.detail > 1 && event.preventDefault();
+  const ignoreHeldEnter = (event: KeyboardEvent) => event.repeat && event.key === "Enter" && event.preventDefault();
   return (
     <form onSubmit={submit}>
       <div class="row">
         {children}
-        <button class="primary" aria-disabled={state.isBusy}>
+        <button class="primary" aria-disabled={state.isBusy} onClick={ignoreDoubleClick} onKeyDown={ignoreHeldEnter}>
           {label}
         </button>
       </div>
@@ -217,6 +223,12 @@ export function DialogButton({ label, title, children }: DialogButtonProps) {
       )}
     </>
   );
+}
+
+/** Keeps the text of a field that starts as `given`. Typed text is dropped when `source`, the origin of `given`, is replaced. */
+export function useDraft<T extends string | null>(given: T, source: unknown) {
+  const [draft, setDraft] = useState<{ source: unknown; text: string } | null>(null);
+  return [draft && draft.source === source ? draft.text : given, (text: string) => setDraft({ source, text })] as const;
 }
 
 /**

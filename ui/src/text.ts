@@ -5,6 +5,8 @@ import type { ClusterEvent } from "./types";
 
 /** Events of one kind within this time are summarized together. */
 const GROUP_MS = 2_000;
+/** As on the command line, a key with this prefix is in base64. */
+export const BASE64 = "base64:";
 
 export function number(value: number | null | undefined): string {
   return value === null || value === undefined ? "-" : Math.round(value).toLocaleString("en");
@@ -33,11 +35,24 @@ export function toBase64(text: string): string {
   return btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
 }
 
+function base64Bytes(base64: string): Uint8Array {
+  return Uint8Array.from(atob(base64.replaceAll("-", "+").replaceAll("_", "/")), (character) => character.charCodeAt(0));
+}
+
+/** Returns the bytes of a key or a prefix that a user has typed. Throws if its base64 is invalid. */
+export function keyBytes(typed: string): Uint8Array {
+  if (!typed.startsWith(BASE64)) return new TextEncoder().encode(typed);
+  try {
+    return base64Bytes(typed.slice(BASE64.length));
+  } catch {
+    throw new Error("invalid base64 after base64:; write a key as in base64:/wA=");
+  }
+}
+
 /** Returns the text of bytes in base64, or null if they are no printable UTF-8. */
 export function fromBase64(base64: string): string | null {
   try {
-    const bytes = Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(base64Bytes(base64));
     // A text field would change a carriage return.
     return /[\0-\x08\x0b-\x1f\x7f]/.test(text) ? null : text;
   } catch {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, createServer } from "node:net";
-import { after, before, describe, test } from "node:test";
+import { after, afterEach, before, describe, test } from "node:test";
 import { audit, openPage, pressByKeyboard, shell, startBrowser, startCluster, tabTo } from "./harness.mjs";
 
 const HEALTH_ATTEMPTS_MAX = 10;
@@ -78,7 +78,7 @@ describe("three nodes", () => {
     await shows("-a b is set.");
     assert.equal((await cluster.run("kv get -- '-a b'")).trim(), "it's");
 
-    await pressByKeyboard(page, button("Open .."));
+    await pressByKeyboard(page, button("Open .. in namespace default"));
     const value = page.getByRole("dialog").getByRole("textbox");
     assert.equal(await value.inputValue(), "<img src=x onerror=alert(1)>");
     await audit(page, "key");
@@ -90,9 +90,9 @@ describe("three nodes", () => {
     await page.keyboard.press("Escape");
     assert.equal((await cluster.run("kv get ..")).trim(), "changed");
 
-    await pressByKeyboard(page, button("Delete base64:/wA="));
+    await pressByKeyboard(page, button("Delete base64:/wA= from namespace default"));
     await pressByKeyboard(page, button("Delete the key"));
-    await button("Delete base64:/wA=").waitFor({ state: "detached" });
+    await button("Delete base64:/wA= from namespace default").waitFor({ state: "detached" });
     assert.doesNotMatch(await cluster.run("kv scan"), /base64/);
   });
 
@@ -120,7 +120,7 @@ describe("three nodes", () => {
     await tabTo(page, page.getByLabel("Payload"));
     await page.keyboard.type('{"to":"ann"}\n');
     await shows("is added to emails.");
-    await pressByKeyboard(page, button("Retry the dead jobs of emails"));
+    await pressByKeyboard(page, button("Retry the dead jobs of emails in namespace default"));
     await pressByKeyboard(page, button("Retry all"));
     await shows("1 job will be tried again.");
     await page.keyboard.press("Escape");
@@ -160,6 +160,125 @@ describe("three nodes", () => {
     await shows("Some partitions did not respond");
     await shows("the search is incomplete");
     await page.unroute("**/v1/graph/query*");
+  });
+
+  // These tests have their own tab and namespace, so that their routes, console errors and data affect no other test.
+  describe("an action does what the page shows", () => {
+    let tab;
+    const button = (name) => tab.getByRole("button", { name, exact: true });
+    const field = (name) => tab.getByLabel(name, { exact: true });
+    const shows = (text) => tab.getByText(text).first().waitFor();
+    const open = (route) => tab.evaluate((route) => void (location.hash = route), `#/${route}`);
+    const read = async (path) => (await fetch(cluster.nodes[0].url + path)).json();
+
+    before(async () => {
+      await cluster.run("queue enqueue emails hello --ns shop && clusterkit kv put cfg one --ns shop && clusterkit kv put base64:/wA= x --ns shop");
+      tab = await openPage(browser, `${cluster.nodes[0].url}/ui#/settings`);
+    });
+    afterEach(async () => {
+      await tab.unrouteAll({ behavior: "ignoreErrors" });
+      await open("settings");
+      await shows("Key hash");
+    });
+    after(() => tab.close());
+
+    test("the namespace field follows the address", async () => {
+      await open("queues?ns=shop");
+      await field("Namespace").fill("unlisted");
+      await tab.getByRole("link", { name: "emails" }).click();
+      await shows("Next jobs of emails");
+      assert.equal(await field("Namespace").inputValue(), "shop");
+      await tab.getByRole("link", { name: "Queues" }).click();
+      await tab.locator('a[href*="ns=default"]').waitFor();
+      assert.equal(await field("Namespace").inputValue(), "default");
+      await shows("Publish a job in namespace default");
+    });
+
+    test("actions on keys name their namespace while the field has another", async () => {
+      await open("keys?ns=shop");
+      await field("Namespace").fill("unlisted");
+      assert.equal(await tab.getByRole("heading", { name: "Add a key" }).textContent(), "Add a key to namespace shop");
+      await button("Delete cfg from namespace shop").waitFor();
+    });
+
+    test("a move keeps the chosen node when it dies, and is refused", async () => {
+      const [status, partition, moves] = [await read("/v1/status"), await read("/v1/partitions/0"), []];
+      const chosen = status.nodes.findLast((node) => node.id !== partition.leader);
+      status.nodes.forEach((node) => (node.status = "alive"));
+      await tab.route("**/v1/partitions/0", (route) => route.fulfill({ json: partition }));
+      await tab.route("**/v1/partitions/0/move", (route) => moves.push(route.request().postData()) && route.fulfill({ json: {} }));
+      await tab.route("**/v1/status", (route) => route.fulfill({ json: status }));
+      await open("partitions?id=0");
+      await field("New leader").selectOption(chosen.id);
+      [chosen.status, status.cluster.name] = ["dead", "renamed"];
+      await shows("renamed");
+      assert.equal(await field("New leader").inputValue(), chosen.id);
+      await button("Move").click();
+      await shows(`${chosen.id} is not alive; choose another node`);
+      assert.deepEqual(moves, []);
+    });
+
+    test("a value that someone else sets right after Save is shown", async () => {
+      await open("keys?ns=shop");
+      await button(/^Open cfg/).click();
+      const value = tab.getByRole("dialog").getByRole("textbox");
+      await value.fill("mine");
+      const version = tab.getByRole("definition").first();
+      const opened = await version.textContent();
+      await tab.route("**/v1/kv/batch*", async (route) => {
+        if (route.request().postDataJSON().operations[0].op === "get") await cluster.run("kv put cfg theirs --ns shop");
+        await route.continue();
+      });
+      await button("Save").click();
+      await version.filter({ hasNotText: new RegExp(`^${opened}$`) }).waitFor();
+      assert.equal(await value.inputValue(), "theirs");
+    });
+
+    test("a double click or a held Enter on Pause doesn't resume the queue", async () => {
+      await open("queues?ns=shop&queue=emails");
+      await button("Pause the queue").click();
+      await button("Resume the queue").waitFor();
+      await tab.evaluate(() => addEventListener("submit", () => (window.isSubmitted = true)));
+      await button("Resume the queue").hover();
+      await tab.mouse.down({ clickCount: 2 });
+      await tab.mouse.up({ clickCount: 2 });
+      assert.ok(!(await tab.evaluate(() => window.isSubmitted)), "double click");
+      await shows("Paused emails in namespace shop.");
+
+      await tab.keyboard.down("Enter");
+      await button("Pause the queue").waitFor();
+      await shows("Resumed emails in namespace shop.");
+      await tab.evaluate(() => (window.isSubmitted = false));
+      await tab.keyboard.down("Enter");
+      await tab.keyboard.up("Enter");
+      assert.ok(!(await tab.evaluate(() => window.isSubmitted)), "held Enter");
+    });
+
+    test("a key in base64 has the same partition as on the command line", async () => {
+      const { partition } = JSON.parse(await cluster.run("partition who base64:/wA= --json"));
+      await open("partitions");
+      await field("Key").fill("base64:/wA=");
+      await button("Find").click();
+      assert.match(await tab.getByText("is in partition").textContent(), new RegExp(`partition-${partition},`));
+    });
+
+    test("a prefix in base64 lists the keys that begin with its bytes", async () => {
+      await open("keys?ns=shop&prefix=base64:_w");
+      await tab.getByRole("table").or(tab.getByText("There are no keys")).waitFor();
+      assert.deepEqual(await tab.getByRole("rowheader").allTextContents(), ["base64:/wA="]);
+      await field("Prefix").fill("base64:?");
+      await button("List").click();
+      await shows("invalid base64");
+    });
+
+    test("the stop check withdraws its verdict when a request fails", async () => {
+      await open("nodes");
+      await button("Stop check of node-3").click();
+      await shows("yes: node-3");
+      await tab.route("**/stop-check", (route) => route.abort());
+      await shows("did not respond");
+      assert.equal(await tab.getByRole("dialog").getByRole("status").textContent(), "");
+    });
   });
 
   test("every page passes axe in both colour schemes, and fits a narrow window", async () => {

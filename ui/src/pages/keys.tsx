@@ -1,8 +1,8 @@
 import { useState } from "preact/hooks";
 import { query, requestData } from "../api";
-import { Card, Command, DialogButton, Failure, Field, Form, Properties, Table, useLoad } from "../components";
+import { Card, Command, DialogButton, Failure, Field, Form, Properties, Table, useDraft, useLoad } from "../components";
 import { go, type PageProps } from "../route";
-import { command, fromBase64, number, toBase64 } from "../text";
+import { BASE64, command, fromBase64, keyBytes, number, toBase64 } from "../text";
 import type { Page } from "../types";
 
 const PAGE_KEYS = 50;
@@ -10,8 +10,6 @@ const PAGE_KEYS = 50;
 const PAGE_REQUESTS_MAX = 20;
 /** Larger values are not loaded. */
 const VALUE_BYTES_MAX = 64 * 1024;
-/** As on the command line, a key with this prefix is in base64. */
-const BASE64 = "base64:";
 
 interface Entry {
   key?: string;
@@ -38,7 +36,8 @@ async function operate(ns: string, key: string, operation: object) {
   return result!;
 }
 
-async function listKeys(ns: string, prefix: string, cursor?: string | null): Promise<Page<Entry>> {
+async function listKeys(ns: string, typedPrefix: string, cursor?: string | null): Promise<Page<Entry>> {
+  const prefix = keyBytes(typedPrefix);
   const items: Entry[] = [];
   for (let count = 0; count < PAGE_REQUESTS_MAX && items.length < PAGE_KEYS && cursor !== null; count++) {
     const page: Page<Entry> = await requestData(`/v1/kv${query({ ns, prefix, cursor, limit: PAGE_KEYS - items.length })}`);
@@ -55,7 +54,7 @@ export function Keys({ parameters }: PageProps) {
   return (
     <>
       <Card title="Browse">
-        <Search key={`${ns} ${prefix}`} ns={ns} prefix={prefix} onSearch={reload} />
+        <Search parameters={parameters} ns={ns} prefix={prefix} onSearch={reload} />
         <Failure error={error} />
         {page && (
           <Table
@@ -70,10 +69,10 @@ export function Keys({ parameters }: PageProps) {
               Expires: (entry) => entry.expires_at ?? "never",
               Actions: (entry) => (
                 <div class="actions">
-                  <DialogButton label="Open" title={`Open ${keyText(entry)}`}>
+                  <DialogButton label="Open" title={`Open ${keyText(entry)} in namespace ${ns}`}>
                     <Value ns={ns} listed={entry} onChange={reload} />
                   </DialogButton>
-                  <DialogButton label="Delete" title={`Delete ${keyText(entry)}`}>
+                  <DialogButton label="Delete" title={`Delete ${keyText(entry)} from namespace ${ns}`}>
                     <Delete ns={ns} keyText={keyText(entry)} onChange={reload} />
                   </DialogButton>
                 </div>
@@ -86,15 +85,15 @@ export function Keys({ parameters }: PageProps) {
           <span class="muted">Keys are listed partition by partition.</span>
         </p>
       </Card>
-      <Card title="Add a key">
+      <Card title={`Add a key to namespace ${ns}`}>
         <Add ns={ns} onChange={reload} />
       </Card>
     </>
   );
 }
 
-function Search({ onSearch, ...given }: { ns: string; prefix: string; onSearch: () => void }) {
-  const [[ns, setNs], [prefix, setPrefix]] = [useState(given.ns), useState(given.prefix)];
+function Search({ parameters, onSearch, ...given }: { parameters: URLSearchParams; ns: string; prefix: string; onSearch: () => void }) {
+  const [[ns, setNs], [prefix, setPrefix]] = [useDraft(given.ns, parameters), useDraft(given.prefix, parameters)];
   const search = () => {
     go("keys", { ns, prefix });
     onSearch();
@@ -129,11 +128,11 @@ function Value({ ns, listed, onChange }: { ns: string; listed: Entry; onChange: 
   const isSmall = listed.value_bytes <= VALUE_BYTES_MAX;
   const load = async () => (isSmall ? ((await operate(ns, key, { op: "get" })).entry ?? null) : listed);
   const { value: entry, error, reload } = useLoad(load, [ns, key]);
-  const [edited, setEdited] = useState<string | null>(null);
+  const stored = entry?.value_base64 === undefined ? null : fromBase64(entry.value_base64);
+  // An edit must not outlive its entry: with a newer version, Save would overwrite a value that was never shown.
+  const [value, setValue] = useDraft(stored, entry);
   if (!entry) return <Failure error={entry === null ? "The key no longer exists." : error} />;
   const version = JSON.stringify(entry.version);
-  const stored = entry.value_base64 === undefined ? null : fromBase64(entry.value_base64);
-  const value = edited ?? stored;
   const save = async () => {
     await operate(ns, key, { op: "put", value, if_version: entry.version, keep_ttl: true });
     reload();
@@ -142,6 +141,7 @@ function Value({ ns, listed, onChange }: { ns: string; listed: Entry; onChange: 
   };
   return (
     <>
+      <Failure error={error} />
       <Properties rows={{ Version: version, Expires: entry.expires_at ?? "never" }} />
       {value === null ? (
         <>
@@ -150,7 +150,7 @@ function Value({ ns, listed, onChange }: { ns: string; listed: Entry; onChange: 
         </>
       ) : (
         <Form label="Save" command={command("kv put", [key, value], { "if-version": version, "keep-ttl": true, ns })} run={save}>
-          <Field label="Value" value={value} onInput={setEdited} isLong />
+          <Field label="Value" value={value} onInput={setValue} isLong />
         </Form>
       )}
     </>

@@ -55,7 +55,9 @@ export function Nodes({ status }: PageProps) {
 
 function StopCheck({ node }: { node: string }) {
   type Check = { safe: boolean; reasons: { message: string }[] };
-  const { value: check, error } = useLoad(() => request<Check>(`/v1/nodes/${node}/stop-check`), [node], true);
+  const { value, error } = useLoad(() => request<Check>(`/v1/nodes/${node}/stop-check`), [node], true);
+  // An outdated "yes" could make an operator stop a node that the cluster needs.
+  const check = error === null ? value : undefined;
   return (
     <>
       <p role="status">{check && (check.safe ? `yes: ${node} can be stopped now` : `no: ${node} should not be stopped now`)}</p>

@@ -1,8 +1,8 @@
-import { useState } from "preact/hooks";
-import { query, request } from "../api";
+import { useEffect, useState } from "preact/hooks";
+import { query, request, toHex } from "../api";
 import { Badge, Card, Command, Failure, Field, Form, Properties, Select, Table, useLoad } from "../components";
 import { go, link, type PageProps } from "../route";
-import { clock, command, number } from "../text";
+import { clock, command, keyBytes, number } from "../text";
 import type { Page, Partition, Status } from "../types";
 
 const HEALTH_FILTERS = ["all", "not_ok", "under_replicated", "below_min_in_sync", "leaderless"];
@@ -61,7 +61,7 @@ function Owner() {
   type Route = { partition: number; epoch: number; leader: { id: string } | null; replicas: { id: string }[] };
   const [key, setKey] = useState("");
   const find = async () => {
-    const { partition, epoch, leader, replicas } = await request<Route>(`/v1/route${query({ key })}`);
+    const { partition, epoch, leader, replicas } = await request<Route>(`/v1/route${query({ key_hex: toHex(keyBytes(key)) })}`);
     const led = leader ? `led by ${leader.id} in epoch ${epoch}` : "which has no leader now";
     return `${key} is in partition-${partition}, ${led}. Replicas: ${replicas.map((replica) => replica.id).join(", ")}.`;
   };
@@ -135,10 +135,13 @@ function OnePartition({ id, status }: { id: string; status: Status }) {
 
 function Move({ id, status, leader, onMove }: { id: string; status: Status; leader: string | null; onMove: () => void }) {
   const nodes = status.nodes.filter((node) => node.status === "alive" && node.id !== leader).map((node) => node.id);
-  const [chosen, setChosen] = useState("");
-  const to = nodes.includes(chosen) ? chosen : nodes[0];
+  const [chosen, setChosen] = useState(nodes[0]);
+  const to = chosen ?? nodes[0];
+  // Once a node is shown, only the user replaces it, even if the node dies.
+  useEffect(() => setChosen((chosen) => chosen ?? to), [to]);
   if (!to) return <p class="muted">No other node is alive.</p>;
   const move = async () => {
+    if (!nodes.includes(to)) throw new Error(`${to} is ${to === leader ? "already the leader" : "not alive"}; choose another node`);
     await request(`/v1/partitions/${encodeURIComponent(id)}/move`, { json: { to } });
     onMove();
     return `The move to ${to} has started.`;

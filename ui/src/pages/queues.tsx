@@ -1,6 +1,6 @@
 import { useRef, useState } from "preact/hooks";
 import { query, request, requestData } from "../api";
-import { Badge, Card, Command, DialogButton, Failure, Field, Form, Table, useLoad } from "../components";
+import { Badge, Card, Command, DialogButton, Failure, Field, Form, Table, useDraft, useLoad } from "../components";
 import { go, link, type PageProps } from "../route";
 import { clock, command, counted, fromBase64, number } from "../text";
 import type { Page } from "../types";
@@ -54,7 +54,7 @@ function useQueues(ns: string) {
 export function Queues({ parameters }: PageProps) {
   const [ns, name] = [parameters.get("ns") ?? "default", parameters.get("queue")];
   const { value: queues, error, reload } = useQueues(ns);
-  const [typedNs, setTypedNs] = useState(ns);
+  const [typedNs, setTypedNs] = useDraft(ns, parameters);
   const chosen = queues?.find((queue) => queue.name === name);
   return (
     <>
@@ -83,8 +83,8 @@ export function Queues({ parameters }: PageProps) {
           />
         )}
       </Card>
-      {chosen && <OneQueue ns={ns} queue={chosen} onChange={reload} />}
-      <Card title="Publish a job">
+      {chosen && <OneQueue key={`${ns}/${name}`} ns={ns} queue={chosen} onChange={reload} />}
+      <Card title={`Publish a job in namespace ${ns}`}>
         <Publish key={name} ns={ns} name={name ?? ""} onChange={reload} />
       </Card>
     </>
@@ -97,6 +97,7 @@ function OneQueue({ ns, queue, onChange }: { ns: string; queue: Queue; onChange:
   const toggle = async () => {
     await request(path(ns, name, verb), { method: "POST" });
     onChange();
+    return `${queue.paused ? "Resumed" : "Paused"} ${name} in namespace ${ns}.`;
   };
   const retry = async () => {
     const { replayed } = await request<{ replayed: number }>(path(ns, name, "dlq/replay"), { json: {} });
@@ -105,7 +106,7 @@ function OneQueue({ ns, queue, onChange }: { ns: string; queue: Queue; onChange:
   };
   return (
     <div class="columns">
-      <Card title={`Next jobs of ${name}`}>
+      <Card title={`Next jobs of ${name} in namespace ${ns}`}>
         <Jobs ns={ns} name={name} list="peek" />
         <Command line={command("queue peek", [name], { ns })} />
         <Form label={queue.paused ? "Resume the queue" : "Pause the queue"} command={command(`queue ${verb}`, [name], { ns })} run={toggle} />
@@ -113,7 +114,7 @@ function OneQueue({ ns, queue, onChange }: { ns: string; queue: Queue; onChange:
       <Card title={`Dead jobs of ${name}`}>
         <Jobs ns={ns} name={name} list="dlq" />
         <Command line={command("queue dlq list", [name], { ns })} />
-        <DialogButton label="Retry" title={`Retry the dead jobs of ${name}`}>
+        <DialogButton label="Retry" title={`Retry the dead jobs of ${name} in namespace ${ns}`}>
           <p>All dead jobs become ready again, as if they had never been tried.</p>
           <Form label="Retry all" command={command("queue dlq replay", [name], { ns })} run={retry} />
         </DialogButton>
