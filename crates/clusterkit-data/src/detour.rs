@@ -3,7 +3,8 @@
 //!
 //! Two nodes may be unable to reach each other while a third node reaches both. Then the cluster considers
 //! both alive, and a request from one to the other goes to the third node, marked as a detour. That node
-//! routes the request by its own topology and makes no detour, so a request takes two hops at most.
+//! routes the request by its own topology and makes no detour, so a request takes two hops at most. If
+//! that node can't reach the leader either, it returns the request, and the sender tries the next node.
 //!
 //! A leader may also miss that it was replaced, because the controller can't reach it while other nodes can.
 //! It learns from them that its topology is outdated, and has another node route its requests.
@@ -47,21 +48,20 @@ struct Link {
 }
 
 impl Detours {
-    /// Returns the node that forwards a request for `target`, which is the leader as this node knows it.
-    /// Returns `None` if the request can go to `target` directly, or if no other node is available. Each
-    /// `turn` selects another node.
+    /// Returns true if a request should not go directly to `target`, which is the leader as this node knows it.
+    pub(crate) fn is_needed(&self, now: Instant, partition: PartitionId, target: Option<&NodeId>) -> bool {
+        self.is_outdated(now, partition) || target.is_some_and(|target| self.is_silent(now, target))
+    }
+
+    /// Returns the node that forwards a request, or `None` if no other node is available. Each `turn` selects
+    /// another node.
     pub(crate) fn around(
         &self,
         now: Instant,
         topology: &Topology,
         me: &NodeId,
-        partition: PartitionId,
-        target: Option<&NodeId>,
         turn: usize,
     ) -> Option<NodeId> {
-        if !self.is_outdated(now, partition) && !target.is_some_and(|target| self.is_silent(now, target)) {
-            return None;
-        }
         let is_there = |node: &&NodeId| *node != me && topology.is_live(node) && !self.is_silent(now, node);
         let others: Vec<&NodeId> = topology.nodes.keys().filter(is_there).collect();
         others.get(turn % others.len().max(1)).copied().cloned()
@@ -186,7 +186,8 @@ mod tests {
         let topology =
             topology(&[("a", alive), ("b", alive), ("c", alive), ("d", Liveness::Dead), ("e", alive)]);
         let names = (0..3).map(|turn| {
-            let taker = detours.around(now, &topology, &id("a"), P, Some(&id("b")), turn);
+            let is_needed = detours.is_needed(now, P, Some(&id("b")));
+            let taker = detours.around(now, &topology, &id("a"), turn).filter(|_| is_needed);
             taker.map_or_else(|| "-".to_owned(), |node| node.to_string())
         });
         names.collect::<Vec<_>>().join(" ")

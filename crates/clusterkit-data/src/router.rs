@@ -185,6 +185,8 @@ impl<'a> Router<'a> {
                     return Err(WriteError::NotLeader { leader, epoch: record.epoch });
                 }
                 Some(hop) => self.forward_write(node, &hop, partition, &entry, options.ack, timeout).await,
+                // The sender of the detour tries another node.
+                None if !self.makes_detours => return Err(last_error),
                 None => Attempt::Retry(WriteError::Unavailable),
             };
             if let Attempt::Retry(WriteError::NotLeader { epoch, .. }) = &attempt {
@@ -305,7 +307,10 @@ impl<'a> Router<'a> {
         }
         match response {
             Ok(Some(Response::Write(Err(error @ WriteError::NotLeader { .. })))) => Attempt::Retry(error),
-            Ok(Some(Response::Write(Err(WriteError::Stopped)))) => Attempt::Retry(WriteError::Unavailable),
+            // Nothing was written: after an attempt that may have taken effect, the error is `OutcomeUnknown`.
+            Ok(Some(Response::Write(Err(WriteError::Stopped | WriteError::Unavailable)))) => {
+                Attempt::Retry(WriteError::Unavailable)
+            }
             Ok(Some(Response::Write(result))) => Attempt::Done(result),
             Ok(Some(Response::Refused)) => Attempt::Retry(WriteError::Unavailable),
             // The receiver may run a newer release, and may have carried out the write.
@@ -396,6 +401,12 @@ impl Router<'_> {
                     return Err(QueryError::NotLeader { leader, epoch: record.epoch });
                 }
                 Some(hop) => self.forward_query(node, &hop, partition, &query, options.read, timeout).await,
+                // The sender of the detour tries another node, once each possible target has had its turn.
+                None if !self.makes_detours
+                    && (needs_leader(options.read) || tries + 1 >= record.holders().count()) =>
+                {
+                    return Err(last_error);
+                }
                 None => Attempt::Retry(QueryError::Unavailable),
             };
             if let Attempt::Retry(QueryError::NotLeader { epoch, .. }) = &attempt {
@@ -527,7 +538,7 @@ impl Router<'_> {
 // Other nodes.
 impl Router<'_> {
     /// Returns the next node that gets a request for `target`: `target` itself, or another node that forwards
-    /// the request.
+    /// the request. A router that makes no detours returns `None` for a silent target.
     fn next_hop(
         &self,
         node: &ClusterKit,
@@ -537,18 +548,21 @@ impl Router<'_> {
         tries: usize,
     ) -> Option<Hop> {
         let (detours, now) = (&self.shared.detours, self.shared.clock.now());
-        let around = detours.around(now, topology, node.node_id(), partition, target, tries);
-        let Some(around) = around.filter(|_| self.makes_detours) else {
+        if !detours.is_needed(now, partition, target) {
             return target.map(Hop::to);
-        };
-        if let Some(target) = target
-            && detours.is_silent(now, target)
-            && detours.is_probe_due(now, target)
-        {
-            let (shared, node, target) = (self.shared.clone(), node.clone(), target.clone());
-            self.shared.tracker.spawn(async move { Router::new(&shared).probe(&node, &target, now).await });
         }
-        Some(Hop { node: around, is_detour: true })
+        // Silent nodes get no requests, so only a probe shows that they answer again.
+        for peer in topology.nodes.keys().filter(|peer| topology.is_live(peer) || Some(*peer) == target) {
+            if detours.is_silent(now, peer) && detours.is_probe_due(now, peer) {
+                let (shared, node, peer) = (self.shared.clone(), node.clone(), peer.clone());
+                self.shared.tracker.spawn(async move { Router::new(&shared).probe(&node, &peer, now).await });
+            }
+        }
+        if !self.makes_detours {
+            return target.filter(|target| !detours.is_silent(now, target)).map(Hop::to);
+        }
+        let around = detours.around(now, topology, node.node_id(), tries);
+        around.map(|node| Hop { node, is_detour: true }).or_else(|| target.map(Hop::to))
     }
 
     /// Sends a request and returns the response, or `None` if it can't be decoded. Notes whether the node can

@@ -9,7 +9,7 @@ use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
 use tokio::time::{sleep, timeout};
 
-use super::{NODES, Node, cluster, launch, leader, put};
+use super::{NODES, Node, cluster, launch, leader, number, put, start};
 
 /// Returns a cluster in which two nodes have just lost their link, and its leader until then.
 fn with_broken_link(one: u32, other: u32) -> (Cluster<Node>, u32) {
@@ -114,6 +114,47 @@ fn requests_go_around_a_broken_link() {
             assert!(took < patience, "{took:?} through node {node}, cut between {one} and {other}");
         }
     }
+}
+
+#[test]
+fn requests_go_around_a_node_that_cannot_reach_the_leader_either() {
+    let mut cluster = Cluster::new(1, |seat| {
+        start(seat.data(), seat.builder().partitions(4).replication_factor(1).min_in_sync(1))
+    });
+    cluster.form(4);
+    let kit = cluster.node(1).unwrap().kit;
+    let controller = number(&kit.protocol().control_plane().controller.unwrap());
+    let leader_of = |key: &str| number(&kit.leader(kit.partition(key.as_bytes()).unwrap()).unwrap().id);
+    let key = (0..100).map(|key| key.to_string()).find(|key| leader_of(key) != controller).unwrap();
+    // Only the controller reaches the leader, so all nodes stay alive.
+    let cut: Vec<u32> = (1..=4).filter(|node| ![controller, leader_of(&key)].contains(node)).collect();
+    cluster.partition(&[&[leader_of(&key)], &cut]);
+    for (repeat, read) in [(true, ReadConsistency::Linearizable), (false, ReadConsistency::Any)] {
+        for &node in &cut {
+            let (key, options) = (key.clone(), RequestOptions { repeat, read, ..RequestOptions::default() });
+            let value = format!("{read:?} at node {node}");
+            let write = Write::put(key.clone(), value.clone());
+            let seen = cluster.run_on(node, |node| async move {
+                node.kv.write(write, &options).await?;
+                node.kv.read(&key.into(), &options).await
+            });
+            assert_eq!(seen.unwrap().unwrap().value.unwrap().bytes, value);
+        }
+    }
+}
+
+#[test]
+fn an_isolated_node_makes_a_detour_when_one_link_is_back() {
+    let mut cluster = cluster();
+    let first = leader(&cluster).unwrap();
+    put(&mut cluster, first, "value");
+    let (cut, third) = (first % NODES + 1, (first + 1) % NODES + 1);
+    cluster.partition(&[&[cut], &[first, third]]);
+    let look = |node: Node| async move { node.kv.read(&"key".into(), &RequestOptions::default()).await };
+    assert!(cluster.run_on(cut, look).unwrap().is_err());
+    cluster.heal();
+    cluster.partition(&[&[cut], &[first]]);
+    assert_eq!(get(&mut cluster, cut, ReadConsistency::Linearizable), "value");
 }
 
 #[test]
