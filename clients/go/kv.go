@@ -30,8 +30,8 @@ const (
 	ReadLinearizable Consistency = ""
 	// ReadLeader reflects what the leader has applied. After a failover, it may miss the writes of the successor.
 	ReadLeader Consistency = "leader"
-	// ReadSession reflects everything that this client has written or read, except in scans and in linearizable reads
-	// of many keys. Any replica can respond.
+	// ReadSession reflects everything that this client has written or read, apart from the events of watches.
+	// Any replica can respond. Scans and batches are linearizable instead.
 	ReadSession Consistency = "session"
 	// ReadAny reflects what some replica has applied. It is available while the partition has no leader.
 	ReadAny Consistency = "any"

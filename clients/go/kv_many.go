@@ -38,8 +38,7 @@ func (kv KV) GetMany(ctx context.Context, keys []string) []GetResult {
 			continue
 		}
 		partition, _ := topology.Partition(key)
-		// A batch would need the leader, and its response has no offsets for the session.
-		if (kv.read == ReadAny || kv.read == ReadSession) && partition != noPartition {
+		if kv.read == ReadAny && partition != noPartition { // A batch would need the leader.
 			batches.addAlone(i)
 		} else {
 			leader, _ := kv.scope.client.router.leader(partition)
@@ -184,10 +183,18 @@ func (b *batch) send(ctx context.Context, c *call, operation func(index int) bat
 		operations[at] = operation(i)
 	}
 	r, err := c.withJSON(map[string]any{"atomic": isWrite, "operations": operations}).run(ctx)
-	outcomes, err := field[[]batchOutcome](r, err, "results")
 	if err != nil {
 		return nil, err
 	}
+	var body struct {
+		Results []batchOutcome
+		Places  []place
+	}
+	if err := r.decode(&body); err != nil {
+		return nil, err
+	}
+	c.client.router.notePlaces(body.Places...)
+	outcomes := body.Results
 	if len(outcomes) != len(operations) {
 		return nil, r.malformed()
 	}

@@ -36,6 +36,7 @@ func (kv KV) Scan(ctx context.Context, prefix string, options ...ScanOption) ite
 			var page struct {
 				Items      []wireEntry
 				NextCursor string `json:"next_cursor"`
+				Places     []place
 			}
 			err := c.decode(ctx, &page)
 			if err == nil && page.Items == nil {
@@ -45,6 +46,7 @@ func (kv KV) Scan(ctx context.Context, prefix string, options ...ScanOption) ite
 				yield(Entry{}, err)
 				return
 			}
+			c.client.router.notePlaces(page.Places...)
 			for _, item := range page.Items {
 				if !yield(item.toEntry(item.key()), nil) {
 					return
@@ -67,5 +69,13 @@ func (kv KV) DeletePrefix(ctx context.Context, prefix string) (deleted int64, er
 		c.query["all"] = "true"
 	}
 	r, err := c.run(ctx)
-	return field[int64](r, err, "deleted")
+	if deleted, err = field[int64](r, err, "deleted"); err != nil {
+		return 0, err
+	}
+	var body struct{ Places []place }
+	if err := r.decode(&body); err != nil {
+		return 0, err
+	}
+	c.client.router.notePlaces(body.Places...)
+	return deleted, nil
 }

@@ -32,7 +32,7 @@ type nodeState struct {
 type partitionState struct {
 	epoch    uint64 // Epoch of leader, which counts while the topology has an older one.
 	leader   string
-	index    uint64 // Highest ck-index.
+	index    uint64 // Highest offset that a response has reflected.
 	sessions sessionPool
 }
 
@@ -110,6 +110,19 @@ func (r *router) update(partition int, act func(*partitionState)) {
 		}
 	}
 	act(state)
+}
+
+// place is the offset in the log of a partition that a response reflects.
+type place struct {
+	Partition int
+	Index     uint64
+}
+
+// notePlaces makes later session reads reflect at least these offsets.
+func (r *router) notePlaces(places ...place) {
+	for _, p := range places {
+		r.update(p.Partition, func(state *partitionState) { state.index = max(state.index, p.Index) })
+	}
 }
 
 // leader returns the address of the latest known leader of a partition, or "", and its epoch.

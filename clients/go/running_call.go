@@ -259,8 +259,7 @@ func (rc *runningCall) handleResponse(addr string, r *response) (*response, outc
 	}
 	result, retry := r.retryOutcome()
 	if !retry && !rc.isInconclusive(r) {
-		index := r.number("ck-index")
-		rc.router.update(partition, func(state *partitionState) { state.index = max(state.index, index) })
+		rc.router.notePlaces(place{partition, r.number("ck-index")})
 		return r, 0
 	}
 

@@ -43,8 +43,8 @@ export interface ServiceOptions extends CallOptions {
  * What a read reflects:
  * - `linearizable`: all writes acknowledged to any client;
  * - `leader`: what the leader has applied, which right after a failover may lack the writes of its successor;
- * - `session`: everything that this client has written or read, except in scans and in linearizable reads of many
- *   keys; served by any replica;
+ * - `session`: everything that this client has written or read, apart from the events of watches; served by any
+ *   replica, but scans and batches are linearizable instead;
  * - `any`: what any in-sync replica has applied.
  */
 export type ReadConsistency = "linearizable" | "leader" | "session" | "any";

@@ -1,9 +1,10 @@
 import { InvalidArgumentError } from "./errors.js";
-import { stringifyJson } from "./json.js";
+import { stringifyJson, type Unchecked } from "./json.js";
 import type { Call } from "./net/call.js";
 import type { Cluster } from "./net/cluster.js";
 import type { Reply } from "./net/reply.js";
 import type { ReadOptions, WriteOptions } from "./options.js";
+import { count, integer, list } from "./wire.js";
 
 type Settings = ReadOptions & WriteOptions;
 
@@ -39,6 +40,16 @@ export class Scope {
 
   run(call: Call): Promise<Reply> {
     return this.cluster.run({ ...call, query: { ns: this.settings.namespace, ...call.query } }, this.settings);
+  }
+
+  /** Like `reply.json`, for a response about many keys. Later session reads reflect the offsets in its `places`. */
+  jsonWithPlaces<T>(reply: Reply, decode: (body: Unchecked) => T): T {
+    return reply.json((body) => {
+      for (const { partition, index } of list(body.places ?? [])) {
+        this.cluster.routes.noteIndex(count(partition), integer(index));
+      }
+      return decode(body);
+    });
   }
 
   /** Executes a call with a JSON body. */

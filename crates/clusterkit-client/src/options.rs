@@ -95,8 +95,8 @@ pub enum Read {
     /// Reflects all writes that were acknowledged to any client before the read began.
     #[default]
     Linearizable,
-    /// Read-your-writes: reflects everything that this client and its clones have written or read, except in
-    /// scans and in linearizable reads of many keys. Writes of other clients may be missing.
+    /// Read-your-writes: reflects everything that this client and its clones have written or read, apart from
+    /// the events of watches. Writes of other clients may be missing. Scans and batches are linearizable instead.
     Session,
     /// Reflects everything that the owner of the token had written or read when the token was created,
     /// possibly in another process. See [`Kv::token`](crate::Kv::token).

@@ -190,6 +190,11 @@ pub(crate) fn grouped<K: Ord, T>(
     groups
 }
 
+/// Splits the reply to a group into a reply for each item.
+pub(crate) fn split<T>(Reply { value, position, replayed }: Reply<Vec<T>>) -> Vec<Reply<T>> {
+    value.into_iter().map(|value| Reply { value, position, replayed }).collect()
+}
+
 /// Sends the [groups](grouped) of a request, several at once, and returns the result of each item in the order of the
 /// request. `send` returns the results of a group in order. If it fails, each item of the group gets the error.
 pub(crate) async fn send_grouped<K, T, R, F: Future<Output = Result<Vec<R>>>>(

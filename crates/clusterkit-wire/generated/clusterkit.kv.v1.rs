@@ -330,6 +330,9 @@ pub struct BatchGetResponse {
     /// The results, in the order of the keys.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<Found>,
+    /// Position of each partition from which a key was read.
+    #[prost(message, repeated, tag = "2")]
+    pub places: ::prost::alloc::vec::Vec<Place>,
 }
 /// Result for one key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -409,6 +412,9 @@ pub struct BatchWriteResponse {
     /// Result of each write, in order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<WriteResult>,
+    /// Position of each partition in which the writes succeeded.
+    #[prost(message, repeated, tag = "2")]
+    pub places: ::prost::alloc::vec::Vec<Place>,
 }
 /// Result of a write in a batch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -481,6 +487,9 @@ pub struct ScanResponse {
     /// Cursor of the next page. Empty after the last page.
     #[prost(string, tag = "2")]
     pub next_cursor: ::prost::alloc::string::String,
+    /// Position of each partition that was read for this page.
+    #[prost(message, repeated, tag = "3")]
+    pub places: ::prost::alloc::vec::Vec<Place>,
 }
 /// An entry in the result of a scan.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -510,11 +519,14 @@ pub struct DeletePrefixRequest {
     #[prost(message, optional, tag = "4")]
     pub options: ::core::option::Option<WriteOptions>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeletePrefixResponse {
     /// Number of deleted keys.
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
+    /// Position of each partition after the deletion, even if it had no such key.
+    #[prost(message, repeated, tag = "2")]
+    pub places: ::prost::alloc::vec::Vec<Place>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {

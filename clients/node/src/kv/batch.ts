@@ -33,11 +33,10 @@ interface Plan<Input, Result> {
 export async function getMany(scope: Scope, keys: Bytes[], get: (key: Buffer) => Promise<Entry | undefined>) {
   const topology = await scope.cluster.topology(scope.settings);
   const leaderOf = (key: Buffer) => scope.cluster.routes.leader(topology.partitionOf(key));
-  // A batch would need the leader, and its response has no offsets for the session.
-  const isAlone = scope.settings.read === "any" || scope.settings.read === "session";
-  return execute(keys, {
+  return execute(scope, keys, {
     operation: (key) => ({ key: checkedKey(key) }),
-    destination: (key) => (isAlone ? undefined : (leaderOf(key) ?? "any node")),
+    // A batch is linearizable. With `any`, each key is read alone, so that any replica can respond.
+    destination: (key) => (scope.settings.read === "any" ? undefined : (leaderOf(key) ?? "any node")),
     alone: ({ key }) => get(key),
     together: (operations) =>
       scope.post(
@@ -56,7 +55,7 @@ export async function setMany(
   set: (key: Buffer, value: Buffer) => Promise<bigint>,
 ) {
   const topology = await scope.cluster.topology(scope.settings);
-  return execute(pairs, {
+  return execute(scope, pairs, {
     operation: ([key, value]) => ({ key: checkedKey(key), value: checkedValue(value) }),
     destination: (key) => topology.partitionOf(key),
     alone: ({ key, value }) => set(key, value!),
@@ -77,7 +76,7 @@ interface Group {
   bytes: number;
 }
 
-async function execute<Input, Result>(inputs: Input[], plan: Plan<Input, Result>) {
+async function execute<Input, Result>(scope: Scope, inputs: Input[], plan: Plan<Input, Result>) {
   const results = new Array<PromiseSettledResult<Result>>(inputs.length);
   const groups: Group[] = [];
   const openGroups = new Map<unknown, Group>();
@@ -102,7 +101,7 @@ async function execute<Input, Result>(inputs: Input[], plan: Plan<Input, Result>
   const requests = new Semaphore(BATCH_REQUESTS_MAX);
   const run = async ({ positions, operations }: Group) => {
     const settled = await requests
-      .run(() => send(operations, plan))
+      .run(() => send(scope, operations, plan))
       .catch((error) => positions.map(() => rejected(error)));
     positions.forEach((position, at) => (results[position] = settled[at]!));
   };
@@ -110,14 +109,14 @@ async function execute<Input, Result>(inputs: Input[], plan: Plan<Input, Result>
   return results;
 }
 
-async function send<Result>(operations: Operation[], plan: Plan<never, Result>) {
+async function send<Result>(scope: Scope, operations: Operation[], plan: Plan<never, Result>) {
   if (operations.length === 1) return Promise.allSettled(operations.map(plan.alone));
   const reply = await plan.together(operations);
   const settle = (result: Unchecked): PromiseSettledResult<Result> =>
     result.error
       ? rejected(refusal(problemOf(result.error, 409, reply.requestId)))
       : { status: "fulfilled", value: plan.decode(result) };
-  const results = reply.json((body) => list(body.results, operations.length).map(settle));
+  const results = scope.jsonWithPlaces(reply, (body) => list(body.results, operations.length).map(settle));
   for (const [at, operation] of operations.entries()) {
     if (plan.repeatsAlone && results[at]?.status === "rejected") {
       [results[at]] = await Promise.allSettled([plan.alone(operation)]);

@@ -177,7 +177,7 @@ export class Kv {
     const bytes = args.checkedPrefix(prefix);
     const query = { ack: scope.ack, prefix: bytes, all: bytes.length === 0 || undefined };
     const reply = await scope.run({ kind: "sweep", method: "DELETE", path: "/v1/kv", query });
-    return reply.json((body) => wire.count(body.deleted));
+    return scope.jsonWithPlaces(reply, (body) => wire.count(body.deleted));
   }
 
   /**
@@ -213,7 +213,7 @@ export class Kv {
     do {
       const query = { prefix: args.checkedPrefix(prefix), limit, cursor, ...extra };
       const reply = await scope.run({ kind: "read", method: "GET", path: "/v1/kv", query, read: scope.settings.read });
-      const page = reply.json((body) => ({
+      const page = scope.jsonWithPlaces(reply, (body) => ({
         items: wire.list(body.items).map(decode),
         next: wire.optional(body.next_cursor, wire.text),
       }));

@@ -23,7 +23,7 @@ export class Routes {
   readonly #peers = new Map<string, Peer>();
   /** Leaders with a newer epoch than the topology, by partition. */
   readonly #learned = new Map<number, { epoch: number; address: string }>();
-  /** The highest `ck-index` seen, by partition. */
+  /** The highest offset that a response has reflected, by partition. */
   readonly #indexes = new Map<number, bigint>();
   readonly #sessions = new Map<number, SessionPool>();
   #addressById = new Map<string | undefined, string>();

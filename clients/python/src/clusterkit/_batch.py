@@ -6,7 +6,9 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, S
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ._reply import Problem, Reply
+from ._call import Call
+from ._reply import Problem
+from ._scope import Scope
 from ._wire import Data, checked_key, checked_value
 from .errors import BatchError, ClusterKitError, UnavailableError
 from .limits import BATCH_BYTES_MAX, BATCH_KEYS_MAX, BATCH_REQUESTS_MAX
@@ -80,14 +82,21 @@ def split(parts: list[Part]) -> Iterator[list[Part]]:
     yield request
 
 
-def parse_results(reply: Reply, parts: list[Part], parse: Callable[[Part, Any], T]) -> list[T | ClusterKitError]:
-    def result(part: Part, body: Any) -> T | ClusterKitError:
+async def send_batch(
+    scope: Scope, call: Call, parts: list[Part], parse: Callable[[Part, Any], T]
+) -> list[T | ClusterKitError]:
+    """Executes the call of a batch, and returns the result of each part."""
+
+    def result(part: Part, body: Any, request_id: str) -> T | ClusterKitError:
         if body.get("error") is None:
             return parse(part, body)
-        problem = Problem.of(409, body["error"], reply.request_id)
+        problem = Problem.of(409, body["error"], request_id)
         return problem.error(UnavailableError if problem.code in _TEMPORARY else None)
 
-    return reply.json(lambda body: [result(*pair) for pair in zip(parts, body["results"], strict=True)])
+    def results(body: Any, request_id: str) -> list[T | ClusterKitError]:
+        return [result(part, item, request_id) for part, item in zip(parts, body["results"], strict=True)]
+
+    return await scope.run_with_places(call, results)
 
 
 def all_succeeded(results: list[T | ClusterKitError], *, is_write: bool) -> list[T]:

@@ -232,7 +232,7 @@ class RunningCall:
             self._attempts.add(address, reply.problem.detail)
             return failure
         if partition is not None and (index := response.number("ck-index")) is not None:
-            self._router.indexes[partition] = max(index, self._router.indexes.get(partition, 0))
+            self._router.note_index(partition, index)
         return reply
 
     def _handle_problem(self, address: str, reply: Reply, problem: Problem) -> Failure | None:

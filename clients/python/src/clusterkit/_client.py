@@ -32,7 +32,7 @@ class AsyncClient(KeyValueCalls):
         namespace: Each namespace has its own keys, queues and graph. Default: `default`.
         timeout: The deadline of each call, for all its attempts. Below 2 s, calls fail during an election.
         read: How recent reads of keys are. With `session`, they reflect all that this client has written or read,
-            except in scans and in linearizable reads of many keys.
+            apart from the events of watches.
         ack: When writes of keys and graphs are acknowledged.
         partitions: If it is set, connecting raises `InvalidArgumentError` unless the cluster has this many.
         requests_per_node_max: Concurrent requests to one node. Further calls wait, at most until their deadline.

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from . import _wire as wire
-from ._batch import Part, all_succeeded, parse_results, run_batch
+from ._batch import Part, all_succeeded, run_batch, send_batch
 from ._call import Call, CallKind
 from ._entry import Entry, parse_entry
 from ._http import Response
@@ -128,8 +128,8 @@ class KeyValueCalls:
             return router.leader(router.topology.partition_of(key))
 
         def destination(key: bytes) -> Hashable:
-            # A batch would need the leader, and its response has no offsets for the session.
-            return key if self._scope.read in ("any", "session") and router.topology.key_hash else leader(key)
+            # With `any`, each key is read separately, so that any of its replicas can respond.
+            return key if self._scope.read == "any" and router.topology.key_hash else leader(key)
 
         pairs = ((key, b"") for key in keys)
         results = await run_batch(pairs, destination, lambda parts: self._get_parts(parts, leader(parts[0].key)))
@@ -169,13 +169,14 @@ class KeyValueCalls:
     ) -> tuple[list[Entry], str | None]:
         """Returns one page of a scan, which may be empty, and the cursor of the next page; None after the last."""
 
-        def page(body: Any) -> tuple[list[Entry], str | None]:
+        def page(body: Any, _: str) -> tuple[list[Entry], str | None]:
             entries = [parse_entry(wire.required_bytes(item, "key"), item) for item in body["items"]]
             return entries, body.get("next_cursor")
 
         limit = max(1, min(page_entries, PAGE_ENTRIES_MAX))
         query: Query = {"prefix": wire.checked_prefix(prefix), "limit": limit, "cursor": cursor, "values": "true"}
-        return (await self._scope.run(Call(CallKind.READ, "GET", "/v1/kv", query, read=self._scope.read))).json(page)
+        call = Call(CallKind.READ, "GET", "/v1/kv", query, read=self._scope.read)
+        return await self._scope.run_with_places(call, page)
 
     async def delete_prefix(self, prefix: Data) -> int:
         """Deletes all keys that begin with `prefix`, and returns their number. An empty prefix selects all keys.
@@ -185,7 +186,8 @@ class KeyValueCalls:
         """
         encoded = wire.checked_prefix(prefix)
         query: Query = {**self._scope.ack_query, "prefix": encoded, "all": None if encoded else "true"}
-        return (await self._scope.run(Call(CallKind.SWEEP, "DELETE", "/v1/kv", query))).field("deleted", int)
+        call = Call(CallKind.SWEEP, "DELETE", "/v1/kv", query)
+        return await self._scope.run_with_places(call, lambda body, _: typed(body["deleted"], int))
 
     async def watch(self, prefix: Data = b"") -> AsyncWatch:
         """Watches the keys that begin with `prefix`. All changes after this call has returned are reported."""
@@ -214,10 +216,10 @@ class KeyValueCalls:
         def found(part: Part, body: Any) -> Entry | None:
             return parse_entry(part.key, body["entry"]) if body["entry"]["found"] else None
 
-        if len(parts) == 1:
-            return [await self.get_entry(parts[0].key)]
+        if all(part.key == parts[0].key for part in parts):
+            return [await self.get_entry(parts[0].key)] * len(parts)
         call = _batch_call(CallKind.READ, [{"op": "get", **wire.bytes_field("key", part.key)} for part in parts])
-        results = parse_results(await self._scope.run(replace(call, address=leader)), parts, found)
+        results = await send_batch(self._scope, replace(call, address=leader), parts, found)
         for at, result in enumerate(results):
             # The error may be about this key only, or about the size of the batch. Read the key alone, with retries.
             if isinstance(result, ClusterKitError) and (result.retryable or isinstance(result, TooLargeError)):
@@ -235,7 +237,7 @@ class KeyValueCalls:
             for part in parts
         ]
         call = replace(_batch_call(CallKind.WRITE, operations), query=self._scope.ack_query, key=parts[0].key)
-        return parse_results(await self._scope.run(call), parts, lambda _, body: typed(body["version"], int))
+        return await send_batch(self._scope, call, parts, lambda _, body: typed(body["version"], int))
 
 
 def _batch_call(kind: CallKind, operations: list[dict[str, str]]) -> Call:

@@ -19,7 +19,7 @@ class Router:
         changed: Completes when the topology is replaced, and is then replaced itself.
         wanted: Set to request a newer topology from the follower.
         addresses: All nodes of the topology, followed by the other seeds.
-        indexes: The highest `ck-index` of each partition. Continued from the router of an earlier process or loop.
+        indexes: The highest offset seen of each partition. Continued from the router of an earlier process or loop.
     """
 
     def __init__(self, settings: Settings, earlier: "Router | None") -> None:
@@ -66,6 +66,10 @@ class Router:
         route = self._route(partition)
         if (route and (epoch or 0) > route.epoch) or (version or 0) > self.topology.version:
             self.wanted.set()
+
+    def note_index(self, partition: int, index: int) -> None:
+        """Makes later session reads of a partition reflect at least this offset."""
+        self.indexes[partition] = max(index, self.indexes.get(partition, 0))
 
     def learn(self, partition: int, epoch: int, leader: str) -> None:
         known = self.epoch(partition)

@@ -1,15 +1,19 @@
 """The options that the calls of a client share."""
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from time import monotonic
-from typing import Literal, TypeAlias, get_args
+from typing import Any, Literal, TypeAlias, TypeVar, get_args
 
 from ._call import Call, Read, RunningCall
 from ._cluster import Cluster, Connector
 from ._reply import Reply
+from ._wire import typed
 from .errors import InvalidArgumentError
 from .limits import NAMESPACE_BYTES_MAX
+
+T = TypeVar("T")
 
 Ack: TypeAlias = Literal["quorum", "all"]
 """When a write is acknowledged: when all in-sync replicas have it on disk, or when every replica has."""
@@ -45,8 +49,25 @@ class Scope:
 
     async def run(self, call: Call) -> Reply:
         """Executes a call in the namespace. The deadline includes connecting."""
+        return (await self._run(call))[1]
+
+    async def run_with_places(self, call: Call, convert: Callable[[Any, str], T]) -> T:
+        """Executes a call for many keys, and converts the body and the request id of its response.
+
+        Later session reads reflect the offsets in the field `places`.
+        """
+        cluster, reply = await self._run(call)
+
+        def parse(body: Any) -> T:
+            for place in body.get("places", ()):
+                cluster.router.note_index(typed(place["partition"], int), typed(place["index"], int))
+            return convert(body, reply.request_id)
+
+        return reply.json(parse)
+
+    async def _run(self, call: Call) -> tuple[Cluster, Reply]:
         until = monotonic() + self.timeout
         cluster = await self.connector.cluster(until)
         if self.namespace is not None:
             call = replace(call, query={"ns": self.namespace, **call.query})
-        return await RunningCall(cluster, call, until + call.wait).run()
+        return cluster, await RunningCall(cluster, call, until + call.wait).run()

@@ -6,9 +6,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{BatchOutcome, EventValue, KvEvent, KvEventKind, ScanEntry, StoredValue, WriteOutcome};
-use crate::OperationError;
 use crate::text::{text_or_base64, to_base64};
 use crate::time::rfc3339;
+use crate::{LogPosition, OperationError};
 
 #[cfg(feature = "openapi")]
 use utoipa::ToSchema;
@@ -171,6 +171,9 @@ impl KvOperation {
 pub struct KvResults {
     /// One result for each operation.
     pub results: Vec<KvResult>,
+    /// Log position of each partition in which an operation has succeeded.
+    #[serde(default)]
+    pub places: Vec<LogPosition>,
 }
 
 /// The result of one operation.
@@ -234,6 +237,9 @@ pub struct KvPage {
     pub items: Vec<KvEntry>,
     /// The start of the next page; null after the last page.
     pub next_cursor: Option<String>,
+    /// Log position of each partition that was read for this page.
+    #[serde(default)]
+    pub places: Vec<LogPosition>,
 }
 
 /// A key, with its value if values were requested.
@@ -278,11 +284,14 @@ impl From<ScanEntry> for KvEntry {
 }
 
 /// The number of keys that were deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct KvDeleted {
     /// The number of keys.
     pub deleted: u64,
+    /// Log position of each partition after the deletion, even if it had no such key.
+    #[serde(default)]
+    pub places: Vec<LogPosition>,
 }
 
 /// A session: its requests take effect once, however often they are sent.

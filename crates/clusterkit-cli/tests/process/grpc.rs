@@ -146,8 +146,10 @@ async fn batches_scans_and_prefix_deletes_work() {
     let is_written = |one: &v1::WriteResult| matches!(one.result, Some(v1::write_result::Result::Written(_)));
     assert!(written.results.len() == 50 && written.results.iter().all(is_written));
     let keys = vec!["k7".into(), "none".into()];
-    let found = fine(client.batch_get(v1::BatchGetRequest { keys, ..Default::default() })).await.results;
-    let values: Vec<_> = found.into_iter().map(|found| found.value.map(|value| value.value)).collect();
+    let found = fine(client.batch_get(v1::BatchGetRequest { keys, ..Default::default() })).await;
+    assert!(found.places.iter().any(|place| written.places.contains(place)), "{found:?}");
+    let values: Vec<_> =
+        found.results.into_iter().map(|found| found.value.map(|value| value.value)).collect();
     assert_eq!(values, [Some(Bytes::from("7")), None]);
 
     let atomic = |second: &str| {
@@ -184,6 +186,7 @@ async fn batches_scans_and_prefix_deletes_work() {
         let scan = v1::ScanRequest { prefix: "k".into(), limit: Some(7), cursor, ..Default::default() };
         let page = fine(client.scan(scan)).await;
         assert!(page.entries.len() <= 7 && page.entries.iter().all(|entry| entry.value.is_none()));
+        assert!(!page.places.is_empty());
         keys.extend(page.entries.into_iter().map(|entry| entry.key));
         cursor = page.next_cursor;
         if cursor.is_empty() {
@@ -195,7 +198,8 @@ async fn batches_scans_and_prefix_deletes_work() {
     assert_eq!(keys.len(), 50);
     let delete =
         |prefix: &'static str| v1::DeletePrefixRequest { prefix: prefix.into(), ..Default::default() };
-    assert_eq!(fine(client.delete_prefix(delete("k"))).await.deleted, 50);
+    let deleted = fine(client.delete_prefix(delete("k"))).await;
+    assert!(deleted.deleted == 50 && deleted.places.len() >= written.places.len(), "{deleted:?}");
     assert_eq!(
         refused(client.delete_prefix(delete(""))).await.0,
         Code::InvalidArgument,

@@ -163,6 +163,39 @@ fn scans_and_batches_cover_all_partitions() {
 }
 
 #[test]
+fn batches_scans_and_prefix_deletes_name_their_log_positions() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let places = |method, target: &str, body: &str| {
+        let reply = ask(&plan.http, method, target, &["content-type: application/json"], body);
+        reply.json()["places"].as_array().expect("places").clone()
+    };
+    let batch = |body: Value| places("POST", "/v1/kv/batch", &body.to_string());
+    let current = |key: &str| {
+        let reply = ask(&plan.http, "GET", &format!("/v1/kv/{key}"), &[], "");
+        let number = |name| reply.header(name).and_then(|text| text.parse::<u64>().ok());
+        json!({"partition": number("ck-partition"), "epoch": number("ck-epoch"), "index": number("ck-index")})
+    };
+    let both = || {
+        let mut both = [current("a"), current("b")];
+        both.sort_by_key(|place| place["partition"].as_u64());
+        both
+    };
+    let put = |key| json!({"op": "put", "key": key, "value": "1"});
+    let get = |key| json!({"op": "get", "key": key});
+
+    assert_eq!(batch(json!({"operations": [put("a"), put("b"), get("a")]})), both());
+    assert_eq!(batch(json!({"atomic": true, "operations": [put("a")]})), [current("a")]);
+    assert_eq!(batch(json!({"operations": [get("a"), get("b"), get("{a}.missing")]})), both());
+    let scanned = places("GET", "/v1/kv?prefix=a", "");
+    assert!(both().iter().all(|place| scanned.contains(place)), "{scanned:?}");
+    // The partition of `b` has no key with the prefix.
+    let deleted = places("DELETE", "/v1/kv?prefix=a", "");
+    assert!(both().iter().all(|place| deleted.contains(place) && !scanned.contains(place)), "{deleted:?}");
+    assert_eq!(deleted.len(), scanned.len());
+}
+
+#[test]
 fn a_failed_batch_names_the_failed_operation() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

@@ -103,8 +103,8 @@ impl Kv {
     }
 
     async fn get_group(self, parts: Vec<Part>) -> Vec<Result<Option<Entry>, Error>> {
-        if let [part] = parts.as_slice() {
-            return vec![self.get(&part.key).await];
+        if parts.iter().all(|part| part.key == parts[0].key) {
+            return vec![self.get(&parts[0].key).await; parts.len()];
         }
         let target = match self.read_group_key(&parts[0].key) {
             GroupKey::Node(addr) => Target::Node(addr),
@@ -151,7 +151,8 @@ impl Kv {
     ) -> Result<Vec<Result<T, Error>>, Error> {
         let (count, atomic) = (operations.len(), call.kind == CallKind::Write);
         let reply = self.scope.run(&call.json(&KvBatch { atomic, operations })).await?.done()?;
-        let results = reply.json::<KvResults>()?.results;
+        let KvResults { results, places } = reply.json()?;
+        self.scope.client.shared.note_places(&places);
         if results.len() != count {
             return Err(Error::protocol(ProtocolFault::ResultCount, &reply.request_id));
         }
@@ -162,13 +163,13 @@ impl Kv {
         Ok(results.into_iter().map(parse).collect())
     }
 
-    /// Returns the group of a read. Keys with the same leader are read together, linearizably. If any
-    /// replica may respond, each key is read separately. Only then does the response have an offset for the session.
+    /// Returns the group of a read. Keys with the same leader are read together, linearizably. With
+    /// [`Read::Any`], each key is read separately, so that any replica can respond.
     fn read_group_key(&self, key: &Bytes) -> GroupKey {
         let client = &self.scope.client;
         let Some(partition) = client.partition_of(key) else { return GroupKey::Any };
         match self.read {
-            Read::After(_) | Read::Any | Read::Session => GroupKey::Key(key.clone()),
+            Read::Any => GroupKey::Key(key.clone()),
             _ => client.shared.cache.leader(partition).map_or(GroupKey::Any, GroupKey::Node),
         }
     }

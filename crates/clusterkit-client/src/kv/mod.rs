@@ -107,8 +107,7 @@ impl Kv {
     }
 
     /// Returns a token for everything that this client and its clones have written and read so far. Another
-    /// client that reads with [`Read::After`] and this token sees at least as much. Scans and linearizable reads
-    /// of many keys don't count.
+    /// client that reads with [`Read::After`] and this token sees at least as much. Events of watches don't count.
     #[must_use]
     pub fn token(&self) -> Token {
         self.scope.client.shared.token()

@@ -77,6 +77,7 @@ impl Scan {
         let call = self.kv.scope.call(Method::GET, query.after("/v1/kv"), kind, Target::Any);
         let reply = self.kv.scope.run(&call).await?.done()?;
         let page: KvPage = reply.json()?;
+        self.kv.scope.client.shared.note_places(&page.places);
         let entries = page.items.into_iter().map(|item| scan_entry(item).ok_or_else(|| reply.malformed()));
         let entries = entries.collect::<Result<_, _>>()?;
         self.cursor = page.next_cursor;
@@ -111,7 +112,9 @@ impl Kv {
         let prefix = checked_prefix(prefix.as_ref())?;
         let query = self.write_query(None).bytes("prefix", &prefix).flag("all", prefix.is_empty());
         let call = self.scope.call(Method::DELETE, query.after("/v1/kv"), CallKind::Sweep, Target::Any);
-        Ok(self.scope.run(&call).await?.done()?.json::<KvDeleted>()?.deleted)
+        let KvDeleted { deleted, places } = self.scope.run(&call).await?.done()?.json()?;
+        self.scope.client.shared.note_places(&places);
+        Ok(deleted)
     }
 }
 

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
+use clusterkit_api::LogPosition;
 use clusterkit_core::id::PartitionId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
@@ -92,6 +93,14 @@ impl Shared {
 
     pub(crate) fn token(&self) -> Token {
         self.cluster_state().token.clone()
+    }
+
+    /// Makes later session reads and tokens reflect at least these positions.
+    pub(crate) fn note_places(&self, places: &[LogPosition]) {
+        let mut state = self.cluster_state();
+        for place in places {
+            state.token.note(place.partition, place.end);
+        }
     }
 
     /// Returns the state for the cluster of the current topology.

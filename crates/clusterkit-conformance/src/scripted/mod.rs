@@ -62,6 +62,9 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_request_that_has_waited_for_the_limit_goes_to_the_new_leader,
     a_session_read_names_the_offset_of_the_last_write,
     a_session_read_names_the_offset_of_an_earlier_read_of_many_keys,
+    a_session_read_names_the_offset_of_an_earlier_scan,
+    a_session_read_names_the_offset_of_an_earlier_prefix_delete,
+    a_key_that_is_read_twice_from_any_replica_needs_no_leader,
     batch_reads_are_grouped_by_node_and_batch_writes_by_partition,
     an_invalid_key_in_a_batch_fails_alone,
     batches_of_large_values_fit_into_the_limits,
@@ -601,17 +604,52 @@ async fn a_session_read_names_the_offset_of_the_last_write(language: Language) {
     assert_eq!(cluster.seen()[2].line, "GET /v1/kv/a?min_index=17&read=session");
 }
 
+/// Checks that a call is one request, and that session reads then send the offsets in the `places` of its response.
+async fn check_places(language: &Language, op: &str, arguments: Value, mut response: Value) {
+    // The second offset has no exact floating-point number.
+    response["places"] = json!([
+        {"partition": 0, "epoch": 1, "index": 17},
+        {"partition": 1, "epoch": 1, "index": 9_007_199_254_740_993_u64},
+    ]);
+    let newer = response.to_string();
+    let older = newer.replace(":17", ":16");
+    let cluster = Cluster::playing([Reaction::json(&newer), Reaction::json(&older)]).await;
+    cluster.publish(2, "crc16-slots", &[("n1", 1), ("n1", 1)]);
+    let client = connect(language, &cluster).await;
+    for _ in 0..2 {
+        client.ok(op, arguments.clone()).await;
+    }
+    assert_eq!(client.ok("partitions", json!({"keys": ["b", "a"]})).await, json!([0, 1]));
+    for key in ["b", "a"] {
+        client.ok("get", json!({"key": key, "read": "session"})).await;
+    }
+    assert_eq!(
+        cluster.seen().into_iter().skip(2).map(|seen| seen.line).collect::<Vec<_>>(),
+        ["GET /v1/kv/b?min_index=17&read=session", "GET /v1/kv/a?min_index=9007199254740993&read=session"]
+    );
+}
+
 async fn a_session_read_names_the_offset_of_an_earlier_read_of_many_keys(language: Language) {
-    // Like a node, this names no offset in the response to a batch.
-    let cluster = Cluster::start(|seen, number| match seen.body.is_empty() {
-        true => Reaction::put(9).with("ck-partition", "0").with("ck-index", "17"),
-        false => batch(seen, number),
-    })
-    .await;
+    for read in ["linearizable", "session"] {
+        let results = json!({"results": vec![json!({"entry": {"found": false}}); 2]});
+        check_places(&language, "get_many", json!({"keys": ["a", "b"], "read": read}), results).await;
+    }
+}
+
+async fn a_session_read_names_the_offset_of_an_earlier_scan(language: Language) {
+    check_places(&language, "scan", json!({"prefix": "u:"}), json!({"items": [], "next_cursor": null})).await;
+}
+
+async fn a_session_read_names_the_offset_of_an_earlier_prefix_delete(language: Language) {
+    check_places(&language, "delete_prefix", json!({"prefix": "u:"}), json!({"deleted": 0})).await;
+}
+
+async fn a_key_that_is_read_twice_from_any_replica_needs_no_leader(language: Language) {
+    let cluster = Cluster::start(batch).await;
     let client = connect(&language, &cluster).await;
-    client.ok("get_many", json!({"keys": ["a", "{a}2"], "read": "session"})).await;
-    client.ok("get", json!({"key": "a", "read": "session"})).await;
-    assert_eq!(cluster.seen().last().unwrap().line, "GET /v1/kv/a?min_index=17&read=session");
+    let found = client.ok("get_many", json!({"keys": ["a", "a"], "read": "any"})).await;
+    assert_eq!(found, json!([{"ok": null}, {"ok": null}]));
+    assert!(cluster.seen().iter().all(|seen| seen.line == "GET /v1/kv/a?read=any"), "{:?}", cluster.seen());
 }
 
 /// Responds to a batch: each read finds nothing, and each write gets version 4.

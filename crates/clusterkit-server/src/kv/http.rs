@@ -18,6 +18,7 @@ use clusterkit_data::{Ack, LogTime};
 use utoipa::IntoParams;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, PAGE_LIMIT_DEFAULT};
+use super::operations::split_places;
 use super::{batch, parse_cursor, watch};
 use crate::service::http::{CK_ROUTE, HttpRequest, Route, WRITE_CODES, delete, get, json_at, post, put};
 use crate::service::{CallError, Result, Server, invalid, missing, position_headers};
@@ -117,6 +118,7 @@ fn of_many_keys() -> Vec<Endpoint<Server>> {
             .call(list, |page, _| Json(KvPage {
                 items: page.entries.into_iter().map(Into::into).collect(),
                 next_cursor: page.cursor.as_ref().map(ToString::to_string),
+                places: page.places,
             })),
         delete("/v1/kv")
             .summary("Deletes all keys that begin with a prefix.")
@@ -127,7 +129,7 @@ fn of_many_keys() -> Vec<Endpoint<Server>> {
             .call(|request| {
                 let prefix = request.bytes("prefix")?.unwrap_or_default();
                 Ok(DeletePrefix { prefix, all: request.query.all })
-            }, |deleted, _| Json(KvDeleted { deleted })),
+            }, |deleted, _| Json(deleted)),
         post("/v1/kv/sessions")
             .summary("Opens a session with the partition of a key, for writes that take effect once.")
             .accepts(&["key", "timeout"])
@@ -214,12 +216,15 @@ async fn run_batch(request: HttpRequest) -> Result<Response> {
     if atomic && operations.is_empty() {
         return Ok(Json(KvResults::default()).into_response());
     }
-    let results = if atomic {
+    let (results, places) = if atomic {
         let reply = request.caller.call(WriteAtomic(batch::writes(operations)?), &options).await?;
         headers = position_headers(reply.position);
-        reply.value.into_iter().map(|outcome| Ok(BatchOutcome::Written(outcome))).collect()
+        (
+            reply.value.into_iter().map(|outcome| Ok(BatchOutcome::Written(outcome))).collect(),
+            vec![reply.position],
+        )
     } else {
-        request.caller.call(Batch(operations), &options).await?
+        split_places(request.caller.call(Batch(operations), &options).await?)
     };
     let has_written = results.iter().any(|result| matches!(result, Ok(BatchOutcome::Written(_))));
     let result = |result: Result<BatchOutcome>| match result {
@@ -230,7 +235,7 @@ async fn run_batch(request: HttpRequest) -> Result<Response> {
     // Status 202 if the result of a write was not waited for.
     let is_unconfirmed = options.request.ack == Ack::Leader && has_written;
     let status = if is_unconfirmed { StatusCode::ACCEPTED } else { StatusCode::OK };
-    Ok((status, headers, Json(KvResults { results })).into_response())
+    Ok((status, headers, Json(KvResults { results, places })).into_response())
 }
 
 /// The response to a read of a value.

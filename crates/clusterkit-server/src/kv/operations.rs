@@ -1,15 +1,18 @@
 //! The requests of the key-value store as [`Operation`]s.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit::security::Verb;
+use clusterkit_api::kv::json::KvDeleted;
 use clusterkit_api::kv::limits::{PAGE_LIMIT_MAX, READ_BYTES_MAX};
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, Condition, CountKeys, DeletePrefix, EntryInfo, Get, GetInfo,
     KvQuery, KvRefusal, KvStats, ListKeys, OpenSession, RefusedWrite, Scan, StoredValue, Write, WriteAtomic,
     WriteOutcome,
 };
-use clusterkit_api::{Reply, code};
+use clusterkit_api::{LogPosition, Reply, code};
 use clusterkit_data::{Ack, LogTime, WriteError};
 use clusterkit_services::kv::ScanPage;
 use clusterkit_services::{RequestOptions, ServiceError};
@@ -69,10 +72,10 @@ fn partition_of(server: &Server, key: &[u8]) -> Option<PartitionId> {
 
 operations! {
     // Returns a result for each operation.
-    Batch => Vec<Result<BatchOutcome>>: "kv.batch", needs (batch_access) parts (<[_]>::iter),
+    Batch => Vec<Result<Reply<BatchOutcome>>>: "kv.batch", needs (batch_access) parts (<[_]>::iter),
         Write, |Batch(operations), call| batch(operations, call);
-    // Returns the number of deleted keys.
-    DeletePrefix => u64: "kv.delete_prefix", needs Write, Write, |request, call| delete_prefix(request, call);
+    DeletePrefix => KvDeleted: "kv.delete_prefix", needs Write, Write,
+        |request, call| delete_prefix(request, call);
     ListKeys => ScanPage: "kv.list", needs Read reads (list_size),
         Read, |request, call| list(request, call);
     // Returns the name of the session.
@@ -112,7 +115,7 @@ async fn write_atomic(writes: Vec<Write>, call: Call<'_>) -> Result<Reply<Vec<Wr
     Ok(reply.map(|outcomes| outcomes.unwrap_or_else(|| vec![WriteOutcome::Checked; count])))
 }
 
-async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Result<BatchOutcome>>> {
+async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Result<Reply<BatchOutcome>>>> {
     let count = operations.len();
     if count > OPERATIONS_MAX {
         let detail = format!("too many operations ({count}, limit {OPERATIONS_MAX}); split the request");
@@ -136,7 +139,7 @@ async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Re
     let Call { server, options, .. } = call;
     let outcomes = server.kv.write_many(writes, options).await;
     let outcomes = outcomes.into_iter().map(|outcome| match outcome {
-        Ok(outcome) => Ok(BatchOutcome::Written(outcome)),
+        Ok(reply) => Ok(reply.map(BatchOutcome::Written)),
         Err(ServiceError::Kv(refused)) => Err(in_batch(refused.among(&written).into())),
         Err(error) => Err(error.into()),
     });
@@ -147,13 +150,23 @@ async fn batch(operations: Vec<BatchOperation>, call: Call<'_>) -> Result<Vec<Re
         Err(refusal) if !written.is_empty() => vec![Err(refusal); reads.len()],
         Err(refusal) => return Err(refusal),
     };
-    let values = values.into_iter().map(|value| value.map(BatchOutcome::Read));
+    let values = values.into_iter().map(|value| Ok(value?.map(BatchOutcome::Read)));
     results.extend(read.into_iter().zip(values));
     results.sort_unstable_by_key(|(position, _)| *position);
     let explain =
         |error: CallError, key: &Bytes| error.at(partition_of(server, key)).explain(&server.ck, None);
     let results = results.into_iter().zip(&keys);
     Ok(results.map(|((_, result), key)| result.map_err(|error| explain(error, key))).collect())
+}
+
+/// Separates the results of a batch from their log positions, of which it keeps the highest of each partition.
+pub(super) fn split_places(
+    replies: Vec<Result<Reply<BatchOutcome>>>,
+) -> (Vec<Result<BatchOutcome>>, Vec<LogPosition>) {
+    let mut places: Vec<_> = replies.iter().flatten().map(|reply| reply.position).collect();
+    places.sort_unstable_by_key(|place| (place.partition, Reverse(place.end)));
+    places.dedup_by_key(|place| place.partition);
+    (replies.into_iter().map(|reply| Ok(reply?.value)).collect(), places)
 }
 
 async fn list(request: ListKeys, call: Call<'_>) -> Result<ScanPage> {
@@ -166,7 +179,7 @@ async fn list(request: ListKeys, call: Call<'_>) -> Result<ScanPage> {
     Ok(call.server.kv.scan(cursor, &scan, call.options).await?)
 }
 
-async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_>) -> Result<u64> {
+async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_>) -> Result<KvDeleted> {
     if prefix.is_empty() && !all {
         return Err(invalid("`prefix` is empty; set it, or pass `all=true` to empty the namespace"));
     }
@@ -210,6 +223,18 @@ mod tests {
         let too_many = KvRefusal::TooLarge { what: KvLimit::BatchWrites, size: 9, limit: 8 };
         check(refused(0, too_many), "the batch has too many writes (9, limit 8); split the request");
         assert_eq!(in_batch(refused(3, KvRefusal::NotFound)).code(), code::KEY_NOT_FOUND);
+    }
+
+    #[test]
+    fn a_batch_has_the_highest_position_of_each_partition() {
+        let at = |partition, end| LogPosition {
+            partition: PartitionId(partition),
+            epoch: clusterkit::Epoch(1),
+            end,
+        };
+        let read = |position| Ok(Reply::new(BatchOutcome::Read(None), position));
+        let replies = vec![read(at(2, 5)), Err(invalid("")), read(at(1, 3)), read(at(2, 9)), read(at(2, 7))];
+        assert_eq!(split_places(replies).1, [at(1, 3), at(2, 9)]);
     }
 
     #[test]

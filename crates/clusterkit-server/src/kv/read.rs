@@ -32,7 +32,10 @@ pub(super) async fn read_one(key: &Bytes, call: Call<'_>) -> Result<Reply<Option
 }
 
 /// Reads the values of keys, in their order. Fails as a whole if the client gets no memory or no turn.
-pub(super) async fn read_many(keys: &[Bytes], call: Call<'_>) -> Result<Vec<Result<Option<StoredValue>>>> {
+pub(super) async fn read_many(
+    keys: &[Bytes],
+    call: Call<'_>,
+) -> Result<Vec<Result<Reply<Option<StoredValue>>>>> {
     if keys.is_empty() {
         return Ok(Vec::new());
     }

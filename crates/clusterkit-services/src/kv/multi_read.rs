@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use clusterkit_api::Reply;
 use clusterkit_core::id::PartitionId;
 use clusterkit_data::QueryError;
 
 use super::StoredValue;
 use super::limits::{GATHERED_BYTES_MAX, KEYS_MAX, QUERIES_AT_ONCE_MAX};
-use crate::request::{Result, ServiceError, grouped, send_grouped};
+use crate::request::{Result, ServiceError, grouped, send_grouped, split};
 
 /// The partition of a key. Partitions that are down sort last, so that their queries don't use up the time of the others.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -23,9 +24,9 @@ pub(super) struct Target {
 pub(super) async fn read_all<F>(
     keys: Vec<(Target, Bytes)>,
     read: impl Fn(PartitionId, Vec<Bytes>) -> F,
-) -> Vec<Result<Option<StoredValue>>>
+) -> Vec<Result<Reply<Option<StoredValue>>>>
 where
-    F: Future<Output = Result<Vec<Option<StoredValue>>>>,
+    F: Future<Output = Result<Reply<Vec<Option<StoredValue>>>>>,
 {
     let bytes = AtomicUsize::new(0);
     let read_part = async |Target { partition, .. }, keys: Vec<Bytes>| {
@@ -38,10 +39,10 @@ where
             }
             let next = keys[found.len()..].iter().take(KEYS_MAX).cloned().collect();
             match read(partition, next).await {
-                Ok(values) => found.extend(values.into_iter().map(|value| {
-                    let size = value.as_ref().map_or(0, |value| value.bytes.len());
+                Ok(values) => found.extend(split(values).into_iter().map(|reply| {
+                    let size = reply.value.as_ref().map_or(0, |value| value.bytes.len());
                     let all = bytes.fetch_add(size, Ordering::Relaxed) + size;
-                    if all > GATHERED_BYTES_MAX { Err(ServiceError::ResponseTooLarge) } else { Ok(value) }
+                    if all > GATHERED_BYTES_MAX { Err(ServiceError::ResponseTooLarge) } else { Ok(reply) }
                 })),
                 Err(error) => found.resize_with(keys.len(), || Err(error.clone())),
             }
@@ -57,6 +58,8 @@ mod tests {
     use std::cell::RefCell;
     use std::future::ready;
 
+    use clusterkit_api::LogPosition;
+    use clusterkit_core::id::Epoch;
     use futures_util::FutureExt;
 
     use super::super::Version;
@@ -82,12 +85,13 @@ mod tests {
         });
         let read = |partition, keys: Vec<Bytes>| {
             queries.borrow_mut().push(keys.len());
-            ready(answer(partition))
+            let position = LogPosition { partition, epoch: Epoch(1), end: 1 };
+            ready(answer(partition).map(|values| Reply::new(values, position)))
         };
         let results = read_all(keys.collect(), read).now_or_never().expect("all answers are ready");
-        let letter = |result: &Result<Option<StoredValue>>| match result {
-            Ok(Some(_)) => 'f',
-            Ok(None) => 'm',
+        let letter = |result: &Result<Reply<Option<StoredValue>>>| match result {
+            Ok(Reply { value: Some(_), .. }) => 'f',
+            Ok(_) => 'm',
             Err(ServiceError::ResponseTooLarge) => 'l',
             Err(_) => 'e',
         };

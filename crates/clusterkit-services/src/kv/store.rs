@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use clusterkit_api::kv::json::KvDeleted;
 use clusterkit_api::{LogPosition, Namespace, Reply, ServiceRequest, ServiceResponse};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::LogTime;
@@ -20,7 +21,7 @@ use super::{
     ScanEntry, StoredValue, Write, WriteOutcome,
 };
 use crate::maintenance::{MaintenanceTask, paced};
-use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED, grouped, send_grouped};
+use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED, grouped, send_grouped, split};
 
 /// The keys and values of a cluster. Every node accepts requests for all keys and forwards them to the leader
 /// of the partition. Clones share their state.
@@ -36,6 +37,8 @@ pub struct ScanPage {
     pub entries: Vec<ScanEntry>,
     /// Cursor of the next page. `None` if the scan is complete.
     pub cursor: Option<ScanCursor>,
+    /// Log position of each partition that was read for this page.
+    pub places: Vec<LogPosition>,
 }
 
 impl KvStore {
@@ -186,7 +189,7 @@ impl KvStore {
         &self,
         writes: Vec<Write>,
         options: &RequestOptions,
-    ) -> Vec<Result<WriteOutcome>> {
+    ) -> Vec<Result<Reply<WriteOutcome>>> {
         let writes = writes.into_iter().enumerate();
         let groups =
             grouped(writes.map(|(position, write)| (self.partition(&write.key).ok(), (position, write))));
@@ -194,9 +197,10 @@ impl KvStore {
             let partition = partition.ok_or(QueryError::NoPartition)?;
             let (positions, writes): (Vec<_>, Vec<_>) = writes.into_iter().unzip();
             match self.write_batch(partition, writes, options).await {
-                Ok(Reply { value: Some(outcomes), .. }) => Ok(outcomes),
-                // The result isn't waited for.
-                Ok(Reply { value: None, .. }) => Ok(vec![WriteOutcome::Checked; positions.len()]),
+                Ok(reply) => Ok(split(reply.map(|outcomes| {
+                    // There are no outcomes if the result isn't waited for.
+                    outcomes.unwrap_or_else(|| vec![WriteOutcome::Checked; positions.len()])
+                }))),
                 Err(ServiceError::Kv(refused)) => Err(refused.among(&positions).into()),
                 Err(error) => Err(error),
             }
@@ -205,21 +209,20 @@ impl KvStore {
     }
 
     /// Removes all entries whose keys begin with a prefix. Returns their number, without entries that had
-    /// already expired.
+    /// already expired, and the log position of each partition.
     ///
     /// # Errors
     ///
     /// Fails if a partition doesn't confirm in time. Some entries may have been removed; a retry removes the
     /// rest. Only after [`WriteError::OutcomeUnknown`] can a command still be under way.
-    pub async fn delete_prefix(&self, prefix: &Bytes, options: &RequestOptions) -> Result<u64> {
+    pub async fn delete_prefix(&self, prefix: &Bytes, options: &RequestOptions) -> Result<KvDeleted> {
         let delete = async |partition, entries_max| {
             let command = KvCommand::DeletePrefix { prefix: prefix.clone(), entries_max };
-            match self.run(partition, &command, options).await?.value {
-                Some(KvResponse::PrefixDeleted { deleted, more }) => {
-                    Ok((u64::from(deleted), more.then_some(partition)))
-                }
+            let Reply { value, position, .. } = self.run(partition, &command, options).await?;
+            match value {
+                Some(KvResponse::PrefixDeleted { deleted, more }) => Ok((u64::from(deleted), more, position)),
                 Some(_) => Err(UNEXPECTED),
-                None => Ok((0, None)),
+                None => Ok((0, false, position)),
             }
         };
         // Small commands run concurrently, so that partitions with few keys take little time. Large commands run one at a
@@ -236,16 +239,18 @@ impl KvStore {
         if first.contains(&Err(WriteError::OutcomeUnknown.into())) {
             return Err(WriteError::OutcomeUnknown.into());
         }
-        let mut count = 0;
-        for (mut deleted, mut unfinished) in first.into_iter().collect::<Result<Vec<_>>>()? {
+        let (mut count, mut places) = (0, Vec::new());
+        for (mut deleted, mut more, mut position) in first.into_iter().collect::<Result<Vec<_>>>()? {
             count += deleted;
-            while let Some(partition) = unfinished {
-                (deleted, unfinished) =
-                    paced(&self.data, delete(partition, REMOVED_ENTRIES_MAX as u32)).await?;
+            while more {
+                (deleted, more, position) =
+                    paced(&self.data, delete(position.partition, REMOVED_ENTRIES_MAX as u32)).await?;
                 count += deleted;
             }
+            places.push(position);
         }
-        Ok(count)
+        places.sort_unstable_by_key(|place| place.partition);
+        Ok(KvDeleted { deleted: count, places })
     }
 }
 
@@ -283,7 +288,7 @@ impl KvStore {
         keys: &[Bytes],
         bytes_max: usize,
         options: &RequestOptions,
-    ) -> Option<Vec<Result<Option<StoredValue>>>> {
+    ) -> Option<Vec<Result<Reply<Option<StoredValue>>>>> {
         let (until, (too_large, registration)) =
             (self.data.now() + options.deadline, AbortHandle::new_pair());
         let read = async |Target { partition, .. }, own: Vec<Bytes>| {
@@ -294,7 +299,7 @@ impl KvStore {
             if matches!(reply, Err(ServiceError::ResponseTooLarge)) {
                 too_large.abort();
             }
-            Ok(reply?.value)
+            reply.map(split)
         };
         let groups = grouped(self.targets(keys, options));
         let values = Abortable::new(send_grouped(groups, QUERIES_AT_ONCE_MAX, read), registration).await;
@@ -352,16 +357,16 @@ impl KvStore {
         &self,
         keys: &[Bytes],
         options: &RequestOptions,
-    ) -> Vec<Result<Option<StoredValue>>> {
+    ) -> Vec<Result<Reply<Option<StoredValue>>>> {
         let until = self.data.now() + options.deadline;
         let read = |partition, keys| async move {
             // Queries may wait for each other, so each gets the remaining time.
             let deadline = until.since(self.data.now());
             let options = RequestOptions { deadline, ..options.clone() };
-            match self.query(partition, &KvQuery::ReadMany(keys), &options).await?.value {
+            self.query(partition, &KvQuery::ReadMany(keys), &options).await?.try_map(|result| match result {
                 KvQueryResult::ReadMany(entries) if !entries.is_empty() => Ok(entries),
                 _ => Err(UNEXPECTED),
-            }
+            })
         };
         read_all(self.targets(keys, options), read).await
     }
@@ -385,24 +390,26 @@ impl KvStore {
         if partitions.peek().is_none() {
             return Err(KvRefusal::CursorInvalid.into());
         }
-        let (mut entries, mut bytes_left) = (Vec::new(), scan.bytes_max.max(1));
+        let (mut entries, mut places, mut bytes_left) = (Vec::new(), Vec::new(), scan.bytes_max.max(1));
         for partition in partitions {
             let entries_max = scan.entries_max.max(1).saturating_sub(entries.len() as u32);
             if entries_max == 0 || bytes_left == 0 {
-                return Ok(ScanPage { entries, cursor: Some(ScanCursor { partition, key }) });
+                return Ok(ScanPage { entries, cursor: Some(ScanCursor { partition, key }), places });
             }
             let part = Scan { cursor: key.take(), entries_max, bytes_max: bytes_left, ..scan.clone() };
-            let found = self.query(partition, &KvQuery::Scan(part), options).await?.value;
+            let Reply { value: found, position, .. } =
+                self.query(partition, &KvQuery::Scan(part), options).await?;
+            places.push(position);
             let KvQueryResult::Page { entries: more, cursor: rest } = found else { return Err(UNEXPECTED) };
             let bytes = |entry: &ScanEntry| entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len);
             let bytes: usize = more.iter().map(bytes).sum();
             bytes_left = bytes_left.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             entries.extend(more);
             if rest.is_some() {
-                return Ok(ScanPage { entries, cursor: Some(ScanCursor { partition, key: rest }) });
+                return Ok(ScanPage { entries, cursor: Some(ScanCursor { partition, key: rest }), places });
             }
         }
-        Ok(ScanPage { entries, cursor: None })
+        Ok(ScanPage { entries, cursor: None, places })
     }
 
     /// Returns the size of a namespace in all partitions.

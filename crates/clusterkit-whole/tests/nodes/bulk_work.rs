@@ -75,7 +75,9 @@ fn a_deletion_by_prefix_does_not_wait_for_each_partition_in_turn() {
         let deleted = cluster.run_on(1, |node| async move {
             node.kv.delete_prefix(&"k".into(), &RequestOptions::default()).await
         });
-        assert_eq!(deleted.unwrap().unwrap(), expect);
+        let (deleted, data) = (deleted.unwrap().unwrap(), cluster.node(1).unwrap().data);
+        assert_eq!((deleted.deleted, deleted.places.len()), (expect, 64));
+        assert!(deleted.places.iter().all(|place| data.applied_offset(place.partition) == Some(place.end)));
         assert!(cluster.elapsed() - begun < 64 * SYNC_TIME, "{:?}", cluster.elapsed() - begun);
     }
 }

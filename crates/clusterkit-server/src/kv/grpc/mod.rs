@@ -2,6 +2,7 @@
 
 mod convert;
 
+use clusterkit_api::LogPosition;
 use clusterkit_api::kv::{
     Batch, BatchOperation, BatchOutcome, Change, DeletePrefix, Get, GetInfo, ListKeys, OpenSession, Write,
     WriteAtomic,
@@ -13,6 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::follow::{Keys, WatchKeys};
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT};
+use super::operations::split_places;
 use super::parse_cursor;
 use crate::service::{
     CallError, CallOptions, Caller, GrpcResult, Result, Server, grpc_position, grpc_read, grpc_read_many,
@@ -127,25 +129,27 @@ grpc_service! {
 
     batch_get(BatchGetRequest { keys, namespace, options }) -> BatchGetResponse {
         let operations = keys.into_iter().map(BatchOperation::Get).collect();
-        let results = caller.call(Batch(operations), &grpc_read_many(&namespace, options)?).await?;
+        let options = grpc_read_many(&namespace, options)?;
+        let (results, places) = split_places(caller.call(Batch(operations), &options).await?);
         let results = results.into_iter().map(|result| match result {
             Ok(BatchOutcome::Read(value)) => v1::Found { value: value.map(convert::value), failure: None },
             Ok(BatchOutcome::Written(_)) => v1::Found::default(),
             Err(error) => v1::Found { value: None, failure: Some(error.into()) },
         });
-        v1::BatchGetResponse { results: results.collect() }
+        v1::BatchGetResponse { results: results.collect(), places: grpc_places(places) }
     }
 
     batch_write(BatchWriteRequest { writes, namespace, options }) -> BatchWriteResponse {
         let options = grpc_write(&namespace, options)?;
         let operations = convert::writes(writes)?.into_iter().map(BatchOperation::Write).collect();
-        let results = caller.call(Batch(operations), &options).await?.into_iter().map(|result| match result {
+        let (results, places) = split_places(caller.call(Batch(operations), &options).await?);
+        let results = results.into_iter().map(|result| match result {
             Ok(BatchOutcome::Written(outcome)) => v1::write_result::Result::Written(convert::outcome(outcome)),
             Ok(BatchOutcome::Read(_)) => v1::write_result::Result::Written(v1::Written::default()),
             Err(error) => v1::write_result::Result::Failure(error.into()),
         });
         let results = results.map(|result| v1::WriteResult { result: Some(result) }).collect();
-        v1::BatchWriteResponse { results }
+        v1::BatchWriteResponse { results, places: grpc_places(places) }
     }
 
     atomic_write(AtomicWriteRequest { writes, namespace, options }) -> AtomicWriteResponse {
@@ -169,18 +173,23 @@ grpc_service! {
         v1::ScanResponse {
             entries: page.entries.into_iter().map(convert::entry).collect(),
             next_cursor: page.cursor.as_ref().map(ToString::to_string).unwrap_or_default(),
+            places: grpc_places(page.places),
         }
     }
 
     delete_prefix(DeletePrefixRequest { prefix, all, namespace, options }) -> DeletePrefixResponse {
-        let deleted = caller.call(DeletePrefix { prefix, all }, &grpc_write(&namespace, options)?).await?;
-        v1::DeletePrefixResponse { deleted }
+        let done = caller.call(DeletePrefix { prefix, all }, &grpc_write(&namespace, options)?).await?;
+        v1::DeletePrefixResponse { deleted: done.deleted, places: grpc_places(done.places) }
     }
 
     open_session(OpenSessionRequest { key, options }) -> OpenSessionResponse {
         let reply = caller.call(OpenSession(key), &grpc_write("", options)?).await?;
         v1::OpenSessionResponse { session: reply.value, place: Some(grpc_position(reply.position)) }
     }
+}
+
+fn grpc_places(places: Vec<LogPosition>) -> Vec<v1::Place> {
+    places.into_iter().map(grpc_position).collect()
 }
 
 /// The error of a field that is empty, or has a value of a newer version.
