@@ -1,8 +1,8 @@
 //! Timeouts of the Raft group. They are coordinated with those of the failure detector.
 //!
 //! - Heartbeat: 100 ms. Three heartbeats fit into the shortest election timeout.
-//! - Election: 300 to 450 ms. A new controller is elected before the partitions of a killed one would be
-//!   declared leaderless at 1 s. Pre-vote keeps nodes that can't win from disturbing the group.
+//! - Election: 300 to 450 ms, after the leader's lease of 450 ms. So a silent controller is replaced after 750 to
+//!   900 ms. Pre-vote keeps nodes that can't win from disturbing the group.
 //! - Append: 1 s. A follower answers after its sync. With a shorter timeout, a follower with a slow disk would
 //!   get the same entries again and again, each time together with more new ones.
 //! - Vote: 1 s, because a vote takes two syncs. A response counts until the candidate starts its next election.
@@ -22,10 +22,10 @@ use crate::net::millis;
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 /// How long the leader waits for the response to a heartbeat. Meanwhile, the follower gets no other heartbeat.
 pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
-/// Shortest time without contact to the leader after which a follower starts an election.
+/// Shortest time from the end of the leader's lease until a follower starts an election.
 pub(crate) const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(300);
-/// Longest time without contact to the leader after which a follower starts an election. For the same time
-/// after each contact, a follower refuses to vote against the leader.
+/// Longest time from the end of the leader's lease until a follower starts an election. Also the length of the
+/// lease: for this time after each contact, a follower refuses to vote against the leader.
 pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(450);
 
 /// How long a follower may take to store entries and respond. If a response is lost, new entries wait for

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit_storage::checked::{read_checked, write_checked};
+use clusterkit_storage::checked::write_checked;
 use clusterkit_storage::disk::{Disk, DiskLock};
 use clusterkit_storage::shared_log::{ChangeError, SharedLog};
 use clusterkit_storage::worker::IoMode;
@@ -52,7 +52,6 @@ enum Request {
     Change(LogChange, Reply<()>),
     /// Ends the worker. No later batch of requests is processed.
     End,
-    ReadSnapshot(Reply<Option<Bytes>>),
     SaveSnapshot(Bytes, Reply<()>),
 }
 
@@ -88,10 +87,6 @@ impl LogWorkerHandle {
 
     pub(super) async fn save_snapshot(&self, bytes: Bytes) -> io::Result<()> {
         self.ask(|reply| Request::SaveSnapshot(bytes, reply)).await
-    }
-
-    pub(super) async fn read_snapshot(&self) -> io::Result<Option<Bytes>> {
-        self.ask(Request::ReadSnapshot).await
     }
 
     /// Ends the worker after all earlier requests, and waits until it has ended. Then all files are closed
@@ -174,9 +169,6 @@ impl LogWorker {
                     unsynced.push((self.guard(|worker| change(&mut worker.log)), reply));
                 }
                 Request::End => {}
-                Request::ReadSnapshot(reply) => {
-                    reply(self.guard(|worker| read_checked(&*worker.disk, &worker.snapshot)));
-                }
                 Request::SaveSnapshot(bytes, reply) => {
                     self.sync(&mut unsynced);
                     reply(self.guard(|worker| write_checked(&*worker.disk, &worker.snapshot, &bytes)));
@@ -241,7 +233,7 @@ fn syncs_of(batch: &[Request]) -> u32 {
     let runs = batch.chunk_by(|one, next| is_change(one) && is_change(next));
     runs.map(|run| match run[0] {
         Request::Change(..) => 1,
-        Request::End | Request::ReadSnapshot(_) => 0,
+        Request::End => 0,
         Request::SaveSnapshot(..) => 2,
     })
     .sum()

@@ -13,6 +13,7 @@ use clusterkit_wire::versioned;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, Membership, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -41,6 +42,8 @@ pub(crate) struct StateMachine {
     worker: LogWorkerHandle,
     /// The last entry of the last installed snapshot. Locked while any snapshot is saved.
     installed: Arc<tokio::sync::Mutex<Option<LogId>>>,
+    /// The snapshot on disk. Openraft asks for it before each attempt to send it, and applies no entry meanwhile.
+    saved: Arc<Mutex<Option<RaftSnapshot>>>,
 }
 
 /// Content of a snapshot: the state after an entry.
@@ -51,6 +54,13 @@ struct SnapshotRecord {
     state: ControlState,
 }
 
+impl SnapshotRecord {
+    fn to_snapshot(&self, encoded: Bytes) -> RaftSnapshot {
+        let meta = SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() };
+        Snapshot { meta, snapshot: encoded }
+    }
+}
+
 impl StateMachine {
     /// Creates the state machine from the last snapshot, or with an empty state.
     pub(super) fn open(
@@ -59,10 +69,11 @@ impl StateMachine {
         views: watch::Sender<Arc<View>>,
         events: Arc<EventLog>,
     ) -> Result<Self, SnapshotError> {
-        let mut machine =
-            Self { applied: SnapshotRecord::default(), views, events, worker, installed: Arc::default() };
-        if let Some(bytes) = snapshot {
-            machine.applied = decode_snapshot(bytes)?;
+        let applied = snapshot.map(decode_snapshot).transpose()?.unwrap_or_default();
+        let saved =
+            Arc::new(Mutex::new(snapshot.map(|bytes| applied.to_snapshot(Bytes::copy_from_slice(bytes)))));
+        let machine = Self { applied, views, events, worker, installed: Arc::default(), saved };
+        if snapshot.is_some() {
             machine.publish();
         }
         Ok(machine)
@@ -116,13 +127,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             record: self.applied.clone(),
             worker: self.worker.clone(),
             installed: Arc::clone(&self.installed),
+            saved: Arc::clone(&self.saved),
         }
     }
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
         let record = decode_snapshot(&snapshot).map_err(io::Error::other)?;
         let mut installed = self.installed.lock().await;
-        self.worker.save_snapshot(snapshot).await?;
+        self.worker.save_snapshot(snapshot.clone()).await?;
+        *self.saved.lock() = Some(record.to_snapshot(snapshot));
         *installed = record.last_applied;
         self.applied = record;
         self.publish();
@@ -130,11 +143,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        // The snapshot builder writes to disk, not to this struct, so the latest snapshot is on disk.
-        let Some(bytes) = self.worker.read_snapshot().await? else { return Ok(None) };
-        let record = decode_snapshot(&bytes).map_err(io::Error::other)?;
-        let meta = SnapshotMeta { last_log_id: record.last_applied, last_membership: record.membership };
-        Ok(Some(Snapshot { meta, snapshot: bytes }))
+        Ok(self.saved.lock().clone())
     }
 }
 
@@ -143,21 +152,21 @@ pub(crate) struct SnapshotBuilder {
     record: SnapshotRecord,
     worker: LogWorkerHandle,
     installed: Arc<tokio::sync::Mutex<Option<LogId>>>,
+    saved: Arc<Mutex<Option<RaftSnapshot>>>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let bytes = Bytes::from(versioned::encode(SNAPSHOT_VERSION, &self.record));
+        let built = self.record.to_snapshot(versioned::encode(SNAPSHOT_VERSION, &self.record).into());
         // A newer snapshot may have been installed meanwhile, and the log is purged up to its end.
         let installed = self.installed.lock().await;
         if *installed <= self.record.last_applied {
-            self.worker.save_snapshot(bytes.clone()).await?;
+            self.worker.save_snapshot(built.snapshot.clone()).await?;
+            *self.saved.lock() = Some(built.clone());
         }
-        let last_membership = self.record.membership.clone();
-        let meta = SnapshotMeta { last_log_id: self.record.last_applied, last_membership };
-        Ok(Snapshot { meta, snapshot: bytes })
+        Ok(built)
     }
 }
 
@@ -242,6 +251,10 @@ mod tests {
         StateMachine::open(worker, snapshot, views, Arc::new(EventLog::new(Arc::new(SystemClock))))
     }
 
+    fn stored(disk: &SimDisk) -> Option<Bytes> {
+        clusterkit_storage::checked::read_checked(disk, Path::new("/raft/snapshot")).unwrap()
+    }
+
     /// Returns a snapshot with an invalid state: it has a version, but no cluster.
     fn bytes_of_an_impossible_state() -> Bytes {
         let mut state = ControlState::default();
@@ -266,20 +279,30 @@ mod tests {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<SnapshotError>());
         assert!(matches!(inner, Some(SnapshotError::State(_))), "{error:?}");
         assert_eq!(machine.applied.state, ControlState::default());
-        assert_eq!(machine.worker.read_snapshot().await.unwrap(), None, "nothing was written");
+        assert_eq!(stored(&disk), None, "nothing was written");
+    }
+
+    #[tokio::test]
+    async fn sending_a_snapshot_does_not_need_the_disk() {
+        let mut machine = open(&SimDisk::new(), None).unwrap();
+        let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        machine.worker.end().await;
+        assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().snapshot, built.snapshot);
     }
 
     #[tokio::test]
     async fn a_late_snapshot_does_not_replace_a_newer_installed_one() {
-        let mut machine = open(&SimDisk::new(), None).unwrap();
+        let disk = SimDisk::new();
+        let mut machine = open(&disk, None).unwrap();
         let mut builder = machine.get_snapshot_builder().await;
         let last_applied = Some(openraft::testing::log_id::<TypeConfig>(1, 1, 9));
         let newer = versioned::encode(
             SNAPSHOT_VERSION,
             &SnapshotRecord { last_applied, ..SnapshotRecord::default() },
         );
-        machine.install_snapshot(&SnapshotMeta::default(), newer.into()).await.unwrap();
+        machine.install_snapshot(&SnapshotMeta::default(), newer.clone().into()).await.unwrap();
         builder.build_snapshot().await.unwrap();
         assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().meta.last_log_id, last_applied);
+        assert_eq!(stored(&disk), Some(newer.into()));
     }
 }
