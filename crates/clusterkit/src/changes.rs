@@ -36,7 +36,7 @@ impl Admin<'_> {
     }
 
     /// Removes `node` from the cluster. With `force`, also while the node still holds replicas, unless a
-    /// partition would lose its last complete replica.
+    /// partition would lose its last complete replica. Never while the control plane needs the node's vote.
     ///
     /// # Errors
     ///

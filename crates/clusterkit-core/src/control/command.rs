@@ -534,6 +534,15 @@ pub enum Rejected {
     /// A change of roles, users, tokens or certificate authorities was refused.
     #[error(transparent)]
     Access(#[from] AccessRefusal),
+    /// The other voters of the control plane have no majority without the node. Decided by the controller, before the
+    /// command is written to the log.
+    #[error(
+        "the control plane needs the vote of {node}; retry, and if this persists, start the voters that are down or add nodes"
+    )]
+    HoldsVote {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 impl From<InvalidReason> for Rejected {

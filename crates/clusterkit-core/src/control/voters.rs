@@ -45,6 +45,12 @@ impl VoterSet {
     pub fn can_commit_without(&self, leader: StoreId) -> bool {
         2 * self.voters.difference(&self.silent).filter(|store| **store != leader).count() > self.voters.len()
     }
+
+    /// Returns true if `store` is a voter, and the other voters have no live majority.
+    #[must_use]
+    pub fn needs(&self, store: StoreId, topology: &Topology) -> bool {
+        self.voters.contains(&store) && !Voters::new(topology, self, &BTreeSet::new()).can_spare(&store)
+    }
 }
 
 /// A change of the Raft group by one member.
@@ -95,7 +101,10 @@ impl<'a> Voters<'a> {
     fn new(topology: &'a Topology, set: &'a VoterSet, gone: &'a BTreeSet<NodeId>) -> Self {
         let (left, staying): (Vec<_>, Vec<_>) =
             topology.nodes.values().partition(|node| node.stage == MembershipStage::Left);
-        let runs = |node: &&Arc<Node>| matches!(node.liveness, Liveness::Alive | Liveness::Suspect);
+        // The liveness of a node isn't updated after it has left, so a voter may run whatever its record says.
+        let runs = |node: &&Arc<Node>| {
+            matches!(node.liveness, Liveness::Alive | Liveness::Suspect) || set.voters.contains(&node.store)
+        };
         let leaving = left.into_iter().filter(runs).map(|node| node.store).collect();
         let by_store: BTreeMap<_, _> = staying.into_iter().map(|node| (node.store, node.as_ref())).collect();
         // A node that is being drained counts until it has left, unless it is gone already. Otherwise, if
@@ -138,7 +147,9 @@ impl<'a> Voters<'a> {
         }
         let worst = |store: &&StoreId| {
             let (is_registered, is_live) = (self.is_registered(store), self.is_live(store));
-            (!is_registered, !self.is_good(store), !is_live, self.crowd(store), **store)
+            // Of voters that have left, the silent ones go first, because the majority may need the others.
+            let has_ended = !is_registered && self.set.silent.contains(store);
+            (!is_registered, has_ended, !self.is_good(store), !is_live, self.crowd(store), **store)
         };
         let spared = self.set.voters.iter().max_by_key(worst).filter(|worst| self.can_spare(worst));
         let is_gone = |store: &&StoreId| {
@@ -148,13 +159,16 @@ impl<'a> Voters<'a> {
         spared.copied().map(VoterStep::Demote)
     }
 
-    /// Returns true if the other voters have a live majority, or if `voter` is down anyway.
+    /// Returns true if the other voters have a live majority. The liveness of `voter` doesn't matter, because a
+    /// node votes before it is recorded as alive.
     fn can_spare(&self, voter: &StoreId) -> bool {
         // A node that has left still votes while it runs.
-        let votes = |store: &StoreId| self.is_live(store) || self.leaving.contains(store);
+        let stays = |node: &&Node| node.is_live() && !node.is_stopping();
+        let votes =
+            |store: &StoreId| self.by_store.get(store).is_some_and(stays) || self.leaving.contains(store);
         let others =
             self.set.voters.iter().filter(|other| *other != voter && !self.set.silent.contains(other));
-        !votes(voter) || 2 * others.filter(|other| votes(other)).count() > self.set.voters.len() - 1
+        2 * others.filter(|other| votes(other)).count() > self.set.voters.len() - 1
     }
 
     /// Removes a voter whose store is no longer registered, for example after its disk was replaced. It is
@@ -345,6 +359,22 @@ mod tests {
         let gone = BTreeSet::from([dead.id.clone()]);
         let (voters, _) = settle(&topology([node(1), dead, left]), set(&[1, 2, 3], &[]), &gone);
         assert_eq!(voters, [1]);
+    }
+
+    #[test]
+    fn a_silent_voter_that_has_left_is_demoted_before_a_running_one() {
+        let left = |number| Node { stage: MembershipStage::Left, ..node(number) };
+        for silent in [2, 3] {
+            let set = VoterSet { silent: [StoreId(silent)].into(), ..set(&[1, 2, 3], &[]) };
+            assert_eq!(settle(&topology([node(1), left(2), left(3)]), set, &BTreeSet::new()).0, [1]);
+        }
+    }
+
+    #[test]
+    fn a_stopping_voter_does_not_count_for_the_remaining_majority() {
+        let (set, stopping) = (set(&[1, 2, 3], &[]), Node { liveness: Liveness::Stopping, ..node(2) });
+        assert!(!set.needs(StoreId(3), &topology([node(1), node(2), node(3)])));
+        assert!(set.needs(StoreId(3), &topology([node(1), stopping, node(3)])));
     }
 
     #[test]

@@ -29,6 +29,18 @@ pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> Join
         let node = join.registration.node;
         return JoinResponse::Refused(JoinRefusal::Rejected(Rejected::UnknownNode { node }));
     }
+    // The node that is replaced would stop, although it has only kept running for its vote.
+    let replaced =
+        topology.node(&join.registration.node).filter(|known| known.store != join.registration.store);
+    if replaced.is_some_and(|known| {
+        known.stage == MembershipStage::Left && raft.voter_set().needs(known.store, &topology)
+    }) {
+        tracing::warn!(
+            target: "clusterkit::controller", node = %join.registration.node,
+            "a new machine can't replace a drained node whose vote is still needed; start the voters that are down"
+        );
+        return JoinResponse::TryAgain;
+    }
     let replace = match earlier_run(shared, &topology, &join.registration).await {
         Ok(replace) => replace,
         Err(response) => return response,

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use clusterkit_core::control::{Action, Command, Controller, Registration, VoterStep, next_voter_step};
+use clusterkit_core::control::{
+    Action, Command, Controller, Registration, Rejected, VoterStep, next_voter_step,
+};
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Cluster, ClusterConfig, MembershipStage, Node, Topology};
+use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, error, info, warn};
 
@@ -91,6 +94,7 @@ pub(super) async fn run(
                 results,
                 outcomes,
                 changing_voters: false,
+                removal: Arc::default(),
             };
             term.run(&mut inbox).await;
             info!(target: LOG, term = leadership.term, "this node is no longer the controller");
@@ -125,6 +129,8 @@ struct ControllerTerm<'a> {
     results: mpsc::Sender<ControllerTaskResult>,
     outcomes: mpsc::Receiver<ControllerTaskResult>,
     changing_voters: bool,
+    /// Locked during the removal of a node, so that the check of the next removal sees its effect.
+    removal: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ControllerTerm<'_> {
@@ -140,6 +146,8 @@ impl ControllerTerm<'_> {
         self.shared.controller_term.store(self.leadership.term, Ordering::Relaxed);
         self.run_term(controller, inbox).await;
         self.shared.controller_term.store(0, Ordering::Relaxed);
+        // If this node is elected again, its predecessor is an ordinary node that may have just got support.
+        self.shared.contacts().leader = None;
     }
 
     async fn catch_up(&mut self, inbox: &mut mpsc::Receiver<ControllerInput>) -> bool {
@@ -386,8 +394,14 @@ impl ControllerTerm<'_> {
 
     fn write_request(&self, request: Command, reply: oneshot::Sender<ProposeResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
+        let removal =
+            matches!(request, Command::RemoveNode { .. }).then(|| Arc::clone(&self.removal).lock_owned());
         self.shared.spawn(async move {
-            let outcome = timed_propose(&shared, &raft, &[request]).await;
+            let _turn = OptionFuture::from(removal).await;
+            let outcome = match check_removal(&raft, &request) {
+                Ok(()) => timed_propose(&shared, &raft, &[request]).await,
+                Err(rejected) => Ok(vec![Err(rejected)]),
+            };
             let response = match outcome.map(|mut outcomes| outcomes.pop()) {
                 Ok(Some(outcome)) => ProposeResponse::Done(outcome),
                 Err(ProposeError::NotController) => ProposeResponse::NoController,
@@ -418,13 +432,14 @@ impl ControllerTerm<'_> {
         if topology.cluster.is_none() {
             return;
         }
-        let step = next_voter_step(topology, &raft.voter_set(), &controller.gone(self.shared.now()));
-        let store = self.shared.store;
+        let (set, store) = (raft.voter_set(), self.shared.store);
+        let step = next_voter_step(topology, &set, &controller.gone(self.shared.now()));
         let loses_vote = step == Some(VoterStep::Demote(store)) || step == Some(VoterStep::Remove(store));
         let me = topology.node(&self.shared.node);
         let is_draining = me.is_some_and(|me| me.stage != MembershipStage::Member);
-        // A controller that is drained or is to lose its vote hands over as soon as it has a successor.
-        if (is_draining || loses_vote)
+        // A controller that is drained or is to lose its vote hands over as soon as it has a successor. So does a
+        // learner, which can be elected if it restarts before it knows that its demotion is committed.
+        if (is_draining || loses_vote || !set.voters.contains(&store))
             && let Some(successor) = self.successor(topology)
         {
             info!(target: LOG, %successor, "handing over the control plane");
@@ -456,6 +471,19 @@ impl ControllerTerm<'_> {
         let stays = |node: &Arc<Node>| is_member(node) && node.is_live() && !node.is_stopping();
         self.raft.successor(|store| node_of_store(topology, store).is_some_and(stays))
     }
+}
+
+/// Refuses to remove a node whose vote is needed. The node would stop, and no entry could be committed any more.
+fn check_removal(raft: &RaftGroup, command: &Command) -> Result<(), Rejected> {
+    let Command::RemoveNode { node, .. } = command else { return Ok(()) };
+    let state = &raft.view().state;
+    let is_needed = |record: &Node| raft.voter_set().needs(record.store, &state.topology);
+    if state.topology.node(node).is_some_and(is_needed) {
+        // Other reasons come first, because waiting doesn't end them.
+        state.clone().apply(command)?;
+        return Err(Rejected::HoldsVote { node: node.clone() });
+    }
+    Ok(())
 }
 
 /// Probes the process at the address of a node, and checks whether it is the expected one.

@@ -572,6 +572,75 @@ mod tests {
         assert!(shared.support_given().is_some(), "the other nodes still follow it");
     }
 
+    /// Returns a cluster whose controller is the learner node-3. Until a restarted node learns that its demotion is
+    /// committed, it may stand for election.
+    async fn led_by_a_learner() -> Cluster {
+        let mut cluster = Cluster::start(3).await;
+        cluster.until(1, "healthy", |topology| topology.health(true).is_healthy()).await;
+        cluster.kill(3).await;
+        cluster.launch([3], |builder| builder.role(crate::RaftRole::Learner)).await;
+        until(|| (1..=3).all(|number| cluster.node(number).protocol().control_plane().voters.len() == 2))
+            .await;
+        for number in 1..=3 {
+            cluster.kill(number).await;
+        }
+        cluster.net().block("node-1", "node-2");
+        cluster.net().block("node-2", "node-1");
+        cluster.launch([1, 2], |builder| builder).await;
+        cluster.launch([3], |builder| builder.role(crate::RaftRole::Learner)).await;
+        until(|| cluster.node(3).shared().is_active_controller()).await;
+        cluster
+    }
+
+    async fn until(condition: impl Fn() -> bool) {
+        let (end, mut ticks) =
+            (tokio::time::Instant::now() + PATIENCE, tokio::time::interval(Duration::from_millis(1)));
+        while !condition() {
+            assert!(ticks.tick().await < end, "the condition was not met in time");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_controller_that_is_elected_again_gives_its_predecessor_the_full_timeout() {
+        // The third node wins some of the elections.
+        for _ in 0..5 {
+            let cluster = Cluster::start(3).await;
+            cluster.until(1, "healthy", |topology| topology.health(true).is_healthy()).await;
+            let mut nodes = [1, 2, 3].map(|number| cluster.node(number).shared());
+            nodes.sort_by_key(|node| !node.is_active_controller());
+            let [old, new, third] = nodes;
+            old.raft.get().unwrap().transfer_leadership(new.store).await.unwrap();
+            until(|| new.is_active_controller()).await;
+            cluster.net().partition(&[&[old.node.as_str()], &[new.node.as_str(), third.node.as_str()]]);
+            let cut_at = tokio::time::Instant::now();
+            new.raft.get().unwrap().transfer_leadership(old.store).await.unwrap();
+            until(|| new.topology().node(&old.node).is_some_and(|node| node.liveness.is_down())).await;
+            assert!(cut_at.elapsed() > new.patience() * 11 / 10, "{:?}", cut_at.elapsed());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_learner_that_was_elected_hands_over() {
+        let cluster = led_by_a_learner().await;
+        cluster.net().heal();
+        until(|| (1..=2).any(|number| cluster.node(number).shared().is_active_controller())).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_learner_grants_no_support_without_the_only_voter() {
+        let cluster = Cluster::start(2).await;
+        tokio::time::sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+        let mut nodes = [1, 2].map(|number| cluster.node(number).shared()).into_iter();
+        let shared = nodes.find(|node| node.is_active_controller()).unwrap();
+        let raft = shared.raft.get().unwrap();
+        cluster.net().partition(&[&["node-1"], &["node-2"]]);
+        // The change takes effect as soon as it is in the log.
+        let demoted = raft.change(clusterkit_core::control::VoterStep::Demote(shared.store));
+        tokio::time::timeout(Duration::from_secs(3), demoted).await.ok();
+        assert_eq!(raft.voter_set().voters.len(), 1);
+        assert_eq!(shared.support_given(), None);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_copied_data_directory_does_not_replace_the_original_s_address() {
         let cluster = Cluster::start(3).await;

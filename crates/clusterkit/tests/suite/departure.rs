@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
-use clusterkit::testing::Cluster;
-use clusterkit::{Builder, ChangeError, NodeStatus, Route, StartError, Topology};
+use clusterkit::core::control::Rejected;
+use clusterkit::testing::{Cluster, SimDisk};
+use clusterkit::{Builder, ChangeError, ClusterKit, NodeStatus, RaftRole, Route, StartError, Topology};
 use tokio::sync::mpsc;
 
 use crate::harness::{healthy, healthy_with, id, leaders, replicas, status};
@@ -52,6 +54,77 @@ async fn decides(cluster: &Cluster, number: u32) {
     cluster.node(number).admin().set_replication_factor(2).await.unwrap();
     let changed = |topology: &Topology| topology.cluster.as_ref().unwrap().config.replication_factor == 2;
     cluster.until(number, "a change is applied", changed).await;
+}
+
+/// Starts `count` voters, of which only the first two hold data. Node 2 is dead.
+async fn one_voter_down(count: u32) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.launch([1, 2], |builder| builder.expect(count).replication_factor(1)).await;
+    cluster.launch(3..=count, |builder| builder.expect(count).replication_factor(1).holds_data(false)).await;
+    cluster.until(1, "all nodes are healthy", healthy_with(count as usize)).await;
+    cluster.kill(2).await;
+    cluster.until(1, "node 2 is dead", status(2, NodeStatus::Dead)).await;
+    settle().await;
+    cluster
+}
+
+/// Checks that the control plane still has a majority after it has had time to change its voters.
+async fn keeps_majority(cluster: &Cluster) {
+    for _ in 0..4 {
+        settle().await;
+    }
+    decides(cluster, 1).await;
+}
+
+async fn drain_needed_voter(cluster: &Cluster) {
+    cluster.node(1).admin().drain(&id(3)).await.unwrap();
+    cluster.until(1, "node 3 has left", status(3, NodeStatus::Left)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_needed_voter_is_not_removed() {
+    let cluster = one_voter_down(3).await;
+    let needed = ChangeError::Rejected(Rejected::HoldsVote { node: id(3) });
+    for force in [false, true] {
+        assert_eq!(cluster.node(1).admin().remove(&id(3), force).await, Err(needed.clone()));
+    }
+    keeps_majority(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_needed_voter_is_not_removed_together_with_others() {
+    let cluster = one_voter_down(5).await;
+    let (admin, nodes) = (|| cluster.node(1).admin(), [3, 4, 5].map(id));
+    let removed = futures_util::future::join_all(nodes.iter().map(|node| admin().remove(node, false))).await;
+    assert!(removed.iter().any(Result::is_err), "{removed:?}");
+    keeps_majority(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_needed_voter_keeps_its_vote_when_it_restarts_as_a_learner() {
+    let mut cluster = one_voter_down(3).await;
+    cluster.kill(3).await;
+    cluster.launch([3], |builder| builder.holds_data(false).role(RaftRole::Learner)).await;
+    keeps_majority(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_needed_voter_keeps_its_vote_when_it_leaves_while_it_counts_as_dead() {
+    let cluster = one_voter_down(3).await;
+    drain_needed_voter(&cluster).await;
+    cluster.node(1).admin().cancel_drain(&id(3)).await.unwrap();
+    drain_needed_voter(&cluster).await;
+    keeps_majority(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_needed_voter_that_has_left_is_not_replaced_by_a_new_machine() {
+    let cluster = one_voter_down(3).await;
+    drain_needed_voter(&cluster).await;
+    let builder = ClusterKit::builder("node-3", "node-9:8080").listen("node-9:7000").data_dir("/data");
+    let (net, disk) = (Arc::new(cluster.net().host("node-9")), Arc::new(SimDisk::new()));
+    let _new = builder.seeds(["node-1:7000"]).environment(cluster.clock(), net, disk).launch().await.unwrap();
+    keeps_majority(&cluster).await;
 }
 
 #[tokio::test(start_paused = true)]

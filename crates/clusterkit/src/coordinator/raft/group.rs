@@ -418,7 +418,8 @@ impl RaftGroup {
     pub(crate) fn quorum_age(&self) -> Option<Duration> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        if metrics.membership_config.membership().voter_ids().count() <= 1 {
+        // A learner can be the leader, and then needs even a single voter.
+        if metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
             return Some(Duration::ZERO);
         }
         self.quorum.of(*metrics.last_quorum_acked?)

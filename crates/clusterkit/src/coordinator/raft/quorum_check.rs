@@ -69,7 +69,7 @@ impl QuorumCheck {
         let Some(metrics) = self.metrics.get() else { return Ok(()) };
         let last = {
             let metrics = metrics.borrow_watched();
-            if metrics.membership_config.membership().voter_ids().count() <= 1 {
+            if metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
                 return Ok(());
             }
             (metrics.current_term, metrics.last_quorum_acked.map(|at| *at))
