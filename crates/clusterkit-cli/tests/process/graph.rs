@@ -59,6 +59,8 @@ fn nodes_and_edges_are_created_changed_found_and_deleted() {
     let session =
         fine("POST", &format!("/v1/graph/query?{seen}"), json!({ "find": { "count": { "of": "nodes" } } }));
     assert_eq!(session["groups"][0]["count"], 2);
+    let twice = format!("/v1/graph/query?timeout=200ms&seen={0}:999999,{0}:0", partition.expect("a place"));
+    assert_eq!(ask("POST", &twice, json!({ "find": { "count": { "of": "nodes" } } })).status(), 503);
     fine("GET", &format!("/v1/graph/nodes/ann?read=session&min_index={index}"), Value::Null);
     assert_eq!(code(&ask("GET", "/v1/graph/stats?read=session", Value::Null)).1, "invalid_value");
     let node = node.json();

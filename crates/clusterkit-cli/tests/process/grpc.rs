@@ -233,6 +233,8 @@ async fn a_repeated_request_in_a_session_takes_effect_once() {
     assert!(failure.maybe_written, "an earlier attempt may have been written");
     let (code, _) = refused(client.increment(add("nonsense", 1))).await;
     assert_eq!(code, Code::InvalidArgument);
+    let open = v1::OpenSessionRequest { key: "visits".into(), options: add("nonsense", 1).options };
+    fine(client.open_session(open)).await;
 }
 
 /// Returns the next message of a watch.

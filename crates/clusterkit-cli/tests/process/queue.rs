@@ -207,7 +207,9 @@ fn invalid_queue_requests_are_refused_and_create_no_queue() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     let too_large = json!({ "payload": "x".repeat(1 << 20) });
+    let too_many = json!({ "jobs": vec![json!({ "job_id": "1-1-1-1", "lease_id": "1" }); 1_025] });
     let cases = [
+        ("/v1/ack/batch", too_many, (413, "too_large")),
         ("/v1/queues/none/lease", json!({}), (404, "not_found_queue")),
         ("/v1/queues/none/purge", json!({}), (404, "not_found_queue")),
         ("/v1/queues/none/lease?wait=20ms", json!({}), (404, "not_found_queue")),

@@ -95,7 +95,13 @@ fn invalid_requests_get_the_right_error_code_and_change_nothing() {
         ("POST", "/v1/kv/batch?ack=leader", &[JSON], &blind, (400, "invalid_value")),
         ("POST", "/v1/kv/batch?ack=leader", &[JSON], &swap, (400, "invalid_value")),
         ("POST", "/v1/kv/k/getset?ack=leader", &[], "x", (400, "invalid_value")),
+        // Conditions that the route can't check.
+        ("DELETE", "/v1/kv?prefix=k", &[&old], "", (400, "invalid_value")),
+        ("POST", "/v1/kv/batch", &[JSON, "if-none-match: *"], &swap, (400, "invalid_value")),
+        ("DELETE", "/v1/graph/nodes/a", &["if-none-match: *"], "", (400, "invalid_value")),
         // Unknown.
+        ("POST", "/v1/kv/n/incr", &[JSON], r#"{"by":5}"#, (400, "unknown_field")),
+        ("POST", "/v1/queues/q/purge", &[JSON], r#"{"max_jobs":10}"#, (400, "unknown_field")),
         ("POST", "/kv/set", &[], r#"{"key":"k","value":"x","ttl":"1s"}"#, (400, "unknown_field")),
         ("POST", "/kv/set?ns=other", &[], r#"{"key":"k","value":"x"}"#, (400, "unknown_field")),
         ("POST", "/kv/set?ttl=1s", &[], r#"{"key":"k","value":"x"}"#, (400, "unknown_field")),

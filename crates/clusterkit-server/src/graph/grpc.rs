@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use clusterkit::PartitionId;
 use clusterkit_api::graph::json::{
     GraphCounts, GraphExplained, GraphGroup, GraphIndexState, GraphResults, ReachedLimit,
 };
@@ -14,7 +13,7 @@ use clusterkit_api::graph::{
 use clusterkit_wire::grpc::graph::v1;
 use clusterkit_wire::grpc::graph::v1::graph_service_server::{GraphService, GraphServiceServer};
 
-use super::operations::{new_node_id, parse_query};
+use super::operations::{highest_offsets, new_node_id, parse_query};
 use crate::service::{
     Result, Server, grpc_position, grpc_read, grpc_read_many, grpc_service, grpc_write, missing, parse,
 };
@@ -172,7 +171,7 @@ grpc_service! {
         let options = grpc_read_many(&namespace, options)?;
         let query = parse_query(query.as_bytes())?;
         let near = some(&near).map(parse).transpose()?;
-        let seen = seen.into_iter().map(|place| (PartitionId(place.partition), place.index)).collect();
+        let seen = highest_offsets(seen.iter().map(|place| (place.partition, place.index)).collect());
         results(caller.call(RunQuery { query, near, seen }, &options).await?)
     }
 

@@ -20,7 +20,7 @@ use clusterkit_api::graph::{
 use clusterkit_api::{Reply, code};
 use utoipa::ToSchema;
 
-use super::operations::{new_node_id, parse_query};
+use super::operations::{highest_offsets, new_node_id, parse_query};
 use crate::service::http::{HttpRequest, Route, delete, get, json_at, post, put};
 use crate::service::{ReadParam, Result, Server, invalid, position_headers};
 
@@ -217,6 +217,9 @@ fn update_edge(request: &mut HttpRequest) -> Result<Execute> {
 /// Returns the id in the path, and the block that the node or edge must still have.
 fn element(request: &HttpRequest) -> Result<(ElementId, Option<Cid>)> {
     let id = request.name()?;
+    if request.headers.contains_key(header::IF_NONE_MATCH) {
+        return Err(invalid("this route doesn't support `if-none-match`; use POST to create a node or edge"));
+    }
     let Some(tag) = request.headers.get(header::IF_MATCH) else { return Ok((id, None)) };
     let tag = tag.to_str().unwrap_or_default().trim();
     let cid = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"')?.parse().ok());
@@ -274,10 +277,10 @@ fn query(request: &mut HttpRequest) -> Result<RunQuery> {
 fn parse_seen(text: &str) -> Result<BTreeMap<PartitionId, u64>> {
     let pair = |pair: &str| {
         let (partition, index) = pair.split_once(':')?;
-        Some((PartitionId(partition.parse().ok()?), index.parse().ok()?))
+        Some((partition.parse().ok()?, index.parse().ok()?))
     };
     let pairs: Option<_> = text.split(',').map(pair).collect();
-    pairs.ok_or_else(|| {
+    pairs.map(highest_offsets).ok_or_else(|| {
         invalid(format!("invalid `seen` \"{text}\"; use partitions and indexes as in 3:170,5:12"))
     })
 }

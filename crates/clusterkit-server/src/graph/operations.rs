@@ -1,5 +1,7 @@
 //! The requests of graphs as [`Operation`]s.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use clusterkit::PartitionId;
 use clusterkit_api::graph::json::{GraphCheck, GraphCounts, GraphExplained, GraphIndexState, GraphResults};
@@ -21,6 +23,16 @@ use crate::service::{
 const WHOLE_GRAPH: ReadSize = ReadSize::Graph(8 << 20);
 /// Any other query. Most are small and wait for other nodes, so one client runs 16 at a time.
 const PART_OF_GRAPH: ReadSize = ReadSize::Graph(512 << 10);
+
+/// Returns the highest offset of each partition, because clients may list the positions of several responses.
+pub(super) fn highest_offsets(positions: Vec<(u32, u64)>) -> BTreeMap<PartitionId, u64> {
+    let mut highest = BTreeMap::new();
+    for (partition, offset) in positions {
+        let known = highest.entry(PartitionId(partition)).or_default();
+        *known = offset.max(*known);
+    }
+    highest
+}
 
 impl From<GraphRefusal> for CallError {
     fn from(refusal: GraphRefusal) -> Self {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit_api::code;
+use clusterkit_api::queue::limits::JOBS_MAX;
 use clusterkit_api::queue::{
     CancelJobs, ChangeQueue, ConfigureQueue, CreateQueue, Enqueue, GetJob, GetQueue, GetQueueAttributes,
     GetVisibility, HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAttributes,
@@ -156,6 +157,7 @@ async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Cal
 }
 
 async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
+    QueueLimit::Jobs.check(request.jobs.len(), JOBS_MAX)?;
     if call.options.session.is_some() && request.partition(call.server).is_none() {
         return Err(invalid(
             "the jobs are in several partitions; split the request, or send it without a session",
@@ -171,6 +173,7 @@ async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
 }
 
 async fn cancel(jobs: Vec<JobHandle>, call: Call<'_>) -> Result<Vec<Result<()>>> {
+    QueueLimit::Jobs.check(jobs.len(), JOBS_MAX)?;
     let outcomes = call.server.queue.cancel(&jobs, call.options).await;
     Ok(settled(call.server, jobs.into_iter(), outcomes))
 }

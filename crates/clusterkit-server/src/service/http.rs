@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, Uri, header};
@@ -38,6 +39,9 @@ pub(crate) const CK_ROUTE: &str = "ck-route";
 /// Header with the session and the request number of a write.
 const CK_REQUEST: &str = "ck-request";
 const CK_REQUEST_NOTE: &str = "The name of a session, a dot and the number of the request, as in `16389.17.1`. The request takes effect only once, even if it is sent again.";
+
+/// Maximum size of a body that has no content, such as `{}` and a line break.
+const EMPTY_BODY_BYTES_MAX: usize = 16;
 
 /// Codes that every read can fail with.
 pub(crate) const READ_CODES: &[Code] = &[
@@ -222,7 +226,8 @@ fn wrong_escape(name: &str) -> CallError {
 
 fn bytes_in_query(query: Option<&str>, name: &str) -> Result<Option<Bytes>> {
     let pairs = query.unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let Some((_, text)) = pairs.into_iter().find(|(found, _)| *found == name) else { return Ok(None) };
+    let is_named = |(found, _): &(&str, &str)| unescaped(found).is_some_and(|found| found == name);
+    let Some((_, text)) = pairs.into_iter().find(is_named) else { return Ok(None) };
     unescaped(&text.replace('+', " ")).map(Some).ok_or_else(|| wrong_escape(name))
 }
 
@@ -237,6 +242,8 @@ struct Handler {
     /// True for the routes of `compat`, which aren't below `/v1`. They ignore `ck-route` and `ck-request`, and reads
     /// without parameters ignore a query that names no namespace.
     is_compat: bool,
+    /// True if the route checks `If-Match` and `If-None-Match` of a write.
+    is_conditional: bool,
     /// Maximum size of the body; `None` if the route has no body.
     body_limit: Option<usize>,
     run: Run,
@@ -264,6 +271,14 @@ impl Handler {
                 "this route doesn't support `read=session`; omit `read`, or use another value",
             ));
         }
+        // A write must not ignore a condition or a body that was meant to restrict it.
+        let is_strict = !self.is_compat && !method.is_safe();
+        if is_strict
+            && !self.is_conditional
+            && (headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH))
+        {
+            return Err(invalid("this route doesn't support `if-match` and `if-none-match`; omit them"));
+        }
         let name = match self.segment {
             Some((index, name)) => {
                 let segment = uri.path().split('/').nth(index).unwrap_or_default();
@@ -279,12 +294,22 @@ impl Handler {
             name,
             body: match self.body_limit {
                 Some(bytes_max) => read_body(&headers, body, bytes_max).await?,
+                None if is_strict && !body.is_end_stream() => read_empty_body(&headers, body).await?,
                 None => Bytes::new(),
             },
             headers,
             uri,
         };
         (self.run)(request).await
+    }
+}
+
+/// Refuses a body other than an empty JSON value, which some HTTP libraries always send.
+async fn read_empty_body(headers: &HeaderMap, body: Body) -> Result<Bytes> {
+    match read_body(headers, body, EMPTY_BODY_BYTES_MAX).await {
+        Ok(bytes) if matches!(bytes.trim_ascii(), b"" | b"{}" | b"null") => Ok(Bytes::new()),
+        Err(problem) if problem.code() != code::BODY_TOO_LARGE => Err(problem.into()),
+        _ => Err(CallError::new(code::UNKNOWN_FIELD, "this route takes no body; omit it")),
     }
 }
 
@@ -376,7 +401,8 @@ impl Route for Endpoint<Server> {
         let segment = segments.find_map(|(index, segment)| Some((index, name(segment)?)));
         let is_compat = !self.path().starts_with("/v1/");
         let (parameters, body_limit) = (self.parameter_names(), self.body_limit());
-        let handler = Arc::new(Handler { parameters, segment, is_compat, body_limit, run });
+        let is_conditional = self.has_header("if-match");
+        let handler = Arc::new(Handler { parameters, segment, is_compat, is_conditional, body_limit, run });
         self.requires(Requirement::Credential).handler(
             move |State(server): State<Server>, request: Request| async move {
                 handler.handle(server, request).await
@@ -408,6 +434,7 @@ mod tests {
         };
         check("ns=a&prefix=a+b%ff&limit=1", Some(b"a b\xff"));
         check("prefix", Some(b""));
+        check("%70refix=a", Some(b"a"));
         check("prefixes=a", None);
         check("", None);
         assert!(bytes_in_query(Some("prefix=%zz"), "prefix").is_err());

@@ -198,6 +198,12 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self.operation.parameters.iter().flatten().filter_map(in_query).collect()
     }
 
+    /// Returns true if the request header `name` is declared.
+    pub fn has_header(&self, name: &str) -> bool {
+        let is_it = |it: &RefOr<Parameter>| matches!(it, RefOr::T(it) if it.parameter_in == ParameterIn::Header && it.name == name);
+        self.operation.parameters.iter().flatten().any(is_it)
+    }
+
     /// Declares an optional request header.
     pub fn header(mut self, name: &str, description: &str) -> Self {
         let parameter = ParameterBuilder::new().name(name).parameter_in(ParameterIn::Header);

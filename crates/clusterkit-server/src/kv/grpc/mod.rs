@@ -183,6 +183,7 @@ grpc_service! {
     }
 
     open_session(OpenSessionRequest { key, options }) -> OpenSessionResponse {
+        let options = options.map(|options| v1::WriteOptions { request: None, ..options });
         let reply = caller.call(OpenSession(key), &grpc_write("", options)?).await?;
         v1::OpenSessionResponse { session: reply.value, place: Some(grpc_position(reply.position)) }
     }
