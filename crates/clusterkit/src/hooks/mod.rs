@@ -74,7 +74,7 @@ pub type HookResult = Result<(), HookError>;
 /// ```
 pub trait PartitionHandler: Send + Sync + 'static {
     /// Creates the storage of a replica, or opens the existing one after a restart. Called before every other
-    /// hook of the replica.
+    /// hook of the replica, except `release`.
     ///
     /// If it refuses, the move of the replica is rolled back and not retried for a while.
     fn prepare(&self, stage: Prepare) -> impl Future<Output = HookResult> + Send {
@@ -84,7 +84,8 @@ pub trait PartitionHandler: Send + Sync + 'static {
     /// Copies the data from the leader. Once it returns `Ok`, the replica is in sync and may be elected.
     /// Writes that the leader [replicates](crate::Permit::replicate) in the meantime are also sent to this
     /// replica. So accept them, copy the existing data, and keep the newer version of each value. If one of
-    /// these writes did not arrive, the copy does not count, and this hook is called again.
+    /// these writes did not arrive, the copy does not count, and this hook is called again. Each call must copy
+    /// everything anew, even after the hook has deferred.
     ///
     /// If it refuses, the move of the replica is rolled back and not retried for a while.
     fn catch_up(&self, stage: CatchUp) -> impl Future<Output = HookResult> + Send {
@@ -108,7 +109,8 @@ pub trait PartitionHandler: Send + Sync + 'static {
     }
 
     /// Deletes the data of a replica that this node no longer holds. Called only after all writes have ended
-    /// that the leader began while this node still held the replica.
+    /// that the leader began while this node still held the replica. It can be called without `prepare`: after a
+    /// restart, and for a replica that was never created.
     ///
     /// If it refuses, it is called again, with increasing pauses.
     fn release(&self, stage: Release) -> impl Future<Output = HookResult> + Send {
@@ -119,6 +121,9 @@ pub trait PartitionHandler: Send + Sync + 'static {
     /// `activate`. In that case no leadership is handed over before `seal` has returned `Ok`, and `seal` is
     /// also called for epochs whose `activate` was never called. The deadline of `activate` doesn't run while the partition
     /// has fewer than `min_in_sync` complete, live replicas. Must always return the same value.
+    ///
+    /// This is for programs with a replication protocol of their own: [`replicate`](crate::Permit::replicate) fails,
+    /// and `release` doesn't wait for the leader's writes.
     fn leads_without_activate(&self) -> bool {
         false
     }

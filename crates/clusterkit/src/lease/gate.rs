@@ -31,6 +31,8 @@ pub(crate) struct Gate {
     pub(super) support: Arc<ControllerSupport>,
     /// The replicas to which this node sends writes.
     pub(crate) replicas: Replicas,
+    /// See [`Leases::has_own_protocol`](super::Leases::has_own_protocol).
+    pub(super) has_own_protocol: bool,
     state: Mutex<State>,
     /// Notified when leases of the last epoch end.
     pub(super) ended: Notify,
@@ -77,6 +79,7 @@ impl Gate {
             partition,
             support,
             replicas: Replicas::new(partition, topology),
+            has_own_protocol: false,
             state: Mutex::new(State { refusal: Some(LeaseLost::NotLeader), ..State::default() }),
             ended: Notify::new(),
             permits_changed: Notify::new(),

@@ -260,18 +260,28 @@ pub(crate) struct Leases {
     topology: watch::Receiver<Arc<Topology>>,
     /// At most one gate per partition. Gates are never removed, because leases refer to them.
     gates: RwLock<BTreeMap<PartitionId, Arc<Gate>>>,
+    /// True if the program replicates by itself, so that leaders aren't told about copies.
+    has_own_protocol: bool,
 }
 
 impl Leases {
     /// Creates closed leases. `topology` must show a new version only after the leases were updated for it.
     pub(crate) fn new(support: Arc<ControllerSupport>, topology: watch::Receiver<Arc<Topology>>) -> Self {
-        Self { support, topology, gates: RwLock::new(BTreeMap::new()) }
+        Self { support, topology, gates: RwLock::new(BTreeMap::new()), has_own_protocol: false }
+    }
+
+    pub(crate) fn with_own_protocol(self, has_own_protocol: bool) -> Self {
+        Self { has_own_protocol, ..self }
     }
 
     /// Returns the gate of `partition`, and creates it if it does not exist.
     pub(crate) fn gate(&self, partition: PartitionId) -> Arc<Gate> {
         let mut gates = self.gates.write();
-        let new = || Arc::new(Gate::new(partition, Arc::clone(&self.support), self.topology.clone()));
+        let new = || {
+            let mut gate = Gate::new(partition, Arc::clone(&self.support), self.topology.clone());
+            gate.has_own_protocol = self.has_own_protocol;
+            Arc::new(gate)
+        };
         Arc::clone(gates.entry(partition).or_insert_with(new))
     }
 

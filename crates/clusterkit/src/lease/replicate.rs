@@ -71,6 +71,9 @@ impl Permit {
         R: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
+        if self.gate.has_own_protocol {
+            return Err(NotReplicated::Unsupported);
+        }
         let patience = patience.min(TIMEOUT_MAX);
         let mut topology = self.gate.replicas.topology.clone();
         let mut write =
@@ -162,4 +165,10 @@ pub enum NotReplicated {
         /// Why the last attempt to send the write to that node failed.
         source: Option<BoxError>,
     },
+    /// The handler sets `leads_without_activate`, so the leader doesn't know which replicas are being copied. Nothing
+    /// was sent. Don't retry.
+    #[error(
+        "`replicate` doesn't work with `leads_without_activate`; unset it, or replicate with your own protocol"
+    )]
+    Unsupported,
 }

@@ -53,6 +53,9 @@ impl Migration {
     /// progress of the hook. If no single replica has all data, copy from several replicas, in sequence or
     /// concurrently.
     ///
+    /// The copy has the entries that the source returns, even if the source is out of sync or loses data meanwhile. If
+    /// you use [`replicate`](crate::Permit::replicate), copy from the leader: a follower may lack a write in progress.
+    ///
     /// # Errors
     ///
     /// See [`CopyError`]. Temporary errors are returned only after several attempts, each of which continues

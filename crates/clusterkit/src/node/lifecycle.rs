@@ -177,7 +177,8 @@ fn share(
         awaits_rejoin: AtomicBool::new(false),
         was_unreachable: AtomicBool::new(false),
         stop_reason: watch::Sender::new(None),
-        leases: Leases::new(support, adopted.subscribe()),
+        leases: Leases::new(support, adopted.subscribe())
+            .with_own_protocol(settings.handler.leads_without_activate()),
         leases_changed: watch::Sender::new(0),
         adopted,
         stages: watch::Sender::new(StageView::default()),

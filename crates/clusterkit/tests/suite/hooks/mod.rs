@@ -229,3 +229,20 @@ async fn a_write_that_waits_for_a_new_replica_does_not_block_its_copy() {
     };
     permit.replicate(Duration::from_secs(60), send).await.expect("a new replica has the write");
 }
+
+#[tokio::test(start_paused = true)]
+async fn replicate_is_refused_if_the_leader_is_not_told_about_copies() {
+    struct OwnProtocol;
+    impl clusterkit::hooks::PartitionHandler for OwnProtocol {
+        fn leads_without_activate(&self) -> bool {
+            true
+        }
+    }
+    let mut cluster = Cluster::new();
+    cluster.launch([1], |builder| builder.expect(1).handler(Arc::new(OwnProtocol))).await;
+    cluster.ready(1).await.expect("the node is ready");
+    tokio::time::sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+    let permit = cluster.node(1).lead(P).and_then(|lease| lease.begin()).expect("the node leads");
+    let replicated = permit.replicate(Duration::from_secs(1), |_| async { std::io::Result::Ok(()) }).await;
+    assert!(matches!(replicated, Err(clusterkit::NotReplicated::Unsupported)), "{replicated:?}");
+}
