@@ -158,6 +158,14 @@ struct ApplyResults {
     waiting_for_all: usize,
 }
 
+impl ApplyResults {
+    /// Removes the response to a write that is replied to now.
+    fn take(&mut self, offset: u64) -> Option<ApplyResult> {
+        self.replied = Some(offset);
+        self.kept.remove(&offset)
+    }
+}
+
 /// Owner of the replicas of one shard.
 ///
 /// Invariant: `results` has an entry for each partition with `writes` that wait for a response of the state machine.
@@ -347,8 +355,12 @@ impl Engine {
         }
     }
 
-    /// Removes writes whose clients no longer wait.
+    /// Removes reads and writes whose clients no longer wait.
     fn sweep(&mut self) {
+        let gone = self.reads.iter().filter(|(_, read)| read.reply.is_closed());
+        for read in gone.map(|(read, _)| *read).collect::<Vec<_>>() {
+            self.finish_read(read, Err(QueryError::Unavailable));
+        }
         let gone = self.writes.iter().filter(|(_, write)| write.reply.is_closed());
         let gone: Vec<_> = gone.map(|(request, _)| *request).collect();
         for request in gone {
@@ -569,9 +581,7 @@ impl Engine {
                 Ok(WriteResponse { epoch, offset, response: None, replayed: false })
             }
             WriteOutcome::Done { epoch, offset } => {
-                let results = self.results.entry(write.partition).or_default();
-                results.replied = Some(offset);
-                let applied = results.kept.get(&offset).cloned();
+                let applied = self.results.entry(write.partition).or_default().take(offset);
                 // Without a result, the record was applied, but its response is no longer known. This is the
                 // same as a lost response.
                 applied.unwrap_or(Err(WriteError::OutcomeUnknown)).map(|(response, replayed)| WriteResponse {
@@ -888,5 +898,18 @@ fn query_error(error: ReadError) -> QueryError {
         ReadError::Overloaded => QueryError::Overloaded,
         ReadError::NoReplica => QueryError::Damaged,
         _ => QueryError::Unavailable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delivered_response_is_not_kept_while_an_earlier_write_waits_for_all_replicas() {
+        let kept = (1..=2).map(|offset| (offset, Ok((Bytes::new(), false)))).collect();
+        let mut results = ApplyResults { kept, replied: None, waiting: 1, waiting_for_all: 1 };
+        assert!(results.take(2).is_some());
+        assert!(results.kept.into_keys().eq([1]));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,9 @@ use tokio::task::{JoinHandle, JoinSet};
 const PATIENCE: Duration = Duration::from_secs(120);
 const PARTITIONS: u32 = 4;
 
+/// Number of queries `counted` that have begun.
+static COUNTED_QUERIES: AtomicUsize = AtomicUsize::new(0);
+
 /// Appends each command to a list, and returns its index in the list.
 struct Lists;
 
@@ -36,7 +39,8 @@ impl StateMachine for Lists {
     }
 
     fn query(&self, request: &QueryRequest<'_>, state: &View<'_>) -> Result<Bytes, StateError> {
-        if request.payload == "slow" {
+        COUNTED_QUERIES.fetch_add(usize::from(request.payload == "counted"), Ordering::Relaxed);
+        if request.payload == "slow" || request.payload == "counted" {
             std::thread::sleep(Duration::from_secs(1)); // tidy: stands for an expensive query
         }
         if request.payload == "huge" {
@@ -672,6 +676,22 @@ async fn a_slow_session_read_is_not_mistaken_for_a_lagging_replica() {
     let node = start(dir.path(), 1, &[]).await;
     let options = read_options(ReadConsistency::Session { min_end: 0 });
     node.data.query(PartitionId(0), "slow", &options).await.unwrap();
+    stop(node).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queries_whose_clients_have_gone_are_not_run() {
+    const QUERY_COUNT: usize = 160;
+    let dir = TempDir::new().unwrap();
+    let node = start(dir.path(), 1, &[]).await;
+    let read = ReadConsistency::Session { min_end: 0 };
+    count(&node.data, PartitionId(0), read).await;
+    let options = read_options(read);
+    let queries = (0..QUERY_COUNT).map(|_| node.data.query(PartitionId(0), "counted", &options));
+    // The first response comes when all queries are queued. The others are dropped.
+    within(futures_util::future::select_all(queries.map(Box::pin))).await.0.unwrap();
+    count(&node.data, PartitionId(0), read).await;
+    assert!(COUNTED_QUERIES.load(Ordering::Relaxed) < QUERY_COUNT / 2);
     stop(node).await;
 }
 

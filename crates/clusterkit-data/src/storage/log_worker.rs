@@ -23,7 +23,7 @@ use super::limits::{
     CHECKPOINT_BYTES, CHECKPOINT_BYTES_SCARCE, COMPACT_BYTES, COMPACT_SEGMENTS, KEPT_SEGMENTS,
     KEPT_SEGMENTS_MIN, RECORDS_KEPT, SPACE_RETRY, TAILS_SEGMENTS_EVICT, TAILS_SEGMENTS_MAX,
 };
-use super::shared::Shared;
+use super::shared::{Shared, state_of};
 use super::snapshot::{InstallFailed, Installation, Installed};
 use super::{StorageError, StorageEvent};
 use crate::metrics::LogSize;
@@ -305,6 +305,12 @@ impl LogWorker {
         };
         if let Err(ChangeFailure::NoRoom(cause)) = outcome {
             self.wait_for_room(LogInput::Change { key, op, change }, &*cause);
+            return Ok(());
+        }
+        // The removal of a replica drops its received snapshot, and can overtake the changes of its log.
+        let is_removed =
+            || !matches!(change, LogChange::Create) && self.shared.key_of(state_of(key)).is_none();
+        if matches!(outcome, Err(ChangeFailure::Damaged(_))) && is_removed() {
             return Ok(());
         }
         let is_done = self.check(key, outcome)?;

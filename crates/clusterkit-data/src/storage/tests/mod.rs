@@ -592,6 +592,19 @@ fn a_replica_that_is_removed_during_an_installation_stays_removed() {
 }
 
 #[test]
+fn a_replica_that_is_removed_before_its_installation_begins_is_not_damaged() {
+    let (mut node, _) = Node::open(&SimDisk::new());
+    let history = [record(1, 0, set("a=1"))];
+    node.create(key(1));
+    node.receive(key(1), (&twin_of(key(9), &history), key(9)));
+    let install = node.change(key(1), LogChange::Install(header(key(1), &history)));
+    node.events();
+    node.state(StateInput::Remove { key: key(1) });
+    node.log(vec![install, LogInput::Remove { key: key(1) }]);
+    assert!(node.events().is_empty());
+}
+
+#[test]
 fn a_failed_sync_stops_everything_and_is_reported_once() {
     let disk = SimDisk::new();
     let (mut node, _) = Node::open(&disk);
