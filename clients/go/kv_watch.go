@@ -139,7 +139,6 @@ func (w *watch) receive(event sseEvent) error {
 	if positions == "" {
 		return nil
 	}
-	delete(w.positions, "lost") // The id before the first positions.
 	for _, position := range strings.FieldsFunc(positions, func(r rune) bool { return r == ',' }) {
 		partition, _, _ := strings.Cut(position, ":")
 		w.positions[partition] = position

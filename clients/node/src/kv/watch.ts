@@ -141,8 +141,6 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
       throw new ProtocolError("an event of the watch is malformed", { cause });
     }
     if (position === undefined) return;
-    // Before the first positions, the id may be `lost`.
-    this.#positions.delete("lost");
     for (const part of position.split(",").filter(Boolean)) this.#positions.set(part.split(":")[0]!, part);
     this.#ready = this.#pending;
     this.#pending = [];

@@ -188,7 +188,6 @@ class AsyncWatch:
             self._pending.append(_parse_change(body))
         # Only the last change of a command has a position. Until then, a reconnect reports the command again.
         if positions is not None:
-            self._positions.pop("lost", None)
             self._positions.update((each.partition(":")[0], each) for each in positions.split(",") if each)
             self._ready.extend(self._pending)
             self._pending.clear()

@@ -366,8 +366,6 @@ impl WatchPositions {
     /// Updates the partitions that `text` names: the id of an event, or the `position` of a change.
     pub fn update(&mut self, text: &str) {
         let positions = text.split(',').filter(|position| !position.is_empty());
-        // Before the first positions, the text may be `lost`.
-        self.0.remove("lost");
         let partition = |position: &str| position.split(':').next().unwrap_or_default().to_owned();
         self.0.extend(positions.map(|position| (partition(position), position.to_owned())));
     }
@@ -431,7 +429,7 @@ mod tests {
         for text in ["", "lost", "1:5:2,2:9:2", "2:10:2", "3:0"] {
             positions.update(text);
         }
-        assert_eq!(positions.to_string(), "1:5:2,2:10:2,3:0");
+        assert_eq!(positions.to_string(), "1:5:2,2:10:2,3:0,lost");
     }
 
     #[test]

@@ -88,6 +88,18 @@ async fn events_stay_small_in_a_cluster_with_many_partitions() {
     let mut watch = open(Request::get("/v1/kv/watch?prefix=").header("last-event-id", "lost")).await;
     assert_eq!(next(&mut watch).await.id.as_deref(), Some("lost"));
     assert!(next(&mut watch).await.data.is_some_and(|data| data.contains("\"kind\":\"lost\"")));
+
+    // A client that resumed from an earlier complete position would miss the remaining events `lost`.
+    let request = Request::post("/v1/kv/watch?prefix=").body(Bytes::from("lost,0:1")).expect("a request");
+    let (mut watch, mut lost_count) = (admin.stream(request).await.expect("a stream"), 0);
+    loop {
+        let event = next(&mut watch).await;
+        lost_count += usize::from(event.data.is_some());
+        if event.id.is_some_and(|id| id != "lost") {
+            break;
+        }
+    }
+    assert_eq!(lost_count.to_string(), MANY);
 }
 
 #[tokio::test]

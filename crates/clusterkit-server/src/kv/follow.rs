@@ -7,7 +7,7 @@
 //! A watch of many partitions has a long position. So changes come with the position in their own partition, and the client gets the
 //! complete position only at the beginning and from time to time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
@@ -26,6 +26,7 @@ use super::limits::{
 use crate::service::{Call, CallError, Result, Server, invalid};
 
 /// The position of a client that doesn't know it: each partition is reported as `lost`, and watched from now on.
+/// Positions that the client has appended since are ignored.
 pub(super) const LOST_POSITION: &str = "lost";
 
 /// Watches keys.
@@ -58,7 +59,7 @@ impl Keys {
 pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch> {
     let WatchKeys { keys, partition, resume } = request;
     let partitions = partitions(call.server, &keys, partition)?;
-    let is_lost = resume == LOST_POSITION;
+    let is_lost = resume.split(',').any(|part| part == LOST_POSITION);
     let resume = if is_lost { Positions::new() } else { parse_positions(&resume)? };
     let permits = partitions.len().div_ceil(SMALL_WATCH_PARTITIONS_MAX);
     let permit = call.server.watches.take(call.client, permits).ok_or_else(|| {
@@ -73,7 +74,8 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
         None => (partition, data.watch_from_now(partition)),
     });
     let watches = begin(watches.collect()).await?;
-    let positions = watches.iter().map(|(partition, position, _)| (*partition, *position)).collect();
+    let positions: Positions =
+        watches.iter().map(|(partition, position, _)| (*partition, *position)).collect();
     let batches = watches.into_iter().map(|(partition, position, watch)| {
         let lost = EventsLost { partition, from: 0, next: position.offset };
         let first = is_lost.then_some(PartitionEvents { events: Err(lost), position });
@@ -85,6 +87,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
         batches: batches.collect(),
         namespace: call.options.namespace.clone(),
         keys,
+        losses_due: positions.keys().copied().filter(|_| is_lost).collect(),
         positions,
         unreported: Unreported::default(),
         reports,
@@ -200,6 +203,8 @@ pub(crate) struct KeyWatch {
     namespace: Namespace,
     keys: Keys,
     positions: Positions,
+    /// The partitions whose first event `lost` hasn't been sent yet. Until then, resuming must repeat these events.
+    losses_due: BTreeSet<PartitionId>,
     unreported: Unreported,
     reports: Interval,
     end: BoxFuture<'static, ()>,
@@ -209,7 +214,7 @@ pub(crate) struct KeyWatch {
 impl KeyWatch {
     /// Returns the complete position, from which the client can resume.
     pub(super) fn position(&self) -> String {
-        format_positions(&self.positions)
+        if self.losses_due.is_empty() { format_positions(&self.positions) } else { LOST_POSITION.to_owned() }
     }
 
     /// Returns true if the complete position is short.
@@ -242,6 +247,7 @@ impl KeyWatch {
 
     fn filter(&mut self, partition: PartitionId, found: &PartitionEvents) -> WatchBatch {
         self.positions.insert(partition, found.position);
+        let is_last_loss = self.losses_due.remove(&partition) && self.losses_due.is_empty();
         // Events of the other services fail to decode.
         let events = found.events.iter().flatten().filter_map(|(_, event)| KvEvent::decode(event).ok());
         let watched = events
@@ -249,7 +255,8 @@ impl KeyWatch {
         let changes: Vec<_> = watched.map(|(_, event)| event).collect();
         let is_lost = found.events.is_err();
         let change_count = changes.len() + usize::from(is_lost);
-        let is_position_due = self.unreported.add(partition, change_count, self.positions.len());
+        let is_position_due =
+            self.unreported.add(partition, change_count, self.positions.len()) || is_last_loss;
         let position = format_position((&partition, &found.position));
         WatchBatch { partition, position, changes, is_lost, is_position_due }
     }

@@ -65,6 +65,10 @@ impl<'a> Watch<'a> {
             self.discover_nodes().await;
             while let Some(event) = stream.next().await {
                 let mut position = event.id;
+                // An id replaces everything, including the position `lost`.
+                if position.is_some() {
+                    self.positions = WatchPositions::default();
+                }
                 if let Some(data) = event.data {
                     let change: KvChange = serde_json::from_str(&data).map_err(Failure::Event)?;
                     let mut printed = json!(change);
