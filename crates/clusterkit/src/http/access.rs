@@ -273,7 +273,8 @@ async fn retire_before(
         return Err(Problem::new(code::UNDER_WAY, detail).reasons(reasons));
     }
     let retire = AccessChange::RetireAuthorities { before: authority.generation };
-    change(api, by, retire, &format!("the CAs before {} are retired", authority.name)).await.map(drop)
+    let forced = if lagging.is_empty() { "" } else { " by force" };
+    change(api, by, retire, &format!("the CAs before {} are retired{forced}", authority.name)).await.map(drop)
 }
 
 fn describe(authority: &Authority) -> CertificateAuthority {

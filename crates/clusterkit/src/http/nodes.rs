@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use clusterkit_api::cluster::{Changed, DrainPlan, Node, NodePage, Remove, StopCheck, StopReason};
 use clusterkit_core::control::{Applied, Rejected};
 use clusterkit_core::id::PartitionId;
@@ -16,6 +16,7 @@ use super::page::PageQuery;
 use super::request::{Body, NodeInPath, find_node, unknown_node};
 use super::{Api, Endpoint, JsonResult, Problem, Query, code};
 use crate::error::ChangeError;
+use crate::security::{AUDIT_LOG, Principal};
 use crate::stop_check::StopObstacle;
 
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
@@ -131,8 +132,12 @@ async fn delete(State(api): State<Api>, NodeInPath(node): NodeInPath) -> JsonRes
 async fn remove(
     State(api): State<Api>,
     NodeInPath(node): NodeInPath,
+    Extension(principal): Extension<Principal>,
     Body(request): Body<Remove>,
 ) -> JsonResult<Changed> {
+    if request.force {
+        tracing::info!(target: AUDIT_LOG, %principal, action = format!("remove {node} by force"), "allowed");
+    }
     changed(&api, api.ck.admin().remove(&node, request.force).await)
 }
 

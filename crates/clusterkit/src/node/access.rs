@@ -167,6 +167,18 @@ impl AccessTask {
         if self.lacks_authority() && self.shared.is_active_controller() {
             self.create_first_authority().await?;
         }
+        self.revoke_used_token().await
+    }
+
+    /// Revokes the single-use token with which this node has joined. Once the node is removed or has another disk, the
+    /// token would admit anyone who knows the node's store.
+    async fn revoke_used_token(&self) -> Result<(), BoxError> {
+        let (access, used) = (self.shared.access(), TokenPurpose::JoinOnce(Some(self.shared.store)));
+        let found = access.tokens.iter().find(|(_, token)| token.purpose == used);
+        if let Some((&hash, _)) = found.filter(|_| self.shared.is_ready()) {
+            let change = AccessChange::RevokeToken { hash };
+            self.shared.change(Command::ChangeAccess { change, by: None }).await?;
+        }
         Ok(())
     }
 

@@ -228,6 +228,16 @@ async fn tokens_are_used_up_or_expire_and_members_renew_their_certificates() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_single_use_token_is_revoked_when_its_node_has_joined() {
+    let mut cluster = Secure::found().await;
+    let once = cluster.join_token("join_once").await;
+    cluster.start(4, Some(&once)).await.unwrap();
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    let (status, tokens) = send(cluster.0.node(1), "GET /v1/tokens", cluster.1.reveal(), None).await;
+    assert!(status == StatusCode::OK && !tokens.to_string().contains("join_once"), "{tokens}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rotation_waits_for_a_node_that_is_down_and_causes_no_failover() {
     let mut cluster = Secure::found().await;
     let founding = cluster.1.clone();
