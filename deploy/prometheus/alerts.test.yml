@@ -46,10 +46,10 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitNodeNotReady", severity="warning", job="clusterkit", instance="a"}' }
 
-  - name: the first loss of data is reported, and the alert ends
+  - name: a loss of data from before the start of a node is reported until it is dismissed
     interval: 1m
     input_series:
-      - { series: 'clusterkit_events_total{job="clusterkit", instance="a", kind="data_loss_possible"}', values: _x5 1x40 }
+      - { series: 'clusterkit_partitions_with_data_loss{job="clusterkit", instance="a"}', values: _x5 1x20 0x20 }
     promql_expr_test:
       - eval_time: 4m
         expr: ALERTS{alertstate="firing"}
@@ -59,18 +59,6 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitDataLoss", severity="critical", job="clusterkit"}' }
       - eval_time: 30m
-        expr: ALERTS{alertstate="firing"}
-        exp_samples: []
-
-  - name: a failed scrape doesn't report an old loss of data again
-    interval: 1m
-    input_series:
-      - { series: 'clusterkit_events_total{job="clusterkit", instance="a", kind="data_loss_possible"}', values: 0x4 1x24 stale _ 1x30 }
-    promql_expr_test:
-      - eval_time: 4m
-        expr: ALERTS{alertstate="firing"}
-        exp_samples: []
-      - eval_time: 46m
         expr: ALERTS{alertstate="firing"}
         exp_samples: []
 

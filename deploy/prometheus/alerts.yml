@@ -10,14 +10,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }} refuses writes, or no node responds. Run clusterkit status."
 
-      # The second condition finds an event before the first scrape of a process.
       - alert: ClusterKitDataLoss
-        expr: >
-          count by (job) (
-            increase(clusterkit_events_total{kind="data_loss_possible"}[15m]) > 0
-            or (clusterkit_events_total{kind="data_loss_possible"} > 0
-              unless last_over_time(clusterkit_events_total{kind="data_loss_possible"}[1h] offset 15m) > 0)
-          )
+        expr: max by (job) (clusterkit_partitions_with_data_loss) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }} may have lost acknowledged writes. Run clusterkit data-loss list."

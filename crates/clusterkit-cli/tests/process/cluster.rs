@@ -181,6 +181,8 @@ fn an_accepted_loss_without_a_live_replica_names_the_node_to_start() {
     std::fs::remove_dir_all(&plans[2].dir).expect("removed");
     nodes[2] = plans[2].start();
     assert_eq!(plans[0].wait_until("available")["partitions"]["leaderless"], 0);
+    let metrics = || ask(&plans[0].http, "GET", "/metrics", &[], "").body;
+    assert!(metrics().contains("\nclusterkit_partitions_with_data_loss 1\n"), "{}", metrics());
 }
 
 #[test]
@@ -189,7 +191,8 @@ fn recover_refuses_the_data_of_another_user() {
     let (plan, mut node) = single(&home);
     node.kill();
     let recover = || run(&["recover", "--yes", "--data-dir", plan.dir.to_str().expect("text")]);
-    assert_eq!(recover().code, Some(0));
+    let report = recover();
+    assert!(report.code == Some(0) && report.stdout.contains("topology"), "{report:?}");
     // Only root can give a file away, but for other users the root directory has another owner.
     let identity = plan.dir.join("identity");
     if chown(&identity, Some(4_711), None).is_err() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use clusterkit_core::handoff::Stage;
-use clusterkit_core::topology::{HealthState, NodeStatus, Partition, PartitionHealth, Topology};
+use clusterkit_core::topology::{DataLoss, HealthState, NodeStatus, Partition, PartitionHealth, Topology};
 
 use super::text::{COUNTER, GAUGE, HISTOGRAM, MetricsText};
 use crate::handle::ClusterKit;
@@ -71,6 +71,9 @@ fn write_cluster(text: &mut MetricsText, ck: &ClusterKit, topology: &Topology) {
     let count = |health| stats.partitions_by_health.get(&health).copied().unwrap_or_default().into();
     let rows = all.map(|health| (health.as_str(), count(health)));
     text.values(GAUGE, "clusterkit_partitions", "Partitions by health.", "health", rows);
+    let lossy = topology.partitions.iter().filter(|record| record.loss == DataLoss::Suffered).count();
+    let help = "Partitions that may have lost acknowledged writes, until the loss is dismissed.";
+    text.value(GAUGE, "clusterkit_partitions_with_data_loss", help, lossy as u64);
     let shares =
         |part: fn(&NodeShare) -> u32| stats.nodes.iter().map(move |(node, share)| (node, part(share).into()));
     let help = "Number of partitions that each node leads.";
