@@ -483,6 +483,14 @@ pub(crate) struct Events {
     pub(crate) remote: Remote,
 }
 
+/// Refuses an empty value, which usually comes from a shell variable that isn't set.
+fn not_blank(text: &str) -> Result<String, &'static str> {
+    match text.trim() {
+        "" => Err("the value is empty; if it comes from a shell variable, set that variable"),
+        _ => Ok(text.to_owned()),
+    }
+}
+
 /// Returns a list of the values of an option with their meanings, for the end of a help text.
 ///
 /// Help texts of values in the list of options would make clap print all options in its long form.

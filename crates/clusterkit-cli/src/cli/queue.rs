@@ -297,7 +297,7 @@ pub(crate) struct Worker {
     /// Name of the queue
     pub(crate) queue: QueueName,
     /// Shell command to run for each job
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", value_parser = super::not_blank)]
     pub(crate) exec: String,
     /// Maximum number of jobs processed at the same time, 1 to 1024
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u16).range(1..=1_024))]

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
 use super::{Format, Output};
-use crate::config::environment;
 
 /// Default of `--url`.
 pub(crate) const URL_DEFAULT: &str = "http://127.0.0.1:8080";
@@ -17,8 +16,8 @@ pub(crate) struct Endpoint {
     /// Public address of any node of the cluster [default: CK_URL, the current context, or http://127.0.0.1:8080]
     #[arg(long)]
     pub(crate) url: Option<String>,
-    /// Saved address and credentials to use, instead of CK_URL, CK_CA and CK_TOKEN
-    #[arg(long, value_name = "NAME", env = environment::CONTEXT, hide_env_values = true)]
+    /// Saved address and credentials to use, instead of CK_URL, CK_CA and CK_TOKEN [default: CK_CONTEXT]
+    #[arg(long, value_name = "NAME", value_parser = super::not_blank)]
     pub(crate) context: Option<String>,
     /// Certificate of the cluster's certificate authority [default: CK_CA, or the system's certificates]
     #[arg(long, value_name = "FILE")]

@@ -118,8 +118,9 @@ impl Endpoint {
         Self { url: Some(url), context: self.context_in_use().ok().flatten(), ..self }
     }
 
-    fn named_context(&self) -> Option<&String> {
-        self.context.as_ref().filter(|name| !name.is_empty())
+    /// Returns the context that `--context` or the environment names.
+    pub(crate) fn named_context(&self) -> Option<String> {
+        self.context.clone().or_else(|| text_of_variable(environment::CONTEXT))
     }
 
     fn context_in_use(&self) -> Result<Option<String>> {
@@ -127,7 +128,7 @@ impl Endpoint {
             None if self.url.is_none() && text_of_variable(environment::URL).is_none() => {
                 Ok(Contexts::load()?.current)
             }
-            named => Ok(named.cloned()),
+            named => Ok(named),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Directories and ports of the nodes of a test cluster.
 
+use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::net::TcpListener;
@@ -46,8 +47,11 @@ impl Home {
         let names: Vec<_> = entries.iter().map(fs::DirEntry::file_name).collect();
         let is_node = |number: &u32| names.iter().any(|name| name.to_str() == Some(&node_id(*number)));
         let present = (1..=NODES_MAX).rev().find(is_node).unwrap_or(0);
+        // A failed first start leaves only logs.
+        let is_log =
+            |name: &OsString| (1..=NODES_MAX).any(|number| *name == *format!("{}.log", node_id(number)));
         match (present, wanted) {
-            (0, _) if !names.is_empty() => Err(Failure::ForeignDirectory { path: path() }),
+            (0, _) if !names.iter().all(is_log) => Err(Failure::ForeignDirectory { path: path() }),
             (0, wanted) => Ok(wanted.unwrap_or(NODES_DEFAULT)),
             (present, Some(wanted)) if wanted != present => {
                 Err(Failure::OtherCount { path: path(), present, wanted })
@@ -131,6 +135,7 @@ mod tests {
         check(&["node-1", "node-2", "node-1.log"], None, Some(2));
         check(&["node-1", "node-2"], Some(2), Some(2));
         check(&["node-1", "node-2"], Some(3), None);
+        check(&["node-1.log"], None, Some(3));
         check(&["photos"], None, None);
     }
 

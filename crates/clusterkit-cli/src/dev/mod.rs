@@ -84,15 +84,12 @@ pub(crate) async fn start(
     }
 }
 
-/// Reports each node that ends. Returns when all have ended, by themselves or after a signal.
+/// Reports each node that ends. Returns only after a signal, because the user may have started ended nodes again.
 async fn supervise(mut cluster: LocalCluster, signals: &mut Signals) -> Result {
     loop {
         tokio::select! {
             (node, status) = cluster.next_end() => {
                 terminal::print(&format!("   {}", node.exit_report(&status)))?;
-                if cluster.running().is_empty() {
-                    return Ok(terminal::print("   no node is running anymore")?);
-                }
                 let again = &node.again;
                 terminal::print(&format!("   to start it again, in another terminal:\n   {again}"))?;
             }

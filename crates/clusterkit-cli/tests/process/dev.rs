@@ -87,6 +87,17 @@ fn one_signal_stops_all_three_nodes() {
 }
 
 #[test]
+fn the_last_node_can_be_started_again() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (mut dev, banner) = started(home.path(), &["--nodes", "1"]);
+    signal(banner.pids[0], Signal::KILL);
+    dev.wait_for("to start it again");
+    assert!(banner.data.exists());
+    signal(dev.pid(), Signal::INT);
+    assert_eq!(dev.wait().code(), Some(0), "{}", dev.stderr());
+}
+
+#[test]
 fn an_interrupted_start_leaves_no_files() {
     let home = tempfile::tempdir().expect("a directory");
     let (temporary, mut command) = (home.path().join("tmp"), clusterkit(&["dev", "--nodes", "3"]));

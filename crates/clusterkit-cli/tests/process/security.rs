@@ -123,12 +123,21 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
         &[],
         b"",
     );
+    let json = ["content-type: application/json"];
+    cluster.send(
+        0,
+        &cluster.user("max", "cluster:*:admin"),
+        "POST /v1/nodes/node-9/remove",
+        &json,
+        br#"{"force":true}"#,
+    );
     let log = cluster.nodes[0].stdout();
     let audit: Vec<_> = log.lines().filter(|line| line.contains("clusterkit::audit")).collect();
     for parts in [
         ["user founder", "DELETE /v1/users/ann"],
         ["user founder", "queue.change orders Purge"],
         ["user ops", "/drain?dry_run=true"],
+        ["user max", "remove node-9 by force"],
         ["proposing", "*:other:write"],
         ["changed", "*:other:write"],
         ["denied", "GET /v1/kv/k"],
@@ -192,6 +201,8 @@ fn the_token_of_the_current_context_is_private_and_not_sent_to_another_url() {
     run(&["kv", "scan", "--url", &url, "--ca", "ca.pem"]).assert_refused(1, "no token");
     assert!(run(&["kv", "scan", "--url", &url, "--token-file", "ann.token"]).stderr.contains("ca show"));
     run(&["kv", "scan", "--context", "test"]).assert_refused(2, "there is no context \"test\"");
+    run(&["kv", "scan", "--context", ""]).assert_refused(2, "the value is empty");
+    run(&["queue", "worker", "mail", "--exec", " "]).assert_refused(2, "the value is empty");
 }
 
 #[test]

@@ -156,6 +156,27 @@ fn an_export_to_standard_output_continues_after_ctrl_c() {
 }
 
 #[test]
+fn the_command_that_continues_names_the_context_of_the_environment() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node, _) = filled(&home);
+    let between = WithholdingProxy::new(&plan.http, "GET /v1/kv?", 2);
+    let command = |args: &[&str]| {
+        let mut command = clusterkit(args);
+        command.env("XDG_CONFIG_HOME", home.path());
+        command
+    };
+    let added = crate::harness::finish(command(&["context", "add", "stage", "--url", &between.addr]));
+    assert_eq!(added.code, Some(0), "{added:?}");
+    let mut export = command(&["kv", "export", "k"]);
+    export.env("CK_CONTEXT", "stage");
+    let mut export = Running::start(export, home.path(), "export");
+    between.wait_until_held();
+    signal(export.pid(), Signal::INT);
+    export.wait();
+    assert!(export.stderr().contains("--context stage"), "{}", export.stderr());
+}
+
+#[test]
 fn an_export_to_a_file_continues_after_ctrl_c() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node, all) = filled(&home);

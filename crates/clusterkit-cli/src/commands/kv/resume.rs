@@ -15,7 +15,8 @@ pub(super) fn resumable(failure: Failure, resume: impl FnOnce(&Failure) -> Optio
 /// Returns a `clusterkit kv` command as it is typed in a shell, with `options` and the argument `what`, for
 /// the same node and namespace.
 pub(super) fn command(verb: &str, what: &str, options: &[&str], to: &KvRemote) -> String {
-    let Endpoint { url, context, ca, token_file } = &to.remote.endpoint;
+    let Endpoint { url, context: _, ca, token_file } = &to.remote.endpoint;
+    let context = to.remote.endpoint.named_context();
     let named = [
         ("--ns", to.ns.as_deref()),
         ("--url", url.as_deref()),
