@@ -118,6 +118,8 @@ pub struct ClusterFormation {
     formed: Option<ClusterId>,
     /// An existing cluster with the same name, of which another node has reported.
     existing: Option<Existing>,
+    /// True once a member has missed this node. The node then belongs to that cluster, even if the member falls silent.
+    is_claimed: bool,
     joined_at: Option<Instant>,
     started_at: Instant,
     /// Number of votes that this node has cast, and the time before which it casts no further vote of its
@@ -168,6 +170,7 @@ impl ClusterFormation {
             outbox: Outbox::default(),
             formed: None,
             existing: None,
+            is_claimed: false,
             joined_at: None,
             started_at: now,
             vote_count: 0,
@@ -204,6 +207,7 @@ impl ClusterFormation {
             return self.report(now, problem);
         }
         self.contacts.answered(now, from_addr, &greeting.candidate.node_addr);
+        self.is_claimed |= greeting.claim.is_some();
         self.record_greeting(now, greeting);
         self.decide(now);
         self.greet(now);
@@ -344,9 +348,11 @@ impl ClusterFormation {
         }
     }
 
-    /// Returns the cluster to join, if a member has reported it recently.
+    /// Returns the cluster to join, if a member has reported it recently or has missed this node.
     fn existing(&self, now: Instant) -> Option<&Existing> {
-        self.existing.as_ref().filter(|existing| now.since(existing.heard_at) <= CANDIDATE_TIMEOUT)
+        self.existing
+            .as_ref()
+            .filter(|existing| self.is_claimed || now.since(existing.heard_at) <= CANDIDATE_TIMEOUT)
     }
 
     /// Checks whether the cluster has formed, and whether a vote is due.
@@ -381,13 +387,16 @@ impl ClusterFormation {
             return None;
         }
         let round = self.vote.as_ref().map_or(0, |vote| vote.round);
-        if let Some(shown) = self.peers.adoptable(now, expect, round) {
+        if let Some(shown) = self.peers.adoptable(now, expect, round, Candidate::eq) {
             return Some(shown.clone());
         }
         if now < self.vote_again_at {
             return None;
         }
-        let members = self.peers.lowest(now, expect)?;
+        let Some(members) = self.peers.lowest(now, expect) else {
+            // This node can't correct an outdated address with a vote of its own, and the others may wait for it.
+            return self.peers.adoptable(now, expect, round, Candidate::is_same_node).cloned();
+        };
         let round = round.max(self.peers.round_max()).checked_add(1)?;
         Some(Vote { round, members })
     }

@@ -24,6 +24,8 @@ pub(super) struct Peers {
 }
 
 type Key = (NodeId, StoreId);
+/// Compares two candidates, with or without their addresses.
+type SameNode = fn(&Candidate, &Candidate) -> bool;
 
 #[derive(Debug)]
 struct Peer {
@@ -120,13 +122,13 @@ impl Peers {
 
     /// Returns the vote to adopt: the one with the highest round above `round`, and of several, the one with
     /// the lowest members. Only votes for exactly `expect` nodes count, which must include this node and
-    /// otherwise only nodes that it currently hears from.
-    pub(super) fn adoptable(&self, now: Instant, expect: u32, round: u64) -> Option<&Vote> {
+    /// otherwise only nodes that it currently hears from. `same` compares these nodes with the members.
+    pub(super) fn adoptable(&self, now: Instant, expect: u32, round: u64, same: SameNode) -> Option<&Vote> {
         let votes = self.by_key.values().filter_map(|peer| peer.vote.as_ref());
         votes
             .filter(|vote| vote.round > round && vote.members.len() == expect as usize)
-            .filter(|vote| vote.members.contains(&self.me))
-            .filter(|vote| vote.members.iter().all(|member| self.is_electable(now, expect, member)))
+            .filter(|vote| vote.members.iter().any(|member| same(member, &self.me)))
+            .filter(|vote| vote.members.iter().all(|member| self.is_electable(now, expect, member, same)))
             .max_by_key(|vote| (vote.round, Reverse(&vote.members)))
     }
 
@@ -152,9 +154,9 @@ impl Peers {
         self.by_key.get(&key(member))?.vote.as_ref()
     }
 
-    fn is_electable(&self, now: Instant, expect: u32, member: &Candidate) -> bool {
-        let is_mutual = |peer: &Peer| peer.candidate == *member && peer.is_mutual(now, expect);
-        *member == self.me || self.by_key.get(&key(member)).is_some_and(is_mutual)
+    fn is_electable(&self, now: Instant, expect: u32, member: &Candidate, same: SameNode) -> bool {
+        let is_mutual = |peer: &Peer| same(&peer.candidate, member) && peer.is_mutual(now, expect);
+        same(member, &self.me) || self.by_key.get(&key(member)).is_some_and(is_mutual)
     }
 
     fn fresh(&self, now: Instant) -> impl Iterator<Item = &Peer> {

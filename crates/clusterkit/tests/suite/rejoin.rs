@@ -254,6 +254,34 @@ async fn launch_at(cluster: &mut Cluster, numbers: impl IntoIterator<Item = u32>
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cluster_forms_although_its_votes_name_an_old_address() {
+    let mut cluster = Cluster::new();
+    cluster.launch(2..=4, |builder| builder.expect(3)).await;
+    // The nodes have heard each other, and haven't voted yet.
+    tokio::time::sleep(Duration::from_millis(700)).await; // tidy: the clock is paused
+    cluster.kill(4).await;
+    tokio::time::sleep(Duration::from_secs(5)).await; // tidy: the clock is paused
+    cluster.launch([1], |builder| builder.expect(3)).await;
+    launch_at(&mut cluster, [4], 7_100).await;
+    for number in 1..=4 {
+        ready(&cluster, number).await;
+    }
+    cluster.until(1, "four healthy nodes", healthy_with(4)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wiped_founder_forms_no_new_cluster_after_the_member_that_missed_it_has_stopped() {
+    let (mut cluster, _) = founded_by_one([2]).await;
+    cluster.kill(1).await;
+    cluster.wipe(1);
+    cluster.launch([1], |builder| alone(builder).join_timeout(Duration::from_secs(30))).await;
+    tokio::time::sleep(Duration::from_secs(5)).await; // tidy: the clock is paused
+    cluster.kill(2).await;
+    let started = cluster.ready(1).await;
+    assert!(matches!(started, Err(StartError::NoCluster { .. })), "{started:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cluster_restarts_after_its_members_moved_one_by_one() {
     let mut cluster = Cluster::start(3).await;
     for number in 1..=3 {
