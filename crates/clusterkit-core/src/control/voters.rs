@@ -155,7 +155,9 @@ impl<'a> Voters<'a> {
         let is_gone = |store: &&StoreId| {
             self.by_store.get(store).is_some_and(|node| !node.is_live() && self.gone.contains(&node.id))
         };
-        let spared = spared.or_else(|| self.set.voters.iter().filter(is_gone).max_by_key(worst));
+        let spared = spared.or_else(|| {
+            self.set.voters.iter().filter(is_gone).filter(|store| self.can_spare(store)).max_by_key(worst)
+        });
         spared.copied().map(VoterStep::Demote)
     }
 
@@ -368,6 +370,17 @@ mod tests {
             let set = VoterSet { silent: [StoreId(silent)].into(), ..set(&[1, 2, 3], &[]) };
             assert_eq!(settle(&topology([node(1), left(2), left(3)]), set, &BTreeSet::new()).0, [1]);
         }
+    }
+
+    #[test]
+    fn a_gone_voter_keeps_its_vote_if_the_others_have_no_majority_either() {
+        let (dead, left) =
+            (Node { liveness: Liveness::Dead, ..node(2) }, Node { stage: MembershipStage::Left, ..node(3) });
+        let (gone, set) = (
+            BTreeSet::from([dead.id.clone()]),
+            VoterSet { silent: [StoreId(3)].into(), ..set(&[1, 2, 3], &[]) },
+        );
+        assert_eq!(next_voter_step(&topology([node(1), dead, left]), &set, &gone), None);
     }
 
     #[test]
