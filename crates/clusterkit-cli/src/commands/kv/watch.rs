@@ -64,11 +64,7 @@ impl<'a> Watch<'a> {
         loop {
             self.discover_nodes().await;
             while let Some(event) = stream.next().await {
-                let mut position = event.id;
-                // An id replaces everything, including the position `lost`.
-                if position.is_some() {
-                    self.positions = WatchPositions::default();
-                }
+                let (has_id, mut position) = (event.id.is_some(), event.id);
                 if let Some(data) = event.data {
                     let change: KvChange = serde_json::from_str(&data).map_err(Failure::Event)?;
                     let mut printed = json!(change);
@@ -77,6 +73,10 @@ impl<'a> Watch<'a> {
                     }
                     print_event(self.to.remote.output(), &printed, |_| sentence(&change))?;
                     position = position.or(change.position);
+                }
+                // An id replaces everything, including the position `lost`.
+                if has_id {
+                    self.positions = WatchPositions::default();
                 }
                 self.positions.update(&position.unwrap_or_default());
             }
