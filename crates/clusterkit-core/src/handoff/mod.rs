@@ -364,6 +364,8 @@ impl HookScheduler {
             ReplicaStep::Drain => {}
             ReplicaStep::GiveUp => self.give_up(partition),
             ReplicaStep::Reopen(epoch) => {
+                self.replicas.entry(partition).and_modify(|stages| stages.pending_lease = None);
+                self.pending_leases.remove(&partition);
                 self.forget_attempt(partition);
                 self.lead(partition, epoch, LeasePhase::Open);
                 self.actions.push_back(HookAction::OpenLease { partition, epoch });

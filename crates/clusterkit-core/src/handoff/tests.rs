@@ -345,6 +345,14 @@ fn a_handover_cancelled_before_the_seal_opens_the_lease_again() {
 }
 
 #[test]
+fn a_cancelled_handover_leaves_no_deadline_for_the_next_one() {
+    let mut world = World::leading();
+    world.learn(|record| record.transfer_target = Some(node("b")));
+    assert_eq!(world.learn(|record| record.transfer_target = None), ["open e1"]);
+    assert_eq!(world.stages.poll_timeout(), None);
+}
+
+#[test]
 fn a_handover_cancelled_after_the_seal_activates_again_under_the_same_epoch() {
     let mut world = World::leading();
     world.learn(|record| record.transfer_target = Some(node("b")));

@@ -63,7 +63,6 @@ pub(super) async fn run(shared: Arc<Shared>, runner: StageRunner, inboxes: Inbox
     if let Some(Err(error)) = shared.stop.run_until_cancelled(agent.run(inboxes)).await {
         shared.stop_reason.send_replace(Some(StopReason::Failed(error.into())));
     }
-    shared.leases.support.end();
 }
 
 struct Agent {
@@ -78,6 +77,13 @@ struct Agent {
     ticks: usize,
     /// Reason that currently prevents this node from leaving, and the heartbeat at which it first appeared.
     obstacle: (Option<DrainBlocker>, usize),
+}
+
+/// Ends the leases, also after a panic or if the runtime is dropped: the port closes then, and other nodes lead at once.
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.shared.leases.support.end();
+    }
 }
 
 impl Agent {
@@ -128,6 +134,7 @@ impl Agent {
         // Must come after the topology is adopted: every lease that this version ends has ended by now.
         let later = self.pending.split_off(&TopologyVersion(version.0 + 1));
         let counts = std::mem::replace(&mut self.pending, later);
+        self.shared.contacts().behind_since = (!self.pending.is_empty()).then(|| self.shared.now());
         if let Some(until) = counts.into_values().max() {
             self.extend(until);
         }
@@ -138,6 +145,7 @@ impl Agent {
             self.extend(until);
             return;
         }
+        self.shared.contacts().behind_since.get_or_insert(self.shared.now());
         let known = self.pending.entry(version).or_insert(until);
         *known = until.max(*known);
         if self.pending.len() > SUPPORT_PENDING_MAX {

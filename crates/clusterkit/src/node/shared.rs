@@ -46,6 +46,9 @@ pub(crate) const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(3);
 const SUPPORT_PERCENT: u32 = 90;
 /// Pause between two checks whether there is a controller.
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
+/// How long a node may wait for the next topology and still count as alive. Long enough for the controller to replace a
+/// silent connection, or to send a snapshot.
+const TOPOLOGY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// When other nodes last answered this node, or sent it a message.
 #[derive(Debug, Default)]
@@ -58,6 +61,8 @@ pub(crate) struct Contacts {
     pub(crate) answered_at: Option<Instant>,
     /// True if a heartbeat was sent since.
     pub(crate) is_waiting: bool,
+    /// Since when this node has known of a newer topology, without adopting any.
+    pub(crate) behind_since: Option<Instant>,
 }
 
 /// State that the tasks of a node share.
@@ -505,11 +510,13 @@ impl Shared {
         (contacts.answered_at, contacts.is_waiting) = (Some(answered_at), !age.is_zero());
     }
 
-    /// Returns how long this node's heartbeats have been unanswered.
+    /// Returns how long this node's heartbeats have been unanswered. Responses don't count once the topology that they
+    /// name has been missing for [`TOPOLOGY_WAIT_MAX`], because the node has no leases without it.
     pub(crate) fn unanswered(&self) -> Duration {
         let contacts = self.contacts();
         let waiting_since = contacts.answered_at.filter(|_| contacts.is_waiting);
-        waiting_since.map_or(Duration::ZERO, |since| self.now().since(since))
+        let since = waiting_since.into_iter().chain(contacts.behind_since.map(|at| at + TOPOLOGY_WAIT_MAX));
+        since.min().map_or(Duration::ZERO, |since| self.now().since(since))
     }
 
     /// Stops this node if the cluster no longer considers its run a member. Anything that it still did
