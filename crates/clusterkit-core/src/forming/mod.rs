@@ -229,7 +229,8 @@ impl ClusterFormation {
             }
             Unreachable::Declined { reason } => self.report(now, SearchProblem::Declined { addr, reason }),
             Unreachable::ConnectFailed { .. } | Unreachable::Refused | Unreachable::TimedOut => {
-                if failing_since.is_some_and(|since| self.is_overdue(now, since)) {
+                // After a claim, the cluster that this node belongs to is the reason to report.
+                if !self.is_claimed && failing_since.is_some_and(|since| self.is_overdue(now, since)) {
                     self.report(now, SearchProblem::NoResponse { addr });
                 }
             }

@@ -115,12 +115,12 @@ pub enum SearchProblem {
     /// because it has no controller backed by a majority. Start its other members with their previous data
     /// directories. To give up the data of that cluster, stop its members before you start this node.
     #[error(
-        "cluster {cluster} exists, with member {node} at {addr}, but has no majority, so this node cannot join; start its other members with their previous data directories"
+        "cluster {cluster} exists, with member {node} at {addr}, but has no majority, so this node cannot join; start its other members with their previous data directories, or to form a new cluster, stop its members and restart this node"
     )]
     ClusterUnavailable {
         /// Id of the cluster.
         cluster: ClusterId,
-        /// Name of a member that responds.
+        /// Name of a member that has responded.
         node: NodeId,
         /// Address of the node.
         addr: String,

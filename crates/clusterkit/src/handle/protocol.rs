@@ -71,6 +71,7 @@ impl Protocol<'_> {
     /// [`stop`](ClusterKit::stop) would wait for the handover. Once the process has exited too, the other
     /// nodes elect new leaders within a fraction of a second.
     pub async fn abort(self) {
+        self.ck.shared.leases.support.end();
         self.ck.shared.stop.cancel();
         // The reason for the stop does not matter here.
         drop(self.ck.stopped().await);

@@ -274,11 +274,13 @@ async fn a_wiped_founder_forms_no_new_cluster_after_the_member_that_missed_it_ha
     let (mut cluster, _) = founded_by_one([2]).await;
     cluster.kill(1).await;
     cluster.wipe(1);
-    cluster.launch([1], |builder| alone(builder).join_timeout(Duration::from_secs(30))).await;
+    cluster
+        .launch([1], |builder| builder.seeds(["node-2:7000"]).expect(1).join_timeout(Duration::from_secs(30)))
+        .await;
     tokio::time::sleep(Duration::from_secs(5)).await; // tidy: the clock is paused
     cluster.kill(2).await;
-    let started = cluster.ready(1).await;
-    assert!(matches!(started, Err(StartError::NoCluster { .. })), "{started:?}");
+    let error = cluster.ready(1).await.unwrap_err().to_string();
+    assert!(error.contains("stop its members and restart this node"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
