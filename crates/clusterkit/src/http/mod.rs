@@ -165,7 +165,7 @@ fn endpoints() -> Vec<Endpoint<Api>> {
 /// Answers a request whose handler panicked. Other requests aren't affected.
 fn panicked(_: Box<dyn std::any::Any + Send>) -> Response {
     tracing::error!(target: "clusterkit::http", "a request handler panicked; report the panic message as a bug");
-    let detail = "internal server error; see the log of the node at the time of this request";
+    let detail = "the request hit a bug and may have taken effect; report the panic in the log of the node";
     Problem::new(code::INTERNAL, detail).into_response()
 }
 
