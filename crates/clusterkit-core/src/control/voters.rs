@@ -101,7 +101,7 @@ impl<'a> Voters<'a> {
     fn new(topology: &'a Topology, set: &'a VoterSet, gone: &'a BTreeSet<NodeId>) -> Self {
         let (left, staying): (Vec<_>, Vec<_>) =
             topology.nodes.values().partition(|node| node.stage == MembershipStage::Left);
-        // The liveness of a node isn't updated after it has left, so a voter may run whatever its record says.
+        // The record of a node that has left isn't updated, so a voter may be running although it is recorded as dead.
         let runs = |node: &&Arc<Node>| {
             matches!(node.liveness, Liveness::Alive | Liveness::Suspect) || set.voters.contains(&node.store)
         };

@@ -232,9 +232,18 @@ async fn a_single_use_token_is_revoked_when_its_node_has_joined() {
     let mut cluster = Secure::found().await;
     let once = cluster.join_token("join_once").await;
     cluster.start(4, Some(&once)).await.unwrap();
-    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
-    let (status, tokens) = send(cluster.0.node(1), "GET /v1/tokens", cluster.1.reveal(), None).await;
-    assert!(status == StatusCode::OK && !tokens.to_string().contains("join_once"), "{tokens}");
+    // The deadline is before the expiry of the token.
+    let (end, mut ticks) = (Duration::from_secs(10), tokio::time::interval(Duration::from_millis(50)));
+    let revoked = async {
+        loop {
+            ticks.tick().await;
+            let (status, tokens) = send(cluster.0.node(1), "GET /v1/tokens", cluster.1.reveal(), None).await;
+            if status == StatusCode::OK && !tokens.to_string().contains("join_once") {
+                break;
+            }
+        }
+    };
+    timeout(end, revoked).await.expect("the token is revoked");
 }
 
 #[tokio::test(start_paused = true)]

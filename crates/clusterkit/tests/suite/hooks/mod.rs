@@ -241,7 +241,7 @@ async fn replicate_is_refused_if_the_leader_is_not_told_about_copies() {
     let mut cluster = Cluster::new();
     cluster.launch([1], |builder| builder.expect(1).handler(Arc::new(OwnProtocol))).await;
     cluster.ready(1).await.expect("the node is ready");
-    tokio::time::sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+    cluster.node(1).route_settled(P, Duration::from_secs(120)).await;
     let permit = cluster.node(1).lead(P).and_then(|lease| lease.begin()).expect("the node leads");
     let replicated = permit.replicate(Duration::from_secs(1), |_| async { std::io::Result::Ok(()) }).await;
     assert!(matches!(replicated, Err(clusterkit::NotReplicated::Unsupported)), "{replicated:?}");
