@@ -62,7 +62,7 @@ pub(crate) enum Failure {
     #[error("there is no directory for contexts; set HOME or XDG_CONFIG_HOME")]
     NoHome,
     /// No node of a test cluster responds.
-    #[error("no node of the test cluster responds; start a node, or see the logs of the nodes")]
+    #[error("no node of the test cluster responds; start a node in the shell, or run the command again")]
     NoNodeResponds,
     /// `top` has no terminal.
     #[error("there is no terminal for the dashboard; in scripts, use clusterkit status")]
@@ -83,7 +83,9 @@ pub(crate) enum Failure {
     #[error("{exit_report}")]
     NodeEnded { exit_report: String },
     /// The nodes did not form a cluster in time.
-    #[error("the nodes did not form a cluster within {seconds} s: {last}; see the logs of the nodes")]
+    #[error(
+        "the nodes did not form a cluster within {seconds} s: {last}; retry, or run clusterkit dev --data DIR, which keeps the logs of the nodes"
+    )]
     NotFormed { seconds: u64, last: String },
     /// The node cannot listen on a public port. No file was changed.
     #[error("cannot listen for clients on {addr}: {source}; choose another {option}")]
@@ -99,7 +101,7 @@ pub(crate) enum Failure {
     Recovery(#[from] clusterkit::recovery::RecoveryError),
     /// The limit of open files is too low for a node. No file was changed.
     #[error(
-        "a node needs {needed} open files, but the limit of this process is {allowed}; raise the hard limit, for example with ulimit -Hn"
+        "a node needs {needed} open files, but the limit of this process is {allowed}; raise the hard limit with LimitNOFILE in systemd, --ulimit nofile in Docker, or /etc/security/limits.conf"
     )]
     FileLimit { needed: u64, allowed: u64 },
     /// A file, a directory or standard input cannot be read, written or used.
@@ -130,14 +132,16 @@ pub(crate) enum Failure {
     )]
     EdgesLeftOut { first: String, count: usize },
     /// Clients saw errors although there was no fault.
-    #[error("clients saw errors during a planned change; see the logs of the nodes")]
+    #[error(
+        "clients saw errors during a planned change; retry on an idle machine, and report a bug if it repeats"
+    )]
     ErrorsSeen,
     /// Ctrl-C was pressed.
     #[error("interrupted")]
     Interrupted,
     /// A benchmark could not remove its keys.
     #[error(
-        "the keys of the benchmark could not be removed; remove them with clusterkit kv del --ns {namespace} --prefix {prefix}"
+        "the keys of the benchmark could not be removed; remove them with clusterkit kv del --ns {namespace} --prefix {prefix}, and the same connection options"
     )]
     KeysLeft { namespace: &'static str, prefix: String },
     /// A request of a demo failed. A demo starts its own cluster, so advice about `--url` and `--ca` doesn't apply.
@@ -207,7 +211,9 @@ pub(crate) enum Failure {
     #[error("some acknowledged writes were never checked: {0}")]
     WritesUnchecked(Box<Failure>),
     /// The cluster did not reach the awaited state in time.
-    #[error("not {wanted} after {waited}: {last}; check the cluster with clusterkit status")]
+    #[error(
+        "not {wanted} after {waited}: {last}; if the cluster still runs, check it with clusterkit status"
+    )]
     WaitTimedOut { wanted: &'static str, waited: String, last: String, exit: u8 },
 }
 

@@ -173,7 +173,7 @@ impl LocalCluster {
     pub(crate) async fn ended(&mut self, index: usize) -> Result {
         if let Some(mut running) = self.nodes.remove(&index) {
             let ended = tokio::time::timeout(PATIENCE, running.child.wait()).await;
-            ended.map_err(|_| waited("a node to end"))?.map_err(Failure::Runtime)?;
+            ended.map_err(|_| waited("finished stopping a node"))?.map_err(Failure::Runtime)?;
         }
         Ok(())
     }
@@ -287,7 +287,7 @@ impl LocalCluster {
     /// Waits until every partition has a leader, and as many in-sync replicas as the running nodes allow.
     pub(crate) async fn until_whole(&mut self) -> Result {
         let alive = self.nodes.len();
-        self.until("every partition to have all its replicas", move |topology| {
+        self.until("fully replicated", move |topology| {
             let copies = alive.min(topology.replication_factor.unwrap_or(1) as usize);
             count_alive(topology) >= alive
                 && is_whole(topology)
@@ -329,7 +329,7 @@ pub(crate) fn count_led(topology: &Topology, node: &str) -> usize {
 
 fn waited(wanted: &'static str) -> Failure {
     let waited = format!("{} s", PATIENCE.as_secs());
-    let last = "the cluster has not reached this state".to_owned();
+    let last = "the test cluster is slow or stuck; retry on an idle machine".to_owned();
     Failure::WaitTimedOut { wanted, waited, last, exit: EXIT_FAILED }
 }
 

@@ -22,7 +22,9 @@ pub enum WriteError {
     #[error(transparent)]
     EffectTooLarge(LimitExceeded),
     /// The cluster hasn't formed yet, or it has no such partition.
-    #[error("unknown partition; if the cluster is forming or this node is starting, try again later")]
+    #[error(
+        "unknown partition; check its number, or try again later if the cluster is forming or this node is starting"
+    )]
     NoPartition,
     /// The command would add data, but the disk of an in-sync replica is nearly full. Delete data or free
     /// disk space, then retry. Deletes are still accepted, unless a disk is completely full.
@@ -66,7 +68,9 @@ pub enum WriteError {
     Overloaded,
     /// The session of the request has expired or never existed. Whether an earlier attempt took effect is no
     /// longer known.
-    #[error("the session has expired or does not exist; open a new one")]
+    #[error(
+        "the session has expired or does not exist; open a new one, and read the data before you write again"
+    )]
     SessionExpired,
     /// A session can't be opened with [`Ack::Leader`](clusterkit_core::replica::Ack::Leader).
     #[error("a session can't be opened with Ack::Leader; use Ack::InSync or Ack::All")]
@@ -122,7 +126,9 @@ pub enum QueryError {
     #[error("the replica is damaged; try again")]
     Damaged,
     /// The cluster hasn't formed yet, or it has no such partition.
-    #[error("unknown partition; if the cluster is forming or this node is starting, try again later")]
+    #[error(
+        "unknown partition; check its number, or try again later if the cluster is forming or this node is starting"
+    )]
     NoPartition,
     /// This node can't answer the query, and the request was not to be forwarded. Retry at the leader.
     #[error("this node cannot answer the query (epoch {epoch}); send it to the leader")]

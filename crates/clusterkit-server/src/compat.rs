@@ -314,7 +314,8 @@ async fn consume(request: HttpRequest) -> Result<Response> {
     if may_be_foreign(&request.headers) {
         return Err(CallError::new(
             code::CROSS_SITE,
-            "refused a request that another web site may have caused; use a client that is not a browser",
+            "refused a request that another web site may have caused; use a client that is not a browser, \
+             and a `user-agent` that doesn't start with Mozilla/",
         ));
     }
     let (topic, options) = (topic(&request)?, request.options()?);

@@ -231,7 +231,7 @@ pub enum Refusal {
         max: u16,
     },
     /// Two nodes with different data directories use the same node id. Give one of them another id.
-    #[error("node id {node} is in use by {addr}; use another node id")]
+    #[error("node id {node} is in use by {addr}; use another node id and a new data directory")]
     NodeIdClash {
         /// The duplicate node id.
         node: NodeId,
@@ -249,7 +249,9 @@ pub enum Refusal {
     MessageTooLarge,
     /// The connection comes from another machine without TLS, or its certificate is that of another node. The identity in
     /// the refusal says nothing about the refusing node.
-    #[error("the node requires TLS with the certificate of this node; don't mix secure and insecure nodes")]
+    #[error(
+        "the node requires TLS with the certificate of this node; start this node with a join token or its own certificate, and without --insecure"
+    )]
     Unauthenticated,
 }
 

@@ -124,7 +124,7 @@ pub enum StartError {
     /// a new cluster. The node stops, so that clients don't write to two clusters. Its data remains on disk.
     /// The node refuses to start again as long as the older cluster lists it as a member.
     #[error(
-        "this node belongs to the older cluster {theirs}, according to {node} at {addr}, but lost its data and formed the new cluster {ours}; to rejoin the older cluster, start it with an empty --data-dir; to keep {ours} instead, first remove this node from {theirs} (clusterkit node remove)"
+        "this node belongs to the older cluster {theirs}, according to {node} at {addr}, but lost its data and formed the new cluster {ours}; to rejoin the older cluster, start it with an empty --data-dir; to keep {ours} instead, first remove this node from {theirs} (clusterkit node remove --force --yes)"
     )]
     Superseded {
         /// The cluster in the data directory.
@@ -316,7 +316,7 @@ pub enum DataDirError {
     /// failed, that may be partly done, and the next start completes it. Start the node again once the cause
     /// is fixed.
     #[error(
-        "cannot use the data directory {}: {}; check the path and its permissions",
+        "cannot use the data directory {}: {}; check the path, its permissions, the disk and its free space",
         dir.display(), Chain(source)
     )]
     Disk {
@@ -413,7 +413,7 @@ pub enum DataDirError {
     },
     /// The data directory belongs to another node. Start that node with it, or this node with another
     /// directory.
-    #[error("the data directory {} belongs to node {found}, not {wanted}; choose another --data-dir", dir.display())]
+    #[error("the data directory {} belongs to node {found}, not {wanted}; choose another --data-dir or correct --node-id", dir.display())]
     OtherNode {
         /// The data directory.
         dir: PathBuf,

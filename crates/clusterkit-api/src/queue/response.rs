@@ -91,8 +91,8 @@ pub enum QueueRefusal {
     },
     /// The rate limit has a capacity or refill rate of 0, or less than one token for each lane.
     #[error(
-        "invalid rate limit; use a capacity and refill rate above 0, also after they are divided by the \
-         number of lanes"
+        "invalid rate limit; use a capacity of at least 1 and a refill rate of at least 0.001, each \
+         multiplied by the number of lanes"
     )]
     RateInvalid,
     /// A limit is exceeded.

@@ -191,7 +191,7 @@ pub(crate) enum ConfigError {
     #[error("{name} is not valid UTF-8; correct the variable")]
     Encoding { name: String },
     /// The nested form disables the cluster.
-    #[error("{}: cluster.enabled: false is not supported; for a single node, set bootstrap: true and no seeds", file.display())]
+    #[error("{}: cluster.enabled: false is not supported; remove it, and for a single node set bootstrap: true and no seeds", file.display())]
     ClusterDisabled { file: PathBuf },
     /// The join token is malformed.
     #[error(transparent)]

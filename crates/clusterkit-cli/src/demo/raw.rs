@@ -159,10 +159,8 @@ impl RawClient {
     fn node(&mut self) -> Result<&Admin, String> {
         let ready = self.ready.borrow().clone();
         if self.node.as_ref().is_none_or(|(url, _)| !ready.contains(url)) {
-            let url = ready
-                .iter()
-                .nth(self.number as usize % ready.len().max(1))
-                .ok_or("no node is ready (see the logs of the nodes)")?;
+            let url =
+                ready.iter().nth(self.number as usize % ready.len().max(1)).ok_or("no node is ready")?;
             self.node = Some((url.clone(), Admin::new(url).map_err(|error| error.to_string())?));
         }
         Ok(&self.node.as_ref().expect("a node was chosen").1)

@@ -194,7 +194,7 @@ async fn drain(fleet: &mut LocalCluster, index: usize) -> Result {
 async fn add(fleet: &mut LocalCluster) -> Result<usize> {
     let newest = fleet.add()?;
     let name = fleet.name(newest).to_owned();
-    fleet.until("the new node to take its share", move |topology| count_led(topology, &name) > 0).await?;
+    fleet.until("rebalanced to the new node", move |topology| count_led(topology, &name) > 0).await?;
     fleet.until_whole().await?;
     Ok(newest)
 }

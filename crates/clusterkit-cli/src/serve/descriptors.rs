@@ -29,7 +29,7 @@ pub(super) fn raise() -> Result {
         warn!(
             allowed,
             wanted = WANTED,
-            "the limit of open files is low, so this node accepts fewer connections; raise the hard limit, for example with ulimit -Hn"
+            "the limit of open files is low, so this node accepts fewer connections; raise the hard limit with LimitNOFILE in systemd, --ulimit nofile in Docker, or /etc/security/limits.conf"
         );
     }
     Ok(())

@@ -189,7 +189,7 @@ pub enum AccessChange {
 #[non_exhaustive]
 pub enum AccessRefusal {
     /// The role is built in.
-    #[error("the role {0} is built in and cannot be changed; use another name")]
+    #[error("the role {0} is built in and cannot be changed or deleted; give your own role another name")]
     BuiltInRole(String),
     /// The name of a user or role is invalid.
     #[error("invalid name of a user or role; use 1 to 64 letters, digits, `.`, `_` and `-`")]

@@ -436,7 +436,9 @@ pub enum Rejected {
         reason: InvalidReason,
     },
     /// A live node with another data directory uses this node id.
-    #[error("node id {node} is in use by {node_addr} (alive); use another node id")]
+    #[error(
+        "node id {node} is in use by {node_addr} (alive); use another node id and a new data directory, or stop that node if this one replaces it"
+    )]
     NodeIdInUse {
         /// The node id.
         node: NodeId,
@@ -446,7 +448,7 @@ pub enum Rejected {
     /// The replica can't lead, because it is not in sync, is tainted, or is on a node that is down. If it was
     /// the target of a leadership handover, the handover is cancelled, so that the stopped leader resumes.
     #[error(
-        "{node} cannot lead {partition}: its replica must be in sync and untainted, and the node alive; choose another node, or retry later"
+        "{node} cannot lead {partition}: it must be alive, and have an in-sync, untainted replica or accept new replicas; choose another node, or retry later"
     )]
     NotElectable {
         /// The partition.
@@ -468,7 +470,9 @@ pub enum Rejected {
     },
     /// The command doesn't apply to the partition's current state, for example because no move is in
     /// progress.
-    #[error("the command does not apply to the current state of {partition}; read the topology again")]
+    #[error(
+        "the command does not apply to the current state of {partition}; read the topology again, and if the partition is moving or has no leader, retry later"
+    )]
     OtherState {
         /// The partition.
         partition: PartitionId,
@@ -510,7 +514,7 @@ pub enum Rejected {
     },
     /// Some partitions would lose their last complete copy.
     #[error(
-        "{} partition(s) would lose their last complete copy; start the node and drain it",
+        "{} partition(s) would lose their last complete copy; start the nodes that are down and drain the node instead; if its disk is lost for good, see `clusterkit data-loss list`",
         partitions.len()
     )]
     WouldLoseData {

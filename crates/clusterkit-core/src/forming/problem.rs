@@ -71,7 +71,7 @@ pub enum SearchProblem {
     /// vote while that lasts. Rename one of the nodes. If a node was restarted with an empty disk, the
     /// problem ends by itself.
     #[error(
-        "two nodes with different data directories use the node id {node}, at {addrs:?}; rename one of them"
+        "two nodes with different data directories use the node id {node}, at {addrs:?}; give one of them another node id and a new data directory"
     )]
     NodeIdClash {
         /// The node id.
@@ -128,7 +128,7 @@ pub enum SearchProblem {
     /// The only cluster that this node may belong to was not found. Check the seeds, and start the members of
     /// the cluster. If their data directories are missing, check whether all volumes are mounted.
     #[error(
-        "cluster {cluster} was not found, and this node may not belong to another one; start its members with their previous data directories; if these are lost for good, start without a cluster id to form a new, empty cluster"
+        "cluster {cluster} was not found, and this node may not belong to another one; check the seeds, and start its members with their previous data directories; if these are lost for good, start without a cluster id to form a new, empty cluster"
     )]
     ClusterMissing {
         /// Id of the cluster.

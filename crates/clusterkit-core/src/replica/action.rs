@@ -269,7 +269,7 @@ pub enum ProposeError {
         epoch: Epoch,
     },
     /// [`Ack::All`] was requested, but a replica is unavailable. Retry later, or use [`Ack::InSync`].
-    #[error("a replica is unavailable, so ack all is not possible; retry later or use ack quorum")]
+    #[error("a replica is unavailable, so Ack::All is not possible; retry later or use Ack::InSync")]
     NotAllReplicas,
     /// Too few in-sync replicas are reachable to commit anything. Retry later.
     #[error("too few in-sync replicas are reachable to commit a write; retry later")]

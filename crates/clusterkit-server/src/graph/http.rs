@@ -218,7 +218,7 @@ fn update_edge(request: &mut HttpRequest) -> Result<Execute> {
 fn element(request: &HttpRequest) -> Result<(ElementId, Option<Cid>)> {
     let id = request.name()?;
     if request.headers.contains_key(header::IF_NONE_MATCH) {
-        return Err(invalid("this route doesn't support `if-none-match`; use POST to create a node or edge"));
+        return Err(invalid("this route doesn't support `if-none-match`; omit it, or use POST to create"));
     }
     let Some(tag) = request.headers.get(header::IF_MATCH) else { return Ok((id, None)) };
     let tag = tag.to_str().unwrap_or_default().trim();

@@ -149,7 +149,7 @@ fn parse_positions(text: &str) -> Result<Positions> {
         Some((PartitionId(partition.parse().ok()?), position))
     };
     let wrong = |position: &str| {
-        invalid(format!("invalid position \"{position}\"; use the id of an event of this watch"))
+        invalid(format!("invalid position \"{position}\"; use an event id or `resume` of this watch"))
     };
     let positions = text.split(',').filter(|position| !position.is_empty());
     positions.map(|position| parse(position).ok_or_else(|| wrong(position))).collect()

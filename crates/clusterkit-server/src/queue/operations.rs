@@ -205,14 +205,16 @@ fn check_settled(outcome: SettleOutcome) -> Result<()> {
         )),
         SettleOutcome::Unknown => Err(CallError::new(
             code::JOB_NOT_FOUND,
-            "there is no such job: it was acknowledged, cancelled or purged, so nothing is left to do for it",
+            "there is no such job; check the id and the namespace, unless it was acknowledged, cancelled or purged",
         )),
     }
 }
 
 async fn job(handle: JobHandle, call: Call<'_>) -> Result<JobInfo> {
     let job = call.server.queue.job(handle, call.options).await?;
-    job.ok_or_else(|| CallError::new(code::JOB_NOT_FOUND, "there is no such job; check the id and the queue"))
+    job.ok_or_else(|| {
+        CallError::new(code::JOB_NOT_FOUND, "there is no such job; check the id and the namespace")
+    })
 }
 
 #[cfg(test)]

@@ -309,7 +309,7 @@ async fn read_empty_body(headers: &HeaderMap, body: Body) -> Result<Bytes> {
     match read_body(headers, body, EMPTY_BODY_BYTES_MAX).await {
         Ok(bytes) if matches!(bytes.trim_ascii(), b"" | b"{}" | b"null") => Ok(Bytes::new()),
         Err(problem) if problem.code() != code::BODY_TOO_LARGE => Err(problem.into()),
-        _ => Err(CallError::new(code::UNKNOWN_FIELD, "this route takes no body; omit it")),
+        _ => Err(CallError::new(code::UNKNOWN_FIELD, "this route takes no body; put options in the query")),
     }
 }
 

@@ -52,9 +52,9 @@ pub(super) fn consistency(read: Option<ReadParam>, min_index: Option<u64>) -> Re
     match (read, min_index) {
         (Some(ReadParam::Session) | None, Some(min_end)) => Ok(ReadConsistency::Session { min_end }),
         (_, Some(_)) => Err(invalid("`min_index` conflicts with `read`; use `read=session`")),
-        (Some(ReadParam::Session), None) => {
-            Err(missing("`min_index` is missing; pass the `ck-index` of the last response of this partition"))
-        }
+        (Some(ReadParam::Session), None) => Err(missing(
+            "`min_index` is missing; pass this partition's last `ck-index` (gRPC: `place.index`)",
+        )),
         (Some(ReadParam::Any), None) => Ok(ReadConsistency::Any),
         (Some(ReadParam::Leader), None) => Ok(ReadConsistency::Leader),
         (Some(ReadParam::Linearizable) | None, None) => Ok(ReadConsistency::Linearizable),
@@ -65,7 +65,7 @@ pub(super) fn consistency(read: Option<ReadParam>, min_index: Option<u64>) -> Re
 pub(super) fn duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
     parse_duration(text).filter(|found| (min..=TIMEOUT_MAX).contains(found)).ok_or_else(|| {
         let max = TIMEOUT_MAX.as_secs();
-        invalid(format!("invalid `{name}` \"{text}\"; use a duration of at most {max}s"))
+        invalid(format!("invalid `{name}` \"{text}\"; use a whole number with a unit, from 1ms to {max}s"))
     })
 }
 
@@ -146,7 +146,7 @@ pub(crate) fn grpc_read_many(namespace: &str, options: Option<v1::ReadOptions>) 
     let options = grpc_read(namespace, options)?;
     match options.request.read {
         ReadConsistency::Session { .. } => {
-            Err(invalid("`min_index` can't be used in a request that may read several partitions; omit it"))
+            Err(invalid("this request may read several partitions; omit `min_index` and READ_SESSION"))
         }
         _ => Ok(options),
     }
@@ -160,7 +160,9 @@ pub(crate) fn grpc_write(namespace: &str, options: Option<v1::WriteOptions>) -> 
         Ok(v1::Ack::Unspecified | v1::Ack::Quorum) => Ack::InSync,
         Ok(v1::Ack::Leader) => Ack::Leader,
         Ok(v1::Ack::All) => Ack::All,
-        Err(_) => return Err(invalid(format!("unknown `ack` value {ack}; use LEADER, QUORUM or ALL"))),
+        Err(_) => {
+            return Err(invalid(format!("unknown `ack` value {ack}; use ACK_LEADER, ACK_QUORUM or ACK_ALL")));
+        }
     };
     if let Some(v1::SessionRequest { session, number }) = request {
         let (name, request) = numbered_request(&session, number).ok_or_else(|| {
@@ -187,7 +189,9 @@ pub(crate) fn grpc_options(name: &str, timeout_ms: Option<u32>, route: i32) -> R
     options.request.forward = match v1::Route::try_from(route) {
         Ok(v1::Route::Unspecified | v1::Route::Forward) => true,
         Ok(v1::Route::Direct) => false,
-        Err(_) => return Err(invalid(format!("unknown `route` value {route}; use FORWARD or DIRECT"))),
+        Err(_) => {
+            return Err(invalid(format!("unknown `route` value {route}; use ROUTE_FORWARD or ROUTE_DIRECT")));
+        }
     };
     Ok(options)
 }

@@ -102,7 +102,9 @@ pub(super) async fn move_back(sqs: &Sqs, input: MoveInput) -> Result<Value> {
 async fn status(queue: &Queue<'_>) -> Result<QueueStatus> {
     let status = queue.call(GetQueue(queue.name.clone())).await?;
     if status.settings.is_paused {
-        return Err(invalid("the queue is paused; resume it with `clusterkit queue resume`"));
+        return Err(invalid(
+            "the source queue is paused; run `clusterkit queue resume QUEUE --ns NAMESPACE`",
+        ));
     }
     Ok(status)
 }

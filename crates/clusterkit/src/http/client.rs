@@ -52,7 +52,7 @@ pub enum RequestError {
     /// [`CLIENT_RESPONSE_BYTES_MAX`]. The node may have carried out the request.
     #[error(
         "no complete response from node {node}; it may have carried out the request; retry if it is \
-         idempotent"
+         idempotent, unless the response was too large"
     )]
     NoResponse {
         /// Requested node.

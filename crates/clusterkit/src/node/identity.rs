@@ -220,7 +220,7 @@ mod tests {
         check_refused(
             &disk,
             "cannot use the data directory /data: cannot read /data/identity: simulated input/output \
-             error; check the path and its permissions",
+             error; check the path, its permissions, the disk and its free space",
         );
         drop(open(&disk).expect("the disk works again and the file is intact"));
 
@@ -299,7 +299,7 @@ mod tests {
         check_refused(
             &disk,
             "cannot use the data directory /data: cannot lock /data/lock: simulated input/output error; \
-             check the path and its permissions",
+             check the path, its permissions, the disk and its free space",
         );
     }
 }

@@ -226,7 +226,7 @@ async fn a_second_node_with_the_same_id_is_refused() {
     assert_eq!((node, node_addr.as_str()), (&id(3), "node-3:7000"));
     assert_eq!(
         error.to_string(),
-        "cannot join the cluster: node id node-3 is in use by node-3:7000 (alive); use another node id"
+        "cannot join the cluster: node id node-3 is in use by node-3:7000 (alive); use another node id and a new data directory, or stop that node if this one replaces it"
     );
     let after = cluster.until(1, "still healthy", healthy).await;
     assert_eq!(after.node(&id(3)).unwrap().store, before.node(&id(3)).unwrap().store);

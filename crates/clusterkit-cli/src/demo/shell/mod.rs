@@ -273,7 +273,7 @@ impl<'a> Shell<'a> {
             "{name} is started at {}; waiting until it leads partitions",
             self.cluster.plans[index].url()
         ))?;
-        let leads = self.cluster.until("a leader of partitions", |topology| {
+        let leads = self.cluster.until("rebalanced to the new node", |topology| {
             count_led(topology, &name) > 0 && topology.partitions.iter().all(|it| it.movement.is_none())
         });
         Ok(match timeout(MOVE_TIMEOUT, leads).await {

@@ -327,7 +327,7 @@ mod tests {
         disk.fail(Operation::Read, 0);
         let error = open(&disk).unwrap_err().to_string();
         let text = "cannot use the data directory /data/raft: cannot read /data/raft/snapshot: \
-                    simulated input/output error; check the path and its permissions";
+                    simulated input/output error; check the path, its permissions, the disk and its free space";
         assert_eq!(error, text);
 
         let mut files = open(&disk).unwrap();

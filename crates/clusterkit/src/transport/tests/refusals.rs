@@ -75,7 +75,10 @@ async fn node_with_an_id_in_use_is_refused() {
     let twin = Identity { store: StoreId(99), ..identity("a") };
     let twin = start(Arc::new(net.host("elsewhere")), ":7000", twin, Limits::DEFAULT).await;
     let reason = Refusal::NodeIdClash { node: name("a"), addr: "a:7000".into() };
-    assert_eq!(reason.to_string(), "node id a is in use by a:7000; use another node id");
+    assert_eq!(
+        reason.to_string(),
+        "node id a is in use by a:7000; use another node id and a new data directory"
+    );
     let refused = twin.echo("a").await.unwrap_err();
     assert_matches!(refused, CallError::NotSent { reason: NotSent::Refused { reason: found } } if *found == reason);
     assert_eq!(twin.probe("a:7000").await, ProbeOutcome::Answered(identity("a")));
