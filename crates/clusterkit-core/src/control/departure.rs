@@ -100,7 +100,10 @@ fn can_make_progress(state: &ControlState, record: &Partition, node: &NodeId) ->
     }
     let comes = |other: &NodeId| other != node && topology.is_live(other) && !record.in_sync.contains(other);
     let left = record.in_sync.iter().filter(|member| *member != node && topology.is_live(member)).count();
-    left >= state.copies_kept_min(record) as usize
+    let staying = record.holders().filter_map(|holder| topology.node(holder));
+    let staying_count = staying.filter(|holder| holder.is_live() && holder.is_placement_target()).count();
+    let is_surplus = staying_count >= topology.replication_factor_effective() as usize;
+    is_surplus && left >= state.copies_kept_min(record) as usize
         || topology.nodes.values().any(|other| can_take(other, record))
         || record.holders().any(comes)
 }

@@ -121,6 +121,17 @@ fn a_drain_without_a_free_node_reports_the_nodes_that_are_down() {
 }
 
 #[test]
+fn a_drain_that_would_leave_too_few_replicas_reports_the_nodes_that_are_down() {
+    let mut world = World::formed(4, PARTITIONS, 3);
+    world.report(4, Liveness::Dead);
+    world.gone.insert(node(4));
+    world.apply(&Command::Drain { node: node(1) }).unwrap();
+    world.settle();
+    let partitions = world.replicas_of(1);
+    assert_eq!(hindrance_of(&world, 3), Some(DrainBlocker::Copies { partitions, missing: vec![node(4)] }));
+}
+
+#[test]
 fn a_drained_node_whose_vote_is_needed_reports_the_voters_that_are_down() {
     let mut world = World::formed(4, PARTITIONS, 2);
     world.report(4, Liveness::Dead);
