@@ -17,7 +17,9 @@ use crate::limits::COMMANDS_PER_ROUND_MAX;
 use crate::placement::{
     Budget, MoveReason, PartitionPlacement, PlacementNode, PlacementState, PlannedMove, repair,
 };
-use crate::topology::{LateHook, Liveness, MembershipStage, Node, Partition, ReplicaMove, ReplicaPlacement};
+use crate::topology::{
+    Cluster, LateHook, Liveness, MembershipStage, Node, Partition, ReplicaMove, ReplicaPlacement,
+};
 
 /// The controller's observations, in addition to the replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -631,7 +633,7 @@ impl Round<'_> {
     }
 
     /// Lowers the minimum for partitions that wait for nodes which are gone, if no other node can take a
-    /// replica.
+    /// replica, or if the replication factor allows too few replicas.
     fn lower_minimums(&mut self) {
         for record in self.records() {
             let topology = &self.state.topology;
@@ -639,10 +641,13 @@ impl Round<'_> {
             let takes = |node: &Arc<Node>| {
                 can_take(node, &record) && !self.facts.targets_avoided.contains(&(record.id, node.id.clone()))
             };
+            let is_above_factor =
+                |cluster: &Arc<Cluster>| record.min_in_sync > cluster.config.replication_factor;
             if record.is_blocked(topology)
                 && record.replica_move.is_none()
                 && record.in_sync.iter().all(is_decided)
-                && !topology.nodes.values().any(takes)
+                && (topology.cluster.as_ref().is_some_and(is_above_factor)
+                    || !topology.nodes.values().any(takes))
             {
                 self.propose(Command::LowerMinInSync { partition: record.id, version: record.version });
             }

@@ -716,6 +716,18 @@ fn a_partition_below_its_minimum_gets_a_copy_at_once() {
 }
 
 #[test]
+fn a_minimum_above_the_replication_factor_does_not_block_writes() {
+    let mut world = World::formed(5, 64, 3);
+    world.apply(&Command::SetReplicationFactor { replication_factor: 1 }).unwrap();
+    for number in [1, 2] {
+        world.report(number, Liveness::Dead);
+        world.gone.insert(node(number));
+    }
+    world.settle();
+    assert_eq!(world.count(|record| record.is_blocked(&world.state.topology)), 0);
+}
+
+#[test]
 fn a_leader_never_continues_its_epoch_after_a_restart() {
     let mut world = World::formed(3, 8, 3);
     let led: Vec<_> = world
