@@ -14,6 +14,9 @@ use crate::topology::{Node, Partition, ReplicaMove, Topology};
 /// `node` gives up the leadership of another partition, or a replica, except of partitions in `kept`. Returns
 /// no commands if `node` already leads the partition.
 ///
+/// The exchange never puts more replicas into one zone. The requested move may; the controller then spreads the
+/// replicas again, which can undo the move.
+///
 /// # Errors
 ///
 /// The node or the partition is unknown, the partition has no leader or is already moving, or `node` can't
@@ -37,13 +40,13 @@ pub fn manual_move(
     if !can_receive(topology, record, node) {
         return Err(Rejected::NotElectable { partition, node: node.clone() });
     }
+    let can_move = |other: &Partition, from, to| {
+        is_stable(other) && can_receive(topology, other, to) && keeps_zones(topology, other, from, to)
+    };
     let mut commands = vec![move_leadership(record, leader, node)];
     let can_go = |other: &&Partition| other.id != record.id && !kept.contains(&other.id);
     let others = || topology.partitions.iter().map(AsRef::as_ref).filter(can_go);
-    let led = || {
-        let is_led = |other: &&Partition| other.is_led_by(node) && is_stable(other);
-        others().filter(is_led).filter(|other| can_receive(topology, other, leader))
-    };
+    let led = || others().filter(|other| other.is_led_by(node) && can_move(other, node, leader));
     let is_alike = |other: &&Partition| other.holds(leader) == record.holds(node);
     let Some(other) = led().find(is_alike).or_else(|| led().next()) else { return Ok(commands) };
     commands.push(move_leadership(other, node, leader));
@@ -53,7 +56,7 @@ pub fn manual_move(
         let (rich, poor) = if record.holds(node) { (leader, node) } else { (node, leader) };
         let is_spare = |spare: &&Partition| {
             let goes = spare.holds(rich) && !spare.is_led_by(rich) && !spare.holds(poor);
-            goes && is_stable(spare) && can_receive(topology, spare, poor)
+            goes && can_move(spare, rich, poor)
         };
         commands.extend(others().find(is_spare).map(|spare| copy(spare, rich, poor)));
     }
@@ -72,6 +75,18 @@ fn can_receive(topology: &Topology, record: &Partition, node: &NodeId) -> bool {
         topology.node(node).is_some_and(Node::is_placement_target)
     };
     can && topology.is_live(node)
+}
+
+/// Returns true if `to` has a replica, or if the replica of `from` would share its zone with no more replicas at `to`.
+fn keeps_zones(topology: &Topology, record: &Partition, from: &NodeId, to: &NodeId) -> bool {
+    let zone = |node| topology.node(node).and_then(|node| node.zone.as_ref());
+    let neighbour_count = |node| {
+        record
+            .holders()
+            .filter(|other| *other != from && zone(node).is_some() && zone(other) == zone(node))
+            .count()
+    };
+    record.holds(to) || neighbour_count(to) <= neighbour_count(from)
 }
 
 /// Returns the command that moves the leadership, together with a replica if `to` has none.

@@ -38,6 +38,31 @@ fn a_node_without_a_replica_takes_one_and_gives_up_another() {
 }
 
 #[test]
+fn an_exchange_keeps_the_replicas_of_other_partitions_in_different_zones() {
+    let zoned =
+        |number| Registration { zone: Some(format!("z{}", number % 3)), ..registration(number, number) };
+    let formed = Command::form_cluster(cluster(12, 2), (1..=6).map(zoned).collect()).unwrap();
+    for partition in (0..12).map(PartitionId) {
+        for number in 1..=6 {
+            let mut world = World { state: ControlState::default(), gone: BTreeSet::new(), settled: false };
+            world.apply(&formed).unwrap();
+            for command in manual_move(&world.state.topology, partition, &node(number), &[]).unwrap() {
+                world.apply(&command).unwrap();
+            }
+            world.settle();
+            let zone = |node: &NodeId| world.state.topology.node(node).unwrap().zone.clone();
+            let is_crowded =
+                |record: &Partition| record.holders().map(zone).collect::<BTreeSet<_>>().len() < 2;
+            assert_eq!(
+                world.count(|record| record.id != partition && is_crowded(record)),
+                0,
+                "{partition} to {number}"
+            );
+        }
+    }
+}
+
+#[test]
 fn impossible_moves_are_rejected() {
     let mut world = World::formed(4, 4, 2);
     world.settle();
