@@ -70,7 +70,11 @@ mod tests {
     }
 
     fn cluster(nodes: u64) -> ControlState {
-        let config = ClusterConfig { partition_count: 8, replication_factor: 3, ..ClusterConfig::default() };
+        cluster_with(nodes, 8)
+    }
+
+    fn cluster_with(nodes: u64, partition_count: u32) -> ControlState {
+        let config = ClusterConfig { partition_count, replication_factor: 3, ..ClusterConfig::default() };
         let cluster = Cluster { id: ClusterId(1), name: "test".to_owned(), config };
         let mut state = ControlState::default();
         let members = (1..=nodes).map(registration).collect();
@@ -96,6 +100,11 @@ mod tests {
     fn replicas_are_dropped_if_no_other_node_is_free() {
         let plan = drain_plan(&cluster(3), &id(2)).expect("a plan");
         assert_eq!((plan.drops.len(), plan.leaves), (8, true), "{plan:?}");
+    }
+
+    #[test]
+    fn the_plan_for_many_partitions_is_complete() {
+        assert!(drain_plan(&cluster_with(4, 6_400), &id(1)).expect("a plan").leaves);
     }
 
     #[test]

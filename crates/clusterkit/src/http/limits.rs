@@ -33,8 +33,9 @@ pub const CLIENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a connection couldn't be accepted, for example because no file descriptors were left.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Maximum number of controller rounds that are simulated for the plan of a drain.
-pub const DRAIN_ROUNDS_MAX: usize = 64;
+/// Maximum number of controller rounds that are simulated for the plan of a drain. A round has up to 256 commands, and
+/// each of up to 16,384 partitions needs about five.
+pub const DRAIN_ROUNDS_MAX: usize = 1_024;
 /// Maximum number of drain plans that are calculated at the same time.
 pub const DRAIN_PLANS_MAX: usize = 2;
 /// Interval of the comments that keep an event stream without events alive, so that proxies don't close it.
