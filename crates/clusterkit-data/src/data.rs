@@ -23,7 +23,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::copies::RateLimiter;
@@ -252,21 +252,23 @@ impl Data {
     ///
     /// A program that serves requests while the node is still looking for its cluster calls the individual
     /// steps instead: [`attach`](Self::attach), [`Builder::launch`], [`run`](Self::run),
-    /// [`ClusterKit::ready`].
+    /// [`ClusterKit::ready`]. If `launch` fails, drop the `Data` to release its directory.
+    ///
+    /// Cancelling `start` stops the node. After `start` has returned, dropping the handles doesn't: call
+    /// [`ClusterKit::stop`], and then [`stopped`](Self::stopped).
     ///
     /// # Errors
     ///
     /// The errors of [`Builder::start`]. If the stored partitions can't be opened, the source of the error is
     /// an [`OpenError`]. Another attempt needs a new `Data`.
     pub async fn start(&self, builder: Builder) -> Result<ClusterKit, StartError> {
-        let node = self.attach(builder).launch().await.inspect_err(|_| {
-            // Without inboxes, the replicas already run for another node.
-            if !std::mem::take(&mut self.startup.lock().inboxes).is_empty() {
-                self.shared.stop.cancel();
-            }
-        })?;
+        // The replicas may already run for another node.
+        let stop_on_drop = self.shared.node.get().is_none().then(|| self.shared.stop.clone().drop_guard());
+        let node =
+            self.attach(builder).launch().await.inspect_err(|_| self.startup.lock().inboxes.clear())?;
         self.run(&node);
         node.ready().await?;
+        drop(stop_on_drop.map(DropGuard::disarm));
         Ok(node)
     }
 
@@ -380,10 +382,8 @@ impl Data {
             }
             shared.stop.cancel();
             drop(storage);
-            if shared.failure.borrow().is_some() {
-                // Without its replicas, the node can't hand over its partitions.
-                node.protocol().abort().await;
-            }
+            // If the node still runs, it can't hand over its partitions without its replicas.
+            node.protocol().abort().await;
         });
     }
 

@@ -173,7 +173,7 @@ impl OpenError {
             | Self::StateOpen(StateOpenError::Manifest(error)) => {
                 matches!(error, ReadFileError::Damaged { .. })
             }
-            Self::IdentityUnknown { .. } | Self::Missing { .. } => true,
+            Self::Missing { .. } => true,
             Self::Log(
                 LogOpenError::Damaged { .. }
                 | LogOpenError::FormatMissing { .. }

@@ -80,6 +80,7 @@ impl OfflineReader {
     pub(crate) async fn serve(mut self, inbox: &mut Inbox) -> Option<BTreeMap<ReplicaKey, RecoveredReplica>> {
         while self.node.protocol().last_known_topology().is_none() {
             tokio::select! {
+                () = self.shared.stop.cancelled() => return None,
                 ready = self.node.ready() => return ready.is_ok().then_some(self.recovered),
                 () = self.shared.sleep(CHECK_EVERY) => {}
             }
@@ -98,7 +99,7 @@ impl OfflineReader {
             let is_idle = self.applying.is_none();
             tokio::select! {
                 biased;
-                () = self.shared.stop.cancelled() => return None,
+                _ = self.shared.stop.run_until_cancelled(self.node.stopped()) => return None,
                 ready = self.node.ready(), if is_idle => return ready.is_ok().then(|| self.hand_over(inbox)),
                 () = inbox.events.ready() => {
                     for event in inbox.events.take(TURN_MAX) {

@@ -14,6 +14,8 @@ use clusterkit_data::{
     Ack, COPY_RATE_MIN, Data, LogEntry, Options, QueryError, QueryRequest, ReadConsistency, ReadOptions,
     SessionRequest, StateMachine, Transaction, View, WriteError, WriteOptions,
 };
+use clusterkit_storage::checked::write_checked;
+use clusterkit_storage::disk::RealDisk;
 use clusterkit_storage::state_store::StateError;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -668,6 +670,39 @@ async fn the_replicas_stop_if_the_node_cannot_be_launched() {
     data.start(builder.data_dir(dir.path())).await.unwrap_err();
     within(data.stopped()).await.unwrap();
     assert!(within(data.status(PartitionId(0))).await.is_none());
+}
+
+#[tokio::test]
+async fn a_cancelled_start_stops_the_node() {
+    let (dir, seed) = (TempDir::new().unwrap(), tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let builder = ClusterKit::builder("node", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(dir.path());
+    let builder = builder.seeds([seed.local_addr().unwrap().to_string()]).join_timeout(2 * PATIENCE);
+    let data = Data::new(data_options(), Lists);
+    let is_launched = async {
+        while data.node().is_none() {
+            drop(seed.accept().await);
+        }
+    };
+    tokio::select! {
+        started = data.start(builder) => panic!("{started:?}"),
+        () = is_launched => {}
+    }
+    within(data.stopped()).await.unwrap();
+    within(data.node().unwrap().stopped()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_a_newer_release_is_not_taken_for_damage() {
+    let dir = TempDir::new().unwrap();
+    stop(start(dir.path(), 1, &[]).await).await;
+    let home = dir.path().join("1");
+    write_checked(&RealDisk::default(), &home.join("partitions/identity"), &[u8::MAX]).unwrap();
+    let data = Data::new(data_options(), Lists);
+    let builder = ClusterKit::builder("node-1", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(&home);
+    let Err(clusterkit::StartError::OpenStorage { source }) = within(data.start(builder)).await else {
+        panic!("the node started without its data")
+    };
+    assert!(!source.downcast_ref::<clusterkit_data::OpenError>().unwrap().is_damage(), "{source}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

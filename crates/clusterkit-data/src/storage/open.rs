@@ -113,9 +113,8 @@ pub enum OpenError {
     /// send everything again.
     #[error("the identity file of the storage cannot be read{}", self.advice())]
     Identity(#[source] ReadFileError),
-    /// The identity file of the storage has an unknown format. Handle this error like
-    /// [`Identity`](Self::Identity).
-    #[error("{} has an unknown format{}", path.display(), self.advice())]
+    /// The identity file of the storage is intact, but has an unknown format. Nothing was changed.
+    #[error("{} has an unknown format; start the release that wrote it", path.display())]
     IdentityUnknown {
         /// Path of the file.
         path: PathBuf,
