@@ -61,7 +61,7 @@ export function Keys({ parameters }: PageProps) {
             label="Keys"
             rows={page.items}
             id={keyText}
-            empty="There are no keys with this prefix."
+            empty={page.next_cursor ? "No keys found so far. Go to the next page." : "There are no keys with this prefix."}
             columns={{
               Key: (entry) => <span class="data">{keyText(entry)}</span>,
               Bytes: (entry) => number(entry.value_bytes),

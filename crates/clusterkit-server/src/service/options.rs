@@ -65,7 +65,9 @@ pub(super) fn consistency(read: Option<ReadParam>, min_index: Option<u64>) -> Re
 pub(super) fn duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
     parse_duration(text).filter(|found| (min..=TIMEOUT_MAX).contains(found)).ok_or_else(|| {
         let max = TIMEOUT_MAX.as_secs();
-        invalid(format!("invalid `{name}` \"{text}\"; use a whole number with a unit, from 1ms to {max}s"))
+        invalid(format!(
+            "invalid `{name}` \"{text}\"; use a whole number with a unit, such as 500ms, up to {max}s"
+        ))
     })
 }
 

@@ -7,6 +7,9 @@ use clusterkit_data::{COMMAND_CHANGES_MAX, RESPONSE_BYTES_MAX};
 /// Maximum size of the messages that one command delivers, in bytes. The messages that are read from one
 /// partition at once always fit.
 pub(super) const DELIVERED_BYTES_MAX: usize = 2 << 20;
+/// Maximum size of the messages to one receiver that are read at once, in bytes. A delivery that times out is repeated with
+/// the same size, so it has to be small enough for slow links.
+pub(super) const RECEIVER_BYTES_MAX: usize = DELIVERED_BYTES_MAX / 4;
 /// Maximum number of partitions whose messages are read at once.
 pub(super) const RECEIVERS_MAX: usize = 64;
 /// Maximum number of messages that are read at once, to all receivers. One command removes them all, and updates their count.

@@ -9,8 +9,8 @@ use clusterkit_data::View;
 use clusterkit_storage::state_store::{Query, RangeResult, StateError};
 
 use super::limits::{
-    ASKED_MAX, DELIVERED_BYTES_MAX, DELIVERED_MAX, EXAMINED_AT_ONCE_MAX, EXAMINED_BYTES_MAX, INDEXES_MAX,
-    LABELS_MAX, MESSAGES_AT_ONCE_MAX, PAGE_MAX, RECEIVERS_MAX, RETURNED_BYTES_MAX,
+    ASKED_MAX, DELIVERED_MAX, EXAMINED_AT_ONCE_MAX, EXAMINED_BYTES_MAX, INDEXES_MAX, LABELS_MAX,
+    MESSAGES_AT_ONCE_MAX, PAGE_MAX, RECEIVER_BYTES_MAX, RECEIVERS_MAX, RETURNED_BYTES_MAX,
 };
 use super::row::{self, ElementRow, IndexRow};
 use super::{index, size};
@@ -360,14 +360,19 @@ impl Reader<'_> {
         // The oldest messages come first, so that new messages starve no receiver.
         receivers.sort_unstable();
         receivers.truncate(RECEIVERS_MAX);
-        let limit = (MESSAGES_AT_ONCE_MAX / receivers.len().max(1)).min(DELIVERED_MAX);
-        let messages = receivers.into_iter().map(|(_, to)| Ok((to, self.messages(to, limit)?)));
+        let receiver_count = receivers.len().max(1);
+        let limit = (MESSAGES_AT_ONCE_MAX / receiver_count).min(DELIVERED_MAX);
+        let bytes_max = (RETURNED_BYTES_MAX / receiver_count).min(RECEIVER_BYTES_MAX);
+        let messages = receivers.into_iter().map(|(_, to)| Ok((to, self.messages(to, limit, bytes_max)?)));
         Ok(GraphPartitionResult::Work { messages: messages.collect::<Result<_, StateError>>()?, tick })
     }
 
-    fn messages(&self, to: PartitionId, limit: usize) -> Result<Vec<(MessageId, Message)>, StateError> {
-        // The messages to all receivers fit into one response.
-        let bytes_max = (RETURNED_BYTES_MAX / RECEIVERS_MAX).min(DELIVERED_BYTES_MAX);
+    fn messages(
+        &self,
+        to: PartitionId,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<(MessageId, Message)>, StateError> {
         let range = row::messages(to, None);
         let found = self.state.range(&Query { bytes_max, ..first(&range, None, limit) })?;
         Ok(found.entries.iter().map(|(at, message)| (row::read_message(at).1, row::read(message))).collect())

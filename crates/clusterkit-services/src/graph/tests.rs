@@ -530,6 +530,28 @@ fn a_large_backlog_of_messages_is_removed_within_the_limits_of_a_command() {
 }
 
 #[test]
+fn large_edges_to_one_partition_are_delivered_together() {
+    let (mut lab, from) = (Lab::default(), id("{t}a"));
+    let to =
+        (0..).map(|tag| id(format!("{tag}"))).find(|to| LAYOUT.of(to) != LAYOUT.of(&from)).expect("an id");
+    lab.execute(&GraphOperation::CreateNode { id: from.clone(), properties: Properties::new() })
+        .expect("new");
+    for number in 0..10 {
+        let (id, properties) = (id(format!("{{t}}{number}")), named([("p", "x".repeat(40_000))]));
+        let (from, to) = (from.clone(), to.clone());
+        lab.execute(&GraphOperation::CreateEdge { id, label: "L".to_owned(), from, to, properties })
+            .expect("new");
+    }
+    let GraphPartitionResult::Work { messages, .. } =
+        lab.ask(LAYOUT.of(&from), &GraphPartitionQuery::Work(Vec::new()))
+    else {
+        panic!("unexpected response")
+    };
+    let all = messages.iter().flat_map(|(_, messages)| messages);
+    assert_eq!(all.filter(|(_, message)| message.bytes() > 40_000).count(), 10);
+}
+
+#[test]
 fn new_messages_do_not_starve_the_last_partitions() {
     let (mut lab, layout) = (Lab::default(), Layout { partition_count: 256, ..LAYOUT });
     let tag = (0..).find(|tag| layout.of(&id(format!("{tag}"))) == PartitionId(0)).expect("a tag");

@@ -372,7 +372,7 @@ impl KvStore {
     }
 
     /// Reads a page of the entries whose keys begin with a prefix, starting at `cursor`. Ignores
-    /// `scan.cursor`.
+    /// `scan.cursor`. After half of the deadline, the page ends even if it is empty.
     ///
     /// # Errors
     ///
@@ -391,9 +391,11 @@ impl KvStore {
             return Err(KvRefusal::CursorInvalid.into());
         }
         let (mut entries, mut places, mut bytes_left) = (Vec::new(), Vec::new(), scan.bytes_max.max(1));
+        let begun = self.data.now();
         for partition in partitions {
             let entries_max = scan.entries_max.max(1).saturating_sub(entries.len() as u32);
-            if entries_max == 0 || bytes_left == 0 {
+            let is_late = partition != first && self.data.now().since(begun) > options.deadline / 2;
+            if entries_max == 0 || bytes_left == 0 || is_late {
                 return Ok(ScanPage { entries, cursor: Some(ScanCursor { partition, key }), places });
             }
             let part = Scan { cursor: key.take(), entries_max, bytes_max: bytes_left, ..scan.clone() };

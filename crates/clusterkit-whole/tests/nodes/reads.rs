@@ -31,6 +31,19 @@ fn a_scan_without_room_returns_its_first_entry() {
     assert_eq!(page.unwrap().unwrap().entries.len(), 1);
 }
 
+#[test]
+fn a_scan_of_many_partitions_returns_a_page_before_its_timeout() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(64)));
+    cluster.form(NODES);
+    (2..=NODES).for_each(|other| cluster.delay(1, other, Duration::from_millis(50)));
+    let (begun, deadline) = (cluster.elapsed(), Duration::from_secs(1));
+    let page = cluster.run_on(1, move |node| async move {
+        node.kv.scan(None, &Scan::new(""), &RequestOptions { deadline, ..RequestOptions::default() }).await
+    });
+    assert!(page.unwrap().unwrap().cursor.is_some_and(|cursor| cursor.partition.0 > 0));
+    assert!(cluster.elapsed() - begun < deadline);
+}
+
 /// Returns the value of the key.
 fn get(cluster: &mut Cluster<Node>, at: u32, read: ReadConsistency) -> String {
     let options = RequestOptions { read, ..RequestOptions::default() };
@@ -221,8 +234,8 @@ fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
     }
 }
 
-#[test]
-fn a_node_without_a_majority_applies_a_log_that_needs_several_turns() {
+/// Returns a cluster whose nodes have lost power, and a node that hadn't applied many committed records.
+fn with_backlog() -> (Cluster<Node>, u32) {
     let mut cluster = Cluster::new(1, |seat| launch(seat.data(), seat.builder().partitions(1)));
     cluster.form(NODES);
     cluster
@@ -245,6 +258,31 @@ fn a_node_without_a_majority_applies_a_log_that_needs_several_turns() {
         [slow, first].map(|node| cluster.node(node).unwrap().data.applied_offset(PartitionId(0)).unwrap());
     assert!(behind + 10 < end, "{behind} of {end} records are applied");
     (1..=NODES).for_each(|node| cluster.cut_power(node));
+    (cluster, slow)
+}
+
+#[test]
+fn a_node_without_a_majority_stops_without_applying_the_rest_of_its_log() {
+    let (mut cluster, slow) = with_backlog();
+    cluster.start(slow);
+    cluster.wait_until_up(slow);
+    cluster.wait_until("the node gives up waiting for a majority", |cluster| {
+        cluster.node(slow).unwrap().kit.protocol().last_known_topology().is_some()
+    });
+    cluster.run_for(Duration::from_millis(300));
+    let time = cluster.run_on(slow, |node| async move {
+        node.kit.stop().await;
+        let begun = tokio::time::Instant::now();
+        node.data.stopped().await.unwrap();
+        begun.elapsed()
+    });
+    // The step that has begun takes up to 5 s on this slow disk, and the whole log 8 s.
+    assert!(time.unwrap() < Duration::from_secs(6), "{time:?}");
+}
+
+#[test]
+fn a_node_without_a_majority_applies_a_log_that_needs_several_turns() {
+    let (mut cluster, slow) = with_backlog();
     cluster.set_sync_time(slow, Duration::from_millis(5));
     cluster.start(slow);
     cluster.wait_until_up(slow);
