@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clusterkit::StartError;
+use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
 use clusterkit_bulk::transfer::InvalidLine;
 use clusterkit_client::{AttemptError, Error, FailedAttempt};
@@ -201,6 +202,12 @@ pub(crate) enum Failure {
     /// A benchmark combines batches with `--ack leader`, which the client does not support.
     #[error("--batch cannot be used with --ack leader; omit one of them")]
     UnconfirmedBatch,
+    /// Output that must be complete could not be written. Unlike for [`Failure::Output`], a closed pipe is a failure.
+    #[error("cannot write the {0} to standard output: {1}; check the pipe or file that receives it")]
+    OutputLost(&'static str, io::Error),
+    /// A graph query is too large. No request was sent.
+    #[error("the query is too large (limit {QUERY_BYTES_MAX} bytes); split it")]
+    QueryTooLarge,
     /// A value is too large. No request was sent.
     #[error("value too large; the maximum is {VALUE_BYTES_MAX} bytes ({} MiB); split the value across several keys", VALUE_BYTES_MAX >> 20)]
     ValueTooLarge,

@@ -84,7 +84,7 @@ where
             }
         }
     }
-    let (mut reports, duration) = (std::mem::take(&mut *reports.lock()), begun.elapsed());
+    let (mut reports, duration) = (std::mem::take(&mut *reports.lock()), pace.duration(Instant::now()));
     reports.iter_mut().for_each(|report| report.duration = duration);
     reports
 }

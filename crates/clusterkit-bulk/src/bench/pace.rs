@@ -54,6 +54,13 @@ impl Pace {
         (!is_over).then_some(ScheduledRequest { number, due, is_missed: now >= end })
     }
 
+    /// Returns the duration of a part that ends at `now`. With a rate, it includes the interval after the last request.
+    pub(super) fn duration(&self, now: Instant) -> Duration {
+        let count = self.next.load(Ordering::Relaxed).min(self.bounds.requests);
+        let scheduled = self.bounds.rate.map_or(Duration::ZERO, |rate| due_after(count, rate));
+        scheduled.min(self.bounds.time).max(now - self.begun)
+    }
+
     /// Returns the progress, from 0 to 1.
     pub(super) fn progress(&self, now: Instant) -> f64 {
         let time = (now - self.begun).as_secs_f64() / self.bounds.time.as_secs_f64();

@@ -57,7 +57,9 @@ impl Line {
     }
 
     /// Returns the job for another queue. Its idempotency key prevents duplicates.
-    fn into_new_job(self, now_ms: u64) -> QueueNewJob {
+    fn into_new_job(self, begun_ms: u64, now_ms: u64) -> QueueNewJob {
+        // The delays of a group count from the start of the import. Otherwise a faster request would overtake a slower one.
+        let now_ms = if self.group.is_some() { begun_ms } else { now_ms };
         // With a delay, a job that waits for its retry would go to the end of its group.
         let is_delayed = self.state == "delayed" && (self.group.is_none() || self.tries == 0);
         QueueNewJob {
@@ -82,15 +84,16 @@ pub fn export<'a>(admin: &'a Admin, path: &'a str, dead: bool) -> BoxFuture<'a, 
     })
 }
 
-/// Enqueues jobs with one batch request. Returns for each job whether it is new.
+/// Enqueues jobs with one batch request. Returns for each job whether it is new. `begun` is the start of the import.
 pub fn enqueue<'a>(
     admin: &'a Admin,
     path: &'a str,
     lines: Vec<Line>,
+    begun: SystemTime,
 ) -> BoxFuture<'a, Result<Vec<bool>, Error>> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    let jobs = QueueNewJobs { jobs: lines.into_iter().map(|line| line.into_new_job(now)).collect() };
+    let [begun, now] = [begun, SystemTime::now()]
+        .map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+    let jobs = QueueNewJobs { jobs: lines.into_iter().map(|line| line.into_new_job(begun, now)).collect() };
     Box::pin(async move {
         let enqueued: QueueEnqueuedJobs = admin.send(Method::POST, path, &jobs).await?;
         Ok(enqueued.jobs.iter().map(|job| !job.duplicate).collect())
@@ -118,9 +121,15 @@ mod tests {
     }
 
     #[test]
+    fn the_delays_of_a_group_do_not_depend_on_the_time_of_their_batch() {
+        let grouped = || Line { group: Some("g".to_owned()), tries: 0, ..line("1", "delayed") };
+        assert_eq!([1_000, 1_200].map(|now_ms| grouped().into_new_job(1_000, now_ms).delay_ms), [500, 500]);
+    }
+
+    #[test]
     fn an_imported_job_is_unchanged_and_has_an_idempotency_key() {
         let written = |payload, state, now_ms| {
-            serde_json::to_string(&line(payload, state).into_new_job(now_ms)).expect("JSON")
+            serde_json::to_string(&line(payload, state).into_new_job(0, now_ms)).expect("JSON")
         };
         let rest = r#""max_retries":5,"idempotency_key":"import:1-2-3-0:7"}"#;
         let number = r#"{"payload":12345678901234567890123,"headers":{"a":"b"},"priority":3,"delay_ms":500,"#;

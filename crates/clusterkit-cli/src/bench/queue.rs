@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusterkit_api::queue::limits::JOBS_MAX;
+use clusterkit_api::queue::limits::{BATCH_BYTES_MAX, JOBS_MAX};
 use clusterkit_bulk::bench::queue::{Load, Op};
 use clusterkit_bulk::bench::{Bounds, Jobs, Report, run_id};
 use clusterkit_client::{Client, Error, Queue};
@@ -46,12 +46,12 @@ async fn parts(options: &BenchQueue, fleet: Option<&LocalCluster>, queues: &[Que
         reports.iter_mut().for_each(|report| report.jobs = Some(jobs));
         reports
     };
+    let batch_max = JOBS_MAX.min(BATCH_BYTES_MAX / options.payload_bytes as usize) as u32;
     if options.backlog > 0 {
-        let batch = u32::try_from(JOBS_MAX).expect("the limit fits into 32 bits");
-        let load = Arc::new(Load::new(queues, batch, options.payload_bytes).jobs_max(options.backlog));
+        let load = Arc::new(Load::new(queues, batch_max, options.payload_bytes).jobs_max(options.backlog));
         reports.extend(measure(&load, Op::Enqueue, BACKLOG_TIME_MAX).await);
     }
-    let batches = if options.batch == 1 { vec![1] } else { vec![options.batch, 1] };
+    let batches = if options.batch == 1 { vec![1] } else { vec![options.batch.min(batch_max), 1] };
     for batch in batches {
         let load = Arc::new(Load::new(queues, batch, options.payload_bytes));
         measure(&load, Op::Enqueue, WARM_UP).await;

@@ -159,6 +159,9 @@ fn plan(explained: &GraphExplained) -> String {
 
 async fn query(query: Option<String>, explain: bool, to: &KvRemote) -> Result {
     let text = argument_or_input(query, QUERY_BYTES_MAX)?;
+    if text.len() > QUERY_BYTES_MAX {
+        return Err(Failure::QueryTooLarge);
+    }
     let query: Value = serde_json::from_slice(&text).map_err(Failure::NoJson)?;
     if explain {
         return show(to, Method::POST, "/v1/graph/explain", body(&query), plan).await;

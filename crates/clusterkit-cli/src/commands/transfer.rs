@@ -37,6 +37,12 @@ pub(super) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>)
     outcome
 }
 
+/// Writes lines of an export to standard output. A closed pipe is a failure, because the export is incomplete.
+pub(super) fn write_export(lines: &[u8]) -> Result {
+    let mut out = io::stdout().lock();
+    out.write_all(lines).and_then(|()| out.flush()).map_err(|error| Failure::OutputLost("export", error))
+}
+
 /// Writes an export to standard output, and shows the number of lines on standard error.
 pub(super) struct LineWriter {
     meter: Meter,
@@ -52,8 +58,7 @@ impl LineWriter {
 
     /// Writes the lines of a page.
     pub(super) fn write(&mut self, page: &Page) -> Result {
-        let mut out = io::stdout().lock();
-        out.write_all(&page.lines).and_then(|()| out.flush())?;
+        write_export(&page.lines)?;
         self.count += page.count;
         self.meter.show(&self.total());
         Ok(())

@@ -56,6 +56,9 @@ fn a_benchmark_of_a_running_cluster_removes_only_its_own_keys() {
     let rows = rows(&bench(&mixed));
     assert_eq!(rows.len(), 1, "there are no reads: {rows:?}");
     assert!(rows[0]["ops"].as_u64().is_some_and(|ops| ops <= 200), "the rate is limited: {rows:?}");
+    let slow =
+        self::rows(&bench(&["--url", &node.http, "--read-share", "0", "--rate", "2", "--seconds", "1"]));
+    assert!(slow[0]["ops_per_s"].as_f64().is_some_and(|rate| rate <= 2.0), "{slow:?}");
     let left = node.ask(&["kv", "scan", "--ns", "bench", "-o", "json"]);
     let left = left.json()["items"].clone();
     assert_eq!((left.as_array().map(Vec::len), left[0]["key"].as_str()), (Some(1), Some("key-1")), "{left}");

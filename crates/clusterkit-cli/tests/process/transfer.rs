@@ -13,7 +13,7 @@ use std::thread;
 
 use rustix::process::Signal;
 
-use crate::harness::{DEADLINE, Finished, NodePlan, Running, clusterkit, run, signal};
+use crate::harness::{DEADLINE, Finished, NodePlan, Running, clusterkit, run, signal, without_reader};
 use crate::http::single;
 use crate::queue::call;
 
@@ -256,6 +256,29 @@ fn an_export_to_a_full_disk_says_how_to_continue() {
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{error}");
     assert!(error.contains("continue with `clusterkit kv export --url"), "{error}");
+}
+
+#[test]
+fn an_export_to_a_closed_pipe_fails() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    assert_eq!(plan.ask(&["kv", "put", "k", "v"]).code, Some(0));
+    assert_eq!(plan.ask(&["queue", "push", "q", "1"]).code, Some(0));
+    for export in ["kv export", "queue export q"] {
+        assert_eq!(without_reader(&plan, export).wait().expect("ended").code(), Some(1), "{export}");
+    }
+}
+
+#[test]
+fn a_graph_query_above_the_limit_is_too_large() {
+    let home = tempfile::tempdir().expect("a directory");
+    let file = home.path().join("query");
+    std::fs::write(&file, format!("\"{}\"", "x".repeat(2 << 20))).expect("a file");
+    let mut query = clusterkit(&["graph", "query"]);
+    let output =
+        query.stdin(File::open(&file).expect("a file")).stderr(Stdio::piped()).output().expect("ran");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("the query is too large"), "{error}");
 }
 
 #[test]

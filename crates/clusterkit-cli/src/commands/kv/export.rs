@@ -3,14 +3,12 @@
 //! If an export is interrupted by Ctrl-C or an error, the error message contains the command that continues it. That
 //! command neither skips nor repeats a key.
 
-use std::io::{self, Write};
-
 use clusterkit_api::kv::ScanCursor;
 use clusterkit_api::text::Query;
 use clusterkit_bulk::transfer::{Page, kv};
 
 use super::super::Target;
-use super::super::transfer::unless_interrupted;
+use super::super::transfer::{unless_interrupted, write_export};
 use super::partial::{PartialFile, Subject};
 use super::progress::{Plan, Progress, Steps};
 use super::resume::{command, resumable};
@@ -49,9 +47,8 @@ impl Sink {
             (Some(file), Some(next)) => file.add(lines, next)?,
             (Some(file), None) => file.finish(lines)?,
             (None, _) => {
-                let mut out = io::stdout().lock();
                 self.is_torn = true;
-                out.write_all(lines).and_then(|()| out.flush())?;
+                write_export(lines)?;
                 self.is_torn = false;
                 self.bytes += lines.len() as u64;
             }
@@ -63,10 +60,9 @@ impl Sink {
     /// Describes how to continue the export. `at` returns the command with additional options. Returns `None`
     /// if nothing was written yet.
     fn resume(&self, at: impl Fn(&[&str]) -> String) -> Option<String> {
-        let written = match self.is_torn {
-            true => format!("the first {} bytes of this output", self.bytes),
-            false => "this output".to_owned(),
-        };
+        // The reader of a pipe may have ended before it stored everything.
+        let written =
+            format!("the first {} bytes of this output; if you have fewer, start again", self.bytes);
         if let Some(partial) = &self.file {
             let file = partial.file.display().to_string();
             return partial.cursor().map(|_| format!("`{}`", at(&["--file", &file, "--resume"])));
@@ -144,9 +140,9 @@ mod tests {
             assert_eq!(sink.resume(|words| words.join(" ")).as_deref(), expect);
         };
         check(None, false, None);
-        check(Some("AA"), false, Some("`--cursor AA`, and append its output to this output"));
-        let torn = "`--cursor AA`, and append its output to the first 70 bytes of this output";
-        check(Some("AA"), true, Some(torn));
+        let resume = "`--cursor AA`, and append its output to the first 70 bytes of this output; if you have fewer, start again";
+        check(Some("AA"), false, Some(resume));
+        check(Some("AA"), true, Some(resume));
         check(None, true, Some("``, from the beginning"));
     }
 }

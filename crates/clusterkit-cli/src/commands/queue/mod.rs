@@ -230,7 +230,7 @@ async fn pop(queue: &QueueName, wait: Option<Span>, to: &KvRemote) -> Result {
     });
     let payload = payload.await?.ok_or(Failure::Negative(EXIT_FAILED))?;
     // The job is gone, so a closed pipe is a failure, too.
-    write_value(&payload).map_err(Failure::file("write the job to", "standard output".as_ref()))
+    write_value(&payload).map_err(|error| Failure::OutputLost("job", error))
 }
 
 /// Prints a page of the next jobs of a queue, or of its dead jobs.

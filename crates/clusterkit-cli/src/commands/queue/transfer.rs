@@ -1,6 +1,7 @@
 //! `clusterkit queue export` and `clusterkit queue import`: one JSON object per line for each job.
 
 use std::path::Path;
+use std::time::SystemTime;
 
 use clusterkit_api::queue::QueueName;
 use clusterkit_api::text::Query;
@@ -35,7 +36,8 @@ pub(super) async fn import(queue: &QueueName, file: &Path, to: &KvRemote) -> Res
     let target = Target::new(to)?;
     let (input, _) = LineReader::open(file, "a job from an export").await?;
     let path = target.path(&path(queue, "/enqueue/batch"));
-    let enqueue = async |lines| Ok(jobs::enqueue(&target.admin, &path, lines).await?);
+    let begun = SystemTime::now();
+    let enqueue = async |lines| Ok(jobs::enqueue(&target.admin, &path, lines, begun).await?);
     import_lines(
         input,
         JOBS_AT_ONCE,
