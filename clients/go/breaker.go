@@ -11,6 +11,7 @@ type breaker struct {
 	failures int
 	openFor  time.Duration // 0 while the breaker is closed.
 	until    time.Time     // Time of the next probe.
+	probing  bool          // True from the start of a probe until the next failure.
 }
 
 func (b *breaker) admits(now time.Time) bool {
@@ -24,7 +25,7 @@ func (b *breaker) sent(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.openFor > 0 && !now.Before(b.until) {
-		b.until = now.Add(b.openFor)
+		b.until, b.probing = now.Add(b.openFor), true
 	}
 }
 
@@ -38,7 +39,9 @@ func (b *breaker) failed(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.failures = min(b.failures+1, breakerFailuresMax); b.failures == breakerFailuresMax {
-		b.openFor = min(max(2*b.openFor, breakerOpenFirst), breakerOpenMax)
-		b.until = now.Add(b.openFor)
+		if b.probing || b.openFor == 0 { // Requests that fail together count once.
+			b.openFor = min(max(2*b.openFor, breakerOpenFirst), breakerOpenMax)
+		}
+		b.until, b.probing = now.Add(b.openFor), false
 	}
 }

@@ -21,6 +21,7 @@ type runningCall struct {
 	partition int
 	policy    retryPolicy
 	log       attemptLog
+	sessions  *sessionPool
 	number    *requestNumber
 	backoffs  int
 	failed    []string // Addresses at which an attempt has failed.
@@ -106,9 +107,10 @@ func (rc *runningCall) failure(ctx context.Context) error {
 }
 
 func (rc *runningCall) claimNumber(ctx context.Context) (err error) {
-	var pool *sessionPool
-	rc.router.update(rc.partition, func(state *partitionState) { pool = &state.sessions })
-	rc.number, err = pool.claim(ctx, func() (string, error) { return rc.openSession(ctx) })
+	if rc.sessions == nil { // Only once: the key may belong to another partition after a switch of clusters.
+		rc.router.update(rc.partition, func(state *partitionState) { rc.sessions = &state.sessions })
+	}
+	rc.number, err = rc.sessions.claim(ctx, func() (string, error) { return rc.openSession(ctx) })
 	if err != nil && (err == ctx.Err() || rc.policy.uncertain) {
 		return rc.failure(ctx)
 	}
@@ -295,7 +297,8 @@ func (rc *runningCall) isInconclusive(r *response) bool {
 	}
 	kind := r.problem.kind(r.status)
 	if rc.policy.uncertain {
-		return kind == ErrNoSpace || kind == ErrDenied
+		isForeign := r.status >= 400 && (r.problem.Code == noCode || r.problem.Code == "unknown_host")
+		return kind == ErrNoSpace || kind == ErrDenied || isForeign && rc.kind != readCall
 	}
 	return kind == ErrNoSpace && rc.kind == sweepCall
 }

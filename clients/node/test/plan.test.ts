@@ -76,6 +76,7 @@ test("an open breaker admits one probe, and a response closes it", () => {
 test("each failed probe doubles the block, up to 5 s", () => {
   const breaker = openBreaker();
   for (const ms of [500, 1_000, 2_000, 4_000, 5_000, 5_000]) {
+    breaker.sent(5_000);
     breaker.failed(0);
     assert.deepEqual([breaker.admits(ms - 1), breaker.admits(ms)], [false, true]);
   }

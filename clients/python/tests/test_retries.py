@@ -46,6 +46,7 @@ class BreakerTest(unittest.TestCase):
 
     def test_failed_probes_double_the_time(self) -> None:
         for wait in (0.5, 1, 2, 4, 5, 5):
+            self.breaker.sent(200)
             self.breaker.failed(100)
             self.assert_open_until(100 + wait)
 

@@ -99,6 +99,11 @@ export class Reply {
     return this.response.status === 404;
   }
 
+  /** True if a proxy or another server refused the request, or a node because of the host name. */
+  get isForeignRefusal(): boolean {
+    return this.response.status >= 400 && [UNKNOWN, "unknown_host"].includes(this.problem?.code ?? "");
+  }
+
   /** Returns a header that is a whole number, with or without quotes. */
   integer(header: string): bigint | undefined {
     const digits = /^"?(\d+)"?$/.exec(String(this.response.headers[header]))?.[1];

@@ -1,5 +1,5 @@
 import { sleep, TIMED_OUT, withAbort } from "../abort.js";
-import { AlreadyExistsError, type ClusterKitError, OutcomeUnknownError, OverloadedError } from "../errors.js";
+import { AlreadyExistsError, OutcomeUnknownError, OverloadedError } from "../errors.js";
 import { NODE_TIMEOUT_MAX_MS, SLOW_AFTER_MS, SLOW_CHECK_INTERVAL_MS } from "../limits.js";
 import { type Choice, choose } from "../plan/choice.js";
 import { RetryPolicy, type Setback } from "../plan/retry-policy.js";
@@ -227,7 +227,7 @@ export class RunningCall {
     routes.peer(address).breaker.answered();
     if (routes.isBehind(reply.integer("ck-topology"), partition, reply.integer("ck-epoch"))) follower.refresh();
 
-    const setback = reply.setback() ?? this.#inconclusive(reply.error());
+    const setback = reply.setback() ?? this.#inconclusive(reply);
     if (setback === undefined || reply.problem === undefined) {
       if (partition !== undefined) routes.noteIndex(partition, reply.integer("ck-index") ?? 0n);
       return reply;
@@ -251,10 +251,12 @@ export class RunningCall {
   }
 
   /** Returns a setback for a refusal that says nothing about earlier attempts, or earlier steps of a deletion. */
-  #inconclusive(error: ClusterKitError | undefined): Setback | undefined {
+  #inconclusive(reply: Reply): Setback | undefined {
     const { maybeExecuted } = this.#policy;
-    const isFull = error?.kind === "no_space" && (maybeExecuted || this.#call.kind === "sweep");
-    return isFull || (error?.kind === "denied" && maybeExecuted) ? { type: "failed", maybeExecuted: true } : undefined;
+    const kind = reply.error()?.kind;
+    const isFull = kind === "no_space" && (maybeExecuted || this.#call.kind === "sweep");
+    const isTurnedAway = kind === "denied" || (reply.isForeignRefusal && !["read", "stream"].includes(this.#call.kind));
+    return isFull || (isTurnedAway && maybeExecuted) ? { type: "failed", maybeExecuted: true } : undefined;
   }
 
   #followRedirect(address: string, { partition = this.#partition, leader, epoch }: Problem): Setback {

@@ -6,6 +6,7 @@ export class CircuitBreaker {
   /** Duration of the current block; 0 while the breaker is closed. */
   #openMs = 0;
   #openUntil = 0;
+  #isProbing = false;
 
   admits(now: number): boolean {
     return this.#openMs === 0 || now >= this.#openUntil;
@@ -13,7 +14,9 @@ export class CircuitBreaker {
 
   /** Notes a request. If it is a probe, it blocks others; if it never ends, another probe follows. */
   sent(now: number): void {
-    if (this.admits(now)) this.#openUntil = now + this.#openMs;
+    if (this.#openMs === 0 || now < this.#openUntil) return;
+    this.#openUntil = now + this.#openMs;
+    this.#isProbing = true;
   }
 
   answered(): void {
@@ -23,7 +26,10 @@ export class CircuitBreaker {
 
   failed(now: number): void {
     if (++this.#failures < BREAKER_FAILURES_MAX) return;
-    this.#openMs = Math.min(this.#openMs * 2 || BREAKER_OPEN_FIRST_MS, BREAKER_OPEN_MAX_MS);
+    // Requests that fail together count once.
+    const factor = this.#isProbing ? 2 : 1;
+    this.#isProbing = false;
+    this.#openMs = Math.min(this.#openMs * factor || BREAKER_OPEN_FIRST_MS, BREAKER_OPEN_MAX_MS);
     this.#openUntil = now + this.#openMs;
   }
 }

@@ -88,11 +88,12 @@ export class Worker implements AsyncDisposable {
         mayBeReady = mayBeReady ? await this.#lease(room) : await this.#queue.ready({ signal: stop });
       } catch (error) {
         if (stop.aborted) return;
-        // A queue doesn't exist before its first job, and `ready` waits for that.
+        // A queue doesn't exist before its first job, and `ready` waits for that. A proxy may respond at once.
         mayBeReady = !(error instanceof NotFoundError);
-        if (!mayBeReady) continue;
-        if (!isRetryable(error)) throw error;
-        this.#onError?.(error, undefined);
+        if (mayBeReady) {
+          if (!isRetryable(error)) throw error;
+          this.#onError?.(error, undefined);
+        }
         await sleep(WORKER_PAUSE_MS, stop);
       }
     }

@@ -10,6 +10,7 @@ class CircuitBreaker:
         self._failures = 0
         self._open_for = 0.0  # zero while the breaker is closed
         self._until = 0.0
+        self._is_probing = False
 
     def admits(self, now: float) -> bool:
         return not self._open_for or now >= self._until
@@ -17,7 +18,7 @@ class CircuitBreaker:
     def sent(self, now: float) -> None:
         """If the breaker is open, this request is the probe, and blocks others. If it never ends, another follows."""
         if self._open_for and now >= self._until:
-            self._until = now + self._open_for
+            self._until, self._is_probing = now + self._open_for, True
 
     def answered(self) -> None:
         self._failures, self._open_for = 0, 0.0
@@ -25,5 +26,6 @@ class CircuitBreaker:
     def failed(self, now: float) -> None:
         self._failures += 1
         if self._failures >= BREAKER_FAILURES_MAX:
-            self._open_for = min(self._open_for * 2 or BREAKER_OPEN_FIRST, BREAKER_OPEN_MAX)
-            self._until = now + self._open_for
+            factor = 2 if self._is_probing else 1  # requests that fail together count once
+            self._open_for = min(self._open_for * factor or BREAKER_OPEN_FIRST, BREAKER_OPEN_MAX)
+            self._until, self._is_probing = now + self._open_for, False

@@ -243,7 +243,8 @@ class RunningCall:
                 # These refusals say nothing about earlier attempts, or about the earlier steps of a deletion.
                 error = problem.error()
                 is_full, is_denied = isinstance(error, errors.NoSpaceError), isinstance(error, errors.DeniedError)
-                if (is_full and (is_unknown or is_sweep)) or (is_denied and is_unknown):
+                is_foreign = problem.is_foreign and self._call.kind is not CallKind.READ
+                if (is_full and (is_unknown or is_sweep)) or ((is_denied or is_foreign) and is_unknown):
                     return Failure.UNKNOWN
             case Failure.MISDIRECTED:
                 return self._follow_redirect(address, problem)

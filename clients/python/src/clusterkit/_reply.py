@@ -72,6 +72,11 @@ class Problem:
             epoch=optional("epoch", int),
         )
 
+    @property
+    def is_foreign(self) -> bool:
+        """True if a proxy or another server refused the request, or a node because of the host name."""
+        return self.status >= 400 and self.code in (_NO_CODE, "unknown_host")
+
     def failure(self) -> Failure | None:
         """Returns the result of the attempt. None if the response is final."""
         match self.status:

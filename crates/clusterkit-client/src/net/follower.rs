@@ -57,9 +57,14 @@ impl Follower {
             let mut foreign = None;
             for seed in &seeds {
                 match self.poll(seed, None).await {
-                    Ok(_) => {
+                    Ok(true) => {
                         self.addr = Some(seed.clone());
                         return Ok(());
+                    }
+                    // The node has no topology either.
+                    Ok(false) => {
+                        foreign = None;
+                        reasons.push(seed, AttemptError::NotFormed);
                     }
                     Err(PollError::Denied(error)) => return Err(error),
                     Err(PollError::Foreign(source)) => foreign = Some(source),

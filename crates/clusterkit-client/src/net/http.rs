@@ -108,13 +108,15 @@ impl Http {
         let path = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
         let uri = Uri::builder().scheme(self.scheme.clone()).authority(addr).path_and_query(path).build();
         head.uri = uri.map_err(|error| AttemptError::Unreachable(Arc::new(error)))?;
+        // Read before the check, because another thread may set the first token in between.
+        let authorization = self.authorization.lock().clone();
         if !self.may_ask(addr) {
             let refusal = std::io::Error::other(
                 "this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure",
             );
             return Err(AttemptError::Unreachable(Arc::new(refusal)));
         }
-        head.headers.extend(self.authorization.lock().clone().map(|value| (AUTHORIZATION, value)));
+        head.headers.extend(authorization.map(|value| (AUTHORIZATION, value)));
         let request = Request::from_parts(head, Full::new(body));
         let response = self.start(request).await.map_err(|error| match error.is_connect() {
             true => AttemptError::Unreachable(Arc::new(error)),

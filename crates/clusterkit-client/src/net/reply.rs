@@ -74,6 +74,13 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
     }
 }
 
+/// Returns the problem if the request was refused before it reached a partition: by a proxy, by another server, or
+/// because of its host name.
+pub(super) fn foreign_refusal(response: &Response<Bytes>, request_id: &str) -> Option<Box<Problem>> {
+    let problem = response.status().is_client_error().then(|| problem(response, request_id));
+    problem.filter(|problem| problem.code() == UNKNOWN || problem.code() == code::UNKNOWN_HOST.name())
+}
+
 /// Converts a status and an error code to an error.
 pub(crate) fn refusal(
     status: StatusCode,

@@ -13,7 +13,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::call::{Call, CallKind, Target};
-use super::reply::{AttemptOutcome, Reply, classify};
+use super::reply::{AttemptOutcome, Reply, classify, foreign_refusal};
 use super::session_pool::RequestNumber;
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, Problem};
@@ -165,9 +165,12 @@ impl RunningCall<'_> {
     async fn retry(&mut self) -> Option<Result<Reply, Error>> {
         let Self { shared, call, deadline, .. } = *self;
         let mut number: Option<RequestNumber> = None;
+        // Looked up once, because the key may belong to another partition after a switch of clusters.
+        let partition = self.partition.filter(|_| call.kind == CallKind::Write);
+        let pool = partition
+            .map(|partition| shared.cluster_state().session_pools.entry(partition).or_default().clone());
         loop {
-            if let (CallKind::Write, Some(partition), None) = (&call.kind, self.partition, &number) {
-                let pool = shared.cluster_state().session_pools.entry(partition).or_default().clone();
+            if let (Some(pool), None) = (&pool, &number) {
                 match pool.claim(|| shared.open_session(call, deadline)).await {
                     Ok(claimed) => number = Some(claimed),
                     Err(error) => return Some(Err(error)),
@@ -331,6 +334,8 @@ impl RunningCall<'_> {
         let is_overload = response.status() == StatusCode::TOO_MANY_REQUESTS;
         let is_sweep = self.call.kind == CallKind::Sweep;
         let must_be_missing = self.call.headers.iter().any(|(name, _)| *name == IF_NONE_MATCH);
+        let is_in_doubt = self.policy.is_unknown && !matches!(self.call.kind, CallKind::Read(_));
+        let foreign = is_in_doubt.then(|| foreign_refusal(&response, self.reasons.request_id())).flatten();
         match classify(response, must_be_missing, self.reasons.request_id()) {
             AttemptOutcome::Again(result, problem) => {
                 // The partition stores these responses, and repeats them for the same request number. But a queue with lanes
@@ -363,6 +368,10 @@ impl RunningCall<'_> {
                 Err(AttemptResult::Unknown)
             }
             AttemptOutcome::Final(Err(Error::Denied { problem })) if self.policy.is_unknown => {
+                self.note(addr, AttemptError::Refused(problem));
+                Err(AttemptResult::Unknown)
+            }
+            AttemptOutcome::Final(_) if let Some(problem) = foreign => {
                 self.note(addr, AttemptError::Refused(problem));
                 Err(AttemptResult::Unknown)
             }

@@ -18,6 +18,7 @@ pub(crate) enum CircuitBreaker {
     Open {
         until: Duration,
         wait: Duration,
+        is_probing: bool,
     },
 }
 
@@ -33,11 +34,11 @@ impl CircuitBreaker {
 
     /// Notes that a request was sent at `now`. If the breaker is open, this request is the probe.
     pub(crate) fn sent(&mut self, now: Duration) {
-        if let Self::Open { until, wait } = self
+        if let Self::Open { until, wait, is_probing } = self
             && now >= *until
         {
             // If the probe never ends, another one follows.
-            *until = now + *wait;
+            (*until, *is_probing) = (now + *wait, true);
         }
     }
 
@@ -48,15 +49,15 @@ impl CircuitBreaker {
 
     /// Counts a failed request, and opens the breaker after too many.
     pub(crate) fn failed(&mut self, now: Duration) {
+        let open = |wait| Self::Open { until: now + wait, wait, is_probing: false };
         *self = match *self {
             Self::Closed { failures } if failures + 1 < BREAKER_FAILURES_MAX => {
                 Self::Closed { failures: failures + 1 }
             }
-            Self::Closed { .. } => Self::Open { until: now + BREAKER_OPEN_FIRST, wait: BREAKER_OPEN_FIRST },
-            Self::Open { wait, .. } => {
-                let wait = (wait * 2).min(BREAKER_OPEN_MAX);
-                Self::Open { until: now + wait, wait }
-            }
+            Self::Closed { .. } => open(BREAKER_OPEN_FIRST),
+            Self::Open { wait, is_probing: true, .. } => open((wait * 2).min(BREAKER_OPEN_MAX)),
+            // Requests that fail together count once.
+            Self::Open { wait, .. } => open(wait),
         };
     }
 }
@@ -91,6 +92,11 @@ mod tests {
     fn an_open_breaker_allows_one_probe_after_a_while() {
         check("fff+++s", "yy---y-");
         check("fff+++sa", "yy---y-y");
+    }
+
+    #[test]
+    fn failures_of_earlier_requests_do_not_count_as_probes() {
+        check("ffffffff+++", "yy--------y");
     }
 
     #[test]

@@ -116,8 +116,11 @@ where
         let mut is_ready = may_be_ready;
         while !is_ready {
             is_ready = match self.queue.ready(QUEUE_WAIT).await {
-                // The queue doesn't exist yet.
-                Err(Error::NotFound { .. }) => false,
+                // The queue doesn't exist yet. A node has waited for it, but a proxy may respond at once.
+                Err(Error::NotFound { .. }) => {
+                    sleep(WORKER_PAUSE).await;
+                    false
+                }
                 ready => ready?,
             };
         }

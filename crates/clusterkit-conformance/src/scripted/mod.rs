@@ -24,10 +24,12 @@ const OPEN: &str = "n1 POST /v1/kv/sessions?key=a direct";
 
 pub(crate) const CASES: &[Case<Language>] = cases![
     a_client_switches_to_a_recovered_cluster_at_the_same_addresses,
+    a_write_that_spans_a_switch_of_clusters_leaves_no_session_behind,
     keys_are_hashed_as_in_the_shared_vectors,
     responses_become_the_errors_of_the_shared_vectors,
     invalid_unreachable_and_foreign_seeds_are_different_errors,
     seeds_that_hang_leave_time_for_the_others,
+    a_node_without_a_cluster_does_not_count_as_connected,
     a_token_is_not_sent_to_another_machine_without_tls,
     writes_go_to_the_leader_with_increasing_request_numbers,
     a_write_without_a_whole_response_is_repeated_with_the_same_number,
@@ -51,6 +53,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_retry_after_beyond_the_deadline_ends_the_call_at_once,
     the_retry_budget_limits_the_retries_of_all_calls,
     the_circuit_breaker_keeps_requests_from_a_failing_node,
+    requests_that_fail_together_open_the_circuit_breaker_only_briefly,
     requests_to_an_unreachable_leader_go_to_other_nodes,
     a_hanging_write_is_sent_to_the_new_leader,
     a_client_of_a_cut_off_node_learns_the_new_topology_from_others,
@@ -70,7 +73,9 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     batches_of_large_values_fit_into_the_limits,
     a_refusal_without_a_body_is_denied,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
+    a_worker_pauses_if_its_queue_is_missing_at_once,
     a_scan_continues_with_the_cursor_after_an_error,
+    a_scan_continues_after_an_empty_page,
     a_partly_executed_prefix_delete_has_an_unknown_outcome,
     a_prefix_delete_is_repeated_after_a_refusal,
     a_prefix_delete_that_may_be_under_way_is_not_repeated,
@@ -189,6 +194,14 @@ async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: La
     client
         .fails("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": DEADLINE_MS}), "protocol")
         .await;
+}
+
+async fn a_node_without_a_cluster_does_not_count_as_connected(language: Language) {
+    let cluster = Cluster::playing([]).await;
+    // Like a real node, a scripted node responds with 304 to a client that has no topology either.
+    cluster.publish(0, "crc16-slots", &[]);
+    let connect = json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": 500});
+    language.driver().fails("connect", connect, "unavailable").await;
 }
 
 async fn seeds_that_hang_leave_time_for_the_others(language: Language) {
@@ -315,6 +328,31 @@ async fn a_redirect_with_an_older_epoch_is_not_followed(language: Language) {
     assert_eq!(cluster.lines(), ["n1 GET /v1/kv/a direct", "n1 GET /v1/kv/a"]);
 }
 
+async fn a_write_that_spans_a_switch_of_clusters_leaves_no_session_behind(language: Language) {
+    let switched = Arc::new(OnceLock::new());
+    let seen_switched = Arc::clone(&switched);
+    let mut cluster = Cluster::start(move |seen, _| match seen_switched.get() {
+        None => Reaction::problem(503, "unavailable", ""),
+        Some(()) if seen.line.ends_with(" 1.1.1") => Reaction::problem(410, "session_expired", ""),
+        Some(()) => Reaction::put(9),
+    })
+    .await;
+    let client = connect(&language, &cluster).await;
+    let switch = async {
+        until(|| cluster.seen().len() > 1).await;
+        cluster.id = "new";
+        // The key `a` moves to partition 1, and `b` stays in partition 0.
+        cluster.publish(1_000, "crc16-slots", &[("n3", 1_000), ("n3", 1_000)]);
+        while client.ok("route", json!({"key": "a"})).await["leader"] != "n3" {
+            tokio::time::sleep(20 * POLL_INTERVAL).await;
+        }
+        switched.get_or_init(|| ());
+    };
+    tokio::join!(client.ok("put", put_a()), switch);
+    client.ok("put", json!({"key": "b", "value": "x"})).await;
+    assert!(cluster.lines().contains(&"n3 POST /v1/kv/sessions?key=b direct".to_owned()));
+}
+
 /// After the loss of its majority, a cluster can be recovered from a surviving node. It then has another id.
 async fn a_client_switches_to_a_recovered_cluster_at_the_same_addresses(language: Language) {
     let mut cluster =
@@ -418,10 +456,16 @@ async fn a_write_is_unknown_if_its_session_expires_after_an_unknown_attempt(lang
 }
 
 async fn a_write_with_an_unknown_attempt_is_repeated_despite_a_refusal(language: Language) {
-    let reactions = [(504, "outcome_unknown"), (507, "no_space"), (401, "unauthenticated")];
+    let reactions = [
+        (504, "outcome_unknown"),
+        (507, "no_space"),
+        (401, "unauthenticated"),
+        (421, "unknown_host"),
+        (404, ""),
+    ];
     let cluster = Cluster::playing(reactions.map(|(status, code)| Reaction::problem(status, code, ""))).await;
     assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
-    assert_eq!(cluster.lines()[1..], ["n1 PUT /v1/kv/a direct 1.1.1"; 4]);
+    assert_eq!(cluster.lines()[1..], ["n1 PUT /v1/kv/a direct 1.1.1"; 6]);
 }
 
 async fn without_a_response_a_write_is_unknown_and_a_read_is_unavailable(language: Language) {
@@ -455,6 +499,24 @@ async fn the_retry_budget_limits_the_retries_of_all_calls(language: Language) {
     let allowed = 100 + CALLS / 10 + started.elapsed().as_millis() as usize / 100 + 1;
     let count = cluster.lines().len();
     assert!(count > CALLS && count <= CALLS + allowed, "{count} requests, {allowed} retries allowed");
+}
+
+async fn requests_that_fail_together_open_the_circuit_breaker_only_briefly(language: Language) {
+    const CALL_COUNT: usize = 12;
+    holds_once(async || {
+        let cluster =
+            Cluster::start(|_, before| if before < CALL_COUNT { Reaction::Hang } else { Reaction::put(9) })
+                .await;
+        let client = connect(&language, &cluster).await;
+        // The first attempts time out together, and other nodes respond to the retries.
+        join_all([&client; CALL_COUNT].map(get_a)).await;
+        let started = Instant::now();
+        while cluster.seen()[CALL_COUNT..].iter().all(|seen| seen.node != "n1") {
+            get_a(&client).await;
+        }
+        started.elapsed() < Duration::from_secs(2)
+    })
+    .await;
 }
 
 async fn the_circuit_breaker_keeps_requests_from_a_failing_node(language: Language) {
@@ -712,12 +774,30 @@ async fn a_refusal_without_a_body_is_denied(language: Language) {
     }
 }
 
+/// A node holds `ready` for a missing queue, but a proxy may respond at once.
+async fn a_worker_pauses_if_its_queue_is_missing_at_once(language: Language) {
+    let cluster = Cluster::start(|_, _| Reaction::problem(404, "", "")).await;
+    let (client, started) = (connect(&language, &cluster).await, Instant::now());
+    client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 30_000})).await;
+    until(|| cluster.lines().iter().filter(|line| line.contains("/ready")).count() >= 4).await;
+    assert!(started.elapsed() >= Duration::from_millis(500));
+}
+
 async fn a_worker_asks_for_no_more_jobs_than_one_lease_allows(language: Language) {
     let cluster = Cluster::start(|_, _| Reaction::Hang).await;
     let client = connect(&language, &cluster).await;
     client.ok("worker_start", json!({"queue": "q", "concurrency": 2_000, "visibility_ms": 30_000})).await;
     until(|| !cluster.seen().is_empty()).await;
     assert_eq!(serde_json::from_str::<Value>(&cluster.seen()[0].body).unwrap()["max_jobs"], 1_024);
+}
+
+async fn a_scan_continues_after_an_empty_page(language: Language) {
+    let empty = Reaction::json(r#"{"items":[],"next_cursor":"c1"}"#);
+    let last =
+        r#"{"items":[{"key":"u:1","version":3,"value_bytes":1,"value_base64":"dg=="}],"next_cursor":null}"#;
+    let cluster = Cluster::playing([empty, Reaction::json(last)]).await;
+    let scan = json!({"prefix": "u:", "page_entries": 10});
+    assert_eq!(connect(&language, &cluster).await.ok("scan", scan).await, json!([["u:1", "v"]]));
 }
 
 async fn a_scan_continues_with_the_cursor_after_an_error(language: Language) {
