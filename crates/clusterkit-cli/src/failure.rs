@@ -314,6 +314,9 @@ fn describe(error: &Error) -> String {
         AttemptError::Moved | AttemptError::NoNode | AttemptError::NotFormed | AttemptError::Refused(_) => {
             error.to_string()
         }
+        AttemptError::NotClusterKit if matches!(error, Error::OutcomeUnknown { .. }) => format!(
+            "a proxy or another server at {node} reported an error; the write may have taken effect, so check the result before you repeat it"
+        ),
         AttemptError::NotClusterKit => format!(
             "the server at {node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
         ),

@@ -311,7 +311,8 @@ impl Admin {
             return Ok(EventStream::new(response.into_body()));
         }
         let fault = ProtocolFault::Status(response.status().as_u16());
-        let refused = self.checked(collect(response).await, true, &request_id).err();
+        let response = timeout(self.timeout, collect(response)).await.unwrap_or(Err(AttemptError::TimedOut));
+        let refused = self.checked(response, true, &request_id).err();
         Err(refused.unwrap_or_else(|| Error::protocol(fault, &request_id)))
     }
 
@@ -361,7 +362,9 @@ impl Admin {
     ) -> Result<Response<Bytes>, Error> {
         match response {
             Ok(response) if !response.headers().contains_key(NODE_HEADER) => {
-                Err(self.failed(AttemptError::NotClusterKit, true, request_id))
+                // A proxy may have passed the request on before it failed.
+                let is_harmless = is_read || !response.status().is_server_error();
+                Err(self.failed(AttemptError::NotClusterKit, is_harmless, request_id))
             }
             Ok(response) if response.status().is_success() => Ok(response),
             Ok(response) => Err(refusal(response.status(), problem(&response, request_id), None, false)),

@@ -316,6 +316,18 @@ fn a_write_without_a_response_may_have_taken_effect() {
 }
 
 #[test]
+fn a_write_that_times_out_in_a_proxy_may_have_taken_effect() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || {
+        let mut stream = listener.accept()?.0;
+        request(&stream)?;
+        stream.write_all(b"HTTP/1.1 504 Gateway Timeout\r\ncontent-length: 0\r\n\r\n")
+    });
+    run(&["kv", "incr", "k", "--url", &addr]).assert_refused(3, "may have taken effect");
+}
+
+#[test]
 fn a_long_request_waits_as_long_as_its_node_responds() {
     let home = tempfile::tempdir().expect("a directory");
     let start = |name| {
