@@ -30,7 +30,7 @@ const CHECKS_PER_LOG_LINE: u32 = 6;
 /// wait, and the function returns the error.
 pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &Parent) -> Result {
     let failure = match outcome {
-        Err(failure) if failure.is_full_disk() => failure,
+        Err(failure) if can_restart(&failure, config) => failure,
         outcome => return outcome,
     };
     tracing::error!(error = %failure, "the node has stopped because its disk is full; it restarts by itself when there is free space");
@@ -43,16 +43,26 @@ pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &P
     let program = crate::own_program().map_err(Failure::Runtime)?;
     let mut command = Command::new(program);
     // The token has been read, and the node no longer needs it.
-    if config.settings.join_token_file.as_deref() == Some(Path::new("-")) {
+    if has_token_from_input(config) {
         command.stdin(Stdio::null());
     }
     // `exec` only returns if it has failed.
     Err(Failure::Runtime(command.args(std::env::args_os().skip(1)).exec()))
 }
 
+/// A node that has failed to start may still need its join token, but standard input can be read only once.
+fn can_restart(failure: &Failure, config: &Config) -> bool {
+    failure.is_full_disk() && !(matches!(failure, Failure::Start(_)) && has_token_from_input(config))
+}
+
+fn has_token_from_input(config: &Config) -> bool {
+    config.settings.join_token_file.as_deref() == Some(Path::new("-"))
+}
+
 async fn wait_for_room(data_dir: &Path) {
-    // If the free space is unknown, the disk counts as full.
-    let free_bytes = || statvfs(data_dir).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    // The disk may have been too full to create the directory. If the free space is unknown, the disk counts as full.
+    let disk = || Path::new(".").join(data_dir).ancestors().find_map(|dir| statvfs(dir).ok());
+    let free_bytes = || disk().map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
     let needed_bytes = free_bytes().saturating_add(ROOM_BYTES).min(ROOM_BYTES_MAX);
     for check in 0_u32.. {
         if check.is_multiple_of(CHECKS_PER_LOG_LINE) {
@@ -63,5 +73,33 @@ async fn wait_for_room(data_dir: &Path) {
         if free_bytes() >= needed_bytes {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use clusterkit::StartError;
+
+    use super::*;
+    use crate::config::{self, Layer};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_ends_for_a_directory_that_could_not_be_created() {
+        let home = tempfile::tempdir().expect("a directory");
+        let waited = tokio::time::timeout(2 * PAUSE, wait_for_room(&home.path().join("missing/data"))).await;
+        waited.expect("the disk has room");
+    }
+
+    #[test]
+    fn a_start_with_a_token_from_standard_input_is_not_repeated() {
+        let cause = || Failure::file("write", Path::new("log"))(std::io::ErrorKind::StorageFull.into());
+        let full = || StartError::OpenStorage { source: Arc::new(cause()) };
+        let mut settings = Layer::default();
+        (settings.node_id, settings.join_token_file) = (Some("a".to_owned()), Some("-".into()));
+        let config = config::resolve(settings, None, |_| None).expect("valid settings");
+        assert!(!can_restart(&Failure::Start(full()), &config));
+        assert!(can_restart(&Failure::NodeFailed(full()), &config));
     }
 }
