@@ -113,6 +113,8 @@ pub(crate) struct Settings {
     pub(crate) metadata: BTreeMap<String, String>,
     pub(crate) controller: ControllerConfig,
     pub(crate) join_timeout: Duration,
+    #[cfg(feature = "http")]
+    pub(crate) connections_max: usize,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) net: Arc<dyn Net>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -158,6 +160,8 @@ impl Builder {
                 metadata: BTreeMap::new(),
                 controller: ControllerConfig::default(),
                 join_timeout: JOIN_TIMEOUT_DEFAULT,
+                #[cfg(feature = "http")]
+                connections_max: usize::MAX,
                 clock: Arc::new(SystemClock),
                 net: Arc::new(TcpNet),
                 disk: Arc::new(RealDisk::default()),
@@ -354,6 +358,14 @@ impl Builder {
     /// of each seed. Default: two minutes; at most a year.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.settings.join_timeout = timeout.min(TIMEOUT_MAX);
+        self
+    }
+
+    /// Lowers the number of connections that each port of `http::serve` accepts. Default and maximum: 10,000. Keep it well
+    /// below the process's limit of open files, because a node stops if it can't open a file.
+    #[cfg(feature = "http")]
+    pub fn connections_max(mut self, count: usize) -> Self {
+        self.settings.connections_max = count;
         self
     }
 

@@ -13,26 +13,31 @@ use crate::failure::{Failure, Result};
 const OTHERS_MIN: u64 = 256;
 /// Minimum limit. A node does not start if it is lower.
 const NEEDED: u64 = FILES_MAX as u64 + OTHERS_MIN;
-/// Maximum number of connections to other nodes, in the largest cluster.
-const NODE_CONNECTIONS_MAX: u64 = 8_192;
-/// Limit that is always sufficient.
-const WANTED: u64 = NEEDED + NODE_CONNECTIONS_MAX + CONNECTIONS_MAX as u64;
+/// Number of connections that each public port accepts at the minimum limit.
+const CONNECTIONS_MIN: u64 = OTHERS_MIN / 4;
+/// Limit that is always sufficient: for two public ports, and as many connections to other nodes as for one port.
+const WANTED: u64 = NEEDED + 3 * CONNECTIONS_MAX as u64;
 
-/// Raises the limit of this process to [`WANTED`], or to the hard limit if that is lower.
-pub(super) fn raise() -> Result {
-    let Some(limit) = raised(&getrlimit(Resource::Nofile))? else { return Ok(()) };
-    let allowed = limit.current.unwrap_or(u64::MAX);
-    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+/// Raises the limit of this process to [`WANTED`], or to the hard limit if that is lower. Returns the number of connections
+/// that each public port can accept.
+pub(super) fn raise(port_count: u64) -> Result<usize> {
+    if let Some(limit) = raised(&getrlimit(Resource::Nofile))?
+        && let Err(error) = setrlimit(Resource::Nofile, limit)
+    {
         warn!(%error, "could not raise the limit of open files; raise it with ulimit -n before the node starts");
     }
-    if allowed < WANTED {
+    let allowed = getrlimit(Resource::Nofile).current.unwrap_or(WANTED).clamp(NEEDED, WANTED);
+    // Connections to other nodes get the same share as a public port.
+    let connections_max = ((allowed - NEEDED) / (port_count + 1)).max(CONNECTIONS_MIN);
+    if connections_max < CONNECTIONS_MAX as u64 {
         warn!(
             allowed,
             wanted = WANTED,
+            connections_max,
             "the limit of open files is low, so this node accepts fewer connections; raise the hard limit with LimitNOFILE in systemd, --ulimit nofile in Docker, or /etc/security/limits.conf"
         );
     }
-    Ok(())
+    Ok(connections_max as usize)
 }
 
 /// Returns the new limit, or `None` if the current one is sufficient.

@@ -63,7 +63,7 @@ async fn prepare(config: &Config, parent: &Parent) -> Result<Prepared> {
     let settings = &config.settings;
     let security = config::security(settings)?;
     let format = start_logging(settings)?;
-    descriptors::raise()?;
+    let connections_max = descriptors::raise(1 + u64::from(settings.grpc_addr.is_some()))?;
     systemd::feed_watchdog();
     let stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
     let hangups = signal(SignalKind::hangup()).map_err(Failure::Runtime)?;
@@ -72,8 +72,8 @@ async fn prepare(config: &Config, parent: &Parent) -> Result<Prepared> {
     if let Some(addr) = &settings.grpc_addr {
         listeners.push(listen("--grpc-addr", addr).await?.0);
     }
-    let builder =
-        option(builder(config, &public_addr(config, &http_local)), parent.faults.as_ref(), Builder::faults);
+    let builder = builder(config, &public_addr(config, &http_local)).connections_max(connections_max);
+    let builder = option(builder, parent.faults.as_ref(), Builder::faults);
     let builder = match security {
         Some(security) => builder.security(security),
         None => builder.insecure(),

@@ -233,3 +233,25 @@ fn a_node_that_the_controller_cannot_reach_does_not_join() {
     finished.assert_refused(1, "can't reach this node at 127.0.0.1:1");
     assert!(!first.ask(&["node", "list"]).stdout.contains("node-2"));
 }
+
+#[test]
+fn idle_clients_do_not_use_up_a_low_limit_of_open_files() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    const FILES_MAX: usize = 800;
+    // Leaves descriptors for the tests that run at the same time.
+    let own = getrlimit(Resource::Nofile);
+    let current = own.current.max(own.maximum.map(|maximum| maximum.min(4_096)));
+    setrlimit(Resource::Nofile, Rlimit { current, ..own }).expect("within the hard limit");
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap", "--partitions", "1"]);
+    let mut limited = std::process::Command::new("/bin/sh");
+    limited.env_clear().args(["-c", &format!("ulimit -n {FILES_MAX} && exec \"$@\""), "sh"]);
+    limited.arg(env!("CARGO_BIN_EXE_clusterkit")).args(plan.args());
+    let node = crate::harness::Running::start(limited, home.path(), "node-1");
+    plan.wait_until("healthy");
+    let _idle: Vec<_> =
+        (0..FILES_MAX).map(|_| std::net::TcpStream::connect(&plan.http).expect("a connection")).collect();
+    assert_eq!(plan.ask(&["status"]).code, Some(0));
+    let log = node.stdout() + &node.stderr();
+    assert!(!log.contains("cannot accept") && log.contains("the limit of open files is low"), "{log}");
+}

@@ -10,20 +10,25 @@ use crate::http::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX};
 use crate::net::{ConnectionSlots, Slot};
 
 /// The connections of a port.
-pub(super) struct Connections(Arc<ConnectionSlots<ClientId>>);
+pub(super) struct Connections {
+    slots: Arc<ConnectionSlots<ClientId>>,
+    per_address_max: usize,
+}
 
 impl Connections {
     /// `shed` counts the connections that are evicted or refused.
-    pub(super) fn new(shed: Arc<AtomicU64>) -> Self {
-        Self(ConnectionSlots::new("public", CONNECTIONS_MAX, shed))
+    pub(super) fn new(count_max: usize, shed: Arc<AtomicU64>) -> Self {
+        let slots = ConnectionSlots::new("public", count_max.min(CONNECTIONS_MAX), shed);
+        // One address must not fill a small port.
+        Self { slots, per_address_max: CONNECTIONS_PER_ADDRESS_MAX.min(count_max - count_max / 8) }
     }
 
     /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
     /// evicted. Returns `None` if all connections that count towards the limit are busy.
     pub(super) fn admit(&self, address: IpAddr, activity: Activity) -> Option<Slot<ClientId>> {
         let address = ClientId::from(address);
-        let own_max = if address.is_loopback() { CONNECTIONS_MAX } else { CONNECTIONS_PER_ADDRESS_MAX };
-        self.0.admit(address, own_max, move || activity.is_idle())
+        let own_max = if address.is_loopback() { CONNECTIONS_MAX } else { self.per_address_max };
+        self.slots.admit(address, own_max, move || activity.is_idle())
     }
 }
 
@@ -49,7 +54,7 @@ mod tests {
 
     #[test]
     fn connections_are_limited_per_address() {
-        let connections = Connections::new(Arc::default());
+        let connections = Connections::new(usize::MAX, Arc::default());
         let mut open = fill(&connections, "192.0.2.1", CONNECTIONS_PER_ADDRESS_MAX + 1);
         assert_eq!(open.len(), CONNECTIONS_PER_ADDRESS_MAX);
         assert!(!is_admitted(&connections, "::ffff:192.0.2.1"), "the same address in IPv6 notation");
@@ -59,8 +64,15 @@ mod tests {
     }
 
     #[test]
+    fn one_address_cannot_fill_a_small_port() {
+        let connections = Connections::new(64, Arc::default());
+        let _open = fill(&connections, "192.0.2.1", 64);
+        assert!(is_admitted(&connections, "192.0.2.2"));
+    }
+
+    #[test]
     fn one_ipv6_network_counts_as_one_address() {
-        let connections = Connections::new(Arc::default());
+        let connections = Connections::new(usize::MAX, Arc::default());
         let _open = fill(&connections, "2001:db8::1", CONNECTIONS_PER_ADDRESS_MAX);
         assert!(!is_admitted(&connections, "2001:db8::ffff:1"));
         assert!(is_admitted(&connections, "2001:db8:0:1::1"));
@@ -68,7 +80,7 @@ mod tests {
 
     #[test]
     fn local_connections_count_only_towards_the_total() {
-        let connections = Connections::new(Arc::default());
+        let connections = Connections::new(usize::MAX, Arc::default());
         let open = fill(&connections, "127.0.0.1", CONNECTIONS_MAX + 1);
         assert_eq!(open.len(), CONNECTIONS_MAX);
         assert!(!is_admitted(&connections, "192.0.2.1"));
@@ -76,7 +88,7 @@ mod tests {
 
     #[test]
     fn idle_connections_do_not_keep_a_client_out() {
-        let connections = Connections::new(Arc::default());
+        let connections = Connections::new(usize::MAX, Arc::default());
         let open = |_| connections.admit(IpAddr::from([127, 0, 0, 1]), Activity::new()).expect("admitted");
         let idle: Vec<_> = (0..CONNECTIONS_MAX).map(open).collect();
         assert!(is_admitted(&connections, "192.0.2.1"));

@@ -71,7 +71,8 @@ pub fn serve(
         abort: CancellationToken::new(),
         tracker: TaskTracker::new(),
     };
-    let connections = Connections::new(ck.shared().counters.connections_shed.clone());
+    let connections =
+        Connections::new(ck.shared().settings.connections_max, ck.shared().counters.connections_shed.clone());
     Box::pin(async move {
         loop {
             tokio::select! {
