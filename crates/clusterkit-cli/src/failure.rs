@@ -345,7 +345,7 @@ pub(crate) fn reason(cause: &AttemptError) -> String {
 /// Formats an error with all its causes. The last cause has the details, such as the missing disk space.
 fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    causes.map(ToString::to_string).collect::<Vec<_>>().join("; cause: ")
 }
 
 #[cfg(test)]

@@ -218,7 +218,9 @@ pub enum ControlPlaneError {
     #[error("the Raft group ended unexpectedly; see the log and restart the node")]
     Ended,
     /// The Raft group failed or panicked.
-    #[error("{source}; see the log and restart the node")]
+    #[error(
+        "the Raft group stopped: {source}; if other nodes run a newer release, upgrade this node; otherwise restart it, and report a bug"
+    )]
     Group {
         /// The failure.
         source: Box<dyn Error + Send + Sync>,

@@ -46,8 +46,10 @@ pub(crate) fn parse_yaml(text: &str) -> Result<Layer, (u64, String)> {
         let line = error.location().map_or(0, |location| location.line());
         // Cut off the location, which is shown before the message, and advice for programmers.
         let message = error.without_snippet().to_string();
-        let end =
-            [" at line ", ", set DuplicateKeyPolicy"].iter().filter_map(|tail| message.find(tail)).min();
+        let end = [" at line ", ", set DuplicateKeyPolicy", "; use from_str_multiple"]
+            .iter()
+            .filter_map(|tail| message.find(tail))
+            .min();
         (line, one_line(&message[..end.unwrap_or(message.len())]))
     })
 }
@@ -100,6 +102,12 @@ mod tests {
         let path = dir.path().join(format!("node.{extension}"));
         fs::write(&path, text).expect("written");
         read(&path).expect("valid")
+    }
+
+    #[test]
+    fn the_error_for_two_yaml_documents_has_no_advice_for_programmers() {
+        let (_, message) = parse_yaml("zone: a\n---\nzone: b\n").expect_err("two documents");
+        assert_eq!(message, "multiple YAML documents detected");
     }
 
     #[test]

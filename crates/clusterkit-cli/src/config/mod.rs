@@ -203,7 +203,7 @@ pub(crate) enum ConfigError {
     #[error("{}: unknown type of configuration file; end its name in .yaml, .yml or .toml", file.display())]
     FileKind { file: PathBuf },
     /// The file is not valid YAML or TOML, or a value is invalid.
-    #[error("{}:{line}: {message}, in {shown:?}; correct that line", file.display())]
+    #[error("{}:{line}: {message}, in {shown:?}; correct that line, or an unclosed quote or bracket or a `---` before it", file.display())]
     Malformed { file: PathBuf, line: u64, shown: String, message: String },
     /// The id of the node is missing.
     #[error("missing node id; set --node-id, CK_NODE_ID, or node_id in the --config file")]
