@@ -36,7 +36,7 @@ Usage: whole --seeds <N | A..B> [--minutes <M>] [--threads <T>] [--faults <NAME,
 /// Additional real time that a run may take beyond its simulated time. Tests run at the lowest priority, so they can wait long.
 const START_TIME_MAX: Duration = Duration::from_hours(1);
 /// Number of seeds for each mistake, if the command line names no seeds.
-const MUTANT_SEEDS: u64 = 100;
+const MUTANT_SEEDS: u64 = 300;
 
 #[derive(Debug, Clone)]
 struct Arguments {
