@@ -124,7 +124,12 @@ async fn try_send(
         let Some(entries) = entries else { break };
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         next_at = shared.copy_limiter.take(shared.clock.now(), bytes);
-        call_with_retries(shared, node, to, &Request::SnapshotChunk { transfer, number, entries }).await?;
+        let chunk = Request::SnapshotChunk { transfer, number, entries };
+        if let Err(error) = call_with_retries(shared, node, to, &chunk).await {
+            // Otherwise, failed attempts would take more than the rate, and all later snapshots would wait for the excess.
+            shared.clock.sleep_until(next_at).await;
+            return Err(error);
+        }
         shared.counters.copied_out.add(bytes as u64);
         shared.send_input(key.partition, Input::SnapshotAdvanced { key, to: to.clone(), begun }).await;
         turn_bytes += bytes;

@@ -1,12 +1,14 @@
 //! Replicas that need a snapshot which takes several seconds.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clusterkit::{BoxError, Builder, ControllerConfig, NodeId, PartitionId};
 use clusterkit_api::kv::Write;
-use clusterkit_data::COPY_RATE_MIN;
+use clusterkit_data::{COPY_RATE_MIN, DISK_RESERVE_DEFAULT};
 use clusterkit_services::RequestOptions;
 use clusterkit_sim::cluster::Cluster;
+use clusterkit_storage::disk::Disk;
 
 use super::queue_http::request_to;
 use super::{Node, number, put, start};
@@ -33,11 +35,15 @@ fn formed(
 
 /// Spreads `bytes` over the partitions, and waits until their logs have lost their first records.
 fn fill(cluster: &mut Cluster<Node>, partitions: &[PartitionId], bytes: u64) {
+    fill_with_values(cluster, partitions, bytes / VALUE_BYTES, VALUE_BYTES);
+}
+
+fn fill_with_values(cluster: &mut Cluster<Node>, partitions: &[PartitionId], count: u64, value_bytes: u64) {
     let kit = cluster.node(1).unwrap().kit;
     let mut keys = (0..).map(|key: u32| key.to_string());
-    for partition in partitions.iter().cycle().take((bytes / VALUE_BYTES) as usize) {
+    for partition in partitions.iter().cycle().take(count as usize) {
         let key = keys.find(|key| kit.partition(key.as_bytes()) == Some(*partition)).unwrap();
-        let write = Write::put(key, vec![1; VALUE_BYTES as usize]);
+        let write = Write::put(key, vec![1; value_bytes as usize]);
         let written =
             cluster.run_on(1, |node| async move { node.kv.write(write, &RequestOptions::default()).await });
         written.unwrap().unwrap();
@@ -175,6 +181,26 @@ fn no_second_copy_begins_while_the_first_is_installed() {
     cluster.set_sync_time(receiver, Duration::ZERO);
     wait_until_complete(&mut cluster, receiver);
     assert_eq!(copied_bytes(&mut cluster, receiver, "received") / VALUE_BYTES, COPY_BYTES / VALUE_BYTES);
+}
+
+#[test]
+fn refused_copies_do_not_delay_later_copies() {
+    let mut cluster = formed(3, |builder| builder.partitions(56));
+    let partitions = held_by(&cluster, &[]);
+    // With larger values, the first chunk would have only the small rows before them.
+    fill_with_values(&mut cluster, &partitions, 56, VALUE_BYTES * 7 / 8);
+    replace_disk(&mut cluster, 3);
+    for _ in 0..100 {
+        // The disk has room to begin a copy, but not for its first chunk.
+        let disk = cluster.disk(3);
+        disk.set_capacity_bytes(Some(u64::MAX));
+        let used = u64::MAX - disk.free_bytes(Path::new("/")).unwrap();
+        disk.set_capacity_bytes(Some(used + DISK_RESERVE_DEFAULT / 3 + VALUE_BYTES * 3 / 2));
+        cluster.run_for(SECOND / 10);
+    }
+    cluster.disk(3).set_capacity_bytes(None);
+    let time = wait_until_complete(&mut cluster, 3);
+    assert!(time < COPY_TIME, "{time:?}");
 }
 
 #[test]
