@@ -3,10 +3,14 @@
 use std::time::Duration;
 
 use clusterkit::PartitionId;
-use clusterkit_api::graph::PropertyIndex;
+use clusterkit_api::graph::{
+    ElementId, GraphOperation, GraphPartitionQuery, GraphPartitionResult, Properties, PropertyIndex,
+    PropertyValue,
+};
 use clusterkit_api::kv::limits::REMOVED_ENTRIES_MAX;
 use clusterkit_api::kv::{Change, Deadline, Expiry, Write};
-use clusterkit_data::{ReadConsistency, WriteError};
+use clusterkit_api::{Namespace, ServiceRequest, ServiceResponse};
+use clusterkit_data::{ReadConsistency, ReadOptions, WriteError};
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
@@ -64,6 +68,53 @@ fn partitions_build_an_index_one_at_a_time() {
     created.unwrap().unwrap();
     let _building = cluster.spawn_on(1, |node| async move { GraphStore::new(node.data).deliver().await });
     assert_eq!(bursts(&mut cluster), [1; 4]);
+}
+
+#[test]
+fn a_backlog_of_edges_does_not_starve_the_last_partition() {
+    const LAST: u32 = 23;
+    let mut cluster = filled(LAST + 1, 0, Expiry::Never);
+    let graph = GraphStore::new(cluster.node(1).unwrap().data);
+    let node_in = |partition| {
+        let mut ids = (0..).map(|number| ElementId::new(format!("n{number}")).unwrap());
+        ids.find(|id| graph.partition(id).unwrap() == PartitionId(partition)).unwrap()
+    };
+    let mut create = |source: u32, edges: u32| {
+        let (from, graph) = (node_in(source), graph.clone());
+        let properties =
+            Properties::from([("p".to_owned(), PropertyValue::Bytes(vec![1; 160 << 10].into()))]);
+        let node = GraphOperation::CreateNode { id: from.clone(), properties: Properties::new() };
+        let edge = |number| GraphOperation::CreateEdge {
+            id: ElementId::new(format!("{{{from}}}{number}")).unwrap(),
+            label: "L".to_owned(),
+            from: from.clone(),
+            to: node_in((source + 1 + number % LAST) % (LAST + 1)),
+            properties: properties.clone(),
+        };
+        let operations: Vec<_> = [node].into_iter().chain((0..edges).map(edge)).collect();
+        let created = cluster.run_on(1, |_| async move {
+            for operation in operations {
+                graph.execute(vec![operation], &RequestOptions::default()).await.unwrap();
+            }
+        });
+        created.unwrap();
+    };
+    // More messages than two rounds deliver.
+    (0..10).for_each(|source| create(source, 2 * LAST));
+    create(LAST, 1);
+    let waiting = |cluster: &mut Cluster<Node>, partition| {
+        let query = GraphPartitionQuery::Stats.encode(&Namespace::default());
+        let response = cluster.run_on(1, move |node| async move {
+            node.data.query(PartitionId(partition), query, &ReadOptions::default()).await
+        });
+        match GraphPartitionResult::decode(&response.unwrap().unwrap().response) {
+            Ok(GraphPartitionResult::Stats { waiting, .. }) => waiting,
+            other => panic!("{other:?}"),
+        }
+    };
+    let _delivering = cluster.spawn_on(1, |node| async move { GraphStore::new(node.data).deliver().await });
+    cluster.wait_until("the last edge is delivered", |cluster| waiting(cluster, LAST) == 0);
+    assert!((0..8).any(|partition| waiting(&mut cluster, partition) > 0));
 }
 
 #[test]

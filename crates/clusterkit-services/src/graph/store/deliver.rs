@@ -42,7 +42,7 @@ impl GraphStore {
         let mut done: BTreeMap<PartitionId, u64> = BTreeMap::new();
         // Partitions that didn't respond or weren't writable, and the times until which they are skipped.
         let mut skipped: BTreeMap<PartitionId, Instant> = BTreeMap::new();
-        let (mut pause, mut idle_at) = (POLL_EVERY, None);
+        let (mut pause, mut idle_at, mut first) = (POLL_EVERY, None, 0);
         loop {
             self.data.sleep(pause).await;
             let (begun, skipped_count) = (self.data.now(), skipped.len());
@@ -64,8 +64,11 @@ impl GraphStore {
                 self.data.applied_offset(*partition) != done.get(partition).copied()
                     && self.data.is_writable(*partition)
             };
-            let wanted: Vec<_> = led.into_iter().filter(is_wanted).collect();
+            let mut wanted: Vec<_> = led.into_iter().filter(is_wanted).collect();
             let count = wanted.len();
+            // Under a backlog, a round serves only its first partitions, so each round begins further on.
+            wanted.rotate_left(first % count.max(1));
+            first = first.wrapping_add(PARTITIONS_AT_ONCE_MAX);
             let settled = if count > 0 { self.run_round(wanted, &mut skipped, &mut done).await } else { 0 };
             idle_at = (settled == count).then_some(version);
             pause = (self.data.now().since(begun) * 4).clamp(POLL_EVERY, PAUSE_MAX);
