@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clusterkit_core::control::Rejected;
-use clusterkit_core::forming::{Action, Candidate, ClusterFormation, Config, Greeting, Unreachable};
+use clusterkit_core::forming::{
+    Action, Candidate, ClusterFormation, Config, Greeting, SearchProblem, Unreachable,
+};
 use clusterkit_core::id::ClusterId;
 use clusterkit_core::limits::EXPECT_MAX;
 use clusterkit_core::time::Instant;
@@ -115,7 +117,9 @@ impl Search<'_> {
                     self.forming.handle_vote_durable(self.shared.now(), round);
                 }
                 Action::Formed { cluster, members } => self.formed(cluster, members),
-                Action::Join { addr, .. } => self.join(addr),
+                Action::Join { addr, cluster } => self.join(addr, cluster),
+                // A controller that refuses this node has a majority.
+                Action::Report(SearchProblem::ClusterUnavailable { .. }) if self.unreachable.is_some() => {}
                 Action::Report(problem) => {
                     tracing::warn!(target: "clusterkit::membership", %problem, "cannot form a cluster yet");
                     self.problems.insert(String::new(), problem.into());
@@ -146,15 +150,19 @@ impl Search<'_> {
         self.found = Some(Membership { cluster, cluster_name, log_written: false, founders: members });
     }
 
-    fn join(&mut self, addr: String) {
+    fn join(&mut self, addr: String, cluster: ClusterId) {
         if self.joining {
             return;
         }
         self.joining = true;
         let (shared, responses) = (Arc::clone(self.shared), self.responses.clone());
-        let join = join_request(&shared);
+        let (join, greeting) = (join_request(&shared), self.forming.greeting());
         self.shared.spawn(async move {
-            let response = ask_to_join(&shared, &addr, &join).await;
+            // The address that a member advertises can lead to another cluster, which would register this node.
+            let may_join = shared.settings.cluster.is_none()
+                || greet(&shared, &addr, &greeting).await.is_ok_and(|theirs| theirs.formed == Some(cluster));
+            let response =
+                if may_join { ask_to_join(&shared, &addr, &join).await } else { JoinResponse::TryAgain };
             drop(responses.send(PeerResponse::Join(response)).await);
         });
     }

@@ -62,6 +62,19 @@ async fn a_founder_that_lost_its_disk_joins_the_cluster_that_it_formed() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_with_a_cluster_id_joins_no_other_cluster_at_the_address_that_its_seed_advertises() {
+    let mut cluster = Cluster::new();
+    cluster.launch([1], |builder| alone(builder).advertise("node-2:7000")).await;
+    ready(&cluster, 1).await;
+    cluster.launch([2], alone).await;
+    ready(&cluster, 2).await;
+    let joining = cluster.builder(3).seeds(["node-1:7000"]).cluster_id(cluster_id(cluster.node(1)));
+    let error = joining.join_timeout(Duration::from_secs(20)).start().await.unwrap_err();
+    assert!(matches!(error, StartError::NoCluster { .. }), "{error}");
+    assert_eq!(cluster.node(2).topology().nodes.len(), 1);
+}
+
 /// Long after its death, the node is no longer a voter.
 #[tokio::test(start_paused = true)]
 async fn a_founder_that_is_no_longer_a_voter_can_rejoin() {
