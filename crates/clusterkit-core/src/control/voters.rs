@@ -40,6 +40,18 @@ impl VoterSet {
             .max_by_key(|store| (!self.silent.contains(store), self.stored_in_term[store]))
     }
 
+    /// Returns the voter that should lead because others can't connect to `leader`: the voters that respond to `leader`, but
+    /// are `unheard` otherwise, are a majority. Such a leader would declare them dead, and would never be replaced.
+    pub fn successor_of_unreachable(
+        &self,
+        leader: StoreId,
+        unheard: impl Fn(StoreId) -> bool,
+    ) -> Option<StoreId> {
+        let only_responds = |store| store != leader && !self.silent.contains(&store) && unheard(store);
+        let count = self.voters.iter().filter(|store| only_responds(**store)).count();
+        self.successor(leader, only_responds).filter(|_| 2 * count > self.voters.len())
+    }
+
     /// Returns true if the voters that respond can commit an entry that `leader` hasn't stored.
     #[must_use]
     pub fn can_commit_without(&self, leader: StoreId) -> bool {
@@ -122,20 +134,19 @@ impl<'a> Voters<'a> {
         self.by_store.keys().find(|store| !member(store)).copied().map(VoterStep::AddLearner)
     }
 
-    /// Adds missing voters, and adds a replacement before an unsuitable voter is demoted.
+    /// Adds missing voters, and adds a replacement before a voter is demoted that is unsuitable or in a crowded zone.
     fn promote(&self) -> Option<VoterStep> {
-        let good = self.set.voters.iter().filter(|store| self.is_good(store)).count();
-        if good >= self.wanted || self.set.voters.len() > self.wanted {
+        if self.set.voters.len() > self.wanted {
             return None;
         }
-        let is_fit = |store: &&StoreId| {
-            self.set.caught_up.contains(store)
-                && self.is_good(store)
-                && self.is_live(store)
-                && !self.set.silent.contains(store)
-        };
-        let fit = self.set.learners.iter().filter(is_fit);
-        fit.min_by_key(|store| (self.crowd(store), **store)).copied().map(VoterStep::Promote)
+        let is_fit =
+            |store: &StoreId| self.is_good(store) && self.is_live(store) && !self.set.silent.contains(store);
+        let fit = self.set.learners.intersection(&self.set.caught_up).filter(|store| is_fit(store));
+        let best = fit.min_by_key(|store| (self.crowd(store), **store))?;
+        let voters = || self.set.voters.iter();
+        let is_missing = voters().filter(|store| self.is_good(store)).count() < self.wanted;
+        let spreads = voters().all(is_fit) && voters().any(|store| self.crowd(store) > self.crowd(best) + 1);
+        (is_missing || spreads).then_some(VoterStep::Promote(*best))
     }
 
     /// Demotes the least suitable voter if there are too many. If the remaining voters would have no live
@@ -265,6 +276,21 @@ mod tests {
         let set = VoterSet { stored_in_term, silent: [StoreId(4)].into(), ..set(&[1, 2, 3, 4, 5], &[6]) };
         let among = |first| set.successor(StoreId(1), |store| store.0 >= first).map(|store| store.0);
         assert_eq!([1, 3, 4, 5].map(among), [Some(2), Some(3), Some(4), None]);
+    }
+
+    #[test]
+    fn a_leader_is_replaced_if_a_majority_responds_but_cannot_reach_it() {
+        let check = |voters: &[u64], silent: &[u64], unheard: &[u64], expect: Option<u64>| {
+            let stored_in_term = voters.iter().map(|store| (StoreId(*store), *store)).collect();
+            let set = VoterSet { stored_in_term, silent: set(silent, &[]).voters, ..set(voters, &[]) };
+            let successor = set.successor_of_unreachable(StoreId(1), |store| unheard.contains(&store.0));
+            assert_eq!(successor, expect.map(StoreId), "{voters:?} {silent:?} {unheard:?}");
+        };
+        check(&[1, 2, 3], &[], &[1, 2, 3], Some(3));
+        check(&[1, 2, 3], &[], &[1, 2], None);
+        check(&[1, 2, 3], &[3], &[2, 3], None);
+        check(&[1, 2], &[], &[1, 2], None);
+        check(&[1, 2, 3, 4, 5], &[], &[2, 3, 4], Some(4));
     }
 
     /// Applies steps until there are none left, and returns the voters and the learners.
@@ -455,6 +481,20 @@ mod tests {
         let mut current = set(&[1], &[2, 3]);
         current.caught_up.clear();
         assert_eq!(next_voter_step(&topology, &current, &BTreeSet::new()), None);
+    }
+
+    #[test]
+    fn voters_are_spread_over_a_new_zone_while_all_of_them_respond() {
+        let in_zones = |zones: &str| {
+            let nodes = zones.chars().zip(1..);
+            topology(nodes.map(|(zone, number)| Node { zone: Some(zone.to_string()), ..node(number) }))
+        };
+        let voters = |zones, set| settle(&in_zones(zones), set, &BTreeSet::new()).0;
+        assert_eq!(voters("aabc", set(&[1, 2, 3], &[4])), [1, 3, 4]);
+        assert_eq!(voters("aabb", set(&[1, 2, 3], &[4])), [1, 2, 3]);
+        assert_eq!(voters("aaaaabbc", set(&[1, 2, 3, 4, 5], &[6, 7, 8])), [1, 2, 6, 7, 8]);
+        let silent = VoterSet { silent: [StoreId(3)].into(), ..set(&[1, 2, 3], &[4]) };
+        assert_eq!(voters("aabc", silent), [1, 2, 3]);
     }
 
     #[test]

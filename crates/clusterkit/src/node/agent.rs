@@ -59,7 +59,16 @@ pub(super) struct Inboxes {
 pub(super) async fn run(shared: Arc<Shared>, runner: StageRunner, inboxes: Inboxes) {
     let (reports, claims, pending) = (Reporter::new(), Reporter::new(), BTreeMap::new());
     let obstacle = (None, 0);
-    let mut agent = Agent { shared: shared.clone(), runner, reports, claims, pending, ticks: 0, obstacle };
+    let mut agent = Agent {
+        shared: shared.clone(),
+        runner,
+        reports,
+        claims,
+        pending,
+        ticks: 0,
+        obstacle,
+        was_cut_off: false,
+    };
     if let Some(Err(error)) = shared.stop.run_until_cancelled(agent.run(inboxes)).await {
         shared.stop_reason.send_replace(Some(StopReason::Failed(error.into())));
     }
@@ -77,6 +86,7 @@ struct Agent {
     ticks: usize,
     /// Reason that currently prevents this node from leaving, and the heartbeat at which it first appeared.
     obstacle: (Option<DrainBlocker>, usize),
+    was_cut_off: bool,
 }
 
 /// Ends the leases, also after a panic or if the runtime is dropped: the port closes then, and other nodes lead at once.
@@ -181,6 +191,14 @@ impl Agent {
         send_heartbeat(&self.shared, self.ticks);
         self.ticks = self.ticks.wrapping_add(1);
         self.log_obstacle();
+        let is_cut_off = self.shared.is_backed() && self.shared.is_cut_off();
+        if !std::mem::replace(&mut self.was_cut_off, is_cut_off) && is_cut_off {
+            warn!(
+                target: "clusterkit::node", addr = %self.shared.node_addr(),
+                "the controller answers, but its messages don't arrive or aren't stored, so this node counts as dead; \
+                 open the port of this address, restart the node if its address has changed, or check its disk"
+            );
+        }
     }
 
     /// Logs the reason that prevents this node from leaving, once it has lasted for a while.
@@ -282,7 +300,7 @@ fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
             (contacts.answered_at, contacts.is_waiting) = (Some(shared.now()), false);
         }
         if let Some(response) = response.filter(|response| response.in_charge) {
-            shared.contacts().backed_at = Some(shared.now());
+            shared.note_backed();
             shared.note_run_status(response.run_status);
             if let Some(support) = response.support.filter(|_| response.run_status == RunStatus::Known) {
                 let heard = SupportHeard { until: sent + support, version: response.version };
@@ -380,7 +398,9 @@ fn heartbeat_target(shared: &Shared, ticks: usize) -> Option<Target> {
     let known = shared.controller();
     // A node that still leads the Raft group without a majority can only ask the other members.
     let is_turn_of_known = ticks.is_multiple_of(2) && known != Some(None);
-    if let Some(target) = known.clone().filter(|_| is_turn_of_known || shared.has_controller()) {
+    if let Some(target) =
+        known.clone().filter(|_| is_turn_of_known || shared.is_active_controller() || shared.is_backed())
+    {
         return target;
     }
     let topology = shared.topology();

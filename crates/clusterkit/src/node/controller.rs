@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clusterkit_core::control::{
-    Action, Command, Controller, Registration, Rejected, VoterStep, next_voter_step,
+    Action, Command, Controller, Registration, Rejected, VoterSet, VoterStep, next_voter_step,
 };
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
@@ -94,6 +94,7 @@ pub(super) async fn run(
                 results,
                 outcomes,
                 changing_voters: false,
+                heard_at: BTreeMap::new(),
                 removal: Arc::default(),
             };
             term.run(&mut inbox).await;
@@ -129,6 +130,8 @@ struct ControllerTerm<'a> {
     results: mpsc::Sender<ControllerTaskResult>,
     outcomes: mpsc::Receiver<ControllerTaskResult>,
     changing_voters: bool,
+    /// When each voter last sent a heartbeat or a registration, or when it was first checked as a voter of this term.
+    heard_at: BTreeMap<NodeId, Instant>,
     /// Locked during the removal of a node, so that the check of the next removal sees its effect.
     removal: Arc<tokio::sync::Mutex<()>>,
 }
@@ -294,8 +297,16 @@ impl ControllerTerm<'_> {
         }
     }
 
-    fn take(&self, controller: &mut Controller, input: ControllerInput) {
+    fn take(&mut self, controller: &mut Controller, input: ControllerInput) {
         let now = self.shared.now();
+        let heard_at = match &input {
+            ControllerInput::Heartbeat { beat, .. } => self.heard_at.get_mut(&beat.node),
+            ControllerInput::Join { join, .. } => self.heard_at.get_mut(&join.registration.node),
+            _ => None,
+        };
+        if let Some(heard_at) = heard_at {
+            *heard_at = now;
+        }
         match input {
             ControllerInput::Heartbeat { beat: Heartbeat { node, incarnation, unanswered }, reply } => {
                 controller.handle_heartbeat(now, &node, incarnation, unanswered);
@@ -439,9 +450,9 @@ impl ControllerTerm<'_> {
         let is_draining = me.is_some_and(|me| me.stage != MembershipStage::Member);
         // A controller that is drained or is to lose its vote hands over as soon as it has a successor. So does a
         // learner, which can be elected if it restarts before it knows that its demotion is committed.
-        if (is_draining || loses_vote || !set.voters.contains(&store))
-            && let Some(successor) = self.successor(topology)
-        {
+        let yields = is_draining || loses_vote || !set.voters.contains(&store);
+        let successor = self.successor_if_unreachable(topology, &set);
+        if let Some(successor) = successor.or_else(|| self.successor(topology).filter(|_| yields)) {
             info!(target: LOG, %successor, "handing over the control plane");
             let transfer = async move { raft.transfer_leadership(successor).await };
             self.change_voters("hand over the control plane", transfer);
@@ -450,6 +461,23 @@ impl ControllerTerm<'_> {
             let what = format!("change the set of voters ({step:?})");
             self.change_voters(what, async move { raft.change(step).await });
         }
+    }
+
+    fn successor_if_unreachable(&mut self, topology: &Topology, set: &VoterSet) -> Option<StoreId> {
+        let (now, patience) = (self.shared.now(), 2 * self.shared.patience());
+        let member =
+            |store| node_of_store(topology, store).filter(|node| node.stage != MembershipStage::Left);
+        let heard_at =
+            |node: &Arc<Node>| (node.id.clone(), self.heard_at.get(&node.id).copied().unwrap_or(now));
+        self.heard_at = set.voters.iter().copied().filter_map(member).map(heard_at).collect();
+        let unheard =
+            |store| member(store).is_some_and(|node| now.since(self.heard_at[&node.id]) >= patience);
+        let successor = set.successor_of_unreachable(self.shared.store, unheard)?;
+        warn!(
+            target: LOG, addr = %self.shared.node_addr(),
+            "most voters respond to this controller, but their heartbeats don't arrive; check that they can connect to this address"
+        );
+        Some(successor)
     }
 
     /// Runs a change of the voters in the background. The next one begins after its end.

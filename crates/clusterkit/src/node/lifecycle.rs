@@ -45,8 +45,8 @@ const CLUSTER_INBOX_MAX: usize = 256;
 const INITIALIZE_DELAY: Duration = Duration::from_millis(2 * ELECTION_TIMEOUT_MAX.as_millis() as u64);
 /// How long a seed may take to show which local address can reach it.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
-/// An address that only the default route leads to (RFC 5737). Nothing is sent there.
-const DEFAULT_ROUTE_ADDR: &str = "192.0.2.1:9";
+/// Addresses that only the default routes of IPv4 and IPv6 lead to (RFC 5737, RFC 3849). Nothing is sent there.
+const DEFAULT_ROUTE_ADDRS: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
 /// How long a node that was claimed by an older cluster waits after a restart before it serves its own
 /// cluster. In this time the members of the older cluster greet it several times and can claim it again.
 const SUPERSEDED_DELAY: Duration = Duration::from_secs(2);
@@ -268,8 +268,9 @@ async fn become_member(
     let notes = StoredRecord::<KnownMembers>::new(&shared.settings, data_dir, MEMBERS_FILE);
     let mut known = match notes.load() {
         Err(error @ (DataDirError::Damaged { .. } | DataDirError::Unreadable { .. })) => {
+            // The message of the error would advise an empty data directory.
             warn!(
-                target: "clusterkit::membership", %error,
+                target: "clusterkit::membership", ?error,
                 "starting without the last known addresses of the other members; the node rewrites the file, so keep the data directory"
             );
             KnownMembers::default()
@@ -504,7 +505,8 @@ async fn reachable(settings: &Settings, addr: &str) -> String {
     if !matches!(host, "" | "0.0.0.0" | "[::]" | "::" | "*") {
         return addr.to_owned();
     }
-    for seed in settings.seeds.iter().map(String::as_str).chain([DEFAULT_ROUTE_ADDR]) {
+    let default_routes = DEFAULT_ROUTE_ADDRS.into_iter().take(if host.contains("::") { 2 } else { 1 });
+    for seed in settings.seeds.iter().map(String::as_str).chain(default_routes) {
         let route = tokio::time::timeout(ROUTE_TIMEOUT, settings.net.local_host_towards(seed)).await;
         if let Ok(Ok(host)) = route {
             info!(target: LOG, %addr, %host, "the advertised address has no host; using a local address");

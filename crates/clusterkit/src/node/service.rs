@@ -180,7 +180,8 @@ fn to_controller(shared: &Shared, input: ControllerInput) -> ServiceResult {
 async fn serve_raft(shared: &Shared, peer: &Peer, raft: u8, body: &[u8]) -> ServiceResult {
     let group = shared.raft.get().ok_or_else(not_ready)?;
     if matches!(raft, kind::RAFT_APPEND | kind::RAFT_SNAPSHOT | kind::RAFT_TRANSFER) {
-        shared.contacts().leader = Some((peer.identity.store, shared.now()));
+        let mut contacts = shared.contacts();
+        (contacts.leader, contacts.unreached_since) = (Some((peer.identity.store, shared.now())), None);
     }
     group.handle(raft, body).await.map_err(|error| {
         tracing::debug!(

@@ -46,8 +46,8 @@ pub(crate) const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(3);
 const SUPPORT_PERCENT: u32 = 90;
 /// Pause between two checks whether there is a controller.
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
-/// How long a node may wait for the next topology and still count as alive. Long enough for the controller to replace a
-/// silent connection, or to send a snapshot.
+/// How long a node may wait for the next topology, or for any message of Raft, and still count as alive. Long enough for the
+/// controller to replace a silent connection, or to send a snapshot.
 const TOPOLOGY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// When other nodes last answered this node, or sent it a message.
@@ -63,6 +63,15 @@ pub(crate) struct Contacts {
     pub(crate) is_waiting: bool,
     /// Since when this node has known of a newer topology, without adopting any.
     pub(crate) behind_since: Option<Instant>,
+    /// Since when the controller has answered heartbeats, without sending a message of Raft.
+    pub(crate) unreached_since: Option<Instant>,
+}
+
+impl Contacts {
+    /// Returns from when responses of the controller no longer count, because its topologies don't arrive.
+    fn cut_off_at(&self) -> Option<Instant> {
+        self.behind_since.into_iter().chain(self.unreached_since).min().map(|at| at + TOPOLOGY_WAIT_MAX)
+    }
 }
 
 /// State that the tasks of a node share.
@@ -441,8 +450,26 @@ impl Shared {
 
     /// Returns true if this node is in contact with a controller that a majority backs.
     pub(crate) fn has_controller(&self) -> bool {
-        let is_backed = |at| self.now().since(at) < self.patience();
-        self.is_active_controller() || self.contacts().backed_at.is_some_and(is_backed)
+        self.is_active_controller() || self.is_backed() && !self.is_cut_off()
+    }
+
+    /// Returns true if a controller that a majority backs has answered a heartbeat recently.
+    pub(super) fn is_backed(&self) -> bool {
+        self.contacts().backed_at.is_some_and(|at| self.now().since(at) < self.patience())
+    }
+
+    /// Returns true if new topologies haven't reached this node for too long, for example because of a firewall.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.contacts().cut_off_at().is_some_and(|at| at <= self.now())
+    }
+
+    /// Records a response from a controller that a majority backs.
+    pub(super) fn note_backed(&self) {
+        let (now, was_backed) = (self.now(), self.is_backed());
+        let mut contacts = self.contacts();
+        // After a pause or a partition, the controller needs time to connect again.
+        contacts.unreached_since = contacts.unreached_since.filter(|_| was_backed).or(Some(now));
+        contacts.backed_at = Some(now);
     }
 
     /// Returns true if this node is the controller and a majority has answered it recently.
@@ -510,12 +537,12 @@ impl Shared {
         (contacts.answered_at, contacts.is_waiting) = (Some(answered_at), !age.is_zero());
     }
 
-    /// Returns how long this node's heartbeats have been unanswered. Responses don't count once the topology that they
-    /// name has been missing for [`TOPOLOGY_WAIT_MAX`], because the node has no leases without it.
+    /// Returns how long this node's heartbeats have been unanswered. Responses don't count once the node is
+    /// [cut off](Self::is_cut_off), because it then neither votes nor learns of its leases.
     pub(crate) fn unanswered(&self) -> Duration {
         let contacts = self.contacts();
         let waiting_since = contacts.answered_at.filter(|_| contacts.is_waiting);
-        let since = waiting_since.into_iter().chain(contacts.behind_since.map(|at| at + TOPOLOGY_WAIT_MAX));
+        let since = waiting_since.into_iter().chain(contacts.cut_off_at());
         since.min().map_or(Duration::ZERO, |since| self.now().since(since))
     }
 

@@ -700,3 +700,19 @@ async fn every_node_sees_the_same_events() {
     let resumed = cluster.node(2).protocol().events_after(seen[0][0].0).next().await.unwrap().unwrap();
     assert_eq!(resumed.id, seen[0][1].0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_control_plane_survives_the_loss_of_a_zone_after_a_third_zone_was_added() {
+    let mut cluster = Cluster::new();
+    cluster.launch([1, 2], |builder| builder.expect(3).zone("a")).await;
+    cluster.launch([3], |builder| builder.expect(3).zone("b")).await;
+    cluster.until(3, "healthy", healthy_with(3)).await;
+    cluster.launch([4], |builder| builder.zone("c")).await;
+    tokio::time::sleep(Duration::from_secs(30)).await; // tidy: the clock is paused
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    let has_failed_over = |topology: &Topology| {
+        topology.partitions.iter().all(|record| [3, 4].iter().any(|node| record.is_led_by(&id(*node))))
+    };
+    cluster.until(3, "zones b and c lead", has_failed_over).await;
+}

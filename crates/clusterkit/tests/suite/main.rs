@@ -8,6 +8,7 @@ mod harness;
 mod hooks;
 mod identity;
 mod messages;
+mod reachability;
 mod rejoin;
 mod security;
 mod slow_disk;

@@ -2,16 +2,12 @@
 //! ends before that of the next leader begins.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit::core::control::Rejected;
-use clusterkit::net::{Connection, Listener, Net};
-use clusterkit::testing::{Cluster, MemHost, PATIENCE, SimDisk};
+use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{ChangeError, Epoch, LeaseLost, PartitionId};
 use clusterkit_random::Random;
-use futures_util::future::BoxFuture;
 
 use super::{P, leader, led, node, start};
 
@@ -242,39 +238,4 @@ fn leases_end_when_the_runtime_of_their_node_is_dropped() {
     });
     drop(runtime);
     assert_eq!(lease.begin().err(), Some(LeaseLost::Stopped));
-}
-
-/// A machine whose incoming connections can be blocked alone, as by a firewall.
-#[derive(Debug)]
-struct TwoHosts {
-    incoming: MemHost,
-    outgoing: MemHost,
-}
-
-impl Net for TwoHosts {
-    fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.incoming.listen(addr)
-    }
-
-    fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
-        self.outgoing.connect(addr)
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_that_gets_responses_but_no_topology_loses_its_leaderships() {
-    let mut cluster = Cluster::start(3).await;
-    let net =
-        Arc::new(TwoHosts { incoming: cluster.net().host("node-4"), outgoing: cluster.net().host("out") });
-    let (clock, disk) = (cluster.clock(), Arc::new(SimDisk::new()));
-    cluster.launch([4], |builder| builder.environment(clock.clone(), net.clone(), disk.clone())).await;
-    let leads =
-        |topology: &clusterkit::Topology| topology.partitions.iter().any(|record| record.is_led_by(&node(4)));
-    cluster.until(1, "node 4 leads", leads).await;
-    let block = |from| cluster.net().block(from, "node-4");
-    ["node-1", "node-2", "node-3"].into_iter().for_each(block);
-    cluster.node(1).admin().set_min_in_sync(Some(1)).await.expect("a new topology");
-    cluster.until(1, "node 4 is replaced", |topology| !topology.is_live(&node(4)) && !leads(topology)).await;
-    cluster.net().heal();
-    cluster.until(1, "node 4 is back", |topology| topology.is_live(&node(4))).await;
 }
