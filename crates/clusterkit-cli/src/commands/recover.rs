@@ -10,6 +10,7 @@ use serde_json::json;
 use super::{print, table};
 use crate::cli::{Output, Recover};
 use crate::failure::{Failure, Result};
+use crate::serve::PARTITIONS_DIR;
 use crate::terminal;
 
 pub(crate) fn run(options: &Recover) -> Result {
@@ -26,6 +27,10 @@ pub(crate) fn run(options: &Recover) -> Result {
     let others = recovery.topology().nodes.keys().filter(|other| other.as_str() != node);
     let others: Vec<_> = others.map(ToString::to_string).collect();
     let version = recovery.topology().version.0;
+    let log = options.data_dir.join(PARTITIONS_DIR).join("log");
+    let warning = (missing.len() < recovery.partitions().len() && !log.exists()).then(|| {
+        format!("{} is missing, so the listed partitions may be lost; prefer another survivor", log.display())
+    });
     let output = options.format.output();
     if output == Output::Table {
         terminal::print(&table::properties([
@@ -38,12 +43,17 @@ pub(crate) fn run(options: &Recover) -> Result {
             ("not here", listed(&missing)),
         ]))?;
         terminal::print(
-            "This node does not know about writes that the others made while it was disconnected from them.",
+            "The list comes from the node's last topology; the data is not checked. This node does not know about writes \
+             that the others made while it was disconnected from them.",
         )?;
+        if let Some(warning) = &warning {
+            terminal::print(&format!("Warning: {warning}."))?;
+        }
     }
     let mut report = json!({
         "node": node, "store": recovery.store().to_string(), "other_members": others,
         "topology_version": version, "complete": complete, "incomplete": incomplete, "missing": missing,
+        "warning": warning,
     });
     if !options.yes {
         return print(output, &report, |_| {

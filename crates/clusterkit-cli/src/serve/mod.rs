@@ -32,7 +32,7 @@ use crate::terminal;
 /// gRPC streams end only when the node stops.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Directory of the replicated partitions, in the data directory.
-const PARTITIONS_DIR: &str = "partitions";
+pub(crate) const PARTITIONS_DIR: &str = "partitions";
 
 /// Runs a node until it is stopped, has left its cluster, or fails.
 pub(crate) async fn run(options: Serve) -> Result {

@@ -186,6 +186,18 @@ fn an_accepted_loss_without_a_live_replica_names_the_node_to_start() {
 }
 
 #[test]
+fn recover_warns_if_the_partitions_are_missing() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, mut node) = single(&home);
+    node.kill();
+    let recover = || run(&["recover", "--json", "--data-dir", plan.dir.to_str().expect("text")]).json();
+    assert_eq!(recover()["warning"], serde_json::Value::Null);
+    std::fs::remove_dir_all(plan.dir.join("partitions")).expect("removed");
+    let report = recover();
+    assert!(report["warning"].as_str().is_some_and(|text| text.contains("partitions/log")), "{report}");
+}
+
+#[test]
 fn recover_refuses_the_data_of_another_user() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, mut node) = single(&home);
