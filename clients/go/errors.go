@@ -124,7 +124,7 @@ func (l *attemptLog) add(addr string, cause error) {
 
 // failure returns the error of a call without a final response. ended is the error of its context, or nil.
 func (l *attemptLog) failure(kind ErrorKind, ended error) *Error {
-	summary := "no node could execute the request (%s); retry later"
+	summary := "no node could execute the request (%s); retry later; if no node responds, check the addresses and the CA"
 	switch kind {
 	case ErrOutcomeUnknown:
 		summary = "the write may or may not have taken effect (%s); read the data before you write again"

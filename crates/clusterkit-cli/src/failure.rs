@@ -7,6 +7,7 @@ use std::sync::Arc;
 use clusterkit::StartError;
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
+use clusterkit_api::queue::limits::JOB_BYTES_MAX;
 use clusterkit_bulk::transfer::InvalidLine;
 use clusterkit_client::{AttemptError, Error, FailedAttempt};
 use clusterkit_data::StorageError;
@@ -77,8 +78,10 @@ pub(crate) enum Failure {
     /// There is no free port for a test cluster.
     #[error("no free port on 127.0.0.1: {0}; close unused connections and retry")]
     NoPort(io::Error),
-    /// A node of a test cluster cannot be started.
-    #[error("cannot start a node: {0}; check the executable and the limit of processes")]
+    /// The process of a node cannot be started.
+    #[error(
+        "cannot start a node: {0}; check the executable, the data directory, and the limits of processes and open files"
+    )]
     Spawn(io::Error),
     /// A node of a test cluster ended too early.
     #[error("{exit_report}")]
@@ -145,8 +148,8 @@ pub(crate) enum Failure {
         "the keys of the benchmark could not be removed; remove them with clusterkit kv del --ns {namespace} --prefix {prefix}, and the same connection options"
     )]
     KeysLeft { namespace: &'static str, prefix: String },
-    /// A request of a demo failed. A demo starts its own cluster, so advice about `--url` and `--ca` doesn't apply.
-    #[error("cannot use the cluster: {0}")]
+    /// A request to a cluster that the command has started failed. Advice about `--url` and `--ca` doesn't apply.
+    #[error("cannot use the cluster: {}", describe_local(.0))]
     Demo(Error),
     /// A request of a benchmark or a queue worker failed.
     #[error("cannot use the cluster: {}", describe(.0))]
@@ -205,6 +208,11 @@ pub(crate) enum Failure {
     /// Output that must be complete could not be written. Unlike for [`Failure::Output`], a closed pipe is a failure.
     #[error("cannot write the {0} to standard output: {1}; check the pipe or file that receives it")]
     OutputLost(&'static str, io::Error),
+    /// The payload of a job is too large. No request was sent.
+    #[error(
+        "the payload has more than {JOB_BYTES_MAX} bytes; store the data elsewhere, and enqueue a reference to it"
+    )]
+    PayloadTooLarge,
     /// A graph query is too large. No request was sent.
     #[error("the query is too large (limit {QUERY_BYTES_MAX} bytes); split it")]
     QueryTooLarge,
@@ -228,6 +236,19 @@ impl Failure {
     /// Returns a function that converts an error of the attempt to `verb` a file, for `map_err`.
     pub(crate) fn file(verb: &'static str, file: &Path) -> impl Fn(io::Error) -> Self + Copy {
         move |source| Self::File { verb, file: file.to_owned(), source }
+    }
+
+    /// Drops the advice about `--url` and `--ca`, for a cluster that the command has started.
+    pub(crate) fn in_local_cluster(self) -> Self {
+        match self {
+            Self::Client(error @ Error::Unavailable { .. }) | Self::Load(error) => Self::Demo(error),
+            other => other,
+        }
+    }
+
+    /// Returns true if the same arguments would be refused again.
+    pub(crate) fn is_invalid_argument(&self) -> bool {
+        matches!(self, Self::Client(Error::InvalidArgument { .. }))
     }
 
     pub(crate) fn exit_code(&self) -> u8 {
@@ -297,6 +318,14 @@ fn invalid_line(line: u64, what: &str, reason: &InvalidLine) -> String {
     format!("line {line} is not {what}: {reason}")
 }
 
+/// Describes the error of a request to a cluster that the command has started.
+fn describe_local(error: &Error) -> String {
+    if let Error::Unavailable { reasons } = error {
+        return format!("{reasons}; try again");
+    }
+    error.to_string()
+}
+
 /// Describes the error of a request to a node.
 fn describe(error: &Error) -> String {
     if let Some(problem) = error.problem() {
@@ -320,6 +349,12 @@ fn describe(error: &Error) -> String {
         AttemptError::NotClusterKit => format!(
             "the server at {node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
         ),
+        _ if reason.contains("certificate expired") || reason.contains("certificate not valid yet") => {
+            format!("cannot verify {node}: {reason}; check the clocks, or renew the node's certificate")
+        }
+        _ if reason.contains("corrupt message") => {
+            format!("the server at {node} doesn't use TLS; check the port, or use http:// in the URL")
+        }
         _ if reason.contains("certificate") => format!(
             "cannot verify {node}: {reason}; pass the certificate of `clusterkit ca show` with --ca, and use a name or address that the node advertises"
         ),

@@ -278,7 +278,7 @@ impl LocalCluster {
         for index in self.running() {
             match request(self.admin(index)?).await {
                 Ok(response) => return Ok(response),
-                Err(error) => failure = error.into(),
+                Err(error) => failure = Failure::from(error).in_local_cluster(),
             }
         }
         Err(failure)

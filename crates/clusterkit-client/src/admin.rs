@@ -360,8 +360,13 @@ impl Admin {
         is_read: bool,
         request_id: &str,
     ) -> Result<Response<Bytes>, Error> {
+        // A node refuses oversized headers before it has a request to which it could add its own.
+        let is_of_node = |response: &Response<Bytes>| {
+            response.headers().contains_key(NODE_HEADER)
+                || response.status() == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE
+        };
         match response {
-            Ok(response) if !response.headers().contains_key(NODE_HEADER) => {
+            Ok(response) if !is_of_node(&response) => {
                 // A proxy may have passed the request on before it failed.
                 let is_harmless = is_read || !response.status().is_server_error();
                 Err(self.failed(AttemptError::NotClusterKit, is_harmless, request_id))

@@ -119,7 +119,10 @@ pub enum Error {
         problem: Box<Problem>,
     },
     /// No node could execute the call before the deadline. Nothing has changed. Retry later.
-    #[error("no node could execute the request before the deadline: {reasons}; retry later")]
+    #[error(
+        "no node could execute the request before the deadline: {reasons}; retry later; if no node responds, \
+         check the addresses and the CA"
+    )]
     Unavailable {
         /// The errors of the attempts.
         reasons: Box<FailedAttempts>,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{
     COMMAND_BYTES_MAX, COMMAND_CHANGES_MAX, KEY_BYTES_MAX, RESPONSE_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use crate::storage::OpenError;
+use crate::storage::{OpenError, STATE_NAME};
 
 /// A write failed. Nothing was written, unless the error is [`OutcomeUnknown`](Self::OutcomeUnknown).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub enum WriteError {
     /// The command would add data, but the disk of an in-sync replica is nearly full. Delete data or free
     /// disk space, then retry. Deletes are still accepted, unless a disk is completely full.
     #[error(
-        "the disks of these nodes are nearly full: {}; delete data or free disk space, then try again",
+        "the disks of these nodes are nearly full: {}; free disk space, or delete data unless deletes are refused too; then try again",
         names(nodes)
     )]
     NoSpace {
@@ -122,8 +122,8 @@ pub enum LimitExceeded {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum QueryError {
-    /// The replica that was queried is damaged. Retry: another replica will answer.
-    #[error("the replica is damaged; try again")]
+    /// The replica that was queried is damaged or missing. Retry: another replica will answer.
+    #[error("the replica is damaged or missing; try again")]
     Damaged,
     /// The cluster hasn't formed yet, or it has no such partition.
     #[error(
@@ -145,7 +145,9 @@ pub enum QueryError {
     #[error("this node is stopping; try another node")]
     Stopped,
     /// No replica could answer before the deadline. Retry.
-    #[error("no replica could answer in time; try again")]
+    #[error(
+        "no replica could answer in time; try again, and check that a minimum position of the read is from this cluster"
+    )]
     Unavailable,
     /// Another node has to answer, but the query or its response doesn't fit into a message of 16 MiB. A retry fails, too.
     #[error(
@@ -187,7 +189,14 @@ impl OpenError {
     /// Returns what to do if files are damaged or can't be accessed. Empty for other causes, which have their own advice.
     pub(crate) fn advice(&self) -> &'static str {
         let mut causes = std::iter::successors(self.source(), |&cause| cause.source());
-        if self.is_damage() {
+        let is_log = match self {
+            Self::Missing { path } => !path.ends_with(STATE_NAME),
+            _ => matches!(self, Self::Log(_)),
+        };
+        if self.is_damage() && !is_log {
+            " (move the directory of the partitions away, keep it, and start the node again: it copies the data \
+             from other nodes; if they lack it, see \"Partitions that wait for missing data\" in docs/operations.md)"
+        } else if self.is_damage() {
             " (if other nodes have replicas of all partitions, move the directory of the partitions away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md)"
         } else if causes.any(|cause| cause.downcast_ref::<std::io::Error>().is_some()) {
             " (check the disk, its free space and the permissions of the files, then start the node again)"

@@ -88,7 +88,7 @@ impl OfflineReader {
         if inbox.shard.index() == 0 {
             tracing::warn!(
                 target: "clusterkit::data",
-                "no majority of the cluster found; until there is one, this node only answers queries with `read=any`, from the data of its previous run; start the other nodes, or check the network"
+                "no majority of the cluster found; until there is one, this node only answers queries with `read=any`, from the data of its previous run; start the other nodes, check the network, or set the seeds if addresses have changed"
             );
         }
         loop {

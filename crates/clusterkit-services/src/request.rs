@@ -151,13 +151,17 @@ pub enum ServiceError {
     Queue(#[from] QueueRefusal),
     /// The response has an unknown format. The request may have taken effect.
     #[error(
-        "the response has an unknown format; the request may have taken effect; check the versions of the \
-         nodes"
+        "the response has an unknown format; the request may have taken effect; check that no other \
+         request had the same session and number, and check the versions of the nodes"
     )]
     Response(#[from] ResponseError),
     /// The requested values have more than [`GATHERED_BYTES_MAX`] bytes together, or exceed the limit of the call, and this value was left out. Request fewer keys
     /// at a time.
-    #[error("the values exceed {} MiB together; request fewer keys at a time", GATHERED_BYTES_MAX >> 20)]
+    #[error(
+        "the values exceed {} MiB together, or a lower limit that the call set; request fewer keys at a time, \
+         or raise that lower limit",
+        GATHERED_BYTES_MAX >> 20
+    )]
     ResponseTooLarge,
     /// The write failed or wasn't confirmed.
     #[error(transparent)]

@@ -2010,7 +2010,7 @@ pub mod owner_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Stores a write in this program, and then in all replicas that must have the write. Returns when the write may be
-        /// acknowledged to the client, or fails after 5 s. The partition is not handed over in the meantime.
+        /// acknowledged to the client, or fails within 6 s. The partition is not handed over in the meantime.
         pub async fn replicate(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplicateRequest>,
@@ -2125,7 +2125,7 @@ pub mod owner_service_server {
             tonic::Status,
         >;
         /// Stores a write in this program, and then in all replicas that must have the write. Returns when the write may be
-        /// acknowledged to the client, or fails after 5 s. The partition is not handed over in the meantime.
+        /// acknowledged to the client, or fails within 6 s. The partition is not handed over in the meantime.
         async fn replicate(
             &self,
             request: tonic::Request<super::ReplicateRequest>,

@@ -189,7 +189,7 @@ fn unreachable_text(reason: &Unreachable) -> Cow<'static, str> {
     match reason {
         Unreachable::ConnectFailed { reason } => format!("could not connect: {reason}").into(),
         Unreachable::Refused => "nothing listens there".into(),
-        Unreachable::Declined { reason } => format!("the node declined the connection: {reason}").into(),
+        Unreachable::Declined { reason } => format!("the handshake failed: {reason}").into(),
         Unreachable::TimedOut => "no response".into(),
         Unreachable::NotClusterKit => {
             "not a ClusterKit node; a seed must be the address of a node, such as 10.0.0.1:7000".into()
@@ -203,7 +203,13 @@ fn in_one_line(problems: &[FormingProblem]) -> String {
     if problems.is_empty() {
         return format!("waiting for more nodes; {ADVICE}");
     }
-    let line = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    let is_distinct = |problem: &&FormingProblem| match (*problem).clone() {
+        FormingProblem::Unreachable { addr, reason: Unreachable::Declined { reason } } => {
+            !problems.contains(&FormingProblem::Candidates(SearchProblem::Declined { addr, reason }))
+        }
+        _ => true,
+    };
+    let line = problems.iter().filter(is_distinct).map(ToString::to_string).collect::<Vec<_>>().join("; ");
     // A problem of the search has its own advice. An address that responds wrongly always causes such a problem.
     let has_advice = problems.iter().any(|problem| matches!(problem, FormingProblem::Candidates(_)));
     if has_advice { line } else { format!("{line}; {ADVICE}") }
@@ -384,7 +390,7 @@ pub enum DataDirError {
     /// The control-plane log could not be created or changed. Its earlier contents are intact. Start the node
     /// again once the cause is fixed.
     #[error(
-        "cannot change the control-plane log in {}: {}; check the disk, then restart",
+        "cannot change the control-plane log in {}: {}; check the disk, its free space and permissions, then retry",
         dir.display(), Chain(source)
     )]
     LogChange {
@@ -454,7 +460,10 @@ pub enum DataDirError {
     },
     /// A file could not be replaced. Either the old or the new version exists, and both are usable. Start the
     /// node again once the cause is fixed.
-    #[error("cannot write {}: {}; check the disk, then restart", file.display(), Chain(source))]
+    #[error(
+        "cannot write {}: {}; check the disk, its free space and permissions, then retry",
+        file.display(), Chain(source)
+    )]
     Write {
         /// Path of the file.
         file: PathBuf,
@@ -467,7 +476,7 @@ pub enum DataDirError {
 pub(crate) type DirResult<T> = Result<T, DataDirError>;
 
 /// Advice for every unusable file. Following the advice discards the contents of the data directory.
-const START_EMPTY: &str = "start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
+pub(crate) const START_EMPTY: &str = "start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
 
 impl DataDirError {
     pub(crate) fn of_lock(dir: &Path, error: LockError) -> Self {
@@ -555,4 +564,17 @@ const REASON_CHARS_MAX: usize = 200;
 pub(crate) fn reason_of(error: &(dyn Error + Send + Sync + 'static)) -> String {
     let printable = |character: char| if character.is_control() { ' ' } else { character };
     Chain(error).to_string().chars().map(printable).take(REASON_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_handshake_is_listed_once() {
+        let (addr, reason) = ("a:1".to_owned(), "too old".to_owned());
+        let of_search = SearchProblem::Declined { addr: addr.clone(), reason: reason.clone() };
+        let of_address = FormingProblem::Unreachable { addr, reason: Unreachable::Declined { reason } };
+        assert_eq!(in_one_line(&[of_address, of_search.clone().into()]), of_search.to_string());
+    }
 }

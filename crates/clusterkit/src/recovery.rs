@@ -22,7 +22,7 @@ use clusterkit_core::topology::Topology;
 use clusterkit_storage::disk::{Disk, RealDisk};
 
 use crate::coordinator::raft::RaftFiles;
-use crate::error::DataDirError;
+use crate::error::{DataDirError, START_EMPTY};
 use crate::node::{DataDir, KnownMembers, MEMBERS_FILE, Membership, notes, random_u64};
 
 /// The data directory of a stopped node, prepared to become a new cluster.
@@ -121,17 +121,23 @@ impl Recovery {
     }
 }
 
+/// Formats `error`, and replaces advice that only applies to the start of a node.
+fn with_recovery_advice(error: &DataDirError) -> String {
+    let text = error.to_string().replace(START_EMPTY, "recover from another node, and keep this directory");
+    text.replace(" or choose another --data-dir", "")
+}
+
 /// A node cannot continue as a new cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
     /// The data directory cannot be used.
-    #[error(transparent)]
+    #[error("{}", with_recovery_advice(.0))]
     DataDir(#[from] DataDirError),
     /// The node was not a member in the last topology that it knew.
     #[error("the data directory does not describe a cluster with this node; recover from another node")]
     State(#[from] Rejected),
     /// The operating system returned no random bytes for the id of the new cluster.
-    #[error("cannot create an id for the new cluster; try again")]
+    #[error("no random bytes for the id of the new cluster; check that getrandom is allowed")]
     Random,
 }

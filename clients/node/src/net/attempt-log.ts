@@ -21,7 +21,8 @@ export class AttemptLog {
   }
 
   unavailable(): UnavailableError {
-    const message = `no node could execute the request before the deadline: ${this}; retry later`;
+    const remedy = "retry later; if no node responds, check the addresses and the CA";
+    const message = `no node could execute the request before the deadline: ${this}; ${remedy}`;
     return new UnavailableError(message, { requestId: this.requestId });
   }
 }

@@ -89,7 +89,8 @@ class FailedAttempts:
         self._reasons.append(f"{address}: {reason}")
 
     def unavailable(self) -> UnavailableError:
-        message = f"no node could execute the request before the deadline: {self}; retry later"
+        remedy = "retry later; if no node responds, check the addresses and the CA"
+        message = f"no node could execute the request before the deadline: {self}; {remedy}"
         return UnavailableError(message, request_id=self.request_id)
 
     def __str__(self) -> str:

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::json::ReachedLimit;
@@ -246,7 +247,14 @@ impl GraphQuery {
         if json.len() > QUERY_BYTES_MAX {
             return Err(InvalidQuery::new("", format!("too long; use at most {QUERY_BYTES_MAX} bytes")));
         }
-        let describe = |error: &serde_json::Error| format!("{error}; see \"Queries\" in docs/graph.md");
+        let describe = |error: &serde_json::Error| {
+            // Serde reports an enum without exactly one field as a syntax error.
+            let (text, is_json) = (error.to_string(), serde_json::from_slice::<IgnoredAny>(json).is_ok());
+            let is_enum = is_json && text.starts_with("expected value")
+                || text.starts_with("invalid type: unit variant");
+            let text = if is_enum { "expected an object with exactly one field" } else { &text };
+            format!("{text}; see \"Queries\" in docs/graph.md")
+        };
         let mut reader = serde_json::Deserializer::from_slice(json);
         let query: Self = serde_path_to_error::deserialize(&mut reader)
             .map_err(|error| InvalidQuery::new(pointer(error.path()), describe(error.inner())))?;
@@ -344,6 +352,18 @@ fn pointer(path: &serde_path_to_error::Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_or_second_variant_is_not_reported_as_invalid_json() {
+        let check = |json: &str, expect: &str| {
+            let problem = GraphQuery::from_json(json.as_bytes()).expect_err("invalid").problem;
+            assert!(problem.starts_with(expect), "{json}: {problem}");
+        };
+        check(r#"{"find":{}}"#, "expected an object with exactly one field");
+        check(r#"{"find":{"nodes":{},"limit":5}}"#, "expected an object with exactly one field");
+        check(r#"{"find":{"count":{"of":"edges"}}}"#, "expected an object with exactly one field");
+        check(r#"{"find":}"#, "expected value");
+    }
 
     #[test]
     fn errors_have_the_position_as_a_json_pointer() {

@@ -140,7 +140,7 @@ pub enum KvRefusal {
     KeyEmpty,
     /// The value isn't the decimal text of an `i64`. A retry helps after the value was replaced.
     #[error(
-        "the value isn't a whole number of 64 bits without leading zeros, such as 42; replace the value first"
+        "the value isn't a 64-bit integer such as 42, without spaces, line breaks or leading zeros; replace it first"
     )]
     NotANumber,
     /// The entry doesn't exist. A retry helps after it was created.

@@ -152,7 +152,8 @@ impl QueueLimit {
 
     fn advice(self) -> &'static str {
         match self {
-            Self::BatchBytes | Self::Jobs | Self::JobsAtOnce => "split the request",
+            Self::BatchBytes | Self::Jobs => "split the request",
+            Self::JobsAtOnce => "split the request, or raise the rate limit's `capacity` (--burst)",
             Self::AttributesBytes | Self::KeyBytes | Self::ReasonBytes | Self::GroupBytes => {
                 "send fewer bytes"
             }

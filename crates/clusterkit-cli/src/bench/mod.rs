@@ -27,12 +27,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a benchmark, and prints the results.
 pub(crate) async fn run(command: &Bench) -> Result {
-    match command {
-        Bench::All(options) => measure_all(options).await,
-        Bench::Kv(options) => kv::measure(options).await,
-        Bench::Graph(options) => graph::measure(options).await,
-        Bench::Queue(options) => queue::measure(options).await,
-    }
+    let (target, outcome) = match command {
+        Bench::All(options) => (&options.target, measure_all(options).await),
+        Bench::Kv(options) => (&options.target, kv::measure(options).await),
+        Bench::Graph(options) => (&options.target, graph::measure(options).await),
+        Bench::Queue(options) => (&options.target, queue::measure(options).await),
+    };
+    if target.nodes.is_some() { outcome.map_err(Failure::in_local_cluster) } else { outcome }
 }
 
 async fn measure_all(&BenchAll { ref target, seconds, format }: &BenchAll) -> Result {

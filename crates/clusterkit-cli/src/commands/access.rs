@@ -109,7 +109,9 @@ async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
 fn join_command(token: &str, topology: &Topology) -> String {
     let alive: Vec<_> = topology.nodes.iter().filter(|node| node.status == "alive").take(SEEDS_MAX).collect();
     let seeds = alive.iter().map(|node| node.node_addr.as_str()).collect::<Vec<_>>().join(",");
-    let any_host = |addr: &str| format!(":{}", port_of(addr).unwrap_or(0));
+    let any_host = |addr: &str| {
+        format!("{}:{}", if addr.starts_with('[') { "[::]" } else { "" }, port_of(addr).unwrap_or(0))
+    };
     let mut options = vec!["--seeds".to_owned(), seeds];
     if let Some(node) = alive.first() {
         let (listen, public) = (any_host(&node.node_addr), any_host(&node.public_addr));
@@ -149,4 +151,19 @@ async fn show<T: DeserializeOwned + Serialize>(
     text: impl FnOnce(&T) -> String,
 ) -> Result {
     super::show(&cli::KvRemote { ns: None, remote: to.clone() }, method, path, body, text).await
+}
+
+#[cfg(test)]
+mod tests {
+    use clusterkit_api::cluster::Node;
+
+    use super::*;
+
+    #[test]
+    fn a_node_joins_an_ipv6_cluster_on_ipv6_ports() {
+        let (node_addr, public_addr) = ("[fd00::1]:7000".to_owned(), "10.0.0.1:8080".to_owned());
+        let node = Node { status: "alive".to_owned(), node_addr, public_addr, ..Node::default() };
+        let command = join_command("ckj_a", &Topology { nodes: vec![node], ..Topology::default() });
+        assert!(command.ends_with("--listen '[::]:7000' --http-addr :8080"), "{command}");
+    }
 }

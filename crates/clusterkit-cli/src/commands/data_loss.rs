@@ -60,6 +60,9 @@ async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result 
         })
     } else {
         let changed = admin.dismiss_data_loss(partitions).await?;
-        print(output, &changed, |_| format!("the data loss of {affected} is dismissed"))
+        print(output, &changed, |done| match done.changed {
+            true => format!("the data loss of {affected} is dismissed"),
+            false => "no partition is affected".to_owned(),
+        })
     }
 }

@@ -115,7 +115,7 @@ fn tables(results: &GraphResults) -> String {
     }
     if !results.dangling.is_empty() {
         let missing: Vec<_> = results.dangling.iter().map(ElementId::as_str).collect();
-        tables.push(format!("edges lead to missing nodes: {}\n", missing.join(", ")));
+        tables.push(format!("nodes that don't exist: {}\n", missing.join(", ")));
     }
     if tables.is_empty() {
         tables.push("no results\n".to_owned());
@@ -196,7 +196,13 @@ async fn stats(to: &KvRemote) -> Result {
     let mut stats = json!(counts);
     stats["equal"] = check.equal.into();
     print(to.remote.output(), &stats, |_| {
-        let ends = if check.equal { "stored at both nodes" } else { "some are not yet stored at both nodes" };
+        let ends = match (check.equal, counts.waiting) {
+            (true, _) => "stored at both nodes",
+            (false, 0) => {
+                "some differ at their two nodes; if this persists without writes, see docs/graph.md"
+            }
+            (false, _) => "some are not yet stored at both nodes",
+        };
         table::properties([
             ("nodes", counts.nodes.to_string()),
             ("edges", counts.edges.to_string()),

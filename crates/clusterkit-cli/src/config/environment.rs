@@ -230,7 +230,7 @@ mod tests {
         check("CK_BOOTSTRAP", "maybe", "use true or false");
         let role = "invalid value 'witness' for '--role <ROLE>' [possible values: voter, learner]";
         check("CK_ROLE", "witness", role);
-        check("CK_HEARTBEAT", "200", "a duration is a number and a unit, as in 200ms, 30s, 5m or 2h");
+        check("CK_HEARTBEAT", "200", "a duration is a whole number and ms, s, m or h, as in 30s or 24h");
         check("CK_METADATA", "rack", "metadata must be key=value, as in rack=r12");
     }
 }

@@ -73,6 +73,11 @@ fn invalid(path: &Path, text: &str, line: u64, message: String) -> ConfigError {
     }
     let index = usize::try_from(line.saturating_sub(1)).unwrap_or(usize::MAX);
     let shown = text.lines().nth(index).unwrap_or_default().trim().chars().take(SHOWN_CHARS_MAX).collect();
+    // The parsers name the types of Rust, and the YAML parser calls every value a string.
+    let message = ["invalid u32", "invalid u64", "expected u32", "expected usize"]
+        .into_iter()
+        .fold(message, |message, part| message.replace(part, "expected a small positive whole number"))
+        .replace("expected string scalar", "expected a single value");
     ConfigError::Malformed { file, line, shown, message }
 }
 
@@ -197,7 +202,7 @@ mod tests {
             assert!(error.starts_with(place), "{error}");
             assert_eq!(error.lines().count(), 1, "{error}");
         };
-        check("yaml", "node_id: a\nexpect: three\n", "/node.yaml:2: ");
+        check("yaml", "node_id: a\nexpect: three\n", "/node.yaml:2: expected a small positive");
         check("yaml", "node_id: [a\n", "/node.yaml:");
         check("yaml", "zone: a\nzone: b\n", "/node.yaml:2: ");
         check("yaml", "heartbeat: 200\n", "/node.yaml:1: ");

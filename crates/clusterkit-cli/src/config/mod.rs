@@ -217,8 +217,8 @@ pub(crate) enum ConfigError {
     /// A size is below its minimum.
     #[error("{option} is too small; use at least {}MiB", bytes_min >> 20)]
     TooSmall { option: &'static str, bytes_min: u64 },
-    /// The times of the failure detector contradict each other.
-    #[error("--heartbeat and --dead-after contradict each other: {0}")]
+    /// The times of the failure detector are 0 or contradict each other.
+    #[error("invalid --heartbeat or --dead-after; use a heartbeat above 0 and below half of --dead-after")]
     Times(#[from] member::InvalidConfig),
     /// The file has a key that is not a setting.
     #[error("{}:{line}: unknown key {key:?}; {}", file.display(), hint(nearest.as_deref()))]

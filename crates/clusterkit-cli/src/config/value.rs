@@ -21,7 +21,7 @@ impl FromStr for Span {
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
         let span = parse_duration(text).map(Self);
-        span.ok_or("a duration is a number and a unit, as in 200ms, 30s, 5m or 2h")
+        span.ok_or("a duration is a whole number and ms, s, m or h, as in 30s or 24h")
     }
 }
 

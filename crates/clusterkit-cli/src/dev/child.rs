@@ -87,8 +87,9 @@ impl NodeProcess {
     /// Describes why the child has ended, in one line.
     pub(crate) fn exit_report(&self, status: &io::Result<ExitStatus>) -> String {
         let status = || status.as_ref().map_or_else(ToString::to_string, ToString::to_string);
+        let log = self.plan.log.display();
         let reason = last_error(&self.plan.log)
-            .unwrap_or_else(|| format!("{}; see {}", status(), self.plan.log.display()));
+            .unwrap_or_else(|| format!("{}; see {log}, which only `dev --data` keeps at the end", status()));
         format!("{} has ended: {reason}", self.plan.id)
     }
 }

@@ -138,6 +138,7 @@ async fn are_ready(admins: &[Admin]) -> bool {
 fn not_formed(response: Result<Topology, Error>) -> Failure {
     let last = match response {
         Ok(topology) => format!("{} alive", counted(count_alive(&topology), "node")),
+        Err(Error::Unavailable { reasons }) => reasons.to_string(),
         Err(error) => error.to_string(),
     };
     Failure::NotFormed { seconds: FORM_TIMEOUT.as_secs(), last }

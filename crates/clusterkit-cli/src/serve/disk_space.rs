@@ -40,14 +40,14 @@ pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &P
         () = wait_for_room(&config.data_dir) => {}
     }
     tracing::info!("the disk has free space again; restarting the node");
-    let program = crate::own_program().map_err(Failure::Runtime)?;
+    let program = crate::own_program().map_err(Failure::Spawn)?;
     let mut command = Command::new(program);
     // The token has been read, and the node no longer needs it.
     if has_token_from_input(config) {
         command.stdin(Stdio::null());
     }
     // `exec` only returns if it has failed.
-    Err(Failure::Runtime(command.args(std::env::args_os().skip(1)).exec()))
+    Err(Failure::Spawn(command.args(std::env::args_os().skip(1)).exec()))
 }
 
 /// A node that has failed to start may still need its join token, but standard input can be read only once.

@@ -279,6 +279,29 @@ fn commands_read_write_export_and_import_keys() {
 }
 
 #[test]
+fn the_error_for_an_invalid_cursor_has_no_misleading_advice() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let check = |args: &[&str], misleading: &str| {
+        let refused = plan.ask(args);
+        assert!(refused.code == Some(1) && !refused.stderr.contains(misleading), "{}", refused.stderr);
+    };
+    check(&["kv", "watch", "--prefix", "a", "--after", "x"], "continue with");
+    check(&["kv", "export", "--cursor", "x"], "continue with");
+    check(&["kv", "scan", "--cursor", &"x".repeat(17_000)], "not a ClusterKit node");
+}
+
+#[test]
+fn an_export_to_a_dash_goes_to_standard_output() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    fine(&plan.ask(&["kv", "put", "a", "1"]));
+    let mut export = clusterkit(&["kv", "export", "--file", "-", "--url", &plan.http]);
+    export.current_dir(home.path());
+    assert_eq!(crate::harness::finish(export).stdout, plan.ask(&["kv", "export"]).stdout);
+}
+
+#[test]
 fn a_value_is_read_from_standard_input_unchanged() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

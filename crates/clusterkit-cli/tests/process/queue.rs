@@ -532,7 +532,7 @@ fn a_job_that_is_too_large_is_not_cut_at_a_line_break() {
         command.stdin(File::open(input).expect("opened"));
         finish(command)
     };
-    enqueue("\nmore").assert_refused(1, "the job has too many bytes");
+    enqueue("\nmore").assert_refused(1, "the payload has more than 1048576 bytes");
     assert_eq!(enqueue("\n").code, Some(0));
 }
 

@@ -71,7 +71,7 @@ fn invalid_settings_are_refused_before_the_data_directory_is_created() {
     check(&["--config", &malformed], "malformed.yaml:");
     check(
         &["--config", &value],
-        "value.toml:1: invalid type: string \"three\", expected u32, in \"expect = 'three'\"",
+        "value.toml:1: invalid type: string \"three\", expected a small positive whole number, in \"expect = 'three'\"",
     );
     check(&["--config", "no-such-file.yaml"], "cannot read no-such-file.yaml: ");
     check(&["--listen", "127.0.0.1"], "invalid --listen \"127.0.0.1\"; use host:port, as in 127.0.0.1:7000");
@@ -81,7 +81,7 @@ fn invalid_settings_are_refused_before_the_data_directory_is_created() {
     check(&["--join-token", "ckj_secret"], "unexpected argument '--join-token'");
     check(&["--cluster-name", ""], "invalid cluster name; use 1 to 64 bytes");
     check(&["--partitions", "0"], "invalid partitions 0; use 1 to 16384");
-    check(&["--heartbeat", "2s"], "--heartbeat and --dead-after contradict each other");
+    check(&["--heartbeat", "2s"], "invalid --heartbeat or --dead-after");
     check(&["--log-level", "loud"], "--log-level \"loud\": use error, warn, info");
     run(&["serve"]).assert_refused(2, "missing node id; set --node-id, CK_NODE_ID");
     run(&["serve", "--node-id", "-x"]).assert_refused(2, "'-x'");

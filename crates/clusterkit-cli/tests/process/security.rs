@@ -231,15 +231,44 @@ fn unread_responses_use_up_only_the_share_of_their_client() {
     crate::harness::eventually("the memory is free", begin);
 }
 
+/// Writes a PEM file, and returns its path.
+fn write_pem(home: &tempfile::TempDir, name: &str, label: &str, der: &[u8]) -> String {
+    let (file, text) = (home.path().join(name), clusterkit_api::text::to_base64(der));
+    fs::write(&file, format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n")).expect("a file");
+    file.display().to_string()
+}
+
+#[test]
+fn node_and_client_report_an_expired_certificate() {
+    let home = tempfile::tempdir().expect("a directory");
+    let signing_key = rcgen::KeyPair::generate().expect("a key");
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a valid name");
+    params.not_after = rcgen::date_time_ymd(1980, 1, 1);
+    let expired = params.self_signed(&signing_key).expect("a certificate");
+    let certificate = write_pem(&home, "own.pem", "CERTIFICATE", expired.der());
+    let key = write_pem(&home, "key.pem", "PRIVATE KEY", &signing_key.serialize_der());
+    let options = [
+        "--bootstrap",
+        "--partitions=1",
+        "--replication-factor=1",
+        "--public-cert",
+        &certificate,
+        "--public-key",
+        &key,
+    ];
+    let plan = NodePlan::new(home.path(), "node-1", &options);
+    let node = plan.start();
+    serves(&plan);
+    let url = format!("https://{}", plan.http.replace("127.0.0.1", "localhost"));
+    let status = crate::harness::run(&["status", "--url", &url, "--ca", &certificate]);
+    assert!(status.stderr.contains("renew the node's certificate"), "{status:?}");
+    assert_eq!(node.stdout().matches("certificate has expired").count(), 1, "{}", node.stdout());
+}
+
 #[test]
 fn the_public_port_presents_the_certificate_of_the_operator() {
     let home = tempfile::tempdir().expect("a directory");
-    let write = |name: &str, label: &str, der: &[u8]| {
-        let (file, text) = (home.path().join(name), clusterkit_api::text::to_base64(der));
-        fs::write(&file, format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n"))
-            .expect("a file");
-        file.display().to_string()
-    };
+    let write = |name, label, der: &[u8]| write_pem(&home, name, label, der);
     let [own, other] = [(); 2].map(|()| {
         rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()])
             .expect("a certificate")

@@ -471,7 +471,7 @@ pub enum Rejected {
     /// The command doesn't apply to the partition's current state, for example because no move is in
     /// progress.
     #[error(
-        "the command does not apply to the current state of {partition}; read the topology again, and if the partition is moving or has no leader, retry later"
+        "the command does not apply to the current state of {partition}; check that the command is still needed, and if the partition is moving or has no leader, retry later"
     )]
     OtherState {
         /// The partition.
@@ -514,7 +514,7 @@ pub enum Rejected {
     },
     /// Some partitions would lose their last complete copy.
     #[error(
-        "{} partition(s) would lose their last complete copy; start the nodes that are down and drain the node instead; if its disk is lost for good, see `clusterkit data-loss list`",
+        "{} partition(s) would lose their last complete copy; start the nodes that are down and drain the node instead; if its disk is lost for good, see `clusterkit data-loss list`, and start a node with its id and an empty data directory if no replica is left",
         partitions.len()
     )]
     WouldLoseData {

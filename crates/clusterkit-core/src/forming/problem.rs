@@ -41,7 +41,7 @@ pub enum SearchProblem {
         theirs: String,
     },
     /// The node at this address declines connections, for example because its version is too different.
-    #[error("the node at {addr} declined the connection: {reason}; if this lasts, check its log")]
+    #[error("the handshake with {addr} failed: {reason}; if this lasts, check the logs of both nodes")]
     Declined {
         /// Address of the node.
         addr: String,
@@ -103,7 +103,9 @@ pub enum SearchProblem {
     /// good, start the remaining nodes again with empty data directories. They can't just vote again, because
     /// the cluster may already have formed with the help of the lost node.
     #[error(
-        "the vote of round {round} is not confirmed by {nodes:?}; start these nodes with their previous data directories"
+        "the vote of round {round} is not confirmed by {nodes:?}; start these nodes with their previous data \
+         directories, or check the network; if a directory is lost for good and no cluster has formed, start \
+         all nodes with empty data directories"
     )]
     VotesMissing {
         /// Round of the vote.
@@ -112,10 +114,10 @@ pub enum SearchProblem {
         nodes: Vec<NodeId>,
     },
     /// A cluster with this name exists, but it has not admitted this node for longer than joining takes,
-    /// because it has no controller backed by a majority. Start its other members with their previous data
+    /// usually because no majority backs a controller. Start its other members with their previous data
     /// directories. To give up the data of that cluster, stop its members before you start this node.
     #[error(
-        "cluster {cluster} exists, with member {node} at {addr}, but has no majority, so this node cannot join; start its other members with their previous data directories, or to form a new cluster, stop its members and restart this node"
+        "cluster {cluster} exists, with member {node} at {addr}, but has not admitted this node; check that this address is right; if the cluster has no majority, start its other members with their previous data directories, or to form a new cluster, stop its members and restart this node"
     )]
     ClusterUnavailable {
         /// Id of the cluster.

@@ -237,7 +237,7 @@ impl fmt::Display for HealthReason {
                 write!(
                     f,
                     "the disk of {node} is nearly full ({free} MiB free): writes that add data are refused \
-                     until {needed} MiB are free; delete data or make room on the disk"
+                     until {needed} MiB are free; make room on the disk, or delete data unless deletes are refused too"
                 )
             }
             Self::DiskScarce { node, free_bytes, reserve_bytes } => {

@@ -84,7 +84,7 @@ pub(crate) use self::limits::QUEUED_BYTES_MAX;
 pub(crate) use self::log_worker::{BackgroundTask, LogInput, LogWorker};
 pub(crate) use self::maintenance::Maintenance;
 pub use self::open::OpenError;
-pub(crate) use self::open::{LOG_NAME, NodeStorage, Options, StateOptions, set_aside};
+pub(crate) use self::open::{LOG_NAME, NodeStorage, Options, STATE_NAME, StateOptions, set_aside};
 pub(crate) use self::query_worker::{QueryResult, QueryWorker, QueuedQuery};
 pub(crate) use self::queue::{Queue, StateQueue};
 pub(crate) use self::snapshot::{Receiver, Snapshots};

@@ -32,7 +32,7 @@ pub(crate) const LOG_NAME: &str = "log";
 const LOG_ASIDE_NAME: &str = "log.damaged-1";
 /// Without this file, the log would be created anew, and all states would count as orphaned.
 const LOG_FORMAT_NAME: &str = "log/format";
-const STATE_NAME: &str = "state";
+pub(crate) const STATE_NAME: &str = "state";
 
 /// Options to open the storage of a node.
 #[derive(Debug, Clone)]
@@ -120,7 +120,7 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The identity file of the storage could not be written. Retry only in a new process.
-    #[error("the identity file of the storage could not be written; check the disk, then restart")]
+    #[error("cannot write the identity file of the storage{}", self.advice())]
     IdentityUnwritten(#[source] WriteFileError),
     /// Another process uses the directory, or it can't be locked.
     #[error("the storage cannot be locked{}", self.advice())]
@@ -129,7 +129,7 @@ pub enum OpenError {
     #[error("the log cannot be opened{}", self.advice())]
     Log(#[source] shared_log::OpenError),
     /// The log could not be repaired. Durable data is unchanged.
-    #[error("the log cannot be changed; check the disk, then restart")]
+    #[error("the log cannot be changed; check the disk, its free space and permissions, then restart")]
     LogChange(#[source] ChangeError),
     /// A part of the storage is missing. Move the rest aside, and have the other nodes send everything again.
     #[error("{} is missing{}", path.display(), self.advice())]
@@ -147,7 +147,10 @@ pub enum OpenError {
     #[error("the system provides no random numbers: {0}; check that getrandom is allowed")]
     Randomness(getrandom::Error),
     /// The state store failed.
-    #[error("the state store cannot be read; check the disk and its free space, then restart")]
+    #[error(
+        "the state store cannot be recovered; {}",
+        if matches!(.0, StateError::Engine(_)) { "restart" } else { "check the disk and its free space, then restart" }
+    )]
     State(#[source] StateError),
     /// The state store can't be opened.
     #[error("the state store cannot be opened{}", self.advice())]

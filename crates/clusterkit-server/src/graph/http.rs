@@ -223,7 +223,7 @@ fn element(request: &HttpRequest) -> Result<(ElementId, Option<Cid>)> {
     let Some(tag) = request.headers.get(header::IF_MATCH) else { return Ok((id, None)) };
     let tag = tag.to_str().unwrap_or_default().trim();
     let cid = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"')?.parse().ok());
-    let cid = cid.ok_or_else(|| invalid(format!("invalid `if-match` {tag}; use one `etag`")))?;
+    let cid = cid.ok_or_else(|| invalid(format!("invalid `if-match` {tag}; use one `etag` in quotes")))?;
     Ok((id, Some(cid)))
 }
 
@@ -281,6 +281,6 @@ fn parse_seen(text: &str) -> Result<BTreeMap<PartitionId, u64>> {
     };
     let pairs: Option<_> = text.split(',').map(pair).collect();
     pairs.map(highest_offsets).ok_or_else(|| {
-        invalid(format!("invalid `seen` \"{text}\"; use partitions and indexes as in 3:170,5:12"))
+        invalid(format!("invalid `seen` \"{text}\"; use partitions and offsets as in 3:170,5:12"))
     })
 }

@@ -303,7 +303,7 @@ fn write_response(reply: Reply<Option<WriteOutcome>>) -> Response {
 /// Parses a time to live.
 pub(super) fn ttl(text: &str) -> Result<Deadline> {
     parse_duration(text).map(Deadline::After).ok_or_else(|| {
-        invalid(format!("invalid `ttl` \"{text}\"; use a duration as in 500ms, 30s, 5m or 2h"))
+        invalid(format!("invalid `ttl` \"{text}\"; use a whole number and ms, s, m or h, as in 30s"))
     })
 }
 
@@ -325,7 +325,7 @@ fn condition(headers: &HeaderMap) -> Result<Condition> {
         (None, None) => Ok(Condition::Any),
         (Some("*"), None) => Ok(Condition::MustExist),
         (Some(tag), None) => {
-            let wrong = || invalid(format!("invalid `if-match` {tag}; use `*` or one `etag`"));
+            let wrong = || invalid(format!("invalid `if-match` {tag}; use `*` or one `etag` in quotes"));
             Ok(Condition::VersionIs(version(tag).ok_or_else(wrong)?))
         }
         (None, Some("*")) => Ok(Condition::MustNotExist),

@@ -201,7 +201,7 @@ fn check_settled(outcome: SettleOutcome) -> Result<()> {
         SettleOutcome::Done => Ok(()),
         SettleOutcome::Stale => Err(CallError::new(
             code::STALE_LEASE,
-            "the lease has ended, and another worker may have the job; stop working on it",
+            "the lease has ended or its id is wrong, and another worker may have the job; stop working on it",
         )),
         SettleOutcome::Unknown => Err(CallError::new(
             code::JOB_NOT_FOUND,

@@ -136,7 +136,9 @@ impl CallError {
         let is_unknown = self.details.partition.is_some_and(|partition| partition.0 >= partition_count);
         (self.code, self.details.detail) = if is_unknown {
             let last = partition_count - 1;
-            let detail = format!("there is no such partition; use a number from 0 to {last}");
+            let detail = format!(
+                "there is no such partition; use a number from 0 to {last}, or an id of this cluster"
+            );
             (code::UNKNOWN_PARTITION, detail)
         } else {
             (code::UNAVAILABLE, "this node was still starting; try again".to_owned())

@@ -64,9 +64,9 @@ pub(super) fn consistency(read: Option<ReadParam>, min_index: Option<u64>) -> Re
 /// Parses a duration of at most [`TIMEOUT_MAX`].
 pub(super) fn duration(name: &str, text: &str, min: Duration) -> Result<Duration> {
     parse_duration(text).filter(|found| (min..=TIMEOUT_MAX).contains(found)).ok_or_else(|| {
-        let max = TIMEOUT_MAX.as_secs();
+        let (min, max) = (min.as_millis(), TIMEOUT_MAX.as_secs());
         invalid(format!(
-            "invalid `{name}` \"{text}\"; use a whole number with a unit, such as 500ms, up to {max}s"
+            "invalid `{name}` \"{text}\"; use a whole number with a unit, from {min}ms up to {max}s"
         ))
     })
 }

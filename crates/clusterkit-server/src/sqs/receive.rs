@@ -20,7 +20,7 @@ use super::message::{
     AttributeValue, DEDUPLICATION_ID, GROUP_ID, MESSAGE_ID, SOURCE_ARN, TRACE_HEADER, from_headers, header,
     is_valid_text, md5_of_attributes, md5_of_body, message_id, receipt_handle, sequence_number,
 };
-use super::settings::{RETENTION, Settings, VISIBILITY, VISIBILITY_MIN, WAIT};
+use super::settings::{RETENTION, Settings, VISIBILITY, VISIBILITY_MIN, WAIT, WAIT_PARAMETER};
 use super::settle::settle_one;
 
 /// Maximum number of leases in one call, while all messages that it finds leave the queue instead of being delivered.
@@ -50,7 +50,7 @@ pub(super) async fn receive(queue: Queue<'_>, input: ReceiveInput) -> Result<Val
         return Err(invalid(format!("invalid MaxNumberOfMessages; use 1 to {ENTRIES_MAX}")));
     }
     let visibility = input.visibility_timeout.map(|seconds| VISIBILITY.seconds(seconds)).transpose()?;
-    let wait = input.wait_time_seconds.map(|seconds| WAIT.seconds(seconds)).transpose()?;
+    let wait = input.wait_time_seconds.map(|seconds| WAIT_PARAMETER.seconds(seconds)).transpose()?;
     let settings = queue.settings().await?;
     let mut visibility = visibility.or(settings.seconds(&VISIBILITY)).map(|it| it.max(VISIBILITY_MIN));
     if visibility.is_none() && settings.seconds(&RETENTION).is_some() {

@@ -23,6 +23,7 @@ pub(super) const RETENTION: Number = Number { name: "MessageRetentionPeriod", ra
 pub(super) const VISIBILITY: Number =
     Number { name: "VisibilityTimeout", range: 0..=VISIBILITY_MAX.as_secs() };
 pub(super) const WAIT: Number = Number { name: "ReceiveMessageWaitTimeSeconds", range: 0..=20 };
+pub(super) const WAIT_PARAMETER: Number = Number { name: "WaitTimeSeconds", ..WAIT };
 const RECEIVES: Number = Number { name: "maxReceiveCount", range: 1..=1_000 };
 /// Value of `maxReceiveCount` if a redrive policy has none.
 const RECEIVES_DEFAULT: u64 = 10;

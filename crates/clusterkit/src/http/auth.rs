@@ -251,8 +251,9 @@ fn unknown_access_key() -> Problem {
 }
 
 fn unauthenticated(reason: &str) -> Problem {
-    let detail =
-        format!("{reason}; send `authorization: Bearer <token>` with a token of `clusterkit token create`");
+    let detail = format!(
+        "{reason}; send `authorization: Bearer <token>` with a token of `clusterkit token create`, or set CK_TOKEN for the command line"
+    );
     Problem::new(code::UNAUTHENTICATED, detail)
 }
 

@@ -188,7 +188,9 @@ fn bare(response: &Response, instance: &str) -> Option<Problem> {
     let codes = [code::NOT_FOUND, code::METHOD_NOT_ALLOWED, code::BODY_TOO_LARGE, code::INTERNAL];
     let code = codes.into_iter().find(|code| code.status() == response.status())?;
     let detail = match code {
-        code::NOT_FOUND => format!("there is no route {instance}; see /v1/openapi.json for all routes"),
+        code::NOT_FOUND => {
+            format!("there is no route {instance}; see /v1/openapi.json, and write `/` in a key or id as %2F")
+        }
         code::METHOD_NOT_ALLOWED => {
             format!("{instance} does not support this method; see the header `allow`")
         }

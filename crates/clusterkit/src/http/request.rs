@@ -46,15 +46,29 @@ impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 ///
 /// # Errors
 ///
-/// Names the field that is wrong, unknown or missing.
+/// Names the field that is unknown or missing, or quotes the text up to a wrong value.
 pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { b"{}" } else { body };
-    serde_json::from_slice(body).map_err(|error| match error.is_data() {
-        true => field_problem(error.to_string()),
-        false => {
-            Problem::new(code::MALFORMED_JSON, format!("the body is not JSON: {error}; correct its syntax"))
-        }
-    })
+    serde_json::from_slice(body).map_err(|error| json_problem(&error, body))
+}
+
+fn json_problem(error: &serde_json::Error, body: &[u8]) -> Problem {
+    const EXCERPT_BYTES: usize = 40;
+    let text = error.to_string();
+    if !error.is_data() {
+        return Problem::new(
+            code::MALFORMED_JSON,
+            format!("cannot parse the body as JSON: {text}; correct it"),
+        );
+    }
+    if !text.starts_with("invalid ") || error.column() == 0 {
+        return field_problem(text);
+    }
+    // Serde doesn't name the field of a wrong value. Tracking the path would compile each parser a second time.
+    let line = body.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
+    let end = error.column().min(line.len());
+    let excerpt = String::from_utf8_lossy(&line[end.saturating_sub(EXCERPT_BYTES)..end]);
+    Problem::invalid(format!("{}; correct the value at the end of: {}", shortened(text), excerpt.trim()))
 }
 
 /// Checks that the `content-type` of a JSON body is `application/json`. An empty body needs no `content-type`. This
@@ -263,7 +277,8 @@ impl<S: Sync + Send> FromRequestParts<S> for PartitionInPath {
 
 async fn text_in_path<S: Sync + Send>(parts: &mut Parts, state: &S) -> Result<String, Problem> {
     let path = Path::<String>::from_request_parts(parts, state).await;
-    path.map(|Path(text)| text).map_err(|rejection| Problem::invalid(rejection.body_text()))
+    let invalid = |reason| Problem::invalid(format!("{reason}; percent-encode the path as UTF-8"));
+    path.map(|Path(text)| text).map_err(|rejection| invalid(rejection.body_text()))
 }
 
 pub(super) fn parse_partition(text: &str) -> Result<PartitionId, Problem> {
@@ -329,6 +344,13 @@ mod tests {
         let (parts, body) = request.body(body).expect("valid request").into_parts();
         let refused = read_body(&parts.headers, body, 5).await.expect_err("too large");
         assert_eq!(refused.code(), code::BODY_TOO_LARGE);
+    }
+
+    #[test]
+    fn the_error_for_a_wrong_value_shows_its_field() {
+        let body = b"{\n  \"a\": 1,\n  \"priority\": 300\n}";
+        let problem = parse_json::<std::collections::BTreeMap<String, u8>>(body).expect_err("too large");
+        assert!(problem.detail().ends_with("at the end of: \"priority\": 300"), "{}", problem.detail());
     }
 
     #[test]

@@ -18,7 +18,7 @@ use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::MembershipStage;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::identity::DataDir;
 use super::message::{self, Enrol, EnrolResponse, kind};
@@ -120,7 +120,7 @@ impl AccessTask {
         let shared = Arc::clone(&self.shared);
         let mut phase = shared.phase.subscribe();
         let work = async {
-            let mut logged = None;
+            let (mut logged, mut expired) = (None, Vec::new());
             loop {
                 let latest = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
                 let updated = self.update(latest.clone()).await;
@@ -128,6 +128,7 @@ impl AccessTask {
                 if let Some(error) = problem.as_ref().filter(|_| problem != logged) {
                     warn!(target: LOG, error, "cannot update certificates and tokens; trying again");
                 }
+                expired = self.log_expired(&expired);
                 let pause = match &problem {
                     Some(_) => RELOAD_INTERVAL,
                     None if latest.is_none() || self.lacks_authority() => RETRY_PAUSE,
@@ -233,6 +234,17 @@ impl AccessTask {
             }
         }
         Ok(())
+    }
+
+    /// Returns the ports whose certificate has expired, and logs those that aren't `known`.
+    fn log_expired(&self, known: &[&str]) -> Vec<&'static str> {
+        let expiries = self.tls.expiries().into_iter();
+        let expired: Vec<_> =
+            expiries.filter_map(|(port, at)| (at < self.now() / 1_000).then_some(port)).collect();
+        for port in expired.iter().filter(|port| !known.contains(port)) {
+            error!(target: LOG, port, "the certificate has expired, so new TLS connections fail; replace the certificate, or check the clock");
+        }
+        expired
     }
 
     fn until_due(&self) -> Duration {

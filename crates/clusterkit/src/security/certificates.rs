@@ -41,7 +41,7 @@ pub(crate) enum CertificateError {
     Random(#[from] getrandom::Error),
     #[error("{} is not a certificate of this node; use one with the subject alternative name URI:{uri}", file.display())]
     Role { file: PathBuf, uri: String },
-    #[error("cannot use the certificate: {0}; check that it belongs to the key and to the CA")]
+    #[error("cannot use a certificate or key: {0}; check that they match, and that all TLS files are valid")]
     Tls(#[from] rustls::Error),
 }
 

@@ -101,7 +101,6 @@ impl Tls {
     }
 
     /// Returns when the certificate of each port expires, in seconds since 1970.
-    #[cfg(feature = "http")]
     pub(crate) fn expiries(&self) -> BTreeMap<&'static str, u64> {
         self.current.lock().expiries.clone()
     }

@@ -45,7 +45,9 @@ pub(crate) enum JoinSecret {
 
 /// The text is not a join token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid join token; copy all of it from `clusterkit token create --join` or `--founding`")]
+#[error(
+    "invalid join token; use only the word that starts with ckj_ or ckf_ in the output of `clusterkit token create --join` or `--founding`"
+)]
 pub struct InvalidJoinToken;
 
 impl JoinToken {

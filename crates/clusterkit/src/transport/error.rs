@@ -52,7 +52,7 @@ pub enum CallError {
 pub enum NotSent {
     /// Too many messages are queued for the receiver, or this node has too many connections. Retry later, and
     /// send less.
-    #[error("too many messages are queued; retry later")]
+    #[error("too many queued messages or peer connections; retry later")]
     Busy,
     /// The connection was closing during every attempt. Retry.
     #[error("the connection was closing; retry")]

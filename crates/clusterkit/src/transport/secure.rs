@@ -63,8 +63,9 @@ fn warn_of_other_authority(shared: &Shared, error: &io::Error) {
         shared.other_authority_warning.call_once(|| {
             tracing::warn!(
                 target: "clusterkit::security",
-                "a node of another cluster is looking for a member at this address; if this node has lost its data \
-                 directory, stop it, and start it with an empty one, the seeds of that cluster and a join token"
+                "a node with another CA is looking for a member at this address; if this node has missed `ca rotate --force`, \
+                 keep its data directory, and restart it with a new join token; if this node has lost its data directory, \
+                 stop it, and start it with an empty one, the seeds of that cluster and a join token"
             );
         });
     }
@@ -96,10 +97,10 @@ fn classify(error: DialError) -> DialError {
             return DialError::NotClusterKit;
         }
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-            "its certificate is of another CA; check the seeds, or use a new join token"
+            "its certificate is of another CA; check the seeds and any CA file, or use a new join token"
         }
         Some(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA)) => {
-            "the CA of this node's certificate is retired; start this node with a new join token"
+            "this node's CA is retired or unknown there; use a new join token, or check that node's CA file"
         }
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidForName)) => {
             "its certificate names no node of this cluster; check the cluster name"

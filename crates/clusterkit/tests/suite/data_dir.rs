@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use clusterkit::recovery::Recovery;
 use clusterkit::testing::{Cluster, SimDisk};
 use clusterkit::{Builder, ClusterKit, DataDirError, StartError, Topology};
 use clusterkit_storage::disk::{Disk, OpenMode};
@@ -92,6 +94,13 @@ async fn a_lost_identity_is_refused_before_a_new_one_is_written() {
         "/data/identity is gone, and the control-plane log in /data/raft cannot be used without it; {ANEW}"
     );
     check_refused(|disk| remove(disk, "/data/identity"), &text).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_recovery_does_not_advise_an_empty_data_directory() {
+    let cluster = stopped_third(|disk| disk.flip_bit(Path::new("/data/identity"), 20, 0).unwrap()).await;
+    let error = Recovery::open_on(Arc::new(cluster.disk(3).clone()), Path::new("/data")).unwrap_err();
+    assert!(error.to_string().ends_with("; recover from another node, and keep this directory"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -33,7 +33,7 @@ struct Sink {
 
 impl Sink {
     fn open(options: &KvExport, to: &KvRemote, cluster: Option<String>) -> Result<Self> {
-        let Some(file) = &options.file else {
+        let Some(file) = options.file.as_ref().filter(|file| file.as_os_str() != "-") else {
             return Ok(Self { cursor: options.cursor.clone(), ..Self::default() });
         };
         let subject = Subject { cluster, ns: to.ns.clone(), prefix: options.prefix.to_string() };
@@ -93,9 +93,9 @@ pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
             if options.freshness.read == ReadMode::Linearizable { vec![] } else { vec!["--read", &read] };
         let at =
             |words: &[&str]| command("export", &options.prefix.to_string(), &[words, &read].concat(), to);
-        resumable(failure, |_| sink.resume(at))
+        resumable(failure, |failure| sink.resume(at).filter(|_| !failure.is_invalid_argument()))
     })?;
-    match options.file {
+    match sink.file {
         Some(_) => progress.report()?,
         None => progress.finish(),
     }

@@ -39,7 +39,7 @@ struct Watch<'a> {
 pub(super) async fn watch(options: &KvWatch, to: &KvRemote) -> Result {
     let mut watch = Watch::new(options, to)?;
     let Err(failure) = unless_interrupted(watch.follow()).await;
-    Err(resumable(failure, |_| watch.resume()))
+    Err(resumable(failure, |failure| watch.resume().filter(|_| !failure.is_invalid_argument())))
 }
 
 impl<'a> Watch<'a> {

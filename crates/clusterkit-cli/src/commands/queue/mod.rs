@@ -161,6 +161,9 @@ async fn enqueue(options: Enqueue, to: &KvRemote) -> Result {
     // `echo` adds a line break, which is not part of the payload.
     let mut payload = argument_or_input(options.payload, JOB_BYTES_MAX + 1)?;
     payload.pop_if(|last| is_input && *last == b'\n');
+    if payload.len() > JOB_BYTES_MAX {
+        return Err(Failure::PayloadTooLarge);
+    }
     let job = QueueNewJob {
         payload: None,
         payload_base64: Some(to_base64(&payload)),
