@@ -114,7 +114,7 @@ fn a_backlog_of_edges_does_not_starve_the_last_partition() {
     };
     let _delivering = cluster.spawn_on(1, |node| async move { GraphStore::new(node.data).deliver().await });
     cluster.wait_until("the last edge is delivered", |cluster| waiting(cluster, LAST) == 0);
-    assert!((0..8).any(|partition| waiting(&mut cluster, partition) > 0));
+    assert!((0..9).any(|partition| waiting(&mut cluster, partition) > 0));
 }
 
 #[test]

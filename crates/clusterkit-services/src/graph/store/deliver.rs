@@ -42,7 +42,7 @@ impl GraphStore {
         let mut done: BTreeMap<PartitionId, u64> = BTreeMap::new();
         // Partitions that didn't respond or weren't writable, and the times until which they are skipped.
         let mut skipped: BTreeMap<PartitionId, Instant> = BTreeMap::new();
-        let (mut pause, mut idle_at, mut first) = (POLL_EVERY, None, 0);
+        let (mut pause, mut idle_at, mut first) = (POLL_EVERY, None, PartitionId(0));
         loop {
             self.data.sleep(pause).await;
             let (begun, skipped_count) = (self.data.now(), skipped.len());
@@ -64,34 +64,34 @@ impl GraphStore {
                 self.data.applied_offset(*partition) != done.get(partition).copied()
                     && self.data.is_writable(*partition)
             };
-            let mut wanted: Vec<_> = led.into_iter().filter(is_wanted).collect();
-            let count = wanted.len();
-            // Under a backlog, a round serves only its first partitions, so each round begins further on.
-            wanted.rotate_left(first % count.max(1));
-            first = first.wrapping_add(PARTITIONS_AT_ONCE_MAX);
-            let settled = if count > 0 { self.run_round(wanted, &mut skipped, &mut done).await } else { 0 };
-            idle_at = (settled == count).then_some(version);
+            // Under a backlog, a round serves only some partitions, and the next round continues after them.
+            let wanted: Vec<_> =
+                led.range(first..).chain(led.range(..first)).copied().filter(is_wanted).collect();
+            let (served, settled) = self.run_round(&wanted, &mut skipped, &mut done).await;
+            first = wanted.get(served).copied().unwrap_or(first);
+            idle_at = (settled == wanted.len()).then_some(version);
             pause = (self.data.now().since(begun) * 4).clamp(POLL_EVERY, PAUSE_MAX);
         }
     }
 
-    /// Does the work of some partitions. Adds those without remaining work to `done`, and returns their
-    /// number.
+    /// Does the work of some partitions. Adds those without remaining work to `done`. Returns the number of
+    /// partitions that were served, and of those without remaining work.
     async fn run_round(
         &self,
-        wanted: Vec<PartitionId>,
+        wanted: &[PartitionId],
         skipped: &mut BTreeMap<PartitionId, Instant>,
         done: &mut BTreeMap<PartitionId, u64>,
-    ) -> usize {
+    ) -> (usize, usize) {
         let options = RequestOptions::of_leader(TIMEOUT);
         let query = GraphPartitionQuery::Work(skipped.keys().copied().collect());
-        let works = stream::iter(wanted).map(|partition| self.read(partition, &query, &options));
+        let works = stream::iter(wanted.to_vec()).map(|partition| self.read(partition, &query, &options));
         let mut works = works.buffer_unordered(PARTITIONS_AT_ONCE_MAX).boxed();
         let mut outgoing: BTreeMap<PartitionId, Vec<ReceivedMessages>> = BTreeMap::new();
-        let (mut bytes, mut ticks, mut settled) = (0, Vec::new(), 0);
+        let (mut bytes, mut ticks, mut served, mut settled) = (0, Vec::new(), 0, 0);
         while bytes < IN_FLIGHT_BYTES_MAX
             && let Some(work) = works.next().await
         {
+            served += 1;
             let Ok(Reply { value, position, .. }) = work else { continue };
             let GraphPartitionResult::Work { messages, tick } = value else { continue };
             let from = position.partition;
@@ -133,7 +133,7 @@ impl GraphStore {
                 self.finish(partition, GraphCommand::Tick).await;
             }
         }
-        settled
+        (served, settled)
     }
 
     /// Sends a command to a partition that this node leads. If the command fails, the next round repeats it.
