@@ -151,7 +151,7 @@ mod tests {
             "healthy: 1 node, 64 partitions, all led and in sync"
         );
         let reasons = vec![HealthReason::NoController, HealthReason::Leaderless { partitions: 2 }];
-        let expect = "unavailable: this node can't reach a majority of the voters, \
+        let expect = "unavailable: this node has no contact with a majority of the voters, \
                       so it can't change the cluster; 2 partitions have no leader";
         assert_eq!(health(HealthState::Unavailable, reasons), expect);
     }

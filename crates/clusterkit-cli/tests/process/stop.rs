@@ -152,7 +152,7 @@ fn a_starting_node_reports_what_it_waits_for() {
     let _alone = plans[0].start();
     let answer = eventually("the error of a node without a majority", || {
         let answer = get(&plans[0].http, "/v1/kv/key")?;
-        answer.text.contains("cannot reach").then_some(answer)
+        answer.text.contains("no contact with").then_some(answer)
     });
     assert_eq!(answer.status, 503);
     assert!(answer.text.contains("this node is starting: waiting for a majority"), "{}", answer.text);

@@ -40,16 +40,18 @@ impl VoterSet {
             .max_by_key(|store| (!self.silent.contains(store), self.stored_in_term[store]))
     }
 
-    /// Returns the voter that should lead because others can't connect to `leader`: the voters that respond to `leader`, but
-    /// are `unheard` otherwise, are a majority. Such a leader would declare them dead, and would never be replaced.
+    /// Returns the voter that should lead because others can't connect to `leader`: a majority responds to `leader`, but
+    /// too many of these voters are `unheard` otherwise. Such a leader would declare them dead, and would never be replaced.
     pub fn successor_of_unreachable(
         &self,
         leader: StoreId,
         unheard: impl Fn(StoreId) -> bool,
     ) -> Option<StoreId> {
-        let only_responds = |store| store != leader && !self.silent.contains(&store) && unheard(store);
-        let count = self.voters.iter().filter(|store| only_responds(**store)).count();
-        self.successor(leader, only_responds).filter(|_| 2 * count > self.voters.len())
+        let heard =
+            self.voters.difference(&self.silent).filter(|store| **store == leader || !unheard(**store));
+        let is_unreachable = 2 * heard.count() <= self.voters.len() && self.can_commit_without(leader);
+        self.successor(leader, |store| !self.silent.contains(&store) && unheard(store))
+            .filter(|_| is_unreachable)
     }
 
     /// Returns true if the voters that respond can commit an entry that `leader` hasn't stored.
@@ -291,6 +293,8 @@ mod tests {
         check(&[1, 2, 3], &[3], &[2, 3], None);
         check(&[1, 2], &[], &[1, 2], None);
         check(&[1, 2, 3, 4, 5], &[], &[2, 3, 4], Some(4));
+        check(&[1, 2, 3, 4, 5], &[], &[2, 3], None);
+        check(&[1, 2, 3, 4, 5], &[5], &[2, 3], Some(3));
     }
 
     /// Applies steps until there are none left, and returns the voters and the learners.

@@ -79,7 +79,7 @@ impl fmt::Display for HealthState {
 pub enum HealthReason {
     /// The cluster has not formed yet.
     NotFormed,
-    /// The topology can't be changed, because this node can't reach a majority of the voters.
+    /// The topology can't be changed, because this node has no contact with a majority of the voters.
     NoController,
     /// The topology can't be changed, because a majority needs the disk of the controller, which doesn't respond. Only the
     /// controller reports this.
@@ -206,9 +206,9 @@ impl fmt::Display for HealthReason {
             Self::ControllerDiskHangs => {
                 f.write_str("the disk of this node doesn't respond, so the node can't change the cluster")
             }
-            Self::NoController => {
-                f.write_str("this node can't reach a majority of the voters, so it can't change the cluster")
-            }
+            Self::NoController => f.write_str(
+                "this node has no contact with a majority of the voters, so it can't change the cluster",
+            ),
             Self::DataMissing { partitions, copies } => {
                 write!(f, "{} no complete copy available", partitions_have(*partitions))?;
                 for (number, copy) in copies.iter().enumerate() {

@@ -191,7 +191,7 @@ impl Agent {
         send_heartbeat(&self.shared, self.ticks);
         self.ticks = self.ticks.wrapping_add(1);
         self.log_obstacle();
-        let is_cut_off = self.shared.is_backed() && self.shared.is_cut_off();
+        let is_cut_off = self.shared.is_cut_off();
         if !std::mem::replace(&mut self.was_cut_off, is_cut_off) && is_cut_off {
             warn!(
                 target: "clusterkit::node", addr = %self.shared.node_addr(),
@@ -295,12 +295,10 @@ fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
     }
     shared.clone().spawn(async move {
         let response = shared.ask::<HeartbeatResponse>(&target, kind::HEARTBEAT, body, timeout).await.ok();
-        if response.is_some() {
-            let mut contacts = shared.contacts();
-            (contacts.answered_at, contacts.is_waiting) = (Some(shared.now()), false);
+        if let Some(response) = &response {
+            shared.note_response(response.in_charge);
         }
         if let Some(response) = response.filter(|response| response.in_charge) {
-            shared.note_backed();
             shared.note_run_status(response.run_status);
             if let Some(support) = response.support.filter(|_| response.run_status == RunStatus::Known) {
                 let heard = SupportHeard { until: sent + support, version: response.version };

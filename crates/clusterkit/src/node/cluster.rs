@@ -28,7 +28,7 @@ use crate::transport::{self, CallError, NotSent, Target};
 /// Timeout of a greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a joining node waits for a response.
-const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const JOIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of pending greetings, in either direction.
 const GREETINGS_MAX: usize = EXPECT_MAX as usize * 4;
 /// How long a node id conflict is tolerated. The conflict can be with an earlier run of this node whose

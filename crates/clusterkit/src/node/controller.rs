@@ -7,19 +7,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clusterkit_core::control::{
-    Action, Command, Controller, Registration, Rejected, VoterSet, VoterStep, next_voter_step,
+    Action, Command, Controller, LivenessChange, Registration, Rejected, VoterStep, next_voter_step,
 };
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
 use clusterkit_core::time::Instant;
-use clusterkit_core::topology::{Cluster, ClusterConfig, MembershipStage, Node, Topology};
+use clusterkit_core::topology::{Cluster, ClusterConfig, Liveness, MembershipStage, Node, Topology};
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, error, info, warn};
 
 use super::admission;
 use super::agent::REPORTS_MAX;
+use super::cluster::JOIN_RESPONSE_TIMEOUT;
 use super::identity::Membership;
 use super::message::{self, Heartbeat, Join, JoinResponse, Positions, ProposeResponse, kind};
 use super::shared::{CONTROLLER_TIMEOUT, Shared, node_of_store};
@@ -130,7 +131,7 @@ struct ControllerTerm<'a> {
     results: mpsc::Sender<ControllerTaskResult>,
     outcomes: mpsc::Receiver<ControllerTaskResult>,
     changing_voters: bool,
-    /// When each voter last sent a heartbeat or a registration, or when it was first checked as a voter of this term.
+    /// When each voter last sent a heartbeat or a registration, or else since when it has responded to Raft.
     heard_at: BTreeMap<NodeId, Instant>,
     /// Locked during the removal of a node, so that the check of the next removal sees its effect.
     removal: Arc<tokio::sync::Mutex<()>>,
@@ -259,6 +260,9 @@ impl ControllerTerm<'_> {
                 match action {
                     Action::AskPositions { node, partitions } => self.ask_positions(node, partitions),
                     Action::Probe { node, token } => self.probe(node, token),
+                    Action::Propose { token, commands } if self.may_blame_others(&commands) => {
+                        controller.handle_proposal_lost(clock.now(), token);
+                    }
                     Action::Propose { token, commands } => self.propose(token, commands),
                 }
             }
@@ -299,13 +303,18 @@ impl ControllerTerm<'_> {
 
     fn take(&mut self, controller: &mut Controller, input: ControllerInput) {
         let now = self.shared.now();
-        let heard_at = match &input {
-            ControllerInput::Heartbeat { beat, .. } => self.heard_at.get_mut(&beat.node),
-            ControllerInput::Join { join, .. } => self.heard_at.get_mut(&join.registration.node),
+        let heard = match &input {
+            ControllerInput::Heartbeat { beat, .. } => Some((&beat.node, now)),
+            // The node sends nothing else while it waits for the response.
+            ControllerInput::Join { join, .. } => {
+                Some((&join.registration.node, now + JOIN_RESPONSE_TIMEOUT))
+            }
             _ => None,
         };
-        if let Some(heard_at) = heard_at {
-            *heard_at = now;
+        if let Some((node, at)) = heard
+            && let Some(heard_at) = self.heard_at.get_mut(node)
+        {
+            *heard_at = at;
         }
         match input {
             ControllerInput::Heartbeat { beat: Heartbeat { node, incarnation, unanswered }, reply } => {
@@ -451,7 +460,12 @@ impl ControllerTerm<'_> {
         // A controller that is drained or is to lose its vote hands over as soon as it has a successor. So does a
         // learner, which can be elected if it restarts before it knows that its demotion is committed.
         let yields = is_draining || loses_vote || !set.voters.contains(&store);
-        let successor = self.successor_if_unreachable(topology, &set);
+        let successor = self.successor_if_unreachable(2 * self.shared.patience()).inspect(|_| {
+            warn!(
+                target: LOG, addr = %self.shared.node_addr(),
+                "voters respond to this controller, but their heartbeats don't arrive; check that they can connect to this address"
+            );
+        });
         if let Some(successor) = successor.or_else(|| self.successor(topology).filter(|_| yields)) {
             info!(target: LOG, %successor, "handing over the control plane");
             let transfer = async move { raft.transfer_leadership(successor).await };
@@ -463,21 +477,30 @@ impl ControllerTerm<'_> {
         }
     }
 
-    fn successor_if_unreachable(&mut self, topology: &Topology, set: &VoterSet) -> Option<StoreId> {
-        let (now, patience) = (self.shared.now(), 2 * self.shared.patience());
-        let member =
-            |store| node_of_store(topology, store).filter(|node| node.stage != MembershipStage::Left);
+    /// Returns the voter that should lead if too many voters have only responded to Raft for `time`, without heartbeats.
+    fn successor_if_unreachable(&mut self, time: Duration) -> Option<StoreId> {
+        let (now, view, set) = (self.shared.now(), self.raft.view(), self.raft.voter_set());
+        let member = |store| {
+            node_of_store(&view.state.topology, store).filter(|node| node.stage != MembershipStage::Left)
+        };
         let heard_at =
             |node: &Arc<Node>| (node.id.clone(), self.heard_at.get(&node.id).copied().unwrap_or(now));
-        self.heard_at = set.voters.iter().copied().filter_map(member).map(heard_at).collect();
-        let unheard =
-            |store| member(store).is_some_and(|node| now.since(self.heard_at[&node.id]) >= patience);
-        let successor = set.successor_of_unreachable(self.shared.store, unheard)?;
-        warn!(
-            target: LOG, addr = %self.shared.node_addr(),
-            "most voters respond to this controller, but their heartbeats don't arrive; check that they can connect to this address"
-        );
-        Some(successor)
+        self.heard_at =
+            set.voters.difference(&set.silent).copied().filter_map(member).map(heard_at).collect();
+        let unheard = |store| {
+            member(store)
+                .and_then(|node| self.heard_at.get(&node.id))
+                .is_some_and(|at| now.since(*at) >= time)
+        };
+        set.successor_of_unreachable(self.shared.store, unheard)
+    }
+
+    /// Returns true if `commands` declare nodes dead, although it may be this node that they can't reach. It would then
+    /// become the leader of all partitions, and with `min_in_sync` of 1 their only complete replica.
+    fn may_blame_others(&mut self, commands: &[Command]) -> bool {
+        let is_death = |change: &LivenessChange| change.liveness == Liveness::Dead;
+        matches!(commands, [Command::SetLiveness { changes }, ..] if changes.iter().any(is_death))
+            && self.successor_if_unreachable(self.shared.patience() / 2).is_some()
     }
 
     /// Runs a change of the voters in the background. The next one begins after its end.

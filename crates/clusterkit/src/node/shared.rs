@@ -458,18 +458,24 @@ impl Shared {
         self.contacts().backed_at.is_some_and(|at| self.now().since(at) < self.patience())
     }
 
-    /// Returns true if new topologies haven't reached this node for too long, for example because of a firewall.
+    /// Returns true if the controller has answered although its topologies haven't arrived for too long, as behind a firewall.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.contacts().cut_off_at().is_some_and(|at| at <= self.now())
+        let contacts = self.contacts();
+        contacts.cut_off_at().is_some_and(|at| Some(at) <= contacts.backed_at)
     }
 
-    /// Records a response from a controller that a majority backs.
-    pub(super) fn note_backed(&self) {
-        let (now, was_backed) = (self.now(), self.is_backed());
-        let mut contacts = self.contacts();
+    /// Records a response to a heartbeat. `is_backed` is true if it is from a controller that a majority backs.
+    pub(super) fn note_response(&self, is_backed: bool) {
+        let (now, mut contacts) = (self.now(), self.contacts());
         // After a pause or a partition, the controller needs time to connect again.
-        contacts.unreached_since = contacts.unreached_since.filter(|_| was_backed).or(Some(now));
-        contacts.backed_at = Some(now);
+        if contacts.answered_at.is_none_or(|at| now.since(at) >= self.patience()) {
+            contacts.unreached_since = None;
+        }
+        (contacts.answered_at, contacts.is_waiting) = (Some(now), false);
+        if is_backed {
+            contacts.backed_at = Some(now);
+            contacts.unreached_since.get_or_insert(now);
+        }
     }
 
     /// Returns true if this node is the controller and a majority has answered it recently.
@@ -535,6 +541,7 @@ impl Shared {
         let answered_at = Instant::at(self.now().elapsed().saturating_sub(age));
         let mut contacts = self.contacts();
         (contacts.answered_at, contacts.is_waiting) = (Some(answered_at), !age.is_zero());
+        contacts.unreached_since = None;
     }
 
     /// Returns how long this node's heartbeats have been unanswered. Responses don't count once the node is

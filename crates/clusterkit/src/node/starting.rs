@@ -50,7 +50,11 @@ impl fmt::Display for StartWait {
                 f.write_str("waiting for the election of a controller")
             }
             Self::Majority { missing } => {
-                write!(f, "waiting for a majority of the control plane; cannot reach {}", missing.join(", "))
+                write!(
+                    f,
+                    "waiting for a majority of the control plane; no contact with {}",
+                    missing.join(", ")
+                )
             }
             Self::Registration => f.write_str("waiting for the controller to register it"),
             Self::Rejoin { node } => {

@@ -93,6 +93,35 @@ async fn an_unreachable_node_of_an_idle_cluster_is_not_healthy_and_cannot_replac
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unreachable_controller_does_not_declare_the_other_nodes_dead() {
+    let (cluster, blocked, other) = with_blocked_node(true).await;
+    let leaders =
+        |topology: &Topology| Vec::from_iter(topology.partitions.iter().map(|record| record.leader.clone()));
+    let before = leaders(&cluster.node(other).topology());
+    tokio::time::sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+    assert_ne!(cluster.node(other).protocol().control_plane().controller, Some(id(blocked)));
+    assert_eq!(leaders(&cluster.node(other).topology()), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unreachable_learner_stays_dead_after_a_change_of_the_controller() {
+    let mut cluster = Cluster::start(3).await;
+    launch(&mut cluster, 4, |builder| builder).await;
+    cluster.until(1, "healthy", healthy_with(4)).await;
+    tokio::time::sleep(Duration::from_secs(30)).await; // tidy: the clock is paused
+    let controller = cluster.node(1).protocol().control_plane().controller.expect("a controller").to_string();
+    (1..=3).for_each(|from| cluster.net().block(&format!("node-{from}"), "node-4"));
+    (1..=3).for_each(|to| cluster.net().block(&controller, &format!("node-{to}")));
+    tokio::time::sleep(Duration::from_millis(800)).await; // tidy: the clock is paused
+    (1..=3).for_each(|to| cluster.net().unblock(&controller, &format!("node-{to}")));
+    tokio::time::sleep(Duration::from_secs(20)).await; // tidy: the clock is paused
+    for _ in 0..100 {
+        assert!(!cluster.node(1).topology().is_live(&id(4)));
+        tokio::time::sleep(Duration::from_millis(100)).await; // tidy: the clock is paused
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_without_ipv4_advertises_the_address_of_its_default_route() {
     let mut cluster = Cluster::new();
     launch(&mut cluster, 1, |builder| builder.seeds::<String>([]).advertise("[::]:7000")).await;
