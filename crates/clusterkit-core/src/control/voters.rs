@@ -40,6 +40,12 @@ impl VoterSet {
             .max_by_key(|store| (!self.silent.contains(store), self.stored_in_term[store]))
     }
 
+    /// Returns true if `leader` and the voters that aren't `unheard` are a majority.
+    pub fn hears_majority(&self, leader: StoreId, unheard: impl Fn(StoreId) -> bool) -> bool {
+        2 * self.voters.iter().filter(|store| **store == leader || !unheard(**store)).count()
+            > self.voters.len()
+    }
+
     /// Returns the voter that should lead because others can't connect to `leader`: a majority responds to `leader`, but
     /// too many of these voters are `unheard` otherwise. Such a leader would declare them dead, and would never be replaced.
     pub fn successor_of_unreachable(
@@ -47,11 +53,9 @@ impl VoterSet {
         leader: StoreId,
         unheard: impl Fn(StoreId) -> bool,
     ) -> Option<StoreId> {
-        let heard =
-            self.voters.difference(&self.silent).filter(|store| **store == leader || !unheard(**store));
-        let is_unreachable = 2 * heard.count() <= self.voters.len() && self.can_commit_without(leader);
-        self.successor(leader, |store| !self.silent.contains(&store) && unheard(store))
-            .filter(|_| is_unreachable)
+        let is_reached = self.hears_majority(leader, |store| self.silent.contains(&store) || unheard(store));
+        let successor = self.successor(leader, |store| !self.silent.contains(&store) && unheard(store));
+        successor.filter(|_| !is_reached && self.can_commit_without(leader))
     }
 
     /// Returns true if the voters that respond can commit an entry that `leader` hasn't stored.

@@ -23,6 +23,7 @@ use super::agent::REPORTS_MAX;
 use super::cluster::JOIN_RESPONSE_TIMEOUT;
 use super::identity::Membership;
 use super::message::{self, Heartbeat, Join, JoinResponse, Positions, ProposeResponse, kind};
+use super::reachability::Reachability;
 use super::shared::{CONTROLLER_TIMEOUT, Shared, node_of_store};
 use crate::coordinator::raft::{ELECTION_TIMEOUT_MAX, Leadership, ProposeError, ProposeResult, RaftGroup};
 use crate::transport::{self, Target};
@@ -80,6 +81,7 @@ pub(super) async fn run(
     membership: Membership,
     mut inbox: mpsc::Receiver<ControllerInput>,
 ) {
+    let mut reachability = Reachability::default();
     loop {
         let leadership = raft.leadership();
         if leadership.is_me {
@@ -95,7 +97,7 @@ pub(super) async fn run(
                 results,
                 outcomes,
                 changing_voters: false,
-                heard_at: BTreeMap::new(),
+                reachability: &mut reachability,
                 removal: Arc::default(),
             };
             term.run(&mut inbox).await;
@@ -131,8 +133,7 @@ struct ControllerTerm<'a> {
     results: mpsc::Sender<ControllerTaskResult>,
     outcomes: mpsc::Receiver<ControllerTaskResult>,
     changing_voters: bool,
-    /// When each voter last sent a heartbeat or a registration, or else since when it has responded to Raft.
-    heard_at: BTreeMap<NodeId, Instant>,
+    reachability: &'a mut Reachability,
     /// Locked during the removal of a node, so that the check of the next removal sees its effect.
     removal: Arc<tokio::sync::Mutex<()>>,
 }
@@ -147,6 +148,7 @@ impl ControllerTerm<'_> {
         let (config, me) = (self.shared.settings.controller.clone(), self.shared.node.clone());
         let mut controller = Controller::new(config, me, self.raft.view().state.clone(), self.shared.now());
         self.take_over_silence(&mut controller);
+        self.reachability.begin_term(self.shared.now());
         self.shared.controller_term.store(self.leadership.term, Ordering::Relaxed);
         self.run_term(controller, inbox).await;
         self.shared.controller_term.store(0, Ordering::Relaxed);
@@ -260,7 +262,7 @@ impl ControllerTerm<'_> {
                 match action {
                     Action::AskPositions { node, partitions } => self.ask_positions(node, partitions),
                     Action::Probe { node, token } => self.probe(node, token),
-                    Action::Propose { token, commands } if self.may_blame_others(&commands) => {
+                    Action::Propose { token, commands } if self.is_withheld(&commands) => {
                         controller.handle_proposal_lost(clock.now(), token);
                     }
                     Action::Propose { token, commands } => self.propose(token, commands),
@@ -303,22 +305,10 @@ impl ControllerTerm<'_> {
 
     fn take(&mut self, controller: &mut Controller, input: ControllerInput) {
         let now = self.shared.now();
-        let heard = match &input {
-            ControllerInput::Heartbeat { beat, .. } => Some((&beat.node, now)),
-            // The node sends nothing else while it waits for the response.
-            ControllerInput::Join { join, .. } => {
-                Some((&join.registration.node, now + JOIN_RESPONSE_TIMEOUT))
-            }
-            _ => None,
-        };
-        if let Some((node, at)) = heard
-            && let Some(heard_at) = self.heard_at.get_mut(node)
-        {
-            *heard_at = at;
-        }
         match input {
             ControllerInput::Heartbeat { beat: Heartbeat { node, incarnation, unanswered }, reply } => {
                 controller.handle_heartbeat(now, &node, incarnation, unanswered);
+                self.reachability.note_heard(&node, Instant::at(now.elapsed().saturating_sub(unanswered)));
                 // Must run in the controller's task: a node that is being declared dead must not be promised
                 // support at the same time.
                 let for_node = controller.support(now, &node, incarnation, self.shared.support_span());
@@ -330,7 +320,11 @@ impl ControllerTerm<'_> {
             ControllerInput::Stopping(beat) => controller.handle_stopping(now, &beat.node, beat.incarnation),
             ControllerInput::Stopped(beat) => controller.handle_stopped(now, &beat.node, beat.incarnation),
             ControllerInput::Reports(reports) => controller.handle_reports(now, reports),
-            ControllerInput::Join { join, reply } => self.admit(*join, reply),
+            ControllerInput::Join { join, reply } => {
+                // The node sends nothing else while it waits for the response.
+                self.reachability.note_heard(&join.registration.node, now + JOIN_RESPONSE_TIMEOUT);
+                self.admit(*join, reply);
+            }
             ControllerInput::Propose { request, reply } => {
                 if let Command::Resign { partition, epoch, node, .. } = &*request {
                     controller.handle_resigned(now, *partition, *epoch, node);
@@ -460,7 +454,7 @@ impl ControllerTerm<'_> {
         // A controller that is drained or is to lose its vote hands over as soon as it has a successor. So does a
         // learner, which can be elected if it restarts before it knows that its demotion is committed.
         let yields = is_draining || loses_vote || !set.voters.contains(&store);
-        let successor = self.successor_if_unreachable(2 * self.shared.patience()).inspect(|_| {
+        let successor = self.reachability.check(self.shared, topology, &set).inspect(|_| {
             warn!(
                 target: LOG, addr = %self.shared.node_addr(),
                 "voters respond to this controller, but their heartbeats don't arrive; check that they can connect to this address"
@@ -477,30 +471,10 @@ impl ControllerTerm<'_> {
         }
     }
 
-    /// Returns the voter that should lead if too many voters have only responded to Raft for `time`, without heartbeats.
-    fn successor_if_unreachable(&mut self, time: Duration) -> Option<StoreId> {
-        let (now, view, set) = (self.shared.now(), self.raft.view(), self.raft.voter_set());
-        let member = |store| {
-            node_of_store(&view.state.topology, store).filter(|node| node.stage != MembershipStage::Left)
-        };
-        let heard_at =
-            |node: &Arc<Node>| (node.id.clone(), self.heard_at.get(&node.id).copied().unwrap_or(now));
-        self.heard_at =
-            set.voters.difference(&set.silent).copied().filter_map(member).map(heard_at).collect();
-        let unheard = |store| {
-            member(store)
-                .and_then(|node| self.heard_at.get(&node.id))
-                .is_some_and(|at| now.since(*at) >= time)
-        };
-        set.successor_of_unreachable(self.shared.store, unheard)
-    }
-
-    /// Returns true if `commands` declare nodes dead, although it may be this node that they can't reach. It would then
-    /// become the leader of all partitions, and with `min_in_sync` of 1 their only complete replica.
-    fn may_blame_others(&mut self, commands: &[Command]) -> bool {
+    fn is_withheld(&mut self, commands: &[Command]) -> bool {
         let is_death = |change: &LivenessChange| change.liveness == Liveness::Dead;
         matches!(commands, [Command::SetLiveness { changes }, ..] if changes.iter().any(is_death))
-            && self.successor_if_unreachable(self.shared.patience() / 2).is_some()
+            && self.reachability.withholds_deaths(self.shared, &self.raft.voter_set())
     }
 
     /// Runs a change of the voters in the background. The next one begins after its end.

@@ -11,6 +11,7 @@ mod identity;
 mod lifecycle;
 pub(crate) mod message;
 pub(crate) mod notes;
+mod reachability;
 mod register;
 mod replica_reports;
 mod search;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clusterkit::net::{Connection, Listener, Net};
 use clusterkit::testing::{Cluster, MemHost, SimDisk};
-use clusterkit::{Builder, HealthReason, Topology};
+use clusterkit::{Builder, ClusterKit, HealthReason, NodeId, Topology};
 use futures_util::future::BoxFuture;
 
 use crate::harness::{healthy_with, id};
@@ -34,7 +34,11 @@ impl Net for TwoHosts {
     }
 }
 
-async fn launch(cluster: &mut Cluster, number: u32, configure: fn(Builder) -> Builder) {
+async fn pass_millis(millis: u64) {
+    tokio::time::sleep(Duration::from_millis(millis)).await; // tidy: the clock is paused
+}
+
+async fn launch(cluster: &mut Cluster, number: u32, configure: impl Fn(Builder) -> Builder) {
     let host = |prefix| cluster.net().host(&format!("{prefix}-{number}"));
     let net = Arc::new(TwoHosts { incoming: host("node"), outgoing: host("out") });
     let (clock, disk) = (cluster.clock(), Arc::new(SimDisk::new()));
@@ -42,15 +46,20 @@ async fn launch(cluster: &mut Cluster, number: u32, configure: fn(Builder) -> Bu
     cluster.launch([number], environment).await;
 }
 
+async fn formed(count: u32) -> Cluster {
+    let mut cluster = Cluster::new();
+    for number in 1..=count {
+        launch(&mut cluster, number, |builder| builder.expect(count).partitions(6)).await;
+    }
+    cluster.until(1, "healthy", healthy_with(count as usize)).await;
+    pass_millis(30_000).await;
+    cluster
+}
+
 /// Forms a cluster of three nodes, and blocks the connections to the controller or to another node.
 /// Returns the number of the blocked node, and of another one.
 async fn with_blocked_node(is_controller: bool) -> (Cluster, u32, u32) {
-    let mut cluster = Cluster::new();
-    for number in 1..=3 {
-        launch(&mut cluster, number, |builder| builder.expect(3).partitions(6)).await;
-    }
-    cluster.until(1, "healthy", healthy_with(3)).await;
-    tokio::time::sleep(Duration::from_secs(30)).await; // tidy: the clock is paused
+    let cluster = formed(3).await;
     let controller = cluster.node(1).protocol().control_plane().controller;
     let blocked = (1..=3).find(|number| (controller == Some(id(*number))) == is_controller).expect("a node");
     (1..=3).for_each(|from| cluster.net().block(&format!("out-{from}"), &format!("node-{blocked}")));
@@ -73,7 +82,7 @@ async fn a_node_that_gets_responses_but_no_topology_loses_its_leaderships() {
 async fn an_unreachable_node_of_an_idle_cluster_is_not_healthy_and_cannot_replace_another() {
     for is_controller in [false, true] {
         let (cluster, blocked, other) = with_blocked_node(is_controller).await;
-        tokio::time::sleep(Duration::from_secs(15)).await; // tidy: the clock is paused
+        pass_millis(15_000).await;
         for _ in 0..100 {
             assert!(
                 cluster.node(blocked).health().reasons.contains(&HealthReason::NoController),
@@ -83,7 +92,7 @@ async fn an_unreachable_node_of_an_idle_cluster_is_not_healthy_and_cannot_replac
                 assert_ne!(cluster.node(asked).admin().stop_obstacles(&id(other)), Some(Vec::new()));
             }
             assert!(cluster.node(other).protocol().has_controller());
-            tokio::time::sleep(Duration::from_millis(300)).await; // tidy: the clock is paused
+            pass_millis(300).await;
         }
         cluster.net().heal();
         cluster.until(blocked, "it is back", healthy_with(3)).await;
@@ -92,15 +101,53 @@ async fn an_unreachable_node_of_an_idle_cluster_is_not_healthy_and_cannot_replac
     }
 }
 
+fn leaders(cluster: &Cluster, asked: u32) -> Vec<Option<NodeId>> {
+    cluster.node(asked).topology().partitions.iter().map(|record| record.leader.clone()).collect()
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_unreachable_controller_does_not_declare_the_other_nodes_dead() {
     let (cluster, blocked, other) = with_blocked_node(true).await;
-    let leaders =
-        |topology: &Topology| Vec::from_iter(topology.partitions.iter().map(|record| record.leader.clone()));
-    let before = leaders(&cluster.node(other).topology());
-    tokio::time::sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+    let before = leaders(&cluster, other);
+    // For a moment, one follower doesn't even respond.
+    let (from, to) = (format!("out-{blocked}"), format!("node-{other}"));
+    pass_millis(600).await;
+    cluster.net().block(&from, &to);
+    pass_millis(500).await;
+    cluster.net().unblock(&from, &to);
+    pass_millis(2_400).await;
     assert_ne!(cluster.node(other).protocol().control_plane().controller, Some(id(blocked)));
-    assert_eq!(leaders(&cluster.node(other).topology()), before);
+    assert_eq!(leaders(&cluster, other), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_node_to_reach_a_controller_again_is_not_declared_dead() {
+    let (cluster, blocked, other) = with_blocked_node(true).await;
+    let before = leaders(&cluster, other);
+    pass_millis(1_300).await;
+    cluster.net().unblock(&format!("out-{other}"), &format!("node-{blocked}"));
+    pass_millis(200).await;
+    cluster.net().heal();
+    pass_millis(1_000).await;
+    assert_eq!(leaders(&cluster, other), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn voters_that_cannot_open_connections_are_declared_dead_after_handovers_have_failed() {
+    let mut cluster = formed(5).await;
+    let controller = cluster.node(1).protocol().control_plane().controller;
+    let followers = Vec::from_iter((1..=5).filter(|number| controller != Some(id(*number))));
+    cluster.kill(followers[0]).await;
+    for from in &followers[1..3] {
+        (1..=5).for_each(|to| cluster.net().block(&format!("out-{from}"), &format!("node-{to}")));
+    }
+    pass_millis(15_000).await;
+    let (healthy, term) =
+        (cluster.node(followers[3]), |node: &ClusterKit| node.protocol().control_plane().term);
+    assert!(followers[..3].iter().all(|number| !healthy.topology().is_live(&id(*number))));
+    let before = term(healthy);
+    pass_millis(60_000).await;
+    assert_eq!(term(healthy), before);
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,16 +155,16 @@ async fn an_unreachable_learner_stays_dead_after_a_change_of_the_controller() {
     let mut cluster = Cluster::start(3).await;
     launch(&mut cluster, 4, |builder| builder).await;
     cluster.until(1, "healthy", healthy_with(4)).await;
-    tokio::time::sleep(Duration::from_secs(30)).await; // tidy: the clock is paused
+    pass_millis(30_000).await;
     let controller = cluster.node(1).protocol().control_plane().controller.expect("a controller").to_string();
     (1..=3).for_each(|from| cluster.net().block(&format!("node-{from}"), "node-4"));
     (1..=3).for_each(|to| cluster.net().block(&controller, &format!("node-{to}")));
-    tokio::time::sleep(Duration::from_millis(800)).await; // tidy: the clock is paused
+    pass_millis(800).await;
     (1..=3).for_each(|to| cluster.net().unblock(&controller, &format!("node-{to}")));
-    tokio::time::sleep(Duration::from_secs(20)).await; // tidy: the clock is paused
+    pass_millis(20_000).await;
     for _ in 0..100 {
         assert!(!cluster.node(1).topology().is_live(&id(4)));
-        tokio::time::sleep(Duration::from_millis(100)).await; // tidy: the clock is paused
+        pass_millis(100).await;
     }
 }
 
