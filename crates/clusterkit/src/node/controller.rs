@@ -308,7 +308,11 @@ impl ControllerTerm<'_> {
         match input {
             ControllerInput::Heartbeat { beat: Heartbeat { node, incarnation, unanswered }, reply } => {
                 controller.handle_heartbeat(now, &node, incarnation, unanswered);
-                self.reachability.note_heard(&node, Instant::at(now.elapsed().saturating_sub(unanswered)));
+                self.reachability.note_heard(
+                    now,
+                    &node,
+                    Instant::at(now.elapsed().saturating_sub(unanswered)),
+                );
                 // Must run in the controller's task: a node that is being declared dead must not be promised
                 // support at the same time.
                 let for_node = controller.support(now, &node, incarnation, self.shared.support_span());
@@ -322,7 +326,7 @@ impl ControllerTerm<'_> {
             ControllerInput::Reports(reports) => controller.handle_reports(now, reports),
             ControllerInput::Join { join, reply } => {
                 // The node sends nothing else while it waits for the response.
-                self.reachability.note_heard(&join.registration.node, now + JOIN_RESPONSE_TIMEOUT);
+                self.reachability.note_heard(now, &join.registration.node, now + JOIN_RESPONSE_TIMEOUT);
                 self.admit(*join, reply);
             }
             ControllerInput::Propose { request, reply } => {

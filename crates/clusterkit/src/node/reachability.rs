@@ -30,10 +30,10 @@ impl Reachability {
         *self = Self { term_start: now, handed_over_at: self.handed_over_at, ..Self::default() };
     }
 
-    /// Counts `node` as heard until `at`.
-    pub(super) fn note_heard(&mut self, node: &NodeId, at: Instant) {
+    /// Counts `node` as heard until `at`. This replaces an earlier message that made it count as heard beyond `now`.
+    pub(super) fn note_heard(&mut self, now: Instant, node: &NodeId, at: Instant) {
         if let Some((_, heard_at)) = self.voters.get_mut(node) {
-            *heard_at = at.max(*heard_at);
+            *heard_at = at.max(now.min(*heard_at));
         }
     }
 

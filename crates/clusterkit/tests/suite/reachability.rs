@@ -52,7 +52,7 @@ async fn formed(count: u32) -> Cluster {
         launch(&mut cluster, number, |builder| builder.expect(count).partitions(6)).await;
     }
     cluster.until(1, "healthy", healthy_with(count as usize)).await;
-    pass_millis(30_000).await;
+    pass_millis(1_000).await;
     cluster
 }
 
