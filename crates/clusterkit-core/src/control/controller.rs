@@ -168,7 +168,8 @@ impl Controller {
         self.reports.retain(topology);
         self.unrecorded.retain(|id, change| {
             let run = topology.node(id).filter(|node| node.incarnation == change.incarnation);
-            run.is_some_and(|node| node.liveness != change.liveness)
+            // Only a later proposal ends a pending death, so a change without effect is proposed too.
+            run.is_some_and(|node| node.liveness != change.liveness || self.pending_deaths.contains_key(id))
         });
         self.watch_members(now);
         self.stranded.handle_state(now, &self.state.topology);

@@ -494,8 +494,12 @@ fn a_node_with_a_pending_death_proposal_gets_no_support() {
         None,
         "the proposal may still be in the log"
     );
+    // An entry of another origin doesn't tell whether the proposal is in the log.
+    controller.handle_state(now, world.state.clone());
+    controller.handle_timeout(now + ControllerConfig::default().proposal_pause);
+    let [Action::Propose { token, .. }] = actions(&mut controller)[..] else { panic!("no later proposal") };
     // A later proposal is applied, so the earlier one either was applied before or never will be.
-    controller.handle_proposed(now, token + 1, world.state.clone());
+    controller.handle_proposed(now, token, world.state.clone());
     assert_eq!(controller.support(now, &other, Incarnation(1), SUPPORT), Some(SUPPORT));
     assert_eq!(controller.support(now, &node(3), Incarnation(1), SUPPORT), Some(SUPPORT));
 }
