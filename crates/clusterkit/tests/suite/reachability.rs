@@ -117,7 +117,10 @@ async fn an_unreachable_controller_does_not_declare_the_other_nodes_dead() {
     cluster.net().unblock(&from, &to);
     pass_millis(2_400).await;
     assert_ne!(cluster.node(other).protocol().control_plane().controller, Some(id(blocked)));
-    assert_eq!(leaders(&cluster, other), before);
+    // The next controller may already have replaced the blocked node.
+    for (leader, before) in leaders(&cluster, other).into_iter().zip(before) {
+        assert!(leader == before || before == Some(id(blocked)), "{before:?} was replaced by {leader:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
