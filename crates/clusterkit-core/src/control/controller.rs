@@ -7,14 +7,16 @@ use core::time::Duration;
 
 use super::command::{Command, LivenessChange};
 use super::election::Elections;
+use super::reachability::{Handover, Reachability};
 use super::reconcile::{Limits, ReconcileInput, reconcile};
 use super::reports::{Reports, StuckMoves};
 use super::state::ControlState;
+use super::voters::{VoterAction, VoterSet, VoterStep, next_voter_step};
 use crate::handoff::{Position, Report};
-use crate::id::{Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, TopologyVersion};
+use crate::id::{Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
 use crate::member::{self, Detector, Member, ProbeOutcome, ProbeToken};
 use crate::time::Instant;
-use crate::topology::{Liveness, MembershipStage};
+use crate::topology::{Liveness, MembershipStage, Node};
 
 /// Configuration of the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +69,9 @@ pub struct Controller {
     /// True if this node is about to stop.
     is_stopping: bool,
     state: ControlState,
+    voters: VoterSet,
     detector: Detector,
+    reachability: Reachability,
     unrecorded: BTreeMap<NodeId, LivenessChange>,
     reports: Reports,
     stranded: StuckMoves,
@@ -133,6 +137,8 @@ impl Controller {
     pub fn new(config: ControllerConfig, me: NodeId, state: ControlState, now: Instant) -> Self {
         let mut controller = Self {
             detector: Detector::new(config.detector.clone(), now),
+            reachability: Reachability::new(now, config.detector.dead_after),
+            voters: VoterSet::default(),
             config,
             me,
             is_stopping: false,
@@ -187,8 +193,54 @@ impl Controller {
         incarnation: Incarnation,
         unanswered: Duration,
     ) {
+        self.reachability.registering.remove(node);
         self.detector.handle_heartbeat(now, node, incarnation, unanswered);
         self.step(now);
+    }
+
+    /// Handles the request of a node to register. The node can reach this controller, although it may send no
+    /// heartbeat before `waits_until`.
+    pub fn handle_registration(&mut self, node: &NodeId, waits_until: Instant) {
+        if self.state.topology.node(node).is_some() {
+            self.reachability.registering.insert(node.clone(), waits_until);
+        }
+    }
+
+    /// Handles the current members of the Raft group. Call this regularly, because it tells which voters respond.
+    pub fn handle_voters(&mut self, now: Instant, voters: VoterSet) {
+        self.voters = voters;
+        self.reachability.update(now, &self.state.topology, &self.voters, &mut self.detector);
+    }
+
+    /// Returns the next action on the Raft group, in which this node is `me`. The caller must carry out the action before
+    /// it asks again.
+    pub fn poll_voter_action(&mut self, now: Instant, me: StoreId) -> Option<VoterAction> {
+        let (topology, set) = (&self.state.topology, &self.voters);
+        if let Some(successor) = self.reachability.poll_handover(now, set, me) {
+            return Some(VoterAction::HandOverUnreachable(successor));
+        }
+        let step = next_voter_step(topology, set, &self.detector.gone(now));
+        let loses_vote = step == Some(VoterStep::Demote(me)) || step == Some(VoterStep::Remove(me));
+        let is_draining = topology.node(&self.me).is_some_and(|node| node.stage != MembershipStage::Member);
+        // A controller that is drained or is to lose its vote hands over as soon as it has a successor. So does a
+        // learner, which can be elected if it restarts before it knows that its demotion is committed.
+        let yields = is_draining || loses_vote || !set.voters.contains(&me);
+        let stays =
+            |node: &Node| node.stage == MembershipStage::Member && node.is_live() && !node.is_stopping();
+        let successor = set.successor(me, |store| yields && topology.node_of_store(store).is_some_and(stays));
+        successor.map(VoterAction::HandOver).or(step.filter(|_| !loses_vote).map(VoterAction::Change))
+    }
+
+    /// Returns true if this node has handed over because it seemed unreachable, and hasn't heard a majority in a later
+    /// term. If so, call [`assume_handed_over`](Self::assume_handed_over) on the next controller of this node.
+    #[must_use]
+    pub fn has_handed_over(&self) -> bool {
+        self.reachability.handover != Handover::None
+    }
+
+    /// Makes this controller record deaths at once, and keep the control plane, until it has heard a majority.
+    pub fn assume_handed_over(&mut self) {
+        self.reachability.handover = Handover::InEarlierTerm;
     }
 
     /// Returns how long this run of `node` may keep the partitions that it leads: `span`, which must be shorter
@@ -205,9 +257,10 @@ impl Controller {
         incarnation: Incarnation,
         span: Duration,
     ) -> Option<Duration> {
-        let is_live =
-            self.state.topology.is_live_run(node, incarnation) && !self.pending_deaths.contains_key(node);
-        span.checked_sub(now.since(self.detector.silent_since(node).filter(|_| is_live)?))
+        let is_live = self.state.topology.is_live_run(node, incarnation)
+            && !self.pending_deaths.contains_key(node)
+            && !self.detector.is_down(node);
+        span.checked_sub(now.since(self.detector.heard_at(node).filter(|_| is_live)?))
     }
 
     /// Returns the topology version of the newest state that this controller knows.
@@ -313,6 +366,7 @@ impl Controller {
 
     /// Handles the time returned by [`poll_timeout`](Self::poll_timeout).
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.reachability.update(now, &self.state.topology, &self.voters, &mut self.detector);
         self.detector.handle_timeout(now);
         self.dirty |= self.proposal.take_if(|proposal| proposal.expires <= now).is_some();
         // A new round is needed only if time alone changed a result, for example because `rebalance_delay`
@@ -347,12 +401,6 @@ impl Controller {
         let election = self.elections.poll_timeout(now);
         let times = [self.detector.poll_timeout(), settling, proposal, pause, stranded, election];
         times.into_iter().flatten().min()
-    }
-
-    /// Returns the nodes that have been dead for so long that their replicas are rebuilt elsewhere.
-    #[must_use]
-    pub fn gone(&self, now: Instant) -> BTreeSet<NodeId> {
-        self.detector.gone(now)
     }
 
     fn watch_members(&mut self, now: Instant) {

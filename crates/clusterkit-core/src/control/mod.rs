@@ -14,6 +14,7 @@ mod form;
 mod loss;
 mod manual_move;
 mod pauses;
+mod reachability;
 mod reconcile;
 mod recover;
 mod reports;
@@ -32,7 +33,7 @@ pub use self::manual_move::manual_move;
 pub use self::reconcile::{Declined, ElectionStatuses, Limits, ReconcileInput, reconcile};
 pub use self::recover::RecoveredData;
 pub use self::state::ControlState;
-pub use self::voters::{VoterSet, VoterStep, next_voter_step, voters_wanted};
+pub use self::voters::{VoterAction, VoterSet, VoterStep, next_voter_step, voters_wanted};
 
 #[cfg(test)]
 mod tests;

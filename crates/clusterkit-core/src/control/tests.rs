@@ -24,6 +24,7 @@ mod hooks;
 mod losses;
 mod manual_move;
 mod random_commands;
+mod reachability;
 mod rules;
 mod stopping;
 

@@ -40,28 +40,14 @@ impl VoterSet {
             .max_by_key(|store| (!self.silent.contains(store), self.stored_in_term[store]))
     }
 
-    /// Returns true if `leader` and the voters that aren't `unheard` are a majority.
-    pub fn hears_majority(&self, leader: StoreId, unheard: impl Fn(StoreId) -> bool) -> bool {
-        2 * self.voters.iter().filter(|store| **store == leader || !unheard(**store)).count()
-            > self.voters.len()
-    }
-
-    /// Returns the voter that should lead because others can't connect to `leader`: a majority responds to `leader`, but
-    /// too many of these voters are `unheard` otherwise. Such a leader would declare them dead, and would never be replaced.
-    pub fn successor_of_unreachable(
-        &self,
-        leader: StoreId,
-        unheard: impl Fn(StoreId) -> bool,
-    ) -> Option<StoreId> {
-        let is_reached = self.hears_majority(leader, |store| self.silent.contains(&store) || unheard(store));
-        let successor = self.successor(leader, |store| !self.silent.contains(&store) && unheard(store));
-        successor.filter(|_| !is_reached && self.can_commit_without(leader))
+    pub(super) fn is_majority(&self, count: usize) -> bool {
+        2 * count > self.voters.len()
     }
 
     /// Returns true if the voters that respond can commit an entry that `leader` hasn't stored.
     #[must_use]
     pub fn can_commit_without(&self, leader: StoreId) -> bool {
-        2 * self.voters.difference(&self.silent).filter(|store| **store != leader).count() > self.voters.len()
+        self.is_majority(self.voters.difference(&self.silent).filter(|store| **store != leader).count())
     }
 
     /// Returns true if `store` is a voter, and the other voters have no live majority.
@@ -82,6 +68,17 @@ pub enum VoterStep {
     Demote(StoreId),
     /// Remove a member whose store is no longer registered.
     Remove(StoreId),
+}
+
+/// What the controller should do next about the Raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum VoterAction {
+    /// Change the members.
+    Change(VoterStep),
+    /// Transfer the leadership to this voter, because the controller's node is leaving or is to lose its vote.
+    HandOver(StoreId),
+    /// Transfer the leadership to this voter, because a majority of the voters seems unable to connect to the controller.
+    HandOverUnreachable(StoreId),
 }
 
 /// Returns the next change that brings the Raft group closer to its target. `None` if the target is reached,
@@ -282,23 +279,6 @@ mod tests {
         let set = VoterSet { stored_in_term, silent: [StoreId(4)].into(), ..set(&[1, 2, 3, 4, 5], &[6]) };
         let among = |first| set.successor(StoreId(1), |store| store.0 >= first).map(|store| store.0);
         assert_eq!([1, 3, 4, 5].map(among), [Some(2), Some(3), Some(4), None]);
-    }
-
-    #[test]
-    fn a_leader_is_replaced_if_a_majority_responds_but_cannot_reach_it() {
-        let check = |voters: &[u64], silent: &[u64], unheard: &[u64], expect: Option<u64>| {
-            let stored_in_term = voters.iter().map(|store| (StoreId(*store), *store)).collect();
-            let set = VoterSet { stored_in_term, silent: set(silent, &[]).voters, ..set(voters, &[]) };
-            let successor = set.successor_of_unreachable(StoreId(1), |store| unheard.contains(&store.0));
-            assert_eq!(successor, expect.map(StoreId), "{voters:?} {silent:?} {unheard:?}");
-        };
-        check(&[1, 2, 3], &[], &[1, 2, 3], Some(3));
-        check(&[1, 2, 3], &[], &[1, 2], None);
-        check(&[1, 2, 3], &[3], &[2, 3], None);
-        check(&[1, 2], &[], &[1, 2], None);
-        check(&[1, 2, 3, 4, 5], &[], &[2, 3, 4], Some(4));
-        check(&[1, 2, 3, 4, 5], &[], &[2, 3], None);
-        check(&[1, 2, 3, 4, 5], &[5], &[2, 3], Some(3));
     }
 
     /// Applies steps until there are none left, and returns the voters and the learners.

@@ -52,6 +52,8 @@ pub struct Detector {
     unprobed: BTreeSet<NodeId>,
     token_last: ProbeToken,
     wake_at: Instant,
+    /// Silence makes no node dead before this time.
+    deaths_from: Instant,
 }
 
 impl Detector {
@@ -71,6 +73,7 @@ impl Detector {
             unreported: BTreeSet::new(),
             unprobed: BTreeSet::new(),
             token_last: ProbeToken(0),
+            deaths_from: Instant::ORIGIN,
         }
     }
 
@@ -91,7 +94,7 @@ impl Detector {
             if watch.wants_report(self.now, &self.config) {
                 self.unreported.insert(node.clone());
             }
-            self.wake_by(watch.verdict_at(&self.config));
+            self.wake_by(watch.verdict_at(&self.config, self.deaths_from));
             self.watched.insert(node, watch);
         }
         self.unprobed.retain(|node| self.watched.contains_key(node));
@@ -103,7 +106,7 @@ impl Detector {
     pub fn assume_heard(&mut self, node: &NodeId, at: Instant) {
         let Some(watch) = self.watched.get_mut(node) else { return };
         watch.assume_heard(at);
-        let verdict_at = watch.verdict_at(&self.config);
+        let verdict_at = watch.verdict_at(&self.config, self.deaths_from);
         self.wake_by(verdict_at);
     }
 
@@ -155,11 +158,11 @@ impl Detector {
         self.advance(now);
         self.wake_at = now + self.config.tick();
         for (node, watch) in &mut self.watched {
-            watch.update_liveness(now, &self.config);
+            watch.update_liveness(now, &self.config, self.deaths_from);
             if watch.wants_report(now, &self.config) {
                 self.unreported.insert(node.clone());
             }
-            if let Some(at) = watch.verdict_at(&self.config) {
+            if let Some(at) = watch.verdict_at(&self.config, self.deaths_from) {
                 self.wake_at = self.wake_at.min(at);
             }
         }
@@ -197,9 +200,19 @@ impl Detector {
         gone.map(|(node, _)| node.clone()).collect()
     }
 
-    /// Returns the start of the silence of `node`, or `None` if the node is down or isn't watched.
-    pub(crate) fn silent_since(&self, node: &NodeId) -> Option<Instant> {
-        self.watched.get(node).filter(|watch| !watch.verdict.is_down()).map(|watch| watch.heard_at)
+    /// Returns true if this detector considers `node` dead or stopped.
+    pub(crate) fn is_down(&self, node: &NodeId) -> bool {
+        self.watched.get(node).is_some_and(|watch| watch.verdict.is_down())
+    }
+
+    /// Returns the start of the silence of `node`, or `None` if the node isn't watched.
+    pub(crate) fn heard_at(&self, node: &NodeId) -> Option<Instant> {
+        self.watched.get(node).map(|watch| watch.heard_at)
+    }
+
+    /// Keeps silent nodes from being declared dead before `until`. Probes and announcements still take effect at once.
+    pub(crate) fn postpone_deaths(&mut self, until: Instant) {
+        self.deaths_from = until;
     }
 
     /// Applies `change` to the watch of `node`. A changed liveness is reported.
@@ -214,7 +227,7 @@ impl Detector {
 
     /// Updates the time and detects pauses of this process. The time between the requested and the actual
     /// wake-up doesn't count as silence of any node, because the detector could not receive heartbeats.
-    fn advance(&mut self, now: Instant) {
+    pub(crate) fn advance(&mut self, now: Instant) {
         let late = now.since(self.wake_at);
         if late > self.config.pause_min() {
             self.watched.values_mut().for_each(|watch| watch.exclude_pause(now, late));

@@ -138,10 +138,10 @@ impl Watch {
         }
     }
 
-    /// Marks the node as suspect or dead if it has been silent for too long.
-    pub(super) fn update_liveness(&mut self, now: Instant, config: &Config) {
+    /// Marks the node as suspect or dead if it has been silent for too long, but not as dead before `deaths_from`.
+    pub(super) fn update_liveness(&mut self, now: Instant, config: &Config, deaths_from: Instant) {
         let silence = now.since(self.heard_at);
-        if silence >= self.silence_max(config) {
+        if silence >= self.silence_max(config) && now >= deaths_from {
             self.die(now);
         } else if silence >= config.suspect_after && self.verdict == Liveness::Alive {
             self.verdict = Liveness::Suspect;
@@ -150,11 +150,11 @@ impl Watch {
 
     /// Returns when silence would next change the liveness. A node that has never sent a heartbeat doesn't
     /// become suspect, because a suspect node counts as live.
-    pub(super) fn verdict_at(&self, config: &Config) -> Option<Instant> {
+    pub(super) fn verdict_at(&self, config: &Config, deaths_from: Instant) -> Option<Instant> {
         match self.verdict {
             Liveness::Alive => Some(self.heard_at + config.suspect_after),
             Liveness::Joining | Liveness::Suspect | Liveness::Stopping => {
-                Some(self.heard_at + self.silence_max(config))
+                Some(deaths_from.max(self.heard_at + self.silence_max(config)))
             }
             Liveness::Dead | Liveness::Stopped => None,
         }

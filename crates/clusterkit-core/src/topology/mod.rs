@@ -24,7 +24,7 @@ pub use self::partition::{
     ReplicaMove, ReplicaPlacement, UnavailableReplica,
 };
 use crate::hash::KeyHash;
-use crate::id::{ClusterId, Epoch, Incarnation, NodeId, PartitionId, RouteVersion, TopologyVersion};
+use crate::id::{ClusterId, Epoch, Incarnation, NodeId, PartitionId, RouteVersion, StoreId, TopologyVersion};
 use crate::placement::Strategy;
 
 /// Immutable snapshot of the cluster.
@@ -89,6 +89,12 @@ impl Topology {
     #[must_use]
     pub fn node(&self, node: &NodeId) -> Option<&Node> {
         self.nodes.get(node).map(AsRef::as_ref)
+    }
+
+    /// Returns the record of the node whose data directory is `store`. `None` if no such node is registered.
+    #[must_use]
+    pub fn node_of_store(&self, store: StoreId) -> Option<&Node> {
+        self.nodes.values().map(AsRef::as_ref).find(|node| node.store == store)
     }
 
     /// Returns the number of replicas that each partition should have now: the configured replication

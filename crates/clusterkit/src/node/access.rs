@@ -23,7 +23,7 @@ use tracing::{error, info, warn};
 use super::identity::DataDir;
 use super::message::{self, Enrol, EnrolResponse, kind};
 use super::notes::StoredRecord;
-use super::shared::{CONTROLLER_TIMEOUT, Shared, node_of_store};
+use super::shared::{CONTROLLER_TIMEOUT, Shared};
 use crate::coordinator::raft::RaftGroup;
 use crate::error::{BoxError, ChangeError, StartError, reason_of};
 use crate::security::{
@@ -361,7 +361,7 @@ impl Shared {
         let mut checked = access.check_join_token(&hash, store, now);
         // Any user can read the store of a member, and could present it with a token that the member has used up.
         let is_used = |token: &Token| matches!(token.purpose, TokenPurpose::JoinOnce(Some(_)));
-        if access.tokens.get(&hash).is_some_and(is_used) && node_of_store(&self.topology(), store).is_some() {
+        if access.tokens.get(&hash).is_some_and(is_used) && self.topology().node_of_store(store).is_some() {
             checked = Err(AccessRefusal::JoinToken);
         }
         let used = match checked {

@@ -6,14 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use clusterkit_core::control::{
-    Action, Command, Controller, LivenessChange, Registration, Rejected, VoterStep, next_voter_step,
-};
+use clusterkit_core::control::{Action, Command, Controller, Registration, Rejected, VoterAction};
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
 use clusterkit_core::time::Instant;
-use clusterkit_core::topology::{Cluster, ClusterConfig, Liveness, MembershipStage, Node, Topology};
+use clusterkit_core::topology::{Cluster, ClusterConfig, Node};
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, error, info, warn};
@@ -23,8 +21,7 @@ use super::agent::REPORTS_MAX;
 use super::cluster::JOIN_RESPONSE_TIMEOUT;
 use super::identity::Membership;
 use super::message::{self, Heartbeat, Join, JoinResponse, Positions, ProposeResponse, kind};
-use super::reachability::Reachability;
-use super::shared::{CONTROLLER_TIMEOUT, Shared, node_of_store};
+use super::shared::{CONTROLLER_TIMEOUT, Shared};
 use crate::coordinator::raft::{ELECTION_TIMEOUT_MAX, Leadership, ProposeError, ProposeResult, RaftGroup};
 use crate::transport::{self, Target};
 
@@ -81,7 +78,7 @@ pub(super) async fn run(
     membership: Membership,
     mut inbox: mpsc::Receiver<ControllerInput>,
 ) {
-    let mut reachability = Reachability::default();
+    let mut has_handed_over = false;
     loop {
         let leadership = raft.leadership();
         if leadership.is_me {
@@ -97,7 +94,7 @@ pub(super) async fn run(
                 results,
                 outcomes,
                 changing_voters: false,
-                reachability: &mut reachability,
+                has_handed_over: &mut has_handed_over,
                 removal: Arc::default(),
             };
             term.run(&mut inbox).await;
@@ -133,7 +130,8 @@ struct ControllerTerm<'a> {
     results: mpsc::Sender<ControllerTaskResult>,
     outcomes: mpsc::Receiver<ControllerTaskResult>,
     changing_voters: bool,
-    reachability: &'a mut Reachability,
+    /// Passes [`Controller::has_handed_over`] from one term of this node to the next.
+    has_handed_over: &'a mut bool,
     /// Locked during the removal of a node, so that the check of the next removal sees its effect.
     removal: Arc<tokio::sync::Mutex<()>>,
 }
@@ -148,9 +146,12 @@ impl ControllerTerm<'_> {
         let (config, me) = (self.shared.settings.controller.clone(), self.shared.node.clone());
         let mut controller = Controller::new(config, me, self.raft.view().state.clone(), self.shared.now());
         self.take_over_silence(&mut controller);
-        self.reachability.begin_term(self.shared.now());
+        if *self.has_handed_over {
+            controller.assume_handed_over();
+        }
         self.shared.controller_term.store(self.leadership.term, Ordering::Relaxed);
-        self.run_term(controller, inbox).await;
+        self.run_term(&mut controller, inbox).await;
+        *self.has_handed_over = controller.has_handed_over();
         self.shared.controller_term.store(0, Ordering::Relaxed);
         // If this node is elected again, its predecessor is an ordinary node that may have just got support.
         self.shared.contacts().leader = None;
@@ -238,7 +239,7 @@ impl ControllerTerm<'_> {
     fn take_over_silence(&self, controller: &mut Controller) {
         let Some((store, at)) = self.shared.contacts().leader else { return };
         let view = self.raft.view();
-        let node = node_of_store(&view.state.topology, store);
+        let node = view.state.topology.node_of_store(store);
         let Some(node) = node.filter(|_| store != self.shared.store) else { return };
         // Other voters may have heard from the previous controller later than this node did, and its own
         // leases are based on what they acknowledged. But no voter votes within an election timeout after it
@@ -251,7 +252,7 @@ impl ControllerTerm<'_> {
         controller.handle_connection_lost(now, &node.id);
     }
 
-    async fn run_term(&mut self, mut controller: Controller, inbox: &mut mpsc::Receiver<ControllerInput>) {
+    async fn run_term(&mut self, controller: &mut Controller, inbox: &mut mpsc::Receiver<ControllerInput>) {
         let mut views = self.raft.views.clone();
         let mut losses = self.shared.transport().connection_losses();
         let mut voter_check = tokio::time::interval(VOTER_CHECK);
@@ -262,9 +263,6 @@ impl ControllerTerm<'_> {
                 match action {
                     Action::AskPositions { node, partitions } => self.ask_positions(node, partitions),
                     Action::Probe { node, token } => self.probe(node, token),
-                    Action::Propose { token, commands } if self.is_withheld(&commands) => {
-                        controller.handle_proposal_lost(clock.now(), token);
-                    }
                     Action::Propose { token, commands } => self.propose(token, commands),
                 }
             }
@@ -284,10 +282,10 @@ impl ControllerTerm<'_> {
                 // `shared` keeps the sender.
                 _ = inbox.recv_many(&mut inputs, INPUTS_PER_STEP) => {
                     for input in inputs.drain(..) {
-                        self.take(&mut controller, input);
+                        self.take(controller, input);
                     }
                 }
-                Some(done) = self.outcomes.recv() => self.take_done(&mut controller, done),
+                Some(done) = self.outcomes.recv() => self.take_done(controller, done),
                 Ok(node) = losses.recv() => controller.handle_connection_lost(clock.now(), &node),
                 changed = views.changed() => {
                     if changed.is_err() {
@@ -295,9 +293,9 @@ impl ControllerTerm<'_> {
                     }
                     let view = Arc::clone(&views.borrow_and_update());
                     controller.handle_state(clock.now(), view.state.clone());
-                    self.check_voters(&controller);
+                    self.check_voters(controller);
                 }
-                _ = voter_check.tick() => self.check_voters(&controller),
+                _ = voter_check.tick() => self.check_voters(controller),
                 () = clock.sleep_until(due) => controller.handle_timeout(clock.now()),
             }
         }
@@ -308,11 +306,6 @@ impl ControllerTerm<'_> {
         match input {
             ControllerInput::Heartbeat { beat: Heartbeat { node, incarnation, unanswered }, reply } => {
                 controller.handle_heartbeat(now, &node, incarnation, unanswered);
-                self.reachability.note_heard(
-                    now,
-                    &node,
-                    Instant::at(now.elapsed().saturating_sub(unanswered)),
-                );
                 // Must run in the controller's task: a node that is being declared dead must not be promised
                 // support at the same time.
                 let for_node = controller.support(now, &node, incarnation, self.shared.support_span());
@@ -325,8 +318,7 @@ impl ControllerTerm<'_> {
             ControllerInput::Stopped(beat) => controller.handle_stopped(now, &beat.node, beat.incarnation),
             ControllerInput::Reports(reports) => controller.handle_reports(now, reports),
             ControllerInput::Join { join, reply } => {
-                // The node sends nothing else while it waits for the response.
-                self.reachability.note_heard(now, &join.registration.node, now + JOIN_RESPONSE_TIMEOUT);
+                controller.handle_registration(&join.registration.node, now + JOIN_RESPONSE_TIMEOUT);
                 self.admit(*join, reply);
             }
             ControllerInput::Propose { request, reply } => {
@@ -435,50 +427,41 @@ impl ControllerTerm<'_> {
     }
 
     /// Moves the set of voters one step closer to the desired one.
-    fn check_voters(&mut self, controller: &Controller) {
+    fn check_voters(&mut self, controller: &mut Controller) {
+        let (now, raft) = (self.shared.now(), self.raft.clone());
+        controller.handle_voters(now, raft.voter_set());
         if self.changing_voters {
             return;
         }
-        let raft = self.raft.clone();
         if raft.is_changing() {
             // A change that was started earlier has to end before any other change.
             let change = async move { raft.end_change().await };
             return self.change_voters("complete a change of the voters", change);
         }
-        let view = raft.view();
-        let topology = &view.state.topology;
-        if topology.cluster.is_none() {
-            return;
-        }
-        let (set, store) = (raft.voter_set(), self.shared.store);
-        let step = next_voter_step(topology, &set, &controller.gone(self.shared.now()));
-        let loses_vote = step == Some(VoterStep::Demote(store)) || step == Some(VoterStep::Remove(store));
-        let me = topology.node(&self.shared.node);
-        let is_draining = me.is_some_and(|me| me.stage != MembershipStage::Member);
-        // A controller that is drained or is to lose its vote hands over as soon as it has a successor. So does a
-        // learner, which can be elected if it restarts before it knows that its demotion is committed.
-        let yields = is_draining || loses_vote || !set.voters.contains(&store);
-        let successor = self.reachability.check(self.shared, topology, &set).inspect(|_| {
-            warn!(
-                target: LOG, addr = %self.shared.node_addr(),
-                "voters respond to this controller, but their heartbeats don't arrive; check that they can connect to this address"
-            );
-        });
-        if let Some(successor) = successor.or_else(|| self.successor(topology).filter(|_| yields)) {
-            info!(target: LOG, %successor, "handing over the control plane");
-            let transfer = async move { raft.transfer_leadership(successor).await };
-            self.change_voters("hand over the control plane", transfer);
-        } else if let Some(step) = step.filter(|_| !loses_vote) {
-            info!(target: LOG, ?step, "changing the set of voters");
-            let what = format!("change the set of voters ({step:?})");
-            self.change_voters(what, async move { raft.change(step).await });
+        match controller.poll_voter_action(now, self.shared.store) {
+            Some(VoterAction::Change(step)) => {
+                info!(target: LOG, ?step, "changing the set of voters");
+                let what = format!("change the set of voters ({step:?})");
+                self.change_voters(what, async move { raft.change(step).await });
+            }
+            Some(VoterAction::HandOver(successor)) => self.hand_over(successor),
+            Some(VoterAction::HandOverUnreachable(successor)) => {
+                warn!(
+                    target: LOG, addr = %self.shared.node_addr(),
+                    "voters respond to this controller, but their heartbeats don't arrive; check that they can connect to this address"
+                );
+                self.hand_over(successor);
+            }
+            None => {}
         }
     }
 
-    fn is_withheld(&mut self, commands: &[Command]) -> bool {
-        let is_death = |change: &LivenessChange| change.liveness == Liveness::Dead;
-        matches!(commands, [Command::SetLiveness { changes }, ..] if changes.iter().any(is_death))
-            && self.reachability.withholds_deaths(self.shared, &self.raft.voter_set())
+    fn hand_over(&mut self, successor: StoreId) {
+        info!(target: LOG, %successor, "handing over the control plane");
+        let raft = self.raft.clone();
+        self.change_voters("hand over the control plane", async move {
+            raft.transfer_leadership(successor).await
+        });
     }
 
     /// Runs a change of the voters in the background. The next one begins after its end.
@@ -493,12 +476,6 @@ impl ControllerTerm<'_> {
             }
             ControllerTaskResult::VoterStep
         });
-    }
-
-    fn successor(&self, topology: &Topology) -> Option<StoreId> {
-        let is_member = |node: &Arc<Node>| node.stage == MembershipStage::Member;
-        let stays = |node: &Arc<Node>| is_member(node) && node.is_live() && !node.is_stopping();
-        self.raft.successor(|store| node_of_store(topology, store).is_some_and(stays))
     }
 }
 

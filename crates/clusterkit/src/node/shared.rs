@@ -214,11 +214,6 @@ impl Counters {
     }
 }
 
-/// Returns the node with this data directory.
-pub(crate) fn node_of_store(topology: &Topology, store: StoreId) -> Option<&Arc<Node>> {
-    topology.nodes.values().find(|node| node.store == store)
-}
-
 impl Shared {
     /// Starts a task that the stop of the node waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -328,7 +323,7 @@ impl Shared {
         }
         let store = leadership.leader?;
         let topology = self.topology();
-        let known = node_of_store(&topology, store);
+        let known = topology.node_of_store(store);
         let addr = self.book.addr(store).or_else(|| known.map(|node| node.node_addr.clone()));
         let addr = addr.or_else(|| raft.view().members.get(&store).cloned())?;
         Some(Some(Target { addr, node: known.map(|node| node.id.clone()) }))
@@ -337,7 +332,7 @@ impl Shared {
     /// Returns the id of the controller, if known.
     pub(crate) fn controller_node(&self) -> Option<NodeId> {
         let leader = self.raft.get()?.leadership().leader?;
-        node_of_store(&self.topology(), leader).map(|node| node.id.clone())
+        self.topology().node_of_store(leader).map(|node| node.id.clone())
     }
 
     /// Handles a join request, or forwards it to the controller.

@@ -12,7 +12,7 @@ use clusterkit_core::topology::{Node, RaftRole, Topology};
 use futures_util::future::join_all;
 
 use super::message::kind;
-use super::shared::{Phase, Shared, node_of_store};
+use super::shared::{Phase, Shared};
 use crate::coordinator::raft::RaftGroup;
 
 /// The condition that a starting node waits for before it serves requests.
@@ -173,7 +173,7 @@ impl Shared {
         }
         // A starting node may know the addresses of the other nodes before it knows their ids.
         let name = |store| {
-            let known = node_of_store(&topology, store);
+            let known = topology.node_of_store(store);
             known.map(|node| node.id.to_string()).or_else(|| self.book.addr(store))
         };
         let mut voters = raft.voter_set().voters;

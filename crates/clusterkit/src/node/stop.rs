@@ -20,7 +20,7 @@ use tracing::warn;
 use super::agent::{self, heartbeat, send_to_controller};
 use super::controller::ControllerInput;
 use super::message::kind;
-use super::shared::{Shared, StopReason, node_of_store};
+use super::shared::{Shared, StopReason};
 use crate::coordinator::raft::RaftGroup;
 
 /// Target of the log lines in this module.
@@ -141,7 +141,9 @@ async fn hand_over_control(shared: &Shared, raft: &RaftGroup) {
     let stays = |store: StoreId| {
         store != shared.store
             && shared.transport().has_connection_from(store)
-            && node_of_store(&shared.topology(), store)
+            && shared
+                .topology()
+                .node_of_store(store)
                 .is_some_and(|node| node.is_live() && !node.is_stopping())
     };
     let handed_over = async {

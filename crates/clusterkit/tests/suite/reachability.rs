@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clusterkit::net::{Connection, Listener, Net};
 use clusterkit::testing::{Cluster, MemHost, SimDisk};
-use clusterkit::{Builder, ClusterKit, HealthReason, NodeId, Topology};
+use clusterkit::{Builder, HealthReason, NodeId, Topology};
 use futures_util::future::BoxFuture;
 
 use crate::harness::{healthy_with, id};
@@ -136,7 +136,7 @@ async fn the_last_node_to_reach_a_controller_again_is_not_declared_dead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn voters_that_cannot_open_connections_are_declared_dead_after_handovers_have_failed() {
+async fn voters_that_cannot_open_connections_are_declared_dead_without_a_handover() {
     let mut cluster = formed(5).await;
     let controller = cluster.node(1).protocol().control_plane().controller;
     let followers = Vec::from_iter((1..=5).filter(|number| controller != Some(id(*number))));
@@ -144,13 +144,28 @@ async fn voters_that_cannot_open_connections_are_declared_dead_after_handovers_h
     for from in &followers[1..3] {
         (1..=5).for_each(|to| cluster.net().block(&format!("out-{from}"), &format!("node-{to}")));
     }
-    pass_millis(15_000).await;
-    let (healthy, term) =
-        (cluster.node(followers[3]), |node: &ClusterKit| node.protocol().control_plane().term);
+    let healthy = cluster.node(followers[3]);
+    let term = healthy.protocol().control_plane().term;
+    pass_millis(2_500).await;
     assert!(followers[..3].iter().all(|number| !healthy.topology().is_live(&id(*number))));
-    let before = term(healthy);
     pass_millis(60_000).await;
-    assert_eq!(term(healthy), before);
+    assert_eq!(healthy.protocol().control_plane().term, term);
+}
+
+#[tokio::test(start_paused = true)]
+async fn handovers_end_if_no_voter_can_open_connections_but_the_controller() {
+    let cluster = formed(3).await;
+    let controller = cluster.node(1).protocol().control_plane().controller;
+    let (healthy, blocked): (Vec<_>, Vec<_>) = (1..=3).partition(|number| controller == Some(id(*number)));
+    for from in &blocked {
+        (1..=3).for_each(|to| cluster.net().block(&format!("out-{from}"), &format!("node-{to}")));
+    }
+    pass_millis(15_000).await;
+    let healthy = cluster.node(healthy[0]);
+    assert!(blocked.iter().all(|number| !healthy.topology().is_live(&id(*number))));
+    let term = healthy.protocol().control_plane().term;
+    pass_millis(60_000).await;
+    assert_eq!(healthy.protocol().control_plane().term, term);
 }
 
 #[tokio::test(start_paused = true)]

@@ -36,8 +36,8 @@ use super::types::{
     Vote, VoteMessage, VoteRequest, last_log_id,
 };
 use crate::error::{ControlPlaneError, StartError};
+use crate::node::Shared;
 use crate::node::message::{self, kind};
-use crate::node::{Shared, node_of_store};
 use crate::status::ControlPlaneStatus;
 
 /// Maximum number of entries that a learner may lag behind the leader's log when it is promoted to voter.
@@ -328,7 +328,7 @@ impl RaftGroup {
     pub(crate) async fn change(&self, step: VoterStep) -> Result<(), ProposeError> {
         let (members, retain): (ChangeMembers<u64, RaftNode>, bool) = match step {
             VoterStep::AddLearner(store) => {
-                let node = node_of_store(&self.view().state.topology, store).map(|node| node.as_ref().into());
+                let node = self.view().state.topology.node_of_store(store).map(RaftNode::from);
                 return in_time(self.raft().add_learner(store.0, node.unwrap_or_default(), false)).await;
             }
             VoterStep::Promote(store) => (ChangeMembers::AddVoterIds([store.0].into()), true),
@@ -394,7 +394,7 @@ impl RaftGroup {
         let data = self.raft().data_metrics();
         let log_term_last = data.borrow_watched().last_log.map_or(0, |log_id| log_id.leader_id.term);
         let membership = metrics.membership_config.membership();
-        let name = |store| node_of_store(topology, StoreId(store)).map(|node| node.id.clone());
+        let name = |store| topology.node_of_store(StoreId(store)).map(|node| node.id.clone());
         ControlPlaneStatus {
             state: server_state(metrics.state),
             term: metrics.current_term,
