@@ -118,6 +118,21 @@ impl Watch {
     /// watch can still be used.
     pub async fn next(&mut self) -> Option<Result<Events, EventsLost>> {
         loop {
+            let result = self.progress().await?;
+            if !result.as_ref().is_ok_and(Vec::is_empty) {
+                return Some(result);
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but also returns an empty list when the position has passed commands without events.
+    /// Use it to keep a saved position recent: a node that has restarted can't continue from an old one.
+    ///
+    /// # Errors
+    ///
+    /// See [`next`](Self::next).
+    pub async fn progress(&mut self) -> Option<Result<Events, EventsLost>> {
+        loop {
             if let Some(result) = self.step().await? {
                 return Some(result);
             }
@@ -144,10 +159,10 @@ impl Watch {
         self.listen(is_own && !is_outdated);
         match self.hub().read(self.partition, self.next) {
             PartitionEvents::Events { events, next, epochs, .. } => {
-                let has_begun = self.next.is_none();
+                let before = self.next;
                 self.advance(next, &epochs);
-                if has_begun || !events.is_empty() {
-                    return Some((!events.is_empty()).then_some(Ok(events)));
+                if self.next != before {
+                    return Some(Some(Ok(events)));
                 }
             }
             PartitionEvents::Forgotten { applied, epochs } => {
@@ -223,7 +238,7 @@ impl Watch {
             match reply.into_iter().flatten().next() {
                 Some((_, PartitionEvents::Events { events, next, epochs, .. })) if next > from.offset => {
                     self.advance(next, &epochs);
-                    return (!events.is_empty()).then_some(Ok(events));
+                    return Some(Ok(events));
                 }
                 Some((_, PartitionEvents::Forgotten { .. } | PartitionEvents::Diverged { .. })) => {
                     is_forgotten = true;

@@ -80,7 +80,11 @@ async fn events_stay_small_in_a_cluster_with_many_partitions() {
     let begin = next(&mut watch).await.id.expect("a complete position");
     assert_eq!(begin.split(',').count().to_string(), MANY);
     put(&plan, "a");
-    let change = next(&mut watch).await;
+    let mut change = next(&mut watch).await;
+    // On a slow machine, a report of the position can come first.
+    while change.data.is_none() {
+        change = next(&mut watch).await;
+    }
     assert_eq!(change.id, None);
     assert!(change.data.is_some_and(|data| data.contains("\"position\":\"")));
 

@@ -16,7 +16,7 @@ use clusterkit_api::{Namespace, ServiceRequest, code};
 use clusterkit_data::{Data, EventsLost, Watch, WatchPosition};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use super::limits::{
@@ -81,7 +81,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
         let first = is_lost.then_some(PartitionEvents { events: Err(lost), position });
         partition_events(partition, first, watch)
     });
-    let mut reports = interval(WATCH_POSITION_INTERVAL);
+    let mut reports = interval_at(Instant::now() + WATCH_POSITION_INTERVAL, WATCH_POSITION_INTERVAL);
     reports.set_missed_tick_behavior(MissedTickBehavior::Delay);
     Ok(KeyWatch {
         batches: batches.collect(),
@@ -222,27 +222,29 @@ impl KeyWatch {
         self.positions.len() <= SMALL_WATCH_PARTITIONS_MAX
     }
 
-    /// Waits for the next changes. Returns `None` when the node stops or is cut off; don't call it again then.
+    /// Waits for the next changes. Returns `None` when the node stops or is cut off.
     ///
-    /// A batch without changes only reports the position. Otherwise a client that reconnects after many changes of other keys would
-    /// resume from a position that is no longer available.
+    /// A batch without changes only reports the position, from time to time and at the end. Otherwise a client could resume
+    /// from a position that is no longer available, after many changes of other keys or after a rolling restart.
     pub(super) async fn next(&mut self) -> Option<WatchBatch> {
-        loop {
-            let (partition, found) = tokio::select! {
-                found = self.batches.next() => found?,
-                () = &mut self.end => return None,
-                _ = self.reports.tick(), if self.unreported.partition.is_some() => {
-                    let partition = std::mem::take(&mut self.unreported).partition?;
-                    let position = format_position((&partition, &self.positions[&partition]));
-                    let (changes, is_lost, is_position_due) = (Vec::new(), false, true);
-                    return Some(WatchBatch { partition, position, changes, is_lost, is_position_due });
-                }
+        while !self.batches.is_empty() {
+            let found = tokio::select! {
+                found = self.batches.next() => found,
+                () = &mut self.end => None,
+                _ = self.reports.tick(), if self.unreported.partition.is_some() => break,
+            };
+            let Some((partition, found)) = found else {
+                self.batches.clear();
+                break;
             };
             let batch = self.filter(partition, &found);
             if batch.is_lost || !batch.changes.is_empty() {
                 return Some(batch);
             }
         }
+        let partition = std::mem::take(&mut self.unreported).partition?;
+        let position = format_position((&partition, &self.positions[&partition]));
+        Some(WatchBatch { partition, position, changes: Vec::new(), is_lost: false, is_position_due: true })
     }
 
     fn filter(&mut self, partition: PartitionId, found: &PartitionEvents) -> WatchBatch {
@@ -284,7 +286,7 @@ fn partition_events(
     watch: Watch,
 ) -> BoxStream<'static, (PartitionId, PartitionEvents)> {
     let next = move |mut watch: Watch| async move {
-        let events = watch.next().await?;
+        let events = watch.progress().await?;
         let position = watch.position().await?;
         Some(((partition, PartitionEvents { events, position }), watch))
     };

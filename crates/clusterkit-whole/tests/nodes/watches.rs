@@ -50,6 +50,32 @@ fn a_watch_ends_when_its_node_is_cut_off() {
     assert!(matches!(other.progress(), Progress::Running));
 }
 
+/// Restarted nodes can't continue a watch from an old position, even if no key has changed since.
+#[test]
+fn a_watch_ends_with_its_latest_position_although_no_key_has_changed() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(3);
+    let watch = |cluster: &mut Cluster<_>| {
+        let task = cluster.spawn_request(1, request_to("GET", "/v1/kv/watch?prefix=", ""));
+        cluster.run_for(Duration::from_millis(200));
+        task
+    };
+    let early = watch(&mut cluster);
+    for key in ["a", "b", "c", "d"] {
+        // Opening a session is a command without an event, like the beginning of an epoch.
+        send(&mut cluster, request_to("POST", &format!("/v1/kv/sessions?key={key}"), ""));
+    }
+    let late = watch(&mut cluster);
+    cluster.run_on(1, |node| async move { node.stop().await }).unwrap();
+    cluster.run_for(Duration::from_millis(200));
+    let [early, late] = [early, late].map(|mut watch| {
+        let Progress::Done(Ok(response)) = watch.progress() else { panic!("the watch has not ended") };
+        let events = String::from_utf8(response.into_body().into()).unwrap();
+        events.lines().rev().find_map(|line| line.strip_prefix("id: ")).unwrap().to_owned()
+    });
+    assert_eq!(early, late);
+}
+
 #[test]
 fn the_metrics_of_a_node_that_is_cut_off_say_that_it_is_not_ready() {
     let mut cluster = Cluster::new(1, serve);
