@@ -15,6 +15,7 @@ type eventStream struct {
 	first     sseEvent
 	requestID string
 	abort     context.CancelCauseFunc // Closes the connection.
+	closed    <-chan struct{}
 }
 
 // openStream starts a stream at any node, and waits for its first event. The stream lasts until ctx ends.
@@ -28,11 +29,16 @@ func (c *call) openStream(ctx context.Context) (*eventStream, error) {
 	c.header["accept"], c.header["x-request-id"] = "text/event-stream", log.requestID
 	var failed []string
 	for {
+		topology := c.client.Topology()
 		addr, _ := c.client.router.choose("", nil, failed)
 		// Half of the remaining time, so that a node that hangs leaves some for others.
 		stream, err := c.tryStream(ctx, addr, min(remaining(opening)/2, streamOpenTimeout))
-		if _, final := err.(*Error); err == nil || final {
-			return stream, err
+		if err == nil {
+			go stream.supervise(c.client, topology, addr)
+			return stream, nil
+		}
+		if _, final := err.(*Error); final {
+			return nil, err
 		}
 		log.add(addr, err)
 		if !pause(opening, backoff(len(failed), rand.Float64())) || c.client.lifetime.Err() != nil {
@@ -72,11 +78,27 @@ func (c *call) tryStream(ctx context.Context, addr string, patience time.Duratio
 	}
 	context.AfterFunc(streamCtx, func() { head.Body.Close() })
 	parser := newSSEParser(watchdogReader{head.Body, abort})
-	stream := &eventStream{sseParser: parser, requestID: requestID, abort: abort}
+	stream := &eventStream{sseParser: parser, requestID: requestID, abort: abort, closed: streamCtx.Done()}
 	if stream.first, err = stream.next(); err != nil {
 		return nil, err
 	}
 	return stream, nil
+}
+
+// supervise aborts the stream when a topology after seen shows that its node has died. A node that was already dead in
+// seen was the last choice, so the watch would only connect to that node again.
+func (s *eventStream) supervise(client *Client, seen *Topology, addr string) {
+	for {
+		select {
+		case <-s.closed:
+			return
+		case <-seen.replaced:
+			wasDead := seen.dead[addr]
+			if seen = client.Topology(); seen.dead[addr] && !wasDead {
+				s.abort(errReplaced)
+			}
+		}
+	}
 }
 
 // watchdogReader aborts a stream whose node has been silent for too long.

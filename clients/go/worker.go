@@ -49,6 +49,9 @@ func (e *retryAfterError) Unwrap() error { return e.error }
 // cancel them, close the client. Work retries after temporary errors. After others, such as [ErrDenied], it waits for
 // the running handlers and returns the error.
 func (q Queue) Work(ctx context.Context, options WorkerOptions, handler Handler) error {
+	if handler == nil {
+		return invalid("the handler is nil; pass a function that processes a job")
+	}
 	w := &worker{
 		queue:      q,
 		handler:    handler,

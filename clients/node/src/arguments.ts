@@ -36,6 +36,14 @@ export function checkedValue(value: Bytes): Buffer {
   return toBuffer("value", value, VALUE_BYTES_MAX);
 }
 
+/** Returns the items of a batch. Strings and bytes are iterable too, but their characters aren't meant as items. */
+export function checkedList<T>(items: Iterable<T>, expected: string, isItem = (_item: T) => true): T[] {
+  const isList = typeof items === "object" && items !== null && Symbol.iterator in items && !ArrayBuffer.isView(items);
+  const list = isList ? [...items] : undefined;
+  if (list?.every(isItem)) return list;
+  throw new InvalidArgumentError(`the batch has the wrong shape; pass an array of ${expected}`);
+}
+
 export function checkedCount(name: string, count: number): number {
   if (Number.isSafeInteger(count) && count >= 1) return count;
   throw new InvalidArgumentError(`${name} is ${count}; use an integer of at least 1`);

@@ -23,7 +23,9 @@ export class Client implements AsyncDisposable {
 
   /** Creates a client that connects at its first call. Use {@link Client.connect} to find mistakes at once. */
   constructor(options: ClientOptions = {}) {
-    this.#scope = new Scope(new Cluster(options.seeds === undefined ? withEnvironment(options) : options));
+    const { namespace, read, ack } = options;
+    const cluster = new Cluster(options.seeds === undefined ? withEnvironment(options) : options);
+    this.#scope = new Scope(cluster, { namespace, read, ack });
     this.kv = new Kv(this.#scope);
     this.graph = new Graph(this.#scope);
   }

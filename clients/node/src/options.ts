@@ -20,6 +20,12 @@ export interface ClientOptions {
   requestsPerNodeMax?: number | undefined;
   /** The expected number of partitions. If it is set, connecting to a cluster with another number fails. */
   partitions?: number | undefined;
+  /** Default namespace of all calls for keys, queues and graphs. Default: `default`. */
+  namespace?: string | undefined;
+  /** Default consistency of reads of keys. Default: `linearizable`. */
+  read?: ReadConsistency | undefined;
+  /** Default acknowledgement of writes of keys; see {@link WriteOptions.ack}. Default: `quorum`. */
+  ack?: WriteOptions["ack"];
 }
 
 /** Options of every call. */

@@ -15,7 +15,7 @@ export class Scope {
 
   constructor(cluster: Cluster, settings: Settings = {}) {
     const { namespace } = settings;
-    if (namespace !== undefined && !/^[\w.-]{1,64}$/.test(namespace)) {
+    if (namespace !== undefined && (typeof namespace !== "string" || !/^[\w.-]{1,64}$/.test(namespace))) {
       throw new InvalidArgumentError("invalid namespace; use 1 to 64 ASCII letters, digits, `.`, `_` and `-`");
     }
     this.cluster = cluster;

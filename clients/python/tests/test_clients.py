@@ -7,6 +7,7 @@ import signal
 import threading
 import unittest
 from importlib.metadata import version
+from typing import Any
 from unittest.mock import patch
 
 import clusterkit as ck
@@ -36,6 +37,23 @@ class ArgumentTest(unittest.TestCase):
     def test_without_tls_a_token_goes_only_to_loopback(self) -> None:
         may_ask = settings("http://a:1", "secret").may_ask
         self.assertEqual([may_ask(each) for each in ("a:1", "127.0.0.2:1", "[::1]:1")], [False, True, True])
+
+    def test_the_handler_of_a_worker_must_be_callable(self) -> None:
+        for client in (ck.Client("a:1"), ck.AsyncClient("a:1")):
+            self.assertRaises(ck.InvalidArgumentError, client.queue("q").worker, None)
+
+    def test_a_batch_of_the_wrong_shape_is_refused(self) -> None:
+        client = ck.Client("127.0.0.1:1", timeout=0)
+        cases: list[tuple[Any, list[object]]] = [
+            (client.get_many, ["abc", bytearray(b"abc"), None]),
+            (client.set_many, [["ab", "cd"], ("key", "value"), [("a", "x"), ("b",)], [{"key": "a", "value": "x"}], ""]),
+            (client.queue("q").enqueue_many, ["abc", {"payload": "x"}, ck.NewJob("x")]),
+            (client.graph.execute, ["abc", {"create_node": {"id": "a"}}]),
+        ]
+        for call, batches in cases:
+            for batch in batches:
+                with self.subTest(call=call.__name__, batch=batch):
+                    self.assertRaisesRegex(ck.InvalidArgumentError, "; pass ", call, batch)
 
     def test_errors_can_be_sent_to_another_process(self) -> None:
         error = ck.VersionMismatchError("text", request_id="r")

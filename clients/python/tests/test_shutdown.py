@@ -17,7 +17,7 @@ PATIENCE = 60
 
 def work_after_the_main_thread() -> None:
     """Starts a worker whose only job arrives when the main thread has returned."""
-    queue, has_started = AsyncMock(), threading.Event()
+    queue, has_started = AsyncMock(_wait_closed=asyncio.Event().wait), threading.Event()
 
     async def lease(*_: object, **__: object) -> list[Mock]:
         has_started.set()
@@ -45,7 +45,7 @@ class ShutdownTest(unittest.IsolatedAsyncioTestCase):
             worker.stop()
             raise EmptyError
 
-        queue = AsyncMock(lease=AsyncMock(return_value=[Mock()]))
+        queue = AsyncMock(lease=AsyncMock(return_value=[Mock()]), _wait_closed=asyncio.Event().wait)
         queue.worker = lambda handler, **options: ck.AsyncWorker(queue, handler, **options)
         worker = ck.Worker(queue, handle, 1, PATIENCE)
         with self.assertLogs():
@@ -57,6 +57,21 @@ class ShutdownTest(unittest.IsolatedAsyncioTestCase):
         queue = Mock(extend=AsyncMock(side_effect=[closed_error(), AssertionError("a second attempt")]))
         await ck.AsyncWorker(queue, AsyncMock(), 1, 3 * PATIENCE)._hold(Mock(), monotonic() + PATIENCE)
         queue.extend.assert_awaited_once()
+
+    async def test_closing_a_client_cancels_its_handlers_before_the_next_extension(self) -> None:
+        client, has_started = ck.AsyncClient("a:1"), asyncio.Event()
+
+        async def handle(_: ck.Job) -> None:
+            has_started.set()
+            await asyncio.Event().wait()
+
+        lease = AsyncMock(side_effect=[[Mock()], closed_error()])
+        with patch.object(ck.AsyncQueue, "lease", lease), patch("clusterkit._cluster.Cluster.connect"):
+            running = asyncio.create_task(client.queue("q").worker(handle, visibility=6 * PATIENCE).run())
+            await has_started.wait()
+            with self.assertLogs(), self.assertRaises(ck.ClosedError):
+                await client.close()
+                await asyncio.wait_for(running, PATIENCE)
 
     async def test_a_client_connects_again_after_all_tasks_were_cancelled(self) -> None:
         connector, is_following = Connector(Settings("a:1", None, None, None, 1)), asyncio.Event()

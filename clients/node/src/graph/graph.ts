@@ -1,5 +1,5 @@
 import { randomBytes } from "node:crypto";
-import { checkedKey } from "../arguments.js";
+import { checkedKey, checkedList } from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
 import type { Unchecked } from "../json.js";
 import type { ServiceOptions } from "../options.js";
@@ -39,6 +39,7 @@ export class Graph {
 
   /** Executes up to 512 operations of one partition, all or none. Returns the changed elements. */
   async execute(operations: readonly GraphOperation[], options?: ServiceOptions): Promise<ChangedElement[]> {
+    operations = checkedList(operations, "operations");
     if (operations[0] === undefined) return [];
     const id: unknown = Object.values(operations[0])[0]?.id;
     if (typeof id !== "string") {

@@ -137,7 +137,7 @@ export class Kv {
    * as `Promise.allSettled` does. The results aren't a snapshot.
    */
   async getMany(keys: Iterable<Bytes>, options?: ReadOptions): Promise<PromiseSettledResult<Entry | undefined>[]> {
-    return getMany(this.#scope.with(options), [...keys], (key) => this.get(key, options));
+    return getMany(this.#scope.with(options), args.checkedList(keys, "keys"), (key) => this.get(key, options));
   }
 
   /**
@@ -151,7 +151,8 @@ export class Kv {
   ): Promise<PromiseSettledResult<bigint>[]> {
     const scope = this.#scope.with(options);
     const kv = new Kv(scope);
-    return setMany(scope, [...pairs], (key, value) => kv.set(key, value));
+    const list = args.checkedList(pairs, "[key, value] pairs", (pair) => Array.isArray(pair) && pair.length === 2);
+    return setMany(scope, list, (key, value) => kv.set(key, value));
   }
 
   /**

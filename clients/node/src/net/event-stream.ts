@@ -1,6 +1,6 @@
 // Streams of server-sent events (WHATWG HTML Living Standard, section 9.2).
 
-import type { Readable } from "node:stream";
+import { finished, type Readable } from "node:stream";
 import { EVENT_LENGTH_MAX, STREAM_SILENCE_MAX_MS } from "../limits.js";
 
 export interface ServerEvent {
@@ -67,6 +67,11 @@ export class EventStream {
 
   async next(): Promise<ServerEvent | undefined> {
     return (await this.hasNext()) ? this.#events.shift() : undefined;
+  }
+
+  /** Calls `callback` when the stream has ended, is broken, or is closed. */
+  onEnd(callback: () => void): void {
+    finished(this.#body, callback);
   }
 
   close(): void {

@@ -7,6 +7,7 @@ import { type Query, text, withQuery } from "../wire.js";
 import { AttemptLog } from "./attempt-log.js";
 import { attemptTimeoutMs, type Call, changesData, needsLeader } from "./call.js";
 import type { Cluster } from "./cluster.js";
+import type { EventStream } from "./event-stream.js";
 import { type Problem, Reply } from "./reply.js";
 import type { RequestNumber, SessionPool } from "./session-pool.js";
 import type { HttpFailure, HttpRequest, HttpResponse } from "./transport.js";
@@ -181,10 +182,24 @@ export class RunningCall {
     let slowTimer = setTimeout(refresh, SLOW_AFTER_MS + (this.#call.waitMs ?? 0));
     routes.peer(address).breaker.sent(performance.now());
     try {
-      return await transport.send(address, this.#request(isLeader), signal);
+      const result = await transport.send(address, this.#request(isLeader), signal);
+      if ("events" in result) this.#closeIfNodeDies(result.events, address);
+      return result;
     } finally {
       clearTimeout(slowTimer);
     }
+  }
+
+  /** A node that is already shown as dead was the last choice, so a watch would only connect to that node again. */
+  #closeIfNodeDies(stream: EventStream, address: string): void {
+    const { routes } = this.#cluster;
+    let wasDead = routes.isDead(address);
+    const listener = () => {
+      if (routes.isDead(address) && !wasDead) stream.close();
+      wasDead = routes.isDead(address);
+    };
+    routes.listeners.add(listener);
+    stream.onEnd(() => routes.listeners.delete(listener));
   }
 
   #request(isLeader: boolean): HttpRequest {

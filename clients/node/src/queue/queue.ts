@@ -1,4 +1,4 @@
-import { type Bytes, checkedCount, checkedMs } from "../arguments.js";
+import { type Bytes, checkedCount, checkedList, checkedMs } from "../arguments.js";
 import { InvalidArgumentError } from "../errors.js";
 import { QUEUE_WAIT_MS, REASON_BYTES_MAX } from "../limits.js";
 import type { Call } from "../net/call.js";
@@ -74,7 +74,8 @@ export class Queue {
 
   /** Adds up to 1,024 jobs, and returns their ids. Adds all or none; in a queue with lanes, those of each lane. */
   async enqueueMany(jobs: Iterable<NewJob>, options?: ServiceOptions): Promise<string[]> {
-    const batch = { jobs: Array.from(jobs, encodeJob) };
+    const checked = checkedList(jobs, 'jobs such as { payload: "text" }', (job) => job?.payload !== undefined);
+    const batch = { jobs: checked.map(encodeJob) };
     if (batch.jobs.length === 0) return [];
     const reply = await this.#scope.with(options).post({ kind: "write", ...this.#route("enqueue/batch") }, batch);
     return reply.json((body) => list(body.jobs, batch.jobs.length).map((job) => text(job.job_id)));

@@ -1,7 +1,7 @@
 import { inspect } from "node:util";
 import { sleep, withAbort } from "../abort.js";
 import { checkedCount, checkedMs } from "../arguments.js";
-import { ClusterKitError, LeaseLostError, NotFoundError } from "../errors.js";
+import { ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError } from "../errors.js";
 import { LEASE_JOBS_MAX, TIMER_MAX_MS, VISIBILITY_DEFAULT_MS, WORKER_PAUSE_MS } from "../limits.js";
 import type { ServiceOptions } from "../options.js";
 import { WaitQueue } from "../wait-queue.js";
@@ -59,6 +59,9 @@ export class Worker implements AsyncDisposable {
 
   /** @internal */
   constructor(queue: Queue, handler: JobHandler, options: WorkerOptions, closed: AbortSignal) {
+    if (typeof handler !== "function") {
+      throw new InvalidArgumentError("the handler isn't a function; call work(handler, options)");
+    }
     this.#queue = queue;
     this.#handler = handler;
     this.#concurrency = checkedCount("concurrency", options.concurrency ?? 1);

@@ -30,6 +30,7 @@ class Cluster:
         self.http = Http(settings)
         self.router: Router = Router(settings, earlier.router if earlier else None)
         self.budget = RetryBudget(monotonic())
+        self.closed = asyncio.Event()
         self._partitions = settings.partitions
         self._follower = Follower(self.router, self.http)
         self._task: asyncio.Task[None] | None = None
@@ -56,6 +57,7 @@ class Cluster:
             self._connecting.release()
 
     async def close(self) -> None:
+        self.closed.set()
         if self._task is not None:
             self._task.cancel()
         await self.http.close()

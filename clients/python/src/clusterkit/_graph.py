@@ -10,7 +10,7 @@ from ._call import Call, CallKind
 from ._hashing import hash_tag
 from ._reply import Reply
 from ._scope import JSON_BODY, Scope
-from ._wire import escaped, to_json
+from ._wire import checked_list, escaped, to_json
 from .errors import InvalidArgumentError
 
 _RANDOM_ID_BYTES = 10
@@ -83,11 +83,12 @@ class AsyncGraph:
         Raises `AlreadyExistsError` or `NotFoundError` for an element that exists or doesn't, and
         `VersionMismatchError` for one that doesn't have the `cid` in `expect`.
         """
+        operations = checked_list(operations, "operations")
         if not operations:
             return []
         match list(operations[0].values()):
             case [{"id": str(first)}]:
-                body = {"operations": list(operations)}
+                body = {"operations": operations}
                 reply = await self._post(CallKind.WRITE, "operations", body, first.encode())
                 return reply.json(lambda body: [ChangedElement(each["id"], each["cid"]) for each in body["changed"]])
         raise InvalidArgumentError('the first operation is malformed; write it as in {"create_node": {"id": "ann"}}')

@@ -120,8 +120,7 @@ class KeyValueCalls:
 
         If any key fails, this raises `BatchError` with the result of each key.
         """
-        if isinstance(keys, str | bytes):
-            raise TypeError("`keys` is a single key; pass a list of keys")
+        keys = wire.checked_list(keys, "keys")
         router = (await self._scope.cluster()).router
 
         def leader(key: bytes) -> str | None:
@@ -142,12 +141,13 @@ class KeyValueCalls:
 
         The call isn't atomic. If any key fails, this raises `BatchError` with the result of each key.
         """
+        pairs = wire.checked_pairs(pairs)
         topology = (await self._scope.cluster()).router.topology
 
         def destination(key: bytes) -> Hashable:
             return topology.partition_of(key) if topology.key_hash else key
 
-        results = await run_batch(pairs.items() if isinstance(pairs, Mapping) else pairs, destination, self._set_parts)
+        results = await run_batch(pairs, destination, self._set_parts)
         return all_succeeded(results, is_write=True)
 
     async def scan(self, prefix: Data = b"", *, page_entries: int = PAGE_ENTRIES_MAX) -> AsyncIterator[Entry]:

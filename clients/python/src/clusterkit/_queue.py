@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from . import _wire as wire
@@ -12,7 +13,7 @@ from ._reply import Reply
 from ._scope import JSON_BODY, Scope
 from ._wire import Data, Duration, typed
 from ._worker import AsyncWorker
-from .errors import InvalidArgumentError
+from .errors import ClosedError, InvalidArgumentError
 
 _NAME = re.compile(rf"[A-Za-z0-9._:-]{{1,{limits.QUEUE_BYTES_MAX}}}")
 
@@ -72,8 +73,7 @@ class AsyncQueue:
 
     async def enqueue_many(self, jobs: Sequence[NewJob | Data]) -> list[str]:
         """Adds up to 1,024 jobs or payloads, and returns their ids. All or none are added; with lanes, of each lane."""
-        if isinstance(jobs, str | bytes):
-            raise TypeError("`jobs` is a single payload; pass a list of jobs")
+        jobs = wire.checked_list(jobs, "payloads or `NewJob` objects")
         bodies = [job_body(job if isinstance(job, NewJob) else NewJob(job)) for job in jobs]
         if not bodies:
             return []
@@ -143,6 +143,11 @@ class AsyncQueue:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
+
+    async def _wait_closed(self) -> None:
+        """Returns when the client is closed."""
+        with suppress(ClosedError):
+            await (await self._scope.cluster()).closed.wait()
 
     async def _settle(self, path: str, job: Job, fields: Mapping[str, object]) -> None:
         # The session is with the partition of the queue's name, so requests for jobs in other lanes aren't numbered.

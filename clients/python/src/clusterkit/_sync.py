@@ -20,7 +20,7 @@ from ._scope import Ack
 from ._settings import CertificateAuthority
 from ._watch import AsyncWatch, Change
 from ._wire import Data, Duration
-from ._worker import AsyncWorker
+from ._worker import AsyncWorker, check_handler
 
 
 class Watch(Blocking[AsyncWatch]):
@@ -58,6 +58,7 @@ class Worker(Blocking[AsyncWorker]):
         concurrency: int,
         visibility: Duration,
     ) -> None:
+        check_handler(handler)
         super().__init__(queue.worker(self._handle, concurrency=concurrency, visibility=visibility))
         self._handler, self._concurrency = handler, concurrency
         # At most `concurrency` calls wait here. `None` ends a thread.
@@ -135,7 +136,8 @@ class Queue(Blocking[AsyncQueue]):
     ) -> Worker:
         """Creates a worker that calls `handler(job, cancelled)` in up to `concurrency` threads. Start it with `run`.
 
-        The event `cancelled` is set if the lease is lost or `run` is interrupted; the handler should then return.
+        The event `cancelled` is set if the lease is lost, the client is closed or `run` is interrupted; the handler
+        should then return.
         """
         return Worker(self._inner, handler, concurrency, visibility)
 

@@ -54,6 +54,7 @@ class AsyncWatch:
         self._target = with_query("/v1/kv/watch", {"ns": scope.namespace, "prefix": prefix})
         self._positions: dict[str, str] = {}  # where to continue, by partition
         self._stream: Stream | None = None
+        self._address, self._was_dead = "", False  # the node of the stream, and its state when it was last checked
         self._parser = EventParser()
         self._pending: list[Change] = []  # of a command whose last change hasn't arrived yet
         self._ready: deque[Change] = deque()  # filled only while it is empty, from one chunk of the stream
@@ -77,11 +78,13 @@ class AsyncWatch:
             raise ClosedError("the watch belongs to another process or event loop; start a new one")
         until = None if timeout is None else monotonic() + seconds(timeout)
         while not self._ready and not self._is_closed:
+            self._disconnect_if_node_died()
             reading = self._reading = self._reading or self._cluster.http.start(self._read())
-            await asyncio.wait([reading], timeout=None if until is None else until - monotonic())
-            if not reading.done():
+            events, rest = (reading, self._cluster.router.changed), None if until is None else until - monotonic()
+            done, _ = await asyncio.wait(events, timeout=rest, return_when=asyncio.FIRST_COMPLETED)
+            if not done:
                 return None
-            if self._reading is reading:
+            if reading.done() and self._reading is reading:
                 self._reading = None
                 if self._cluster.http.is_closed:
                     raise closed_error()
@@ -149,6 +152,7 @@ class AsyncWatch:
     async def _open(self, address: str, request_id: str) -> None:
         headers = {"accept": "text/event-stream", "x-request-id": request_id}
         request = Request("POST", self._target, headers, ",".join(self._positions.values()).encode())
+        self._address, self._was_dead = address, address in self._cluster.router.dead
         stream = await self._cluster.http.open(address, request)
         self._cluster.router.breakers[address].answered()
         if stream.status != 200:
@@ -161,6 +165,13 @@ class AsyncWatch:
         # The first event has the position from which changes are reported.
         while not await self._receive(stream):
             pass
+
+    def _disconnect_if_node_died(self) -> None:
+        """A node that was already shown as dead was the last choice, so the watch would only connect to it again."""
+        if self._stream is not None:
+            was_dead, self._was_dead = self._was_dead, self._address in self._cluster.router.dead
+            if self._was_dead and not was_dead:
+                self._disconnect()  # also ends a read that is waiting
 
     def _disconnect(self) -> None:
         if self._stream is not None:

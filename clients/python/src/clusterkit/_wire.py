@@ -4,7 +4,7 @@ import base64
 import json
 import math
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import quote_from_bytes
@@ -54,6 +54,20 @@ def checked_value(value: Data) -> bytes:
     if len(encoded := to_bytes(value)) > VALUE_BYTES_MAX:
         raise TooLargeError(f"the value has {len(encoded)} bytes; use at most {VALUE_BYTES_MAX}")
     return encoded
+
+
+def checked_list(items: Iterable[T], expected: str) -> list[T]:
+    """Returns the items of a batch. Text, bytes and mappings are iterable too, but yield characters or only keys."""
+    if isinstance(items, Data | Mapping) or not isinstance(items, Iterable):
+        raise InvalidArgumentError(f"the batch has the type {type(items).__name__}; pass a list of {expected}")
+    return list(items)
+
+
+def checked_pairs(pairs: Mapping[Any, Data] | Iterable[tuple[Data, Data]]) -> list[tuple[Data, Data]]:
+    items = checked_list(pairs.items() if isinstance(pairs, Mapping) else pairs, "(key, value) pairs, or a dict")
+    if any(isinstance(item, Data) or not isinstance(item, Sequence) or len(item) != 2 for item in items):
+        raise InvalidArgumentError("an item of the batch isn't a pair; pass a list of (key, value) pairs, or a dict")
+    return items
 
 
 def escaped(data: Data) -> str:

@@ -32,7 +32,8 @@ class AsyncWorker:
 
     If the handler returns, the job is acknowledged. If it raises an exception, the worker logs it to the logger
     `clusterkit`, and the queue retries the job. The lease is extended while the handler runs. If it is lost or runs
-    out nevertheless, the handler is cancelled, because another worker may have the job.
+    out nevertheless, the handler is cancelled, because another worker may have the job. Closing the client also
+    cancels the handler.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class AsyncWorker:
     ) -> None:
         if concurrency < 1 or visibility <= 0:
             raise InvalidArgumentError("`concurrency` or `visibility` is too low; use values greater than 0")
+        check_handler(handler)
         self._queue, self._handler, self._concurrency, self._visibility = queue, handler, concurrency, visibility
         self._running: set[asyncio.Task[None]] = set()
         self._stopped = asyncio.Event()
@@ -114,14 +116,18 @@ class AsyncWorker:
 
     async def _process(self, job: Job, until: float) -> None:
         handling, holding = asyncio.create_task(self._handle(job)), asyncio.create_task(self._hold(job, until))
+        closed = asyncio.create_task(self._queue._wait_closed())
         try:
-            done, _ = await asyncio.wait([handling, holding], return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait([handling, holding, closed], return_when=asyncio.FIRST_COMPLETED)
+            if closed in done:
+                _log.warning("the client is closed; giving up job %s of queue %s", job.id, self._queue.name)
+                return
             if handling not in done:
                 text = "lost the lease of job %s of queue %s; cancelling its handler; if frequent, raise `visibility`"
                 _log.warning(text, job.id, self._queue.name)
                 return
         finally:
-            await _cancel([handling, holding])
+            await _cancel([handling, holding, closed])
         await self._report(job, ("the handler was cancelled", None) if handling.cancelled() else handling.result())
 
     async def _handle(self, job: Job) -> tuple[str, float | None] | None:
@@ -167,6 +173,11 @@ class AsyncWorker:
                     )
                     return
             await asyncio.sleep(WORKER_PAUSE)
+
+
+def check_handler(handler: object) -> None:
+    if not callable(handler):
+        raise InvalidArgumentError("the handler isn't callable; pass a function that processes a job")
 
 
 async def _ended(tasks: Collection[asyncio.Task[Any]]) -> None:

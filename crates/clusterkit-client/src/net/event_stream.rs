@@ -59,18 +59,35 @@ impl EventStream {
     }
 }
 
+/// The node of a stream, and the version of the topology by which it was chosen.
+#[derive(Debug)]
+pub(crate) struct StreamSource {
+    addr: String,
+    route_version: u64,
+}
+
 impl Shared {
+    /// Waits until the node of a stream is declared dead. Only news count: a dead node may have been the last choice.
+    pub(crate) async fn until_dead(&self, source: &StreamSource) {
+        let is_dead = || {
+            let routes = self.cache.routes();
+            routes.version != source.route_version && routes.dead.contains(&source.addr)
+        };
+        self.until_outdated(is_dead, STREAM_SILENCE_MAX).await;
+    }
+
     /// Opens a stream at any node, with a `POST` request, and returns it with its first event. Tries other nodes until the deadline.
     pub(crate) async fn open_stream(
         &self,
         path: &str,
         body: Bytes,
         deadline: Duration,
-    ) -> Result<(EventStream, StreamEvent), Error> {
+    ) -> Result<(EventStream, StreamSource, StreamEvent), Error> {
         let until = Instant::now() + deadline.min(DEADLINE_MAX);
         let mut reasons = FailedAttempts::new(new_request_id());
         let (mut waits, mut failed) = (0, Vec::new());
         loop {
+            let route_version = self.cache.routes().version;
             let addr = self.any_node(&failed);
             let request = Request::post(path).header(ACCEPT, "text/event-stream");
             let request = request.header("x-request-id", reasons.request_id()).body(body.clone());
@@ -79,7 +96,10 @@ impl Shared {
             // Half of the remaining time, so that a node that hangs leaves some for others.
             let patience = (until.saturating_duration_since(Instant::now()) / 2).min(STREAM_OPEN_TIMEOUT);
             match timeout(patience, self.try_stream(&addr, request, reasons.request_id())).await {
-                Ok(Ok(stream)) => return stream,
+                Ok(Ok(opened)) => {
+                    return opened
+                        .map(|(stream, first)| (stream, StreamSource { addr, route_version }, first));
+                }
                 Ok(Err(cause)) => reasons.push(&addr, cause),
                 Err(_) => {
                     self.nodes.failed(&addr);

@@ -117,7 +117,7 @@ impl Shared {
     }
 
     /// Waits until `is_outdated` returns true. Refreshes the topology from time to time.
-    async fn until_outdated(&self, is_outdated: impl Fn() -> bool, wait: Duration) {
+    pub(super) async fn until_outdated(&self, is_outdated: impl Fn() -> bool, wait: Duration) {
         let mut routes = self.cache.routes.subscribe();
         let mut patience = SLOW_AFTER + wait;
         while !is_outdated() {

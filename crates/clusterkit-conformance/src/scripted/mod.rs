@@ -42,6 +42,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_dead_node_gets_no_requests_while_there_is_no_leader,
     a_dead_node_gets_no_requests_after_the_others_have_refused,
     a_dead_node_gets_no_watches,
+    a_watch_leaves_a_node_that_is_declared_dead,
     a_leader_at_the_address_of_a_dead_node_gets_its_requests,
     a_read_moves_on_from_a_replica_that_hangs,
     another_node_is_asked_instead_of_waiting_for_a_stopping_one,
@@ -413,6 +414,26 @@ async fn a_dead_node_gets_no_watches(language: Language) {
         client.fails("watch", json!({"prefix": ""}), "denied").await;
     }
     assert!(cluster.seen().iter().all(|seen| seen.node != "n1"), "{:?}", cluster.lines());
+}
+
+async fn a_watch_leaves_a_node_that_is_declared_dead(language: Language) {
+    holds_once(async || {
+        let change =
+            json!({"kind": "deleted", "partition": 0, "key": "a", "version": 5, "position": "0:6:1"});
+        let streams = ["id: 0:5:1\n\n".to_owned(), format!("id: 0:5:1\n\ndata: {change}\n\n")];
+        let mut cluster = Cluster::playing(streams.map(Reaction::HangAfter)).await;
+        let client = connect(&language, &cluster).await;
+        client.ok("watch", json!({"prefix": ""})).await;
+        cluster.dead = Some(cluster.seen()[0].node);
+        cluster.publish(2, "crc16-slots", &[("", 1)]);
+        // After 40 s of silence, a client leaves any node.
+        let next = tokio::time::timeout(Duration::from_secs(30), client.ok("watch_next", json!({}))).await;
+        let Ok(next) = next else { return false };
+        let seen = cluster.seen();
+        assert!(next["key"] == "a" && seen[1].body == "0:5:1" && seen[1].node != seen[0].node, "{seen:?}");
+        true
+    })
+    .await;
 }
 
 async fn a_read_moves_on_from_a_replica_that_hangs(language: Language) {

@@ -30,6 +30,8 @@ pub(crate) enum Reaction {
     Cut,
     /// Sends the head and a part of the body of a successful response, and then closes the connection.
     CutHalfWay,
+    /// Sends this beginning of a stream of events, and then nothing.
+    HangAfter(String),
     /// Never responds.
     Hang,
 }
@@ -237,6 +239,11 @@ impl Node {
                         frame
                     });
                 let head = Response::builder().header("content-length", 100).header("etag", "\"1\"");
+                Ok(head.body(BoxBody::new(StreamBody::new(frames))).expect("an answer"))
+            }
+            Reaction::HangAfter(events) => {
+                let frames = stream::iter([Ok(Frame::data(events.into()))]).chain(stream::pending());
+                let head = Response::builder().header("content-type", "text/event-stream");
                 Ok(head.body(BoxBody::new(StreamBody::new(frames))).expect("an answer"))
             }
             Reaction::Hang => pending().await,

@@ -1,0 +1,53 @@
+// Mistakes that only the type checker would find, and that plain JavaScript can make.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client } from "../src/client.js";
+import type { Call } from "../src/net/call.js";
+import { Cluster } from "../src/net/cluster.js";
+
+const options = { seeds: "http://127.0.0.1:1", deadlineMs: 1 };
+const kind = "invalid_argument";
+
+test("namespace, read and ack of a client are the defaults of its calls", async (t) => {
+  const calls: Call[] = [];
+  t.mock.method(Cluster.prototype, "run", async (call: Call) => Promise.reject(calls.push(call)));
+  const client = new Client({ ...options, namespace: "tenant", read: "any", ack: "all" });
+  const { kv, graph } = client;
+  const other = kv.with({ namespace: "other" });
+  await Promise.allSettled([kv.get("a"), other.set("a", "x"), client.queue("q").stats(), graph.node("a")]);
+  assert.deepEqual(
+    calls.map(({ query, read }) => [query?.["ns"], read, query?.["ack"]]),
+    [
+      ["tenant", "any", undefined],
+      ["other", undefined, "all"],
+      ["tenant", undefined, undefined],
+      ["tenant", undefined, undefined],
+    ],
+  );
+});
+
+test("a namespace must be a string", () => {
+  for (const namespace of [null, 7, false] as never[]) {
+    assert.throws(() => new Client(options).kv.with({ namespace }), { kind });
+    assert.throws(() => new Client({ ...options, namespace }), { kind });
+  }
+});
+
+test("the handler of a worker must be a function", (t) => {
+  const client = new Client(options);
+  t.after(() => client.close());
+  assert.throws(() => client.queue("q").work(undefined as never), { kind });
+  assert.throws(() => client.queue("q").work({ concurrency: 2 } as never, (() => {}) as never), { kind });
+});
+
+test("a batch of the wrong shape is refused", async () => {
+  const client = new Client(options);
+  const refuses = async (call: (batch: never) => Promise<unknown>, batches: unknown[]) => {
+    for (const batch of batches) await assert.rejects(call(batch as never), { kind, message: /; pass / });
+  };
+  await refuses((keys) => client.kv.getMany(keys), ["abc", Buffer.from("abc"), undefined]);
+  await refuses((pairs) => client.kv.setMany(pairs), [["key", "value"], ["ab"], [["a", "x"], ["b"]], { a: "x" }]);
+  await refuses((jobs) => client.queue("q").enqueueMany(jobs), ["abc", { payload: "x" }, ["x"], [null]]);
+  await refuses((operations) => client.graph.execute(operations), [{ create_node: { id: "a" } }]);
+});

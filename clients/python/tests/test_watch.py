@@ -1,0 +1,60 @@
+"""Watches whose node fails."""
+
+import asyncio
+import unittest
+from unittest.mock import AsyncMock, Mock
+
+import clusterkit as ck
+from clusterkit import limits
+from clusterkit._cluster import Cluster
+from clusterkit._settings import Settings
+from clusterkit._topology import Node, Topology
+
+PATIENCE = limits.STREAM_SILENCE_MAX / 2  # the silence of a stream must not make a test pass
+
+
+def change(key: str) -> bytes:
+    return f'data: {{"kind": "put", "partition": 0, "key": "{key}", "version": 1}}\n'.encode()
+
+
+class DeadNodeTest(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self) -> None:
+        self.positions: list[bytes] = []
+        self.streams: list[asyncio.StreamWriter] = []
+        node = await asyncio.start_server(self.serve, "127.0.0.1")
+        self.addCleanup(node.close)
+        self.address = f"127.0.0.1:{node.sockets[0].getsockname()[1]}"
+        self.cluster = Cluster(Settings(self.address, None, None, None, 1), None)
+        self.addAsyncCleanup(self.cluster.close)
+        self.show("alive")
+        scope = Mock(namespace=None, timeout=PATIENCE, connector=Mock(cluster=AsyncMock(return_value=self.cluster)))
+        self.watch = await ck.AsyncWatch._start(scope, b"")
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """The first stream hangs within a command. Further streams have the whole command."""
+        self.addCleanup(writer.close)
+        await reader.readuntil(b"\r\n\r\n")
+        self.positions.append(await reader.readexactly(len("0:1") if self.streams else 0))
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\nid: 0:1\n\n" + change("a") + (b"id: 0:2\n\n" if self.streams else b"\n"))
+        self.streams.append(writer)
+
+    def show(self, status: str) -> None:
+        router = self.cluster.router
+        router.adopt(Topology("c", router.topology.version + 1, {"n": Node("n", self.address, status)}))
+
+    async def next_key(self) -> bytes | None:
+        return None if (found := await self.watch.next(PATIENCE)) is None else found.key
+
+    async def test_a_waiting_watch_resumes_when_its_node_is_shown_as_dead(self) -> None:
+        self.assertIsNone(await self.watch.next(0))
+        asyncio.get_running_loop().call_soon(self.show, "dead")
+        self.assertEqual(await self.next_key(), b"a")
+        self.assertEqual(self.positions, [b"", b"0:1"])
+
+    async def test_an_unread_watch_resumes_and_stays_at_a_node_that_was_already_dead(self) -> None:
+        self.show("dead")
+        self.assertEqual(await self.next_key(), b"a")
+        self.show("dead")
+        self.streams[1].write(change("b") + b"id: 0:3\n\n")
+        self.assertEqual(await self.next_key(), b"b")
+        self.assertEqual(self.positions, [b"", b"0:1"])
