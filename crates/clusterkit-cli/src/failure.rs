@@ -140,7 +140,7 @@ pub(crate) enum Failure {
         "clients saw errors during a planned change; retry on an idle machine, and report a bug if it repeats"
     )]
     ErrorsSeen,
-    /// Ctrl-C was pressed.
+    /// Ctrl-C was pressed, or another signal has ended the command.
     #[error("interrupted")]
     Interrupted,
     /// A benchmark could not remove its keys.

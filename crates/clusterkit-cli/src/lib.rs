@@ -113,7 +113,7 @@ fn not_a_command(error: &clap::Error) -> ExitCode {
 /// Prints an error as one line, even if its text has line breaks.
 fn print_error(text: &str) {
     let lines: Vec<_> = text.lines().map(str::trim).collect();
-    eprintln!("error: {}", lines.join(" "));
+    terminal::note(&format!("error: {}", lines.join(" ")));
 }
 
 #[cfg(test)]

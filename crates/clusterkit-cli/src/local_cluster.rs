@@ -13,6 +13,7 @@ use clusterkit_client::{Admin, Client, Error, Options};
 use futures_util::future::{join_all, select_all};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 
 use crate::commands::status::has_controller;
@@ -20,6 +21,7 @@ use crate::dev::child::{ClusterOptions, NodeProcess};
 use crate::dev::layout::{ANY_PORT, Home, NodePlan, plan};
 use crate::failure::{EXIT_FAILED, Failure, Result};
 use crate::faults;
+use crate::terminal::Signals;
 
 /// Maximum number of attempts to start a cluster, if other processes take its ports.
 pub(crate) const STARTS_MAX: u32 = 3;
@@ -32,12 +34,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 /// The user of clients, if the cluster needs tokens.
 const USER: &str = "load";
 
-/// Runs `work` until it is done or Ctrl-C is pressed. On Ctrl-C, `work` is dropped, which stops a cluster and
+/// Runs `work` until it is done or Ctrl-C or SIGTERM arrives. Then `work` is dropped, which stops a cluster and
 /// deletes its directory.
 pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut signals =
+        Signals::listen([SignalKind::interrupt(), SignalKind::terminate()]).map_err(Failure::Runtime)?;
     tokio::select! {
         outcome = work => outcome,
-        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted),
+        _ = signals.next() => Err(Failure::Interrupted),
     }
 }
 

@@ -44,6 +44,11 @@ pub(crate) fn print_to_reader(text: &str) -> io::Result<()> {
     out.flush()
 }
 
+/// Writes `text` and a line break to standard error. Unlike `eprintln!`, it doesn't panic if nobody can read them.
+pub(crate) fn note(text: &str) {
+    drop(writeln!(io::stderr(), "{text}"));
+}
+
 /// Receives signals of some kinds.
 pub(crate) struct Signals(Vec<(SignalKind, Signal)>);
 

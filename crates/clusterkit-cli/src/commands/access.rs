@@ -18,7 +18,7 @@ use crate::cli::{self, Remote, Sent};
 use crate::config::environment::JOIN_TOKEN;
 use crate::config::port_of;
 use crate::failure::{Failure, Result};
-use crate::terminal::typed;
+use crate::terminal::{note, typed};
 
 /// Maximum number of seeds in the command for a joining node.
 const SEEDS_MAX: usize = 3;
@@ -72,9 +72,9 @@ pub(crate) async fn ca(Sent { command, to }: Sent<cli::Ca, Remote>) -> Result {
             let authority = admin(&to.endpoint)?.rotate_authority(force).await?;
             print(to.output(), &authority, text)?;
             if let Some(name) = context::replace_ca(&to.endpoint, &authority.certificate)? {
-                eprintln!("context {name} has the new certificate");
+                note(&format!("context {name} has the new certificate"));
             }
-            eprintln!("give the new certificate to all clients: until then, they also trust the retired key");
+            note("give the new certificate to all clients: until then, they also trust the retired key");
             Ok(())
         }
     }

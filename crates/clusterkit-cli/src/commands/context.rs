@@ -82,10 +82,11 @@ pub(crate) fn resolve(endpoint: &Endpoint) -> Result<(String, Options)> {
     let text = |name| variable(name).and_then(text_of_variable);
     let saved = match endpoint.context_in_use()? {
         Some(name) => Contexts::load()?.find(&name)?.clone(),
-        None => Context {
-            url: text(environment::URL).unwrap_or_else(|| URL_DEFAULT.to_owned()),
-            ..Context::default()
-        },
+        None => {
+            // The client libraries accept a list of addresses in this variable.
+            let first = text(environment::URL).and_then(|list| list.split(',').next().map(str::to_owned));
+            Context { url: first.unwrap_or_else(|| URL_DEFAULT.to_owned()), ..Context::default() }
+        }
     };
     let ca = endpoint.ca.clone().or_else(|| text(environment::CA));
     let token = read_secret(endpoint.token_file.as_deref(), variable(environment::TOKEN))?;

@@ -14,8 +14,7 @@ use tokio::signal::ctrl_c;
 use super::print;
 use crate::cli::Output;
 use crate::failure::{EXIT_INTERRUPTED, Failure, Result};
-use crate::local_cluster;
-use crate::terminal::Meter;
+use crate::terminal::{Meter, note};
 
 /// Size of the lines at which a batch of an import is full, in bytes. The last line may exceed it.
 const BATCH_BYTES_MAX: usize = 2 << 20;
@@ -32,7 +31,10 @@ pub(super) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>)
         drop((ctrl_c().await, ctrl_c().await));
         std::process::exit(EXIT_INTERRUPTED.into());
     });
-    let outcome = local_cluster::unless_interrupted(work).await;
+    let outcome = tokio::select! {
+        outcome = work => outcome,
+        _ = ctrl_c() => Err(Failure::Interrupted),
+    };
     second.abort();
     outcome
 }
@@ -67,7 +69,7 @@ impl LineWriter {
     pub(super) fn finish(self) {
         let total = self.total();
         drop(self.meter);
-        eprintln!("{total}");
+        note(&total);
     }
 
     fn total(&self) -> String {

@@ -86,9 +86,12 @@ impl NodeProcess {
 
     /// Describes why the child has ended, in one line.
     pub(crate) fn exit_report(&self, status: &io::Result<ExitStatus>) -> String {
+        // The log can contain errors of earlier runs, which say nothing about a signal or an orderly stop.
+        let has_failed = status.as_ref().is_ok_and(|status| status.code().is_some_and(|code| code != 0));
         let status = || status.as_ref().map_or_else(ToString::to_string, ToString::to_string);
         let log = self.plan.log.display();
         let reason = last_error(&self.plan.log)
+            .filter(|_| has_failed)
             .unwrap_or_else(|| format!("{}; see {log}, which only `dev --data` keeps at the end", status()));
         format!("{} has ended: {reason}", self.plan.id)
     }
@@ -113,7 +116,7 @@ fn arguments(plan: &NodePlan, options: &ClusterOptions) -> Vec<String> {
     ] {
         arguments.extend(option.map(str::to_owned));
     }
-    if options.count > 1 {
+    if options.seeds.iter().any(|seed| *seed != plan.node_addr) {
         arguments.extend(["--seeds".to_owned(), options.seeds.join(",")]);
     }
     if let Some(partitions) = options.partitions {

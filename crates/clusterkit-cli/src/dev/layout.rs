@@ -1,6 +1,5 @@
 //! Directories and ports of the nodes of a test cluster.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::net::TcpListener;
@@ -37,28 +36,40 @@ impl Home {
         Ok(Self { path: dir.path().to_owned(), temporary: Some(dir) })
     }
 
-    /// Returns the number of nodes of the cluster: the number in the directory, or `wanted` if the directory
-    /// is empty. It is the highest number of a node directory. So a node whose directory was deleted still
-    /// counts, and copies its data from the others, unless it is the last one.
+    /// Returns the number of nodes of the cluster: the highest number of a node's directory or log, so that a node whose
+    /// directory was deleted still counts. If no node has a directory, returns `wanted`, and removes the logs of further nodes.
     pub(crate) fn node_count(&self, wanted: Option<u32>) -> Result<u32> {
         let path = || self.path.clone();
-        let entries = fs::read_dir(&self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let entries = entries.map_err(Failure::file("use", &self.path))?;
-        let names: Vec<_> = entries.iter().map(fs::DirEntry::file_name).collect();
-        let is_node = |number: &u32| names.iter().any(|name| name.to_str() == Some(&node_id(*number)));
-        let present = (1..=NODES_MAX).rev().find(is_node).unwrap_or(0);
-        // A failed first start leaves only logs.
-        let is_log =
-            |name: &OsString| (1..=NODES_MAX).any(|number| *name == *format!("{}.log", node_id(number)));
-        match (present, wanted) {
-            (0, _) if !names.iter().all(is_log) => Err(Failure::ForeignDirectory { path: path() }),
-            (0, wanted) => Ok(wanted.unwrap_or(NODES_DEFAULT)),
-            (present, Some(wanted)) if wanted != present => {
-                Err(Failure::OtherCount { path: path(), present, wanted })
-            }
-            (present, _) => Ok(present),
+        let entries = fs::read_dir(&self.path).map_err(Failure::file("use", &self.path))?.count();
+        let present = |name: fn(u32) -> String| {
+            Vec::from_iter((1..=NODES_MAX).filter(|number| self.path.join(name(*number)).exists()))
+        };
+        let logs = present(log_name);
+        if let Some(last) = present(node_id).pop() {
+            let present = logs.into_iter().fold(last, u32::max);
+            return match wanted {
+                Some(wanted) if wanted != present => {
+                    Err(Failure::OtherCount { path: path(), present, wanted })
+                }
+                _ => Ok(present),
+            };
         }
+        // A failed first start leaves only logs.
+        if entries > logs.len() {
+            return Err(Failure::ForeignDirectory { path: path() });
+        }
+        let count = wanted.unwrap_or(NODES_DEFAULT);
+        for log in
+            logs.into_iter().filter(|number| *number > count).map(|number| self.path.join(log_name(number)))
+        {
+            fs::remove_file(&log).map_err(Failure::file("remove", &log))?;
+        }
+        Ok(count)
     }
+}
+
+fn log_name(number: u32) -> String {
+    format!("{}.log", node_id(number))
 }
 
 fn node_id(number: u32) -> String {
@@ -102,7 +113,7 @@ pub(crate) fn plan(home: &Path, count: u32, first: &str) -> Result<Vec<NodePlan>
             public_addr,
             node_addr,
             data_dir: home.join(&id),
-            log: home.join(format!("{id}.log")),
+            log: home.join(log_name(number)),
             id,
         });
     }
@@ -136,7 +147,17 @@ mod tests {
         check(&["node-1", "node-2"], Some(2), Some(2));
         check(&["node-1", "node-2"], Some(3), None);
         check(&["node-1.log"], None, Some(3));
+        check(&["node-2", "node-3.log"], None, Some(3));
         check(&["photos"], None, None);
+    }
+
+    #[test]
+    fn logs_of_a_failed_first_start_do_not_add_nodes_later() {
+        let (dir, home) = holding(&[]);
+        fs::write(dir.path().join("node-5.log"), "").expect("written");
+        assert_eq!(home.node_count(Some(1)).ok(), Some(1));
+        fs::create_dir(dir.path().join("node-1")).expect("made");
+        assert_eq!(home.node_count(None).ok(), Some(1));
     }
 
     #[test]

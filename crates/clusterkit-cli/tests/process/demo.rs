@@ -90,6 +90,12 @@ fn the_shell_fails_if_it_ends_with_writes_that_were_never_checked() {
 }
 
 #[test]
+fn a_node_that_is_added_to_a_single_node_joins_its_cluster() {
+    let demo = run_shell("1", "add\n");
+    assert!(demo.code == Some(0) && demo.stdout.contains("healthy: 2 nodes"), "{demo:?}");
+}
+
+#[test]
 fn the_shell_checks_the_writes_after_each_fault_and_refuses_impossible_commands() {
     let demo =
         run_shell("3", "kill 2\nkill 2\nstart 2\nslow 3 20ms\npartition 1|2,3\nheal\nkill 9\nstatus\n");

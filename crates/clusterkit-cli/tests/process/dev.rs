@@ -90,25 +90,37 @@ fn one_signal_stops_all_three_nodes() {
 fn the_last_node_can_be_started_again() {
     let home = tempfile::tempdir().expect("a directory");
     let (mut dev, banner) = started(home.path(), &["--nodes", "1"]);
+    std::fs::write(banner.data.join("node-1.log"), "error: of an earlier run\n").expect("written");
     signal(banner.pids[0], Signal::KILL);
     dev.wait_for("to start it again");
-    assert!(banner.data.exists());
+    assert!(dev.stdout().contains("node-1 has ended: signal: 9"), "{}", dev.stdout());
     signal(dev.pid(), Signal::INT);
     assert_eq!(dev.wait().code(), Some(0), "{}", dev.stderr());
 }
 
 #[test]
 fn an_interrupted_start_leaves_no_files() {
-    let home = tempfile::tempdir().expect("a directory");
-    let (temporary, mut command) = (home.path().join("tmp"), clusterkit(&["dev", "--nodes", "3"]));
-    std::fs::create_dir(&temporary).expect("made");
-    command.env("TMPDIR", &temporary);
-    let mut dev = Running::start(command, home.path(), "dev");
-    let entries = || std::fs::read_dir(&temporary).expect("listed").count();
-    eventually("the directory of the cluster", || (entries() == 1).then_some(()));
-    signal(dev.pid(), Signal::INT);
-    assert_eq!(dev.wait().code(), Some(0), "{}", dev.stderr());
-    assert_eq!((entries(), dev.stderr().as_str()), (0, ""));
+    let check = |args: &[&str], stop: Signal, code: i32, stderr: &str| {
+        let home = tempfile::tempdir().expect("a directory");
+        let (temporary, mut command) = (home.path().join("tmp"), clusterkit(args));
+        std::fs::create_dir(&temporary).expect("made");
+        command.env("TMPDIR", &temporary);
+        let mut parent = Running::start(command, home.path(), "parent");
+        let entries = || std::fs::read_dir(&temporary).expect("listed").count();
+        eventually("the directory of the cluster", || (entries() == 1).then_some(()));
+        signal(parent.pid(), stop);
+        assert_eq!(parent.wait().code(), Some(code), "{}", parent.stderr());
+        assert_eq!((entries(), parent.stderr().as_str()), (0, stderr), "{args:?}");
+    };
+    check(&["dev", "--nodes", "3"], Signal::INT, 0, "");
+    check(&["demo", "--scenario", "kill-leader"], Signal::TERM, 130, "error: interrupted\n");
+}
+
+#[test]
+fn an_error_that_cannot_be_printed_keeps_its_exit_code() {
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    assert_eq!(clusterkit(&["dev", "--nodes", "0"]).stderr(writer).status().expect("run").code(), Some(2));
 }
 
 #[test]

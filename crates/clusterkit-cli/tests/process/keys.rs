@@ -57,6 +57,13 @@ fn errors_of_commands_say_how_to_continue() {
 }
 
 #[test]
+fn the_first_address_of_a_list_for_client_libraries_is_used() {
+    let mut command = clusterkit(&["kv", "scan"]);
+    command.env("CK_URL", "http://127.0.0.1:1,http://127.0.0.1:2");
+    finish(command).assert_refused(3, "cannot reach 127.0.0.1:1:");
+}
+
+#[test]
 fn unknown_ck_variables_are_refused() {
     let mut command = clusterkit(&["kv", "scan"]);
     command.env("CK_ULR", "http://127.0.0.1:1");

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::super::print;
 use crate::cli::Output;
 use crate::failure::Result;
+use crate::terminal::note;
 
 /// Time between two progress lines if standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
@@ -68,7 +69,7 @@ impl Progress {
         let text = sentence(&self.plan, self.keys, self.begun_at.elapsed(), left);
         if self.has_lines && self.line_at.elapsed() >= LINE_EVERY {
             self.line_at = Instant::now();
-            eprintln!("{text}");
+            note(&text);
         }
         self.bar.set_message(text);
     }
@@ -77,7 +78,7 @@ impl Progress {
     pub(super) fn finish(&self) {
         self.bar.finish_and_clear();
         if !self.bar.is_hidden() {
-            eprintln!("{}", self.total());
+            note(&self.total());
         }
     }
 

@@ -16,6 +16,7 @@ use super::resume::{command, resumable};
 use super::{name, shown};
 use crate::cli::{KvRemote, KvWatch, Output};
 use crate::failure::{Failure, Result};
+use crate::terminal::note;
 
 /// Maximum time to find another node after a stream has ended.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -81,7 +82,7 @@ impl<'a> Watch<'a> {
                 self.positions.update(&position.unwrap_or_default());
             }
             stream = self.reopen().await?;
-            eprintln!("the watch continues at {}", self.nodes[0].url());
+            note(&format!("the watch continues at {}", self.nodes[0].url()));
         }
     }
 
