@@ -212,7 +212,7 @@ impl Round<'_> {
     }
 
     /// Returns the command that elects a leader for a partition without one, or `None` if the partition has to
-    /// wait. A node that was recently relieved of the leadership is elected only if no other node can lead.
+    /// wait. A node that is suspect, stopping or was recently relieved is elected only if no other node can lead.
     fn election(&self, record: &Partition, led: &LedCounts) -> Option<Command> {
         let topology = &self.state.topology;
         let reported = self.facts.ballots.get(&record.id).filter(|reported| reported.epoch == record.epoch);
@@ -225,7 +225,9 @@ impl Round<'_> {
         }
         let can_lead = |node: &&NodeId| self.can_lead(record, node) && !reported.is_damaged(node);
         let candidates: Vec<_> = record.in_sync.iter().filter(can_lead).collect();
-        let stays = |node: &&NodeId| !self.is_relieved(record, node) && !self.is_stopping(node);
+        let stays = |node: &&NodeId| {
+            !self.is_relieved(record, node) && !self.is_stopping(node) && !self.is_suspect(node)
+        };
         let others: Vec<_> = candidates.iter().copied().filter(stays).collect();
         // Rule F2: the candidate that reported the most data leads. If there are no positions, any candidate may.
         let elect = |candidates: &[&NodeId]| {
@@ -375,12 +377,16 @@ impl Round<'_> {
         }
     }
 
-    /// Rule F6: takes leadership from a leader that makes no progress, if another node can lead.
+    /// Rule F6: takes leadership from a leader that makes no progress, if a node that isn't suspect can lead.
     fn relieve_stalled(&mut self) {
         for (&partition, &epoch) in &self.facts.stalled {
             let Some(record) = self.state.topology.partition(partition) else { continue };
             let Some(leader) = &record.leader else { continue };
-            if record.in_sync.iter().any(|node| node != leader && self.can_lead(record, node)) {
+            if record
+                .in_sync
+                .iter()
+                .any(|node| node != leader && self.can_lead(record, node) && !self.is_suspect(node))
+            {
                 self.relieved.insert(partition, leader.clone());
                 self.propose(Command::Revoke { partition, version: record.version, epoch });
             }
@@ -496,6 +502,10 @@ impl Round<'_> {
 
     fn is_relieved(&self, record: &Partition, node: &NodeId) -> bool {
         self.relieved.get(&record.id) == Some(node)
+    }
+
+    fn is_suspect(&self, node: &NodeId) -> bool {
+        self.state.topology.node(node).is_some_and(|node| node.liveness == Liveness::Suspect)
     }
 
     fn is_stopping(&self, node: &NodeId) -> bool {

@@ -302,6 +302,22 @@ fn f6_a_stalled_leader_continues_if_no_other_node_can_lead() {
     assert_eq!(*world.record(0), before);
 }
 
+#[test]
+fn f6_a_suspect_node_does_not_replace_a_stalled_leader() {
+    for (suspects, expect) in [(&[1, 2][..], 0), (&[1], 2), (&[2], 1)] {
+        let mut world = World::formed(4, 1, 3);
+        let (epoch, replicas) = (world.record(0).epoch, world.record(0).replicas.clone());
+        let number = |index: usize| replicas[index].node.as_str()[1..].parse().unwrap();
+        assert!(world.record(0).is_led_by(&node(number(0))));
+        suspects.iter().for_each(|index| world.report(number(*index), Liveness::Suspect));
+        let facts = ReconcileInput { stalled: BTreeMap::from([(P, epoch)]), ..ReconcileInput::default() };
+        for command in reconcile(&world.state, &facts, Limits::default()) {
+            world.apply(&command).unwrap();
+        }
+        assert_eq!(world.record(0).leader, Some(node(number(expect))), "{suspects:?}");
+    }
+}
+
 /// Reports every 200 ms that the leader stalls, until it is replaced. Returns how long that took.
 fn relieved_after(world: &mut World, controller: &mut Controller, now: &mut Instant) -> Duration {
     let (begin, epoch) = (*now, world.record(0).epoch);
