@@ -63,14 +63,15 @@ const (
 
 // Batches, scans and watches.
 const (
-	batchKeysMax      = 256
-	batchBytesMax     = 4 << 20
-	batchRequestsMax  = 32
-	pageEntriesMax    = 1000
-	streamOpenTimeout = 6 * time.Second  // The node may have to wait until each partition has a leader.
-	streamSilenceMax  = 40 * time.Second // Nodes send something every 15 s.
-	eventBytesMax     = 1 << 20
-	watchPendingMax   = 1 << 16 // Changes that wait for the position at the end of their batch.
+	batchKeysMax         = 256
+	batchBytesMax        = 4 << 20
+	batchRequestsMax     = 32
+	pageEntriesMax       = 1000
+	streamOpenTimeout    = 6 * time.Second  // The node may have to wait until each partition has a leader.
+	streamSilenceMax     = 40 * time.Second // Nodes send something every 15 s.
+	deadStreamSilenceMax = time.Second      // After the node of the stream is newly shown as dead or stopped.
+	eventBytesMax        = 1 << 20
+	watchPendingMax      = 1 << 16 // Changes that wait for the position at the end of their batch.
 )
 
 // Queues.

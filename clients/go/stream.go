@@ -16,6 +16,7 @@ type eventStream struct {
 	requestID string
 	abort     context.CancelCauseFunc // Closes the connection.
 	closed    <-chan struct{}
+	markDead  context.CancelFunc // Shortens the silence limit of the waiting read and of all later reads.
 }
 
 // openStream starts a stream at any node, and waits for its first event. The stream lasts until ctx ends.
@@ -77,15 +78,16 @@ func (c *call) tryStream(ctx context.Context, addr string, patience time.Duratio
 		return nil, cmp.Or(r.err(), r.malformed())
 	}
 	context.AfterFunc(streamCtx, func() { head.Body.Close() })
-	parser := newSSEParser(watchdogReader{head.Body, abort})
-	stream := &eventStream{sseParser: parser, requestID: requestID, abort: abort, closed: streamCtx.Done()}
+	nodeAlive, markDead := context.WithCancel(context.Background())
+	parser := newSSEParser(watchdogReader{head.Body, abort, nodeAlive})
+	stream := &eventStream{sseParser: parser, requestID: requestID, abort: abort, closed: streamCtx.Done(), markDead: markDead}
 	if stream.first, err = stream.next(); err != nil {
 		return nil, err
 	}
 	return stream, nil
 }
 
-// supervise aborts the stream when a topology after seen shows that its node has died. A node that was already dead in
+// supervise calls markDead when a topology after seen shows that the node has died. A node that was already dead in
 // seen was the last choice, so the watch would only connect to that node again.
 func (s *eventStream) supervise(client *Client, seen *Topology, addr string) {
 	for {
@@ -95,7 +97,8 @@ func (s *eventStream) supervise(client *Client, seen *Topology, addr string) {
 		case <-seen.replaced:
 			wasDead := seen.dead[addr]
 			if seen = client.Topology(); seen.dead[addr] && !wasDead {
-				s.abort(errReplaced)
+				s.markDead()
+				return
 			}
 		}
 	}
@@ -103,11 +106,20 @@ func (s *eventStream) supervise(client *Client, seen *Topology, addr string) {
 
 // watchdogReader aborts a stream whose node has been silent for too long.
 type watchdogReader struct {
-	body  io.Reader
-	abort context.CancelCauseFunc
+	body      io.Reader
+	abort     context.CancelCauseFunc
+	nodeAlive context.Context // Ends when the node is newly shown as dead.
 }
 
 func (r watchdogReader) Read(into []byte) (int, error) {
 	defer time.AfterFunc(streamSilenceMax, func() { r.abort(errTimedOut) }).Stop()
+	reading, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	stop := context.AfterFunc(r.nodeAlive, func() {
+		if sleep(reading, deadStreamSilenceMax) {
+			r.abort(errReplaced)
+		}
+	})
+	defer stop()
 	return r.body.Read(into)
 }

@@ -89,6 +89,8 @@ export const CLUSTER_SWITCH_DELAY_MS = 5_000;
 export const STREAM_OPEN_TIMEOUT_MS = 6_000;
 /** Time without data after which an event stream is reopened. Nodes send something every 15 s. */
 export const STREAM_SILENCE_MAX_MS = 40_000;
+/** Replaces `STREAM_SILENCE_MAX_MS` after the node of the stream is newly shown as dead or stopped. */
+export const DEAD_STREAM_SILENCE_MAX_MS = 1_000;
 /** Maximum size of an event, in characters. */
 export const EVENT_LENGTH_MAX = 1 << 20;
 /** Maximum number of changes that a watch holds back while it waits for their position. */

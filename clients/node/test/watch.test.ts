@@ -4,8 +4,9 @@ import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
 import { test, type TestContext } from "node:test";
+import { setTimeout as delay } from "node:timers/promises";
 import { Kv } from "../src/kv/kv.js";
-import { STREAM_SILENCE_MAX_MS } from "../src/limits.js";
+import { DEAD_STREAM_SILENCE_MAX_MS, STREAM_SILENCE_MAX_MS } from "../src/limits.js";
 import { Cluster } from "../src/net/cluster.js";
 import { Scope } from "../src/scope.js";
 import { Topology } from "../src/topology.js";
@@ -17,12 +18,13 @@ function change(key: string): string {
   return `data: {"kind": "put", "key": "${key}", "version": 1}\n`;
 }
 
-/** Starts a watch at a node whose first stream hangs within a command. Further streams have the whole command. */
+/** Starts a watch at a node where a new stream hangs within a command. A resumed stream has the whole command. */
 async function watchFakeNode(t: TestContext) {
   const streams: { position: string; response: ServerResponse }[] = [];
   const node = createServer(async (request, response) => {
-    const isFirst = streams.push({ position: await text(request), response }) === 1;
-    response.write(`id: 0:1\n\n${change("a")}${isFirst ? "" : "id: 0:2\n"}\n`);
+    const position = await text(request);
+    streams.push({ position, response });
+    response.write(`id: 0:1\n\n${change("a")}${position === "" ? "" : "id: 0:2\n"}\n`);
   });
   await once(node.listen(0, "127.0.0.1"), "listening");
   const address = `127.0.0.1:${(node.address() as AddressInfo).port}`;
@@ -52,14 +54,29 @@ test("a watch resumes when its node is newly shown as dead", { timeout }, async 
   show("dead");
   assert.equal(await nextKey(), "a");
   show("dead");
+  const second = nextKey();
+  // A node that was already dead keeps the long silence limit.
+  assert.equal(await Promise.race([second, delay(DEAD_STREAM_SILENCE_MAX_MS * 1.5)]), undefined);
   streams[1]!.response.write(`${change("b")}id: 0:3\n\n`);
-  assert.equal(await nextKey(), "b");
+  assert.equal(await second, "b");
   const waiting = nextKey();
+  await new Promise(setImmediate);
   show("alive");
   show("dead");
   await waiting;
   const positions = streams.map(({ position }) => position);
   assert.deepEqual(positions, ["", "0:1", "0:3"]);
+});
+
+test("unread changes survive the death of the node", { timeout }, async (t) => {
+  const { cluster, streams, show, nextKey } = await watchFakeNode(t);
+  const other = await new Kv(new Scope(cluster)).watch("");
+  streams[0]!.response.write(`${change("b")}id: 0:2\n\n`);
+  show("dead");
+  await other.next(); // Resumes only after the silence limit.
+  assert.equal(await nextKey(), "a");
+  assert.equal(streams.length, 3);
+  assert.equal(await nextKey(), "b");
 });
 
 test("a closed watch leaves no listener", { timeout }, async (t) => {

@@ -55,6 +55,9 @@ class ArgumentTest(unittest.TestCase):
                 with self.subTest(call=call.__name__, batch=batch):
                     self.assertRaisesRegex(ck.InvalidArgumentError, "; pass ", call, batch)
 
+    def test_get_many_accepts_the_keys_of_a_mapping(self) -> None:
+        self.assertRaises(ck.UnavailableError, ck.Client("127.0.0.1:1", timeout=0).get_many, {"a": "x"})
+
     def test_errors_can_be_sent_to_another_process(self) -> None:
         error = ck.VersionMismatchError("text", request_id="r")
         error.current = 7

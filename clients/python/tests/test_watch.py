@@ -27,15 +27,18 @@ class DeadNodeTest(unittest.IsolatedAsyncioTestCase):
         self.cluster = Cluster(Settings(self.address, None, None, None, 1), None)
         self.addAsyncCleanup(self.cluster.close)
         self.show("alive")
+        self.watch = await self.start_watch()
+
+    async def start_watch(self) -> ck.AsyncWatch:
         scope = Mock(namespace=None, timeout=PATIENCE, connector=Mock(cluster=AsyncMock(return_value=self.cluster)))
-        self.watch = await ck.AsyncWatch._start(scope, b"")
+        return await ck.AsyncWatch._start(scope, b"")
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """The first stream hangs within a command. Further streams have the whole command."""
+        """A new stream hangs within a command. A resumed stream has the whole command."""
         self.addCleanup(writer.close)
-        await reader.readuntil(b"\r\n\r\n")
-        self.positions.append(await reader.readexactly(len("0:1") if self.streams else 0))
-        writer.write(b"HTTP/1.1 200 OK\r\n\r\nid: 0:1\n\n" + change("a") + (b"id: 0:2\n\n" if self.streams else b"\n"))
+        is_resumed = b"content-length: 3" in (await reader.readuntil(b"\r\n\r\n")).lower()
+        self.positions.append(await reader.readexactly(len("0:1") if is_resumed else 0))
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\nid: 0:1\n\n" + change("a") + (b"id: 0:2\n\n" if is_resumed else b"\n"))
         self.streams.append(writer)
 
     def show(self, status: str) -> None:
@@ -55,6 +58,16 @@ class DeadNodeTest(unittest.IsolatedAsyncioTestCase):
         self.show("dead")
         self.assertEqual(await self.next_key(), b"a")
         self.show("dead")
+        self.assertIsNone(await self.watch.next(limits.DEAD_STREAM_SILENCE_MAX * 1.5))
         self.streams[1].write(change("b") + b"id: 0:3\n\n")
         self.assertEqual(await self.next_key(), b"b")
         self.assertEqual(self.positions, [b"", b"0:1"])
+
+    async def test_unread_changes_survive_the_death_of_the_node(self) -> None:
+        other = await self.start_watch()
+        self.streams[0].write(change("b") + b"id: 0:2\n\n")
+        self.show("dead")
+        self.assertIsNotNone(await other.next(PATIENCE))  # resumes only after the silence limit
+        self.assertEqual(await self.next_key(), b"a")
+        self.assertEqual(self.positions, [b"", b"", b"0:1"])
+        self.assertEqual(await self.next_key(), b"b")

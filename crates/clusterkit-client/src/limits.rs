@@ -97,6 +97,8 @@ pub(crate) const REFRESH_GRACE: Duration = Duration::from_millis(200);
 pub(crate) const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time without data after which an event stream is reopened. Nodes send something every 15 s.
 pub(crate) const STREAM_SILENCE_MAX: Duration = Duration::from_secs(40);
+/// The same time for a stream whose node is declared dead. Events that have already arrived are still read.
+pub(crate) const DEAD_STREAM_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Maximum size of an event, in bytes. The id of a watch event has up to 48 bytes for each partition.
 pub(crate) const EVENT_BYTES_MAX: usize = 1 << 20;
 /// Minimum interval between requests for the topology, however many calls need a newer one.

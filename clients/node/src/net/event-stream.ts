@@ -1,7 +1,7 @@
 // Streams of server-sent events (WHATWG HTML Living Standard, section 9.2).
 
 import { finished, type Readable } from "node:stream";
-import { EVENT_LENGTH_MAX, STREAM_SILENCE_MAX_MS } from "../limits.js";
+import { DEAD_STREAM_SILENCE_MAX_MS, EVENT_LENGTH_MAX, STREAM_SILENCE_MAX_MS } from "../limits.js";
 
 export interface ServerEvent {
   id?: string;
@@ -41,6 +41,9 @@ export class EventStream {
   readonly #chunks: AsyncIterator<string>;
   readonly #parser = new EventParser();
   #events: ServerEvent[] = [];
+  #silenceMaxMs = STREAM_SILENCE_MAX_MS;
+  /** The timer of the read that is waiting. */
+  #silence: NodeJS.Timeout | undefined;
 
   constructor(body: Readable) {
     this.#body = body.setEncoding("utf8");
@@ -50,7 +53,7 @@ export class EventStream {
   /** Waits for an event. Returns false if the stream has ended, is broken, or has been silent for too long. */
   async hasNext(): Promise<boolean> {
     while (this.#events.length === 0) {
-      const silence = setTimeout(() => this.close(), STREAM_SILENCE_MAX_MS);
+      this.#startSilenceTimer();
       try {
         const chunk = await this.#chunks.next();
         if (chunk.done) return false;
@@ -59,7 +62,8 @@ export class EventStream {
         this.close();
         return false;
       } finally {
-        clearTimeout(silence);
+        clearTimeout(this.#silence);
+        this.#silence = undefined;
       }
     }
     return true;
@@ -69,6 +73,12 @@ export class EventStream {
     return (await this.hasNext()) ? this.#events.shift() : undefined;
   }
 
+  /** Shortens the silence limit of the waiting read and of all later reads. Buffered events can still be read. */
+  nodeDied(): void {
+    this.#silenceMaxMs = DEAD_STREAM_SILENCE_MAX_MS;
+    if (this.#silence !== undefined) this.#startSilenceTimer();
+  }
+
   /** Calls `callback` when the stream has ended, is broken, or is closed. */
   onEnd(callback: () => void): void {
     finished(this.#body, callback);
@@ -76,5 +86,12 @@ export class EventStream {
 
   close(): void {
     this.#body.destroy();
+  }
+
+  #startSilenceTimer(): void {
+    clearTimeout(this.#silence);
+    // Timers run before I/O. After a blocked event loop, `setImmediate` lets the read see the buffered data first.
+    const timer = setTimeout(() => setImmediate(() => this.#silence === timer && this.close()), this.#silenceMaxMs);
+    this.#silence = timer;
   }
 }

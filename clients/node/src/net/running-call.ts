@@ -183,7 +183,7 @@ export class RunningCall {
     routes.peer(address).breaker.sent(performance.now());
     try {
       const result = await transport.send(address, this.#request(isLeader), signal);
-      if ("events" in result) this.#closeIfNodeDies(result.events, address);
+      if ("events" in result) this.#reportNodeDeath(result.events, address);
       return result;
     } finally {
       clearTimeout(slowTimer);
@@ -191,11 +191,11 @@ export class RunningCall {
   }
 
   /** A node that is already shown as dead was the last choice, so a watch would only connect to that node again. */
-  #closeIfNodeDies(stream: EventStream, address: string): void {
+  #reportNodeDeath(stream: EventStream, address: string): void {
     const { routes } = this.#cluster;
     let wasDead = routes.isDead(address);
     const listener = () => {
-      if (routes.isDead(address) && !wasDead) stream.close();
+      if (routes.isDead(address) && !wasDead) stream.nodeDied();
       wasDead = routes.isDead(address);
     };
     routes.listeners.add(listener);

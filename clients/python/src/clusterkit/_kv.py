@@ -120,7 +120,7 @@ class KeyValueCalls:
 
         If any key fails, this raises `BatchError` with the result of each key.
         """
-        keys = wire.checked_list(keys, "keys")
+        keys = wire.checked_list(keys.keys() if isinstance(keys, Mapping) else keys, "keys")
         router = (await self._scope.cluster()).router
 
         def leader(key: bytes) -> str | None:

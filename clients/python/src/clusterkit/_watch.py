@@ -55,6 +55,7 @@ class AsyncWatch:
         self._positions: dict[str, str] = {}  # where to continue, by partition
         self._stream: Stream | None = None
         self._address, self._was_dead = "", False  # the node of the stream, and its state when it was last checked
+        self._has_died = False  # True if that node was newly shown as dead since the stream was opened
         self._parser = EventParser()
         self._pending: list[Change] = []  # of a command whose last change hasn't arrived yet
         self._ready: deque[Change] = deque()  # filled only while it is empty, from one chunk of the stream
@@ -78,13 +79,11 @@ class AsyncWatch:
             raise ClosedError("the watch belongs to another process or event loop; start a new one")
         until = None if timeout is None else monotonic() + seconds(timeout)
         while not self._ready and not self._is_closed:
-            self._disconnect_if_node_died()
             reading = self._reading = self._reading or self._cluster.http.start(self._read())
-            events, rest = (reading, self._cluster.router.changed), None if until is None else until - monotonic()
-            done, _ = await asyncio.wait(events, timeout=rest, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait([reading], timeout=None if until is None else until - monotonic())
             if not done:
                 return None
-            if reading.done() and self._reading is reading:
+            if self._reading is reading:
                 self._reading = None
                 if self._cluster.http.is_closed:
                     raise closed_error()
@@ -122,11 +121,14 @@ class AsyncWatch:
             await asyncio.sleep(backoff(0, RANDOM.random()))
             await self._connect(monotonic() + self._scope.timeout)
             return
+        watchdog = self._cluster.http.start(self._disconnect_after_node_died())
         try:
             async with asyncio.timeout(limits.STREAM_SILENCE_MAX):
                 await self._receive(self._stream)
         except (AttemptError, TimeoutError):
             self._disconnect()
+        finally:
+            watchdog.cancel()
 
     async def _connect(self, until: float) -> None:
         """Opens the stream at any node. Tries other nodes until the deadline."""
@@ -152,7 +154,7 @@ class AsyncWatch:
     async def _open(self, address: str, request_id: str) -> None:
         headers = {"accept": "text/event-stream", "x-request-id": request_id}
         request = Request("POST", self._target, headers, ",".join(self._positions.values()).encode())
-        self._address, self._was_dead = address, address in self._cluster.router.dead
+        self._address, self._was_dead, self._has_died = address, address in self._cluster.router.dead, False
         stream = await self._cluster.http.open(address, request)
         self._cluster.router.breakers[address].answered()
         if stream.status != 200:
@@ -166,12 +168,21 @@ class AsyncWatch:
         while not await self._receive(stream):
             pass
 
-    def _disconnect_if_node_died(self) -> None:
-        """A node that was already shown as dead was the last choice, so the watch would only connect to it again."""
-        if self._stream is not None:
-            was_dead, self._was_dead = self._was_dead, self._address in self._cluster.router.dead
-            if self._was_dead and not was_dead:
-                self._disconnect()  # also ends a read that is waiting
+    async def _disconnect_after_node_died(self) -> None:
+        """Runs beside a read, and shortens its silence limit once the node is newly shown as dead.
+
+        A node that was already shown as dead was the last choice, so the watch would only connect to it again.
+        """
+        router = self._cluster.router
+        while not self._has_died:
+            was_dead, self._was_dead = self._was_dead, self._address in router.dead
+            self._has_died = self._was_dead and not was_dead
+            if not self._has_died:
+                await asyncio.wait([router.changed])
+        # In two steps, so that a blocked event loop can't use up the limit before the read sees the buffered data.
+        for _ in range(2):
+            await asyncio.sleep(limits.DEAD_STREAM_SILENCE_MAX / 2)
+        self._disconnect()  # also ends the read
 
     def _disconnect(self) -> None:
         if self._stream is not None:

@@ -70,6 +70,7 @@ CLUSTER_SWITCH_DELAY: Final = 5.0
 # Watches
 STREAM_OPEN_TIMEOUT: Final = 6.0
 STREAM_SILENCE_MAX: Final = 40.0  # nodes send something every 15 s
+DEAD_STREAM_SILENCE_MAX: Final = 1.0  # after the node of the stream is newly shown as dead or stopped
 EVENT_BYTES_MAX: Final = 1 << 20
 WATCH_PENDING_MAX: Final = 65_536  # changes of one command that wait for its last change
 

@@ -25,7 +25,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// Runs `work` until it has ended or Ctrl-C is pressed. A second Ctrl-C ends the process at once: the first one has no
 /// effect while the output blocks, because nobody reads the pipe.
-pub(super) async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) async fn unless_ctrl_c<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let second = tokio::spawn(async {
         // Without a signal handler, the first Ctrl-C ends the process.
         drop((ctrl_c().await, ctrl_c().await));

@@ -36,9 +36,9 @@ impl Home {
         Ok(Self { path: dir.path().to_owned(), temporary: Some(dir) })
     }
 
-    /// Returns the number of nodes of the cluster: the highest number of a node's directory or log, so that a node whose
+    /// Prepares a start. Returns the number of nodes of the cluster: the highest number of a node's directory or log, so that a node whose
     /// directory was deleted still counts. If no node has a directory, returns `wanted`, and removes the logs of further nodes.
-    pub(crate) fn node_count(&self, wanted: Option<u32>) -> Result<u32> {
+    pub(crate) fn prepare(&self, wanted: Option<u32>) -> Result<u32> {
         let path = || self.path.clone();
         let entries = fs::read_dir(&self.path).map_err(Failure::file("use", &self.path))?.count();
         let present = |name: fn(u32) -> String| {
@@ -139,7 +139,7 @@ mod tests {
     fn the_number_of_nodes_comes_from_the_directory() {
         let check = |names: &[&str], wanted: Option<u32>, expect: Option<u32>| {
             let (_dir, home) = holding(names);
-            assert_eq!(home.node_count(wanted).ok(), expect, "{names:?} {wanted:?}");
+            assert_eq!(home.prepare(wanted).ok(), expect, "{names:?} {wanted:?}");
         };
         check(&[], None, Some(3));
         check(&[], Some(5), Some(5));
@@ -155,9 +155,9 @@ mod tests {
     fn logs_of_a_failed_first_start_do_not_add_nodes_later() {
         let (dir, home) = holding(&[]);
         fs::write(dir.path().join("node-5.log"), "").expect("written");
-        assert_eq!(home.node_count(Some(1)).ok(), Some(1));
+        assert_eq!(home.prepare(Some(1)).ok(), Some(1));
         fs::create_dir(dir.path().join("node-1")).expect("made");
-        assert_eq!(home.node_count(None).ok(), Some(1));
+        assert_eq!(home.prepare(None).ok(), Some(1));
     }
 
     #[test]

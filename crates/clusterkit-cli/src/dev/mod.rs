@@ -36,7 +36,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn run(options: &Dev) -> Result {
     let (mut signals, data) = (stop_signals()?, options.data.as_deref());
     // The nodes are counted before the first attempt, since a failed attempt may leave directories behind.
-    let count = Home::open(data)?.node_count(options.nodes)?;
+    let count = Home::open(data)?.prepare(options.nodes)?;
     let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
     let Some(cluster) = start(data, FIRST_PUBLIC, &options, &mut signals).await? else { return Ok(()) };
     terminal::print(&banner::next_steps(&cluster.pids()))?;

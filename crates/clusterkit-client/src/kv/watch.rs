@@ -13,7 +13,7 @@ use super::scan::checked_prefix;
 use super::{Kv, Version};
 use crate::error::{Error, ProtocolFault};
 use crate::limits::BACKOFF_FIRST;
-use crate::net::{EventStream, StreamEvent, StreamSource};
+use crate::net::{EventStream, StreamEvent};
 use crate::scope::Scope;
 use crate::wire::{optional, time};
 
@@ -64,7 +64,7 @@ pub struct Watch {
     path: String,
     /// Where the watch continues after a broken connection.
     positions: WatchPositions,
-    stream: Option<(EventStream, StreamSource)>,
+    stream: Option<EventStream>,
     /// Changes that the caller gets next.
     ready: VecDeque<WatchEvent>,
     /// Changes of a command whose last event hasn't arrived yet.
@@ -98,16 +98,11 @@ impl Watch {
             if let Some(event) = self.ready.pop_front() {
                 return Ok(event);
             }
-            let Some((stream, source)) = &mut self.stream else {
+            let Some(stream) = &mut self.stream else {
                 self.connect().await?;
                 continue;
             };
-            let event = tokio::select! {
-                biased;
-                event = stream.next() => event,
-                () = self.kv.scope.client.shared.until_dead(source) => None,
-            };
-            match event {
+            match self.kv.scope.client.shared.next_event(stream).await {
                 Some(event) => self.receive(event)?,
                 None => {
                     self.stream = None;
@@ -122,8 +117,8 @@ impl Watch {
     async fn connect(&mut self) -> Result<(), Error> {
         let Scope { client, deadline, .. } = &self.kv.scope;
         let body = self.positions.to_string().into();
-        let (stream, source, first) = client.shared.open_stream(&self.path, body, *deadline).await?;
-        self.stream = Some((stream, source));
+        let (stream, first) = client.shared.open_stream(&self.path, body, *deadline).await?;
+        self.stream = Some(stream);
         // The first event has the position from which changes are reported.
         self.receive(first)
     }

@@ -13,7 +13,9 @@ use super::http::collect;
 use super::reply::{AttemptOutcome, classify};
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
-use crate::limits::{DEADLINE_MAX, EVENT_BYTES_MAX, STREAM_OPEN_TIMEOUT, STREAM_SILENCE_MAX};
+use crate::limits::{
+    DEAD_STREAM_SILENCE_MAX, DEADLINE_MAX, EVENT_BYTES_MAX, STREAM_OPEN_TIMEOUT, STREAM_SILENCE_MAX,
+};
 use crate::plan::backoff;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -35,11 +37,20 @@ pub struct EventStream {
     parser: Parser,
     /// When the stream counts as broken, unless the node sends something. Outlasts a dropped call of `next`.
     broken_at: Option<Instant>,
+    silence_max: Duration,
+    /// Address of the node, if a client follows its liveness and it hasn't been declared dead.
+    live_addr: Option<String>,
 }
 
 impl EventStream {
     pub(crate) fn new(body: Incoming) -> Self {
-        Self { body, parser: Parser::default(), broken_at: None }
+        Self {
+            body,
+            parser: Parser::default(),
+            broken_at: None,
+            silence_max: STREAM_SILENCE_MAX,
+            live_addr: None,
+        }
     }
 
     /// Waits for the next event. Returns `None` if the stream has ended, or the node has sent nothing for 40 s; a working
@@ -49,7 +60,7 @@ impl EventStream {
             if let Some(event) = self.parser.next() {
                 return Some(event);
             }
-            let broken_at = *self.broken_at.get_or_insert_with(|| Instant::now() + STREAM_SILENCE_MAX);
+            let broken_at = *self.broken_at.get_or_insert_with(|| Instant::now() + self.silence_max);
             let frame = timeout_at(broken_at, self.body.frame()).await.ok()??.ok()?;
             self.broken_at = None;
             if let Some(bytes) = frame.data_ref() {
@@ -59,21 +70,19 @@ impl EventStream {
     }
 }
 
-/// The node of a stream, and the version of the topology by which it was chosen.
-#[derive(Debug)]
-pub(crate) struct StreamSource {
-    addr: String,
-    route_version: u64,
-}
-
 impl Shared {
-    /// Waits until the node of a stream is declared dead. Only news count: a dead node may have been the last choice.
-    pub(crate) async fn until_dead(&self, source: &StreamSource) {
-        let is_dead = || {
-            let routes = self.cache.routes();
-            routes.version != source.route_version && routes.dead.contains(&source.addr)
-        };
-        self.until_outdated(is_dead, STREAM_SILENCE_MAX).await;
+    /// Like [`EventStream::next`], but gives up sooner once the node of the stream is declared dead.
+    pub(crate) async fn next_event(&self, stream: &mut EventStream) -> Option<StreamEvent> {
+        if let Some(addr) = stream.live_addr.clone() {
+            let is_dead = || self.cache.routes().dead.contains(&addr);
+            tokio::select! {
+                biased;
+                event = stream.next() => return event,
+                () = self.until_outdated(is_dead, STREAM_SILENCE_MAX) => {}
+            }
+            (stream.live_addr, stream.silence_max, stream.broken_at) = (None, DEAD_STREAM_SILENCE_MAX, None);
+        }
+        stream.next().await
     }
 
     /// Opens a stream at any node, with a `POST` request, and returns it with its first event. Tries other nodes until the deadline.
@@ -82,13 +91,14 @@ impl Shared {
         path: &str,
         body: Bytes,
         deadline: Duration,
-    ) -> Result<(EventStream, StreamSource, StreamEvent), Error> {
+    ) -> Result<(EventStream, StreamEvent), Error> {
         let until = Instant::now() + deadline.min(DEADLINE_MAX);
         let mut reasons = FailedAttempts::new(new_request_id());
         let (mut waits, mut failed) = (0, Vec::new());
         loop {
-            let route_version = self.cache.routes().version;
             let addr = self.any_node(&failed);
+            // A node that is already dead was the last choice, so another stream would end up there again.
+            let live_addr = (!self.cache.routes().dead.contains(&addr)).then(|| addr.clone());
             let request = Request::post(path).header(ACCEPT, "text/event-stream");
             let request = request.header("x-request-id", reasons.request_id()).body(body.clone());
             let request =
@@ -97,8 +107,7 @@ impl Shared {
             let patience = (until.saturating_duration_since(Instant::now()) / 2).min(STREAM_OPEN_TIMEOUT);
             match timeout(patience, self.try_stream(&addr, request, reasons.request_id())).await {
                 Ok(Ok(opened)) => {
-                    return opened
-                        .map(|(stream, first)| (stream, StreamSource { addr, route_version }, first));
+                    return opened.map(|(stream, first)| (EventStream { live_addr, ..stream }, first));
                 }
                 Ok(Err(cause)) => reasons.push(&addr, cause),
                 Err(_) => {

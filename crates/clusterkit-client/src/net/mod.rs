@@ -35,7 +35,6 @@ use retry_budget::SharedRetryBudget;
 use session_pool::SessionPool;
 
 pub(crate) use call::{Call, CallKind, Target};
-pub(crate) use event_stream::StreamSource;
 pub use event_stream::{EventStream, StreamEvent};
 pub(crate) use http::{Http, authority, collect};
 pub(crate) use reply::{Reply, operation_problem, problem, refusal};

@@ -8,7 +8,7 @@ use clusterkit_api::text::Query;
 use clusterkit_bulk::transfer::{Page, kv};
 
 use super::super::Target;
-use super::super::transfer::{unless_interrupted, write_export};
+use super::super::transfer::{unless_ctrl_c, write_export};
 use super::partial::{PartialFile, Subject};
 use super::progress::{Plan, Progress, Steps};
 use super::resume::{command, resumable};
@@ -86,7 +86,7 @@ pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
     let done = partitions_done(sink.cursor.as_deref());
     let plan = Plan { verb: "exported", steps: Steps::Partitions, done, total };
     let mut progress = Progress::new(plan, to.remote.output());
-    let outcome = unless_interrupted(write(&target, options, &mut sink, &mut progress)).await;
+    let outcome = unless_ctrl_c(write(&target, options, &mut sink, &mut progress)).await;
     outcome.map_err(|failure| {
         let read = value_name(&options.freshness.read);
         let read =

@@ -5,7 +5,7 @@ use std::path::Path;
 use clusterkit_bulk::transfer::kv::{Line, put};
 
 use super::super::Target;
-use super::super::transfer::{LineReader, unless_interrupted};
+use super::super::transfer::{LineReader, unless_ctrl_c};
 use super::name;
 use super::progress::{Plan, Progress, Steps};
 use super::resume::{command, resumable};
@@ -34,7 +34,7 @@ pub(super) async fn import(file: &Path, offset: u64, to: &KvRemote) -> Result {
             progress.advance(lines.len(), input.offset);
         }
     };
-    let outcome = unless_interrupted(importing).await;
+    let outcome = unless_ctrl_c(importing).await;
     outcome.map_err(|failure| resumable(failure, |failure| resume(file, to, done, failure)))?;
     progress.report()
 }

@@ -10,7 +10,7 @@ use clusterkit_client::{Admin, Error, EventStream};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::super::transfer::unless_interrupted;
+use super::super::transfer::unless_ctrl_c;
 use super::super::{Target, print_event};
 use super::resume::{command, resumable};
 use super::{name, shown};
@@ -39,7 +39,7 @@ struct Watch<'a> {
 
 pub(super) async fn watch(options: &KvWatch, to: &KvRemote) -> Result {
     let mut watch = Watch::new(options, to)?;
-    let Err(failure) = unless_interrupted(watch.follow()).await;
+    let Err(failure) = unless_ctrl_c(watch.follow()).await;
     Err(resumable(failure, |failure| watch.resume().filter(|_| !failure.is_invalid_argument())))
 }
 
