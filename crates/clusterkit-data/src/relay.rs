@@ -1,7 +1,7 @@
 //! Receives the events of partitions that this node has no replica of, for the watches on this node.
 //!
 //! One task ([`run`]) follows all these partitions, however many watches there are. It sends one request to
-//! each node that it follows partitions on, and that node responds once there are events ([`respond`]). So a
+//! each node that it follows partitions on, and that node responds once one has advanced ([`respond`]). So a
 //! quiet partition costs nothing. Received events are kept like those of this node's own replicas. When a
 //! followed node fails, or the partition moves, the task continues at the next node from the last position.
 
@@ -128,7 +128,7 @@ impl RemoteEvents {
 /// A partition, and the position from which on its events are requested. `None` means from now on.
 pub(crate) type Cursor = (PartitionId, Option<WatchPosition>);
 
-/// Returns the events of partitions that this node holds to another node, as soon as there are any, and after
+/// Returns the events of partitions that this node holds to another node, as soon as one has advanced, and after
 /// `wait_ms` in any case.
 pub(crate) async fn respond(
     shared: &Arc<Shared>,
@@ -164,7 +164,6 @@ pub(crate) async fn respond(
             () = &mut ended => break,
         }
     }
-    // Responds even if nothing happened: a partition may have advanced without an event.
     collect(&shared.events, &cursors, |_| true)
 }
 
@@ -184,9 +183,10 @@ fn collect(
     replies.map(|((partition, _), reply)| (partition, reply)).collect()
 }
 
-fn has_news((cursor, reply): &(Cursor, PartitionEvents)) -> bool {
-    let PartitionEvents::Events { events, .. } = reply else { return true };
-    !events.is_empty() || cursor.1.is_none()
+/// Commands without events are news too, because restarted or new replicas can't continue a watch from an old position.
+fn has_news(((_, from), reply): &(Cursor, PartitionEvents)) -> bool {
+    let (Some(from), PartitionEvents::Events { next, .. }) = (from, reply) else { return true };
+    *next > from.offset
 }
 
 fn event_bytes(reply: &PartitionEvents) -> usize {

@@ -38,6 +38,29 @@ fn a_watch_does_not_return_to_an_unreachable_leader_after_each_event() {
 }
 
 #[test]
+fn the_position_of_a_watch_without_a_replica_follows_a_new_epoch_at_once() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    cluster.form(5);
+    put(&mut cluster, 1, "value");
+    let node = cluster.node(1).unwrap();
+    let partition = node.kit.partition(b"key").unwrap();
+    let leader = number(&node.kit.leader(partition).unwrap().id);
+    let holders: Vec<u32> = node.kit.replicas(partition).iter().map(|holder| number(&holder.id)).collect();
+    let watcher = (1..=5).find(|node| !holders.contains(node)).unwrap();
+    let mut advanced = cluster.spawn_on(watcher, move |node| async move {
+        let mut watch = node.data.watch_from_now(partition);
+        let first = watch.position().await.unwrap().epoch;
+        while watch.position().await.unwrap().epoch == first {
+            assert_eq!(watch.progress().await, Some(Ok(Vec::new())));
+        }
+    });
+    cluster.run_for(Duration::from_secs(1));
+    cluster.kill(leader);
+    cluster.run_for(Duration::from_secs(4));
+    assert!(matches!(advanced.progress(), Progress::Done(())));
+}
+
+#[test]
 fn a_watch_ends_when_its_node_is_cut_off() {
     let mut cluster = Cluster::new(1, serve);
     cluster.form(3);
