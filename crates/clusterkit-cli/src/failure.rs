@@ -44,11 +44,9 @@ pub(crate) enum Failure {
     /// An event or change from a node has an unknown format.
     #[error("a node has sent an invalid event: {0}; use the version of this program that the node runs")]
     Event(serde_json::Error),
-    /// A stream of events has ended, because the node has stopped or was restarted.
-    #[error(
-        "cannot reach {addr}: the stream of events has ended; check that a node is running there, or set --url or CK_URL to another node"
-    )]
-    EventsEnded { addr: String },
+    /// A stream of events could only be continued at a node of another cluster.
+    #[error("the node at {addr} now belongs to another cluster; run the command again to follow its events")]
+    ClusterReplaced { addr: String },
     /// The directory for a test cluster contains other files. Nothing in it was changed.
     #[error("{} contains other files than those of a test cluster; use another directory for --data", path.display())]
     ForeignDirectory { path: PathBuf },
@@ -270,7 +268,6 @@ impl Failure {
             Self::Client(Error::InvalidArgument { problem }) if problem.request_id().is_none() => EXIT_USAGE,
             Self::Client(error) if is_unreachable(error) => EXIT_UNREACHABLE,
             Self::Event(_)
-            | Self::EventsEnded { .. }
             | Self::Demo(Error::Unavailable { .. })
             | Self::Load(Error::Unavailable { .. }) => EXIT_UNREACHABLE,
             Self::Interrupted => EXIT_INTERRUPTED,

@@ -5,6 +5,7 @@ pub(crate) mod context;
 pub(crate) mod data_loss;
 mod drain;
 pub(crate) mod events;
+mod failover;
 pub(crate) mod graph;
 pub(crate) mod kv;
 pub(crate) mod manual;

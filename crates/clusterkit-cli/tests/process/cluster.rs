@@ -2,9 +2,10 @@
 
 use std::os::unix::fs::{chown, symlink};
 
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{NodePlan, Running, eventually, formed, plans, run};
+use crate::harness::{NodePlan, Running, eventually, formed, plans, run, signal};
 use crate::http::{ask, single};
 
 fn store(plan: &NodePlan, node: &str) -> Value {
@@ -151,7 +152,7 @@ fn a_node_that_is_drained_through_its_own_address_leaves_and_ends() {
 }
 
 #[test]
-fn events_are_followed_as_they_happen() {
+fn events_are_followed_although_their_node_is_replaced() {
     let home = tempfile::tempdir().expect("a directory");
     let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap", "--replication-factor", "1"]);
     let mut node = plan.start();
@@ -162,9 +163,40 @@ fn events_are_followed_as_they_happen() {
     let _second = joining.start();
     let text = events.wait_for("\"kind\":\"node_joined\",\"node\":\"node-2\"}\n");
     assert!(text.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{text}");
-    node.terminate();
-    assert_eq!(events.wait().code(), Some(3));
-    assert!(events.stderr().contains("the stream of events has ended"), "{}", events.stderr());
+    let listings = || {
+        let metrics = ask(&plan.http, "GET", "/metrics", &[], "").body;
+        let counts = metrics.lines().filter(|line| {
+            line.starts_with("clusterkit_http_request_duration_seconds_count")
+                && line.contains("\"/v1/nodes\"")
+        });
+        counts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>()
+    };
+    let before = listings();
+    eventually("the command knows the new node", || (listings() > before + 1).then_some(()));
+    assert_eq!(plan.ask(&["node", "drain", "node-1"]).code, Some(0));
+    node.wait();
+    let third = NodePlan::new(home.path(), "node-3", &["--seeds", &joining.http]);
+    let _third = third.start();
+    let text = events.wait_for("\"kind\":\"node_joined\",\"node\":\"node-3\"}\n");
+    assert_eq!(text.matches("\"node_joined\",\"node\":\"node-2\"").count(), 1, "{text}");
+    assert!(events.stderr().starts_with("the events continue at http://"), "{}", events.stderr());
+}
+
+#[test]
+fn events_are_not_continued_in_another_cluster() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, mut node) = single(&home);
+    let command = crate::harness::clusterkit(&["events", "--follow", "--url", &plan.http]);
+    let mut events = Running::start(command, home.path(), "events");
+    events.wait_for("cluster_formed");
+    signal(events.pid(), Signal::STOP);
+    node.kill();
+    std::fs::remove_dir_all(&plan.dir).expect("removed");
+    let _node = plan.start();
+    plan.wait_until("healthy");
+    signal(events.pid(), Signal::CONT);
+    assert_eq!(events.wait().code(), Some(1));
+    assert!(events.stderr().contains("now belongs to another cluster"), "{}", events.stderr());
 }
 
 #[test]

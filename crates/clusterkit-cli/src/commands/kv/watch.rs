@@ -1,15 +1,15 @@
 //! `clusterkit kv watch`: prints changes of keys.
 
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
 
 use axum::http::Request;
+use bytes::Bytes;
 use clusterkit_api::kv::json::{KvChange, WatchPositions};
 use clusterkit_api::text::Query;
-use clusterkit_client::{Admin, Error, EventStream};
+use clusterkit_client::EventStream;
 use serde_json::json;
-use tokio::time::sleep;
 
+use super::super::failover::KnownNodes;
 use super::super::transfer::unless_ctrl_c;
 use super::super::{Target, print_event};
 use super::resume::{command, resumable};
@@ -18,10 +18,6 @@ use crate::cli::{KvRemote, KvWatch, Output};
 use crate::failure::{Failure, Result};
 use crate::terminal::note;
 
-/// Maximum time to find another node after a stream has ended.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Time between two attempts to open a stream.
-const PAUSE: Duration = Duration::from_millis(200);
 /// Maximum length of a position in a command that the user is to run, in bytes: enough for about 1,000 partitions.
 const AFTER_BYTES_MAX: usize = 16 << 10;
 
@@ -33,8 +29,7 @@ struct Watch<'a> {
     selection: Vec<String>,
     /// The position after the last change that was shown.
     positions: WatchPositions,
-    /// All known nodes. The changes come from the first one.
-    nodes: Vec<Admin>,
+    nodes: KnownNodes,
 }
 
 pub(super) async fn watch(options: &KvWatch, to: &KvRemote) -> Result {
@@ -56,62 +51,22 @@ impl<'a> Watch<'a> {
         let mut positions = WatchPositions::default();
         positions.update(options.after.as_deref().unwrap_or_default());
         let path = target.path(&query.after("/v1/kv/watch"));
-        Ok(Self { to, path, selection, positions, nodes: vec![target.admin] })
+        Ok(Self { to, path, selection, positions, nodes: KnownNodes::new(target.admin) })
     }
 
     /// Prints changes until an error occurs.
     async fn follow(&mut self) -> Result<Infallible> {
-        let mut stream = self.open().await?;
+        let mut stream = self.nodes.current().stream(self.request()).await?;
         loop {
-            self.discover_nodes().await;
-            while let Some(event) = stream.next().await {
-                let (has_id, mut position) = (event.id.is_some(), event.id);
-                if let Some(data) = event.data {
-                    let change: KvChange = serde_json::from_str(&data).map_err(Failure::Event)?;
-                    let mut printed = json!(change);
-                    if let Some(id) = &position {
-                        printed["id"] = id.as_str().into();
-                    }
-                    print_event(self.to.remote.output(), &printed, |_| sentence(&change))?;
-                    position = position.or(change.position);
-                }
-                // An id replaces everything, including the position `lost`.
-                if has_id {
-                    self.positions = WatchPositions::default();
-                }
-                self.positions.update(&position.unwrap_or_default());
-            }
-            stream = self.reopen().await?;
-            note(&format!("the watch continues at {}", self.nodes[0].url()));
+            let printing = print_changes(stream, &mut self.positions, self.to.remote.output());
+            self.nodes.discover_during(printing).await?;
+            stream = self.nodes.reopen(&self.request(), None).await?;
+            note(&format!("the watch continues at {}", self.nodes.current().url()));
         }
     }
 
-    async fn open(&self) -> Result<EventStream, Error> {
-        let request = Request::post(&self.path).body(self.positions.to_string().into());
-        self.nodes[0].stream(request.expect("an escaped path is valid")).await
-    }
-
-    /// Opens the stream again, beginning with the next node.
-    async fn reopen(&mut self) -> Result<EventStream, Error> {
-        let begun = Instant::now();
-        loop {
-            self.nodes.rotate_left(1);
-            match self.open().await {
-                Err(error) if error.is_retryable() && begun.elapsed() < PATIENCE => sleep(PAUSE).await,
-                opened => return opened,
-            }
-        }
-    }
-
-    /// Adds the other nodes of the cluster to the list of known nodes.
-    async fn discover_nodes(&mut self) {
-        // If the topology cannot be read, the watch can only continue at the known nodes.
-        let Ok(topology) = self.nodes[0].topology().await else { return };
-        for node in topology.nodes {
-            let is_known = self.nodes.iter().any(|known| known.addr() == node.public_addr);
-            let other = self.nodes[0].at(&node.public_addr);
-            self.nodes.extend((!is_known).then_some(other));
-        }
+    fn request(&self) -> Request<Bytes> {
+        Request::post(&self.path).body(self.positions.to_string().into()).expect("an escaped path is valid")
     }
 
     /// Returns the command that continues the watch after the last change, if it isn't too long.
@@ -126,9 +81,31 @@ impl<'a> Watch<'a> {
             words.push("--json");
         }
         let mut to = self.to.clone();
-        to.remote.endpoint = to.remote.endpoint.at(self.nodes[0].url());
+        to.remote.endpoint = to.remote.endpoint.at(self.nodes.current().url());
         Some(format!("`{}`", command("watch", "", &words, &to)))
     }
+}
+
+/// Prints changes until the stream ends, and keeps `positions` up to date.
+async fn print_changes(mut stream: EventStream, positions: &mut WatchPositions, output: Output) -> Result {
+    while let Some(event) = stream.next().await {
+        let (has_id, mut position) = (event.id.is_some(), event.id);
+        if let Some(data) = event.data {
+            let change: KvChange = serde_json::from_str(&data).map_err(Failure::Event)?;
+            let mut printed = json!(change);
+            if let Some(id) = &position {
+                printed["id"] = id.as_str().into();
+            }
+            print_event(output, &printed, |_| sentence(&change))?;
+            position = position.or(change.position);
+        }
+        // An id replaces everything, including the position `lost`.
+        if has_id {
+            *positions = WatchPositions::default();
+        }
+        positions.update(&position.unwrap_or_default());
+    }
+    Ok(())
 }
 
 fn sentence(change: &KvChange) -> String {
@@ -158,7 +135,10 @@ mod tests {
             panic!("a watch")
         };
         let watch = Watch::new(&options, &to).expect("a URL");
-        assert_eq!(watch.resume(), Some(format!("`{} --url {}`", typed.join(" "), watch.nodes[0].url())));
+        assert_eq!(
+            watch.resume(),
+            Some(format!("`{} --url {}`", typed.join(" "), watch.nodes.current().url()))
+        );
     }
 
     #[test]
