@@ -212,7 +212,7 @@ impl Round<'_> {
     }
 
     /// Returns the command that elects a leader for a partition without one, or `None` if the partition has to
-    /// wait. A node that is suspect, stopping or was recently relieved is elected only if no other node can lead.
+    /// wait. A node that is stopping or was recently relieved is elected only if no other node can lead.
     fn election(&self, record: &Partition, led: &LedCounts) -> Option<Command> {
         let topology = &self.state.topology;
         let reported = self.facts.ballots.get(&record.id).filter(|reported| reported.epoch == record.epoch);
@@ -225,10 +225,12 @@ impl Round<'_> {
         }
         let can_lead = |node: &&NodeId| self.can_lead(record, node) && !reported.is_damaged(node);
         let candidates: Vec<_> = record.in_sync.iter().filter(can_lead).collect();
-        let stays = |node: &&NodeId| {
-            !self.is_relieved(record, node) && !self.is_stopping(node) && !self.is_suspect(node)
-        };
-        let others: Vec<_> = candidates.iter().copied().filter(stays).collect();
+        let stays = |node: &&NodeId| !self.is_relieved(record, node) && !self.is_stopping(node);
+        let mut others: Vec<_> = candidates.iter().copied().filter(stays).collect();
+        // A suspect node that has answered is better than one that may just have failed.
+        let rank = |node: &NodeId| (reported.statuses.contains_key(node), !self.is_suspect(node));
+        let rank_best = others.iter().map(|node| rank(node)).max();
+        others.retain(|node| Some(rank(node)) == rank_best);
         // Rule F2: the candidate that reported the most data leads. If there are no positions, any candidate may.
         let elect = |candidates: &[&NodeId]| {
             let mut statuses = reported.statuses.clone();

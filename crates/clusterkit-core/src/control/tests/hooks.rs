@@ -293,6 +293,24 @@ fn statuses_of_an_earlier_election_are_ignored() {
     assert_eq!(wanted(&world, &ReconcileInput { ballots: BTreeMap::from([(P, earlier)]), ..quiet() }), []);
 }
 
+#[test]
+fn a_suspect_candidate_is_elected_only_if_no_other_one_has_answered() {
+    let mut world = leaderless();
+    world.report(2, Liveness::Suspect);
+    for (answered, expect) in [(&[2][..], 2), (&[2, 3], 3)] {
+        let status = |number: &u64| {
+            let position = Some(position(1, 10 - number));
+            (node(*number), MemberStatus { incarnation: world.incarnation(*number), position })
+        };
+        let ballot = ElectionStatuses {
+            epoch: world.record(0).epoch,
+            statuses: answered.iter().map(status).collect(),
+        };
+        let commands = wanted(&world, &ReconcileInput { ballots: BTreeMap::from([(P, ballot)]), ..quiet() });
+        assert_eq!(elections(vec![Action::Propose { token: 0, commands }]), [node(expect)], "{answered:?}");
+    }
+}
+
 pub(super) fn controller(world: &World) -> Controller {
     Controller::new(ControllerConfig::default(), node(1), world.state.clone(), Instant::ORIGIN)
 }
