@@ -4,7 +4,7 @@ use clusterkit::EventId;
 use clusterkit_api::cluster::{Event, EventsLost};
 use clusterkit_client::EventStream;
 
-use super::failover::{KnownNodes, cluster_id};
+use super::failover::KnownNodes;
 use super::{admin, get_request, print_event};
 use crate::cli::{self, Output};
 use crate::failure::{Failure, Result};
@@ -14,23 +14,24 @@ pub(crate) async fn run(options: &cli::Events) -> Result {
     let (admin, output) = (admin(&options.remote.endpoint)?, options.remote.output());
     // The stream is opened before the list is requested, so that no event is missed in between.
     let stream = if options.follow { Some(admin.stream(get_request("/v1/events")).await?) } else { None };
-    // Another cluster uses the same event ids, so it would leave out its first events.
-    let cluster = if options.follow { cluster_id(&admin).await } else { None };
+    let mut nodes = KnownNodes::new(admin.clone());
+    if options.follow {
+        nodes.discover().await;
+    }
     let mut last = None;
     for event in admin.events().await? {
         last = id(&event);
         print_event(output, &event, line)?;
     }
     let Some(mut stream) = stream else { return Ok(()) };
-    let mut nodes = KnownNodes::new(admin);
     loop {
         nodes.discover_during(print_events(stream, &mut last, output)).await?;
         let mut request = get_request("/v1/events");
         if let Some(id) = last.and_then(|id| id.to_string().parse().ok()) {
             request.headers_mut().insert("last-event-id", id);
         }
-        stream = nodes.reopen(&request, cluster.as_deref()).await?;
-        note(&format!("the events continue at {}", nodes.current().url()));
+        stream = nodes.reopen(&request).await?;
+        note(&format!("the events continue at {}", nodes.current.url()));
     }
 }
 

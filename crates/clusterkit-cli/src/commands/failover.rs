@@ -1,37 +1,64 @@
 //! Streams of events that continue at another node when their node stops or fails.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use axum::http::Request;
+use axum::http::header::IF_NONE_MATCH;
 use bytes::Bytes;
-use clusterkit_api::cluster::NodePage;
-use clusterkit_client::{Admin, EventStream};
+use clusterkit_api::cluster::Topology;
+use clusterkit_client::{Admin, Error, EventStream};
 use tokio::time::sleep;
 
-use super::get_request;
+use super::EMPTY;
 use crate::failure::{Failure, Result};
 
 /// Maximum time to find another node after a stream has ended.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time between two attempts to open a stream.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Time between two requests for the nodes of the cluster. It is shorter than the default shutdown delay.
+/// Time between two requests for a newer topology. It is shorter than the default shutdown delay.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// All known nodes. The stream comes from the first one.
-pub(super) struct KnownNodes(Vec<Admin>);
+/// The nodes of one cluster.
+pub(super) struct KnownNodes {
+    /// The node of the stream.
+    pub(super) current: Admin,
+    /// The address that the user gave. It may be a load balancer, which the topology doesn't list.
+    first: String,
+    /// Addresses to try next, in this order.
+    others: VecDeque<String>,
+    /// The id of the cluster, and the route version of the addresses.
+    known: Option<(String, u64)>,
+}
 
 impl KnownNodes {
-    pub(super) fn new(first: Admin) -> Self {
-        Self(vec![first])
+    pub(super) fn new(current: Admin) -> Self {
+        Self { first: current.addr().to_owned(), current, others: VecDeque::new(), known: None }
     }
 
-    pub(super) fn current(&self) -> &Admin {
-        &self.0[0]
+    /// Updates the addresses. If the topology is unchanged or can't be read, the known ones stay.
+    pub(super) async fn discover(&mut self) {
+        let mut request = Request::get("/v1/topology");
+        if let Some((_, version)) = &self.known {
+            request = request.header(IF_NONE_MATCH, format!("\"{version}\""));
+        }
+        let request = request.body(EMPTY).expect("a number is a valid header");
+        let Ok(topology) = self.current.json::<Topology>(request).await else { return };
+        let Some(cluster) = topology.cluster.filter(|cluster| !self.is_foreign(&cluster.id)) else { return };
+        self.known = Some((cluster.id, topology.route_version));
+        let members =
+            topology.nodes.into_iter().filter(|node| node.status != "left").map(|node| node.public_addr);
+        self.others = members.filter(|addr| *addr != self.first).chain([self.first.clone()]).collect();
+        self.others.retain(|addr| addr != self.current.addr());
     }
 
-    /// Runs `reading`, and meanwhile learns the nodes of the cluster.
+    fn is_foreign(&self, cluster: &str) -> bool {
+        self.known.as_ref().is_some_and(|(id, _)| id != cluster)
+    }
+
+    /// Runs `reading`, and meanwhile keeps the addresses up to date.
     pub(super) async fn discover_during(&mut self, reading: impl Future<Output = Result>) -> Result {
         self.discover().await;
         tokio::select! {
@@ -47,46 +74,27 @@ impl KnownNodes {
         }
     }
 
-    async fn discover(&mut self) {
-        // If the nodes can't be listed, the stream can only continue at the known ones.
-        let Ok(page) = self.current().json::<NodePage>(get_request("/v1/nodes")).await else { return };
-        for node in page.items {
-            if !self.0.iter().any(|known| known.addr() == node.public_addr) {
-                self.0.push(self.current().at(&node.public_addr));
-            }
-        }
-    }
-
-    /// Opens a stream again, beginning with the next node. With `cluster`, fails at a node of another cluster.
-    pub(super) async fn reopen(
-        &mut self,
-        request: &Request<Bytes>,
-        cluster: Option<&str>,
-    ) -> Result<EventStream> {
+    /// Opens a stream again, beginning with the next node.
+    pub(super) async fn reopen(&mut self, request: &Request<Bytes>) -> Result<EventStream> {
         let begun = Instant::now();
-        loop {
+        self.others.push_back(self.current.addr().to_owned());
+        while let Some(addr) = self.others.pop_front() {
             // A proxy may end every stream at once.
             sleep(PAUSE).await;
-            self.0.rotate_left(1);
-            let (node, may_retry) = (self.current(), begun.elapsed() < PATIENCE);
-            if let Some(wanted) = cluster {
-                match cluster_id(node).await {
-                    Some(id) if id != wanted => {
-                        return Err(Failure::ClusterReplaced { addr: node.addr().to_owned() });
-                    }
-                    None if may_retry => continue,
-                    _ => {}
-                }
-            }
-            match node.stream(request.clone()).await {
-                Err(error) if error.is_retryable() && may_retry => {}
-                opened => return Ok(opened?),
+            self.current = self.current.at(&addr);
+            let may_retry = begun.elapsed() < PATIENCE;
+            let opened = match self.current.topology().await.map(|topology| topology.cluster) {
+                // In another cluster, the same positions and event ids mean something else. Its address is forgotten.
+                Ok(Some(cluster)) if self.is_foreign(&cluster.id) => continue,
+                Ok(None) if may_retry => None,
+                Ok(_) => Some(self.current.stream(request.clone()).await),
+                Err(error) => Some(Err(error)),
+            };
+            match opened.filter(|opened| !(may_retry && opened.as_ref().is_err_and(Error::is_retryable))) {
+                Some(opened) => return Ok(opened?),
+                None => self.others.push_back(addr),
             }
         }
+        Err(Failure::ClusterReplaced { addr: self.current.addr().to_owned() })
     }
-}
-
-/// Returns the id of the node's cluster, or `None` if the node doesn't respond or has no cluster yet.
-pub(super) async fn cluster_id(node: &Admin) -> Option<String> {
-    Some(node.status().await.ok()?.cluster?.id)
 }

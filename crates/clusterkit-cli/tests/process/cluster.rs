@@ -167,7 +167,7 @@ fn events_are_followed_although_their_node_is_replaced() {
         let metrics = ask(&plan.http, "GET", "/metrics", &[], "").body;
         let counts = metrics.lines().filter(|line| {
             line.starts_with("clusterkit_http_request_duration_seconds_count")
-                && line.contains("\"/v1/nodes\"")
+                && line.contains("\"/v1/topology\"")
         });
         counts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>()
     };

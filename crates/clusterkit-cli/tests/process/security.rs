@@ -10,7 +10,7 @@ use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
 use clusterkit_wire::grpc::queue::v1::{EnqueueRequest, NewJob};
 
-use crate::harness::{DEADLINE, NodePlan, clusterkit, finish};
+use crate::harness::{DEADLINE, NodePlan, Running, clusterkit, eventually, finish};
 use crate::http::{ask, serves, single};
 use crate::secure::{Credential, SecureCluster};
 
@@ -148,6 +148,29 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
         );
     }
     assert!(!log.contains("ck_") && !log.contains("ckf_"), "the log has no token");
+}
+
+#[test]
+fn a_watch_with_a_token_for_keys_alone_continues_at_another_node() {
+    let mut cluster = SecureCluster::start(3);
+    let user = cluster.user("ann", "kv:*:read");
+    for node in 0..3 {
+        eventually("the token", || {
+            (cluster.command(node, &user, &["kv", "scan"]).code == Some(0)).then_some(())
+        });
+    }
+    let Credential::Token(token) = user else { panic!("a token") };
+    let mut command =
+        clusterkit(&["kv", "watch", "--key", "k", "--url", &format!("http://{}", cluster.plans[2].http)]);
+    command.env("CK_TOKEN", token);
+    let mut watch = Running::start(command, cluster.home.path(), "watch");
+    eventually("the first change", || {
+        cluster.admin(&["kv", "put", "k", "v"]);
+        watch.stdout().contains("put ").then_some(())
+    });
+    cluster.nodes[2].kill();
+    eventually("another node", || (watch.ended().is_some() || !watch.stderr().is_empty()).then_some(()));
+    assert!(watch.stderr().starts_with("the watch continues at "), "{}", watch.stderr());
 }
 
 #[test]

@@ -418,19 +418,22 @@ async fn a_dead_node_gets_no_watches(language: Language) {
 
 async fn a_watch_leaves_a_node_that_is_declared_dead(language: Language) {
     holds_once(async || {
-        let change =
-            json!({"kind": "deleted", "partition": 0, "key": "a", "version": 5, "position": "0:6:1"});
-        let streams = ["id: 0:5:1\n\n".to_owned(), format!("id: 0:5:1\n\ndata: {change}\n\n")];
-        let mut cluster = Cluster::playing(streams.map(Reaction::HangAfter)).await;
+        let stream = |key: &str, offset: u64| {
+            let position = format!("0:{}:1", offset + 1);
+            let change = json!({"kind": "deleted", "partition": 0, "key": key, "version": offset, "position": position});
+            Reaction::HangAfter(format!("id: 0:{offset}:1\n\ndata: {change}\n\n"))
+        };
+        let mut cluster = Cluster::playing([stream("a", 5), stream("b", 6)]).await;
         let client = connect(&language, &cluster).await;
         client.ok("watch", json!({"prefix": ""})).await;
         cluster.dead = Some(cluster.seen()[0].node);
         cluster.publish(2, "crc16-slots", &[("", 1)]);
+        assert_eq!(client.ok("watch_next", json!({})).await["key"], "a", "received changes are kept");
         // After 40 s of silence, a client leaves any node.
         let next = tokio::time::timeout(Duration::from_secs(30), client.ok("watch_next", json!({}))).await;
         let Ok(next) = next else { return false };
         let seen = cluster.seen();
-        assert!(next["key"] == "a" && seen[1].body == "0:5:1" && seen[1].node != seen[0].node, "{seen:?}");
+        assert!(next["key"] == "b" && seen[1].body == "0:6:1" && seen[1].node != seen[0].node, "{seen:?}");
         true
     })
     .await;

@@ -35,7 +35,8 @@ struct Watch<'a> {
 pub(super) async fn watch(options: &KvWatch, to: &KvRemote) -> Result {
     let mut watch = Watch::new(options, to)?;
     let Err(failure) = unless_ctrl_c(watch.follow()).await;
-    Err(resumable(failure, |failure| watch.resume().filter(|_| !failure.is_invalid_argument())))
+    let is_final = failure.is_invalid_argument() || matches!(failure, Failure::ClusterReplaced { .. });
+    Err(resumable(failure, |_| watch.resume().filter(|_| !is_final)))
 }
 
 impl<'a> Watch<'a> {
@@ -56,12 +57,12 @@ impl<'a> Watch<'a> {
 
     /// Prints changes until an error occurs.
     async fn follow(&mut self) -> Result<Infallible> {
-        let mut stream = self.nodes.current().stream(self.request()).await?;
+        let mut stream = self.nodes.current.stream(self.request()).await?;
         loop {
             let printing = print_changes(stream, &mut self.positions, self.to.remote.output());
             self.nodes.discover_during(printing).await?;
-            stream = self.nodes.reopen(&self.request(), None).await?;
-            note(&format!("the watch continues at {}", self.nodes.current().url()));
+            stream = self.nodes.reopen(&self.request()).await?;
+            note(&format!("the watch continues at {}", self.nodes.current.url()));
         }
     }
 
@@ -81,7 +82,7 @@ impl<'a> Watch<'a> {
             words.push("--json");
         }
         let mut to = self.to.clone();
-        to.remote.endpoint = to.remote.endpoint.at(self.nodes.current().url());
+        to.remote.endpoint = to.remote.endpoint.at(self.nodes.current.url());
         Some(format!("`{}`", command("watch", "", &words, &to)))
     }
 }
@@ -137,7 +138,7 @@ mod tests {
         let watch = Watch::new(&options, &to).expect("a URL");
         assert_eq!(
             watch.resume(),
-            Some(format!("`{} --url {}`", typed.join(" "), watch.nodes.current().url()))
+            Some(format!("`{} --url {}`", typed.join(" "), watch.nodes.current.url()))
         );
     }
 
