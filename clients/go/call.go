@@ -3,6 +3,7 @@ package clusterkit
 import (
 	"context"
 	"encoding/json"
+	"reflect"
 	"strings"
 	"time"
 )
@@ -74,8 +75,9 @@ func (c *call) withJSON(body any) *call {
 	var err error
 	if c.body, err = json.Marshal(body); err != nil {
 		c.check(invalid("an argument can't be written as JSON (%w); convert or remove that value", err))
+		return c
 	}
-	return c
+	return c.check(checkUTF8(reflect.ValueOf(body)))
 }
 
 func (c *call) needsLeader() bool {

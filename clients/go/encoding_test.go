@@ -3,6 +3,7 @@ package clusterkit
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"io"
 	"math"
 	"reflect"
@@ -39,4 +40,24 @@ func TestPropertiesKeepTheirTypes(t *testing.T) {
 	if err := json.Unmarshal(text, &got); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%s is read as %v, %v", text, got, err)
 	}
+}
+
+func TestLargeFloatsAreNotWrittenAsIntegers(t *testing.T) {
+	text, _ := json.Marshal(Properties{"f": 1e19})
+	expect(t, "JSON", string(text), `{"f":1e+19}`)
+}
+
+func TestStringsThatAreNotUTF8AreRefused(t *testing.T) {
+	bodies := []any{
+		JobSpec{IdempotencyKey: "\x80"}.toWire(),
+		[]wireJobSpec{JobSpec{Headers: map[string]string{"\x80": ""}}.toWire()},
+		map[string]any{"operations": []GraphOperation{DeleteNode("\xff")}},
+		CreateNode("a", Properties{"list": []string{"\xff"}}),
+	}
+	for _, body := range bodies {
+		err := scope{}.newCall(writeCall, "POST", "/", "").withJSON(body).err
+		expect(t, "refused", errors.Is(err, ErrInvalidArgument), true)
+	}
+	valid := JobSpec{Payload: []byte{0xff}, Group: "\ufffd"}.toWire()
+	expect(t, "error", scope{}.newCall(writeCall, "POST", "/", "").withJSON(valid).err, nil)
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"math"
+	"strconv"
 )
 
 // CID is the name of one version of a node or edge: a hash of its content.
@@ -34,6 +36,11 @@ func toDAG(value any) any {
 		return map[string]any{"/": map[string]any{"bytes": base64.RawStdEncoding.EncodeToString(value)}}
 	case CID:
 		return map[string]any{"/": string(value)}
+	case float64:
+		// Without an exponent, the node would take a large float for an exact integer.
+		if math.Abs(value) > 1<<53 && !math.IsInf(value, 0) {
+			return json.Number(strconv.FormatFloat(value, 'e', -1, 64))
+		}
 	}
 	return convertElements(value, toDAG)
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// JobSpec describes a job to add to a queue.
+// JobSpec describes a job to add to a queue. Its strings must be UTF-8.
 type JobSpec struct {
 	// Payload has at most 1 MiB, together with the headers.
 	Payload []byte

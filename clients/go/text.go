@@ -1,14 +1,17 @@
 package clusterkit
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 func isAlphanumeric(c byte) bool {
@@ -18,6 +21,32 @@ func isAlphanumeric(c byte) bool {
 // isHeaderWord reports whether text consists of visible ASCII characters, and has at least one.
 func isHeaderWord(text string) bool {
 	return text != "" && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })
+}
+
+var ownPackage = reflect.TypeFor[Client]().PkgPath()
+
+// checkUTF8 refuses strings that aren't UTF-8. encoding/json replaces their invalid bytes, so different ids would become
+// the same. The structs of other packages aren't checked, because they may hold anything in fields that aren't written.
+func checkUTF8(value reflect.Value) (err error) {
+	switch kind := value.Kind(); {
+	case kind == reflect.String && !utf8.ValidString(value.String()):
+		return invalid("the string %.40q isn't UTF-8; encode it, for example with hex.EncodeToString", value.String())
+	case kind == reflect.Interface || kind == reflect.Pointer:
+		return checkUTF8(value.Elem())
+	case kind == reflect.Map:
+		for entry := value.MapRange(); err == nil && entry.Next(); {
+			err = cmp.Or(checkUTF8(entry.Key()), checkUTF8(entry.Value()))
+		}
+	case (kind == reflect.Slice || kind == reflect.Array) && value.Type().Elem().Kind() != reflect.Uint8:
+		for i := 0; err == nil && i < value.Len(); i++ {
+			err = checkUTF8(value.Index(i))
+		}
+	case kind == reflect.Struct && value.Type().PkgPath() == ownPackage:
+		for i := 0; err == nil && i < value.NumField(); i++ {
+			err = checkUTF8(value.Field(i))
+		}
+	}
+	return err
 }
 
 // escape escapes a path segment or a parameter. Unlike net/url, it escapes dots, so that ".." is no step in a path.
