@@ -42,6 +42,17 @@ class ArgumentTest(unittest.TestCase):
         for client in (ck.Client("a:1"), ck.AsyncClient("a:1")):
             self.assertRaises(ck.InvalidArgumentError, client.queue("q").worker, None)
 
+    def test_a_handler_that_would_fail_every_job_is_refused(self) -> None:
+        async def asynchronous(job: ck.Job, cancelled: threading.Event) -> None: ...
+
+        cases: list[tuple[Any, object, str]] = [
+            (ck.Client("a:1"), lambda _: None, r"define `handler\(job, cancelled\)`"),
+            (ck.Client("a:1"), asynchronous, "use it with AsyncClient"),
+            (ck.AsyncClient("a:1"), asynchronous, r"define `handler\(job\)`"),
+        ]
+        for client, handler, advice in cases:
+            self.assertRaisesRegex(ck.InvalidArgumentError, advice, client.queue("q").worker, handler)
+
     def test_a_batch_of_the_wrong_shape_is_refused(self) -> None:
         client = ck.Client("127.0.0.1:1", timeout=0)
         cases: list[tuple[Any, list[object]]] = [

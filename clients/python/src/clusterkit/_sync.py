@@ -1,6 +1,7 @@
 """The blocking client: the methods of the asynchronous classes, run in the background loop."""
 
 import asyncio
+import inspect
 import copy
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -21,6 +22,9 @@ from ._settings import CertificateAuthority
 from ._watch import AsyncWatch, Change
 from ._wire import Data, Duration
 from ._worker import AsyncWorker, check_handler
+from .errors import InvalidArgumentError
+
+_ASYNC_HANDLER = "the handler is a coroutine function; use it with AsyncClient"
 
 
 class Watch(Blocking[AsyncWatch]):
@@ -58,7 +62,9 @@ class Worker(Blocking[AsyncWorker]):
         concurrency: int,
         visibility: Duration,
     ) -> None:
-        check_handler(handler)
+        check_handler(handler, "job", "cancelled")
+        if inspect.iscoroutinefunction(handler):
+            raise InvalidArgumentError(_ASYNC_HANDLER)
         super().__init__(queue.worker(self._handle, concurrency=concurrency, visibility=visibility))
         self._handler, self._concurrency = handler, concurrency
         # At most `concurrency` calls wait here. `None` ends a thread.
@@ -103,7 +109,7 @@ class Worker(Blocking[AsyncWorker]):
         try:
             if asyncio.iscoroutine(result := self._handler(job, cancelled)):
                 result.close()
-                raise TypeError("the handler is a coroutine function; use it with AsyncClient")
+                raise TypeError(_ASYNC_HANDLER)
         except BaseException as error:
             return error
         return None

@@ -1,6 +1,7 @@
 """Workers, which lease and process the jobs of a queue."""
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
@@ -41,7 +42,7 @@ class AsyncWorker:
     ) -> None:
         if concurrency < 1 or visibility <= 0:
             raise InvalidArgumentError("`concurrency` or `visibility` is too low; use values greater than 0")
-        check_handler(handler)
+        check_handler(handler, "job")
         self._queue, self._handler, self._concurrency, self._visibility = queue, handler, concurrency, visibility
         self._running: set[asyncio.Task[None]] = set()
         self._stopped = asyncio.Event()
@@ -175,9 +176,17 @@ class AsyncWorker:
             await asyncio.sleep(WORKER_PAUSE)
 
 
-def check_handler(handler: object) -> None:
+def check_handler(handler: object, *parameters: str) -> None:
+    """Refuses a handler that would fail every job, because it can't be called with these arguments."""
     if not callable(handler):
         raise InvalidArgumentError("the handler isn't callable; pass a function that processes a job")
+    try:
+        # A decorator may supply further arguments. Some built-in functions have no signature.
+        with suppress(ValueError):
+            inspect.signature(handler, follow_wrapped=False).bind(*parameters)
+    except TypeError as error:
+        expected = f"handler({', '.join(parameters)})"
+        raise InvalidArgumentError(f"the handler has the wrong parameters ({error}); define `{expected}`") from None
 
 
 async def _ended(tasks: Collection[asyncio.Task[Any]]) -> None:
