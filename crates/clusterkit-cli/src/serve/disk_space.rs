@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use rustix::fs::statvfs;
 
-use super::parent::Parent;
 use super::stop::StopRequests;
 use crate::config::Config;
 use crate::failure::{Failure, Result};
@@ -26,15 +25,18 @@ const PAUSE: Duration = Duration::from_secs(10);
 const CHECKS_PER_LOG_LINE: u32 = 6;
 
 /// Returns `outcome`, unless the node has stopped because its disk was full. In that case, waits for free
-/// space, and executes the program again in the same process with the same arguments. A stop request ends the
-/// wait, and the function returns the error.
-pub(super) async fn restart_if_full(outcome: Result, config: &Config, parent: &Parent) -> Result {
+/// space, and executes the program again in the same process with the same arguments. A stop request, also an
+/// earlier one, ends the wait, and the function returns the error.
+pub(super) async fn restart_if_full(
+    outcome: Result,
+    config: &Config,
+    mut stop_requests: StopRequests,
+) -> Result {
     let failure = match outcome {
         Err(failure) if can_restart(&failure, config) => failure,
         outcome => return outcome,
     };
-    tracing::error!(error = %failure, "the node has stopped because its disk is full; it restarts by itself when there is free space");
-    let mut stop_requests = StopRequests::listen(parent).map_err(Failure::Runtime)?;
+    tracing::error!(error = %failure, "the node has stopped because its disk is full; unless it is asked to stop, it restarts when there is free space");
     tokio::select! {
         _ = stop_requests.first() => return Err(failure),
         () = wait_for_room(&config.data_dir) => {}

@@ -38,8 +38,9 @@ pub(crate) const PARTITIONS_DIR: &str = "partitions";
 pub(crate) async fn run(options: Serve) -> Result {
     let parent = Parent::new(options.parent_pipe, options.parent_faults);
     let config = config_of(options)?;
-    let outcome = Box::pin(serve(&config, &parent)).await;
-    disk_space::restart_if_full(outcome, &config, &parent).await
+    let (prepared, mut stop_requests) = prepare(&config, &parent).await?;
+    let outcome = Box::pin(serve(&config, prepared, &mut stop_requests)).await;
+    disk_space::restart_if_full(outcome, &config, stop_requests).await
 }
 
 fn config_of(options: Serve) -> Result<Config> {
@@ -54,12 +55,11 @@ struct Prepared {
     /// The local address of the first public port.
     http_local: String,
     format: LogFormat,
-    stop_requests: StopRequests,
     hangups: Signal,
 }
 
 /// Reads the join token, starts the log, and opens the public ports.
-async fn prepare(config: &Config, parent: &Parent) -> Result<Prepared> {
+async fn prepare(config: &Config, parent: &Parent) -> Result<(Prepared, StopRequests)> {
     let settings = &config.settings;
     let security = config::security(settings)?;
     let format = start_logging(settings)?;
@@ -78,7 +78,7 @@ async fn prepare(config: &Config, parent: &Parent) -> Result<Prepared> {
         Some(security) => builder.security(security),
         None => builder.insecure(),
     };
-    Ok(Prepared { builder, listeners, http_local, format, stop_requests, hangups })
+    Ok((Prepared { builder, listeners, http_local, format, hangups }, stop_requests))
 }
 
 /// Returns the format of the log: the configured one, or text on a terminal and JSON otherwise.
@@ -94,10 +94,9 @@ fn start_logging(settings: &Layer) -> Result<LogFormat> {
     Ok(format)
 }
 
-async fn serve(config: &Config, parent: &Parent) -> Result {
+async fn serve(config: &Config, prepared: Prepared, stop_requests: &mut StopRequests) -> Result {
     let (begun, settings) = (Instant::now(), &config.settings);
-    let Prepared { builder, listeners, http_local, format, mut stop_requests, hangups } =
-        prepare(config, parent).await?;
+    let Prepared { builder, listeners, http_local, format, hangups } = prepared;
     let bytes = |Size(bytes): Size| bytes.get();
     let options = Options::new(PARTITIONS_DIR);
     let options = option(options, settings.cache_size.map(Size::in_memory), Options::cache_bytes);
@@ -123,7 +122,7 @@ async fn serve(config: &Config, parent: &Parent) -> Result {
             outcome?;
             Ok(started.ended().await?)
         }
-        failure = handle_stop_requests(&mut stop_requests, &node, config, &hurry) => Err(failure),
+        failure = handle_stop_requests(stop_requests, &node, config, &hurry) => Err(failure),
         () = stop::ignore(hangups) => unreachable!("the future never completes"),
         () = background => unreachable!("the future never completes"),
     }

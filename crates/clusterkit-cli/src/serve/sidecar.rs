@@ -20,7 +20,7 @@ pub(crate) async fn run(Sidecar { socket, in_memory, node }: Sidecar) -> Result 
     if config.settings.cluster_name.is_none() {
         CLUSTER_NAME_DEFAULT.clone_into(&mut config.cluster_name);
     }
-    let Prepared { builder, listeners, http_local, format, mut stop_requests, hangups } =
+    let (Prepared { builder, listeners, http_local, format, hangups }, mut stop_requests) =
         prepare(&config, &parent).await?;
     let unusable =
         |source| Failure::Listen { option: "--socket", addr: socket.display().to_string(), source };
