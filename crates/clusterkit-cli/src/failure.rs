@@ -44,7 +44,7 @@ pub(crate) enum Failure {
     /// An event or change from a node has an unknown format.
     #[error("a node has sent an invalid event: {0}; use the version of this program that the node runs")]
     Event(serde_json::Error),
-    /// A stream of events could only be continued at a node of another cluster.
+    /// A stream, an export or an import could only be continued at a node of another cluster.
     #[error("the node at {addr} now belongs to another cluster; start the command again from the beginning")]
     ClusterReplaced { addr: String },
     /// The directory for a test cluster contains other files. Nothing in it was changed.

@@ -44,8 +44,10 @@ pub(crate) fn print_to_reader(text: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// Writes `text` and a line break to standard error. Unlike `eprintln!`, it doesn't panic if nobody can read them.
+/// Writes `text` and a line break to standard error, in place of a [`Meter`]. Unlike `eprintln!`, it doesn't panic if nobody
+/// can read them.
 pub(crate) fn note(text: &str) {
+    Meter::default().show("");
     drop(writeln!(io::stderr(), "{text}"));
 }
 

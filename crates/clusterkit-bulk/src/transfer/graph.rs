@@ -99,12 +99,18 @@ impl Importer {
         Ok(Self { admin, path, layout })
     }
 
+    /// Returns an importer that sends its requests to another node of the same cluster.
+    #[must_use]
+    pub fn at(&self, admin: &Admin) -> Self {
+        Self { admin: admin.clone(), path: self.path.clone(), layout: self.layout }
+    }
+
     /// Creates nodes, and then edges.
-    pub fn create_all(&self, lines: Vec<Line>) -> BoxFuture<'_, Result<Created, Error>> {
+    pub fn create_all<'a>(&'a self, lines: &'a [Line]) -> BoxFuture<'a, Result<Created, Error>> {
         Box::pin(self.create_in_order(lines))
     }
 
-    async fn create_in_order(&self, lines: Vec<Line>) -> Result<Created, Error> {
+    async fn create_in_order(&self, lines: &[Line]) -> Result<Created, Error> {
         let (nodes, edges): (Vec<_>, Vec<_>) =
             lines.iter().partition(|line| matches!(line, Line::Node { .. }));
         let (mut stored, mut left_out) = (Vec::new(), Vec::new());

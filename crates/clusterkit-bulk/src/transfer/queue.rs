@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use super::{InvalidLine, Listing, Page};
 
 /// A job, in the format of responses and of exports.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Line {
     id: String,
     state: String,

@@ -1,4 +1,4 @@
-//! Streams of events that continue at another node when their node stops or fails.
+//! Streams of events, exports and imports that continue at another node when their node stops or fails.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -13,17 +13,18 @@ use tokio::time::sleep;
 
 use super::EMPTY;
 use crate::failure::{Failure, Result};
+use crate::terminal::note;
 
-/// Maximum time to find another node after a stream has ended.
+/// Maximum time to find another node after a stream has ended or a request has failed.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Time between two attempts to open a stream.
+/// Time between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Time between two requests for a newer topology. It is shorter than the default shutdown delay.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The nodes of one cluster.
 pub(super) struct KnownNodes {
-    /// The node of the stream.
+    /// The node that gets the requests.
     pub(super) current: Admin,
     /// The address that the user gave. It may be a load balancer, which the topology doesn't list.
     first: String,
@@ -31,15 +32,19 @@ pub(super) struct KnownNodes {
     others: VecDeque<String>,
     /// The id of the cluster, and the route version of the addresses.
     known: Option<(String, u64)>,
+    /// When the topology was last requested.
+    discovered_at: Option<Instant>,
 }
 
 impl KnownNodes {
     pub(super) fn new(current: Admin) -> Self {
-        Self { first: current.addr().to_owned(), current, others: VecDeque::new(), known: None }
+        let first = current.addr().to_owned();
+        Self { first, current, others: VecDeque::new(), known: None, discovered_at: None }
     }
 
     /// Updates the addresses. If the topology is unchanged or can't be read, the known ones stay.
     pub(super) async fn discover(&mut self) {
+        self.discovered_at = Some(Instant::now());
         let mut request = Request::get("/v1/topology");
         if let Some((_, version)) = &self.known {
             request = request.header(IF_NONE_MATCH, format!("\"{version}\""));
@@ -74,8 +79,32 @@ impl KnownNodes {
         }
     }
 
+    /// Makes a request that is safe to repeat. After a temporary error, repeats it at the next nodes.
+    pub(super) async fn request<T>(
+        &mut self,
+        mut send: impl AsyncFnMut(&Admin) -> Result<T, Error>,
+    ) -> Result<T> {
+        if self.discovered_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL) {
+            self.discover().await;
+        }
+        match send(&self.current).await {
+            // If no node has ever responded, the address is probably wrong.
+            Err(error) if error.is_retryable() && self.known.is_some() => {
+                let (url, seconds) = (self.current.url(), PATIENCE.as_secs());
+                note(&format!("a request to {url} has failed; trying all nodes for up to {seconds} s"));
+                self.repeat(send).await
+            }
+            result => Ok(result?),
+        }
+    }
+
     /// Opens a stream again, beginning with the next node.
     pub(super) async fn reopen(&mut self, request: &Request<Bytes>) -> Result<EventStream> {
+        self.repeat(async |admin| admin.stream(request.clone()).await).await
+    }
+
+    /// Tries one node after the other, until the request succeeds or fails for good, or [`PATIENCE`] has elapsed.
+    async fn repeat<T>(&mut self, mut send: impl AsyncFnMut(&Admin) -> Result<T, Error>) -> Result<T> {
         let begun = Instant::now();
         self.others.push_back(self.current.addr().to_owned());
         while let Some(addr) = self.others.pop_front() {
@@ -83,15 +112,15 @@ impl KnownNodes {
             sleep(PAUSE).await;
             self.current = self.current.at(&addr);
             let may_retry = begun.elapsed() < PATIENCE;
-            let opened = match self.current.topology().await.map(|topology| topology.cluster) {
-                // In another cluster, the same positions and event ids mean something else. Its address is forgotten.
+            let result = match self.current.topology().await.map(|topology| topology.cluster) {
+                // In another cluster, the same positions, cursors and event ids mean something else. Its address is forgotten.
                 Ok(Some(cluster)) if self.is_foreign(&cluster.id) => continue,
                 Ok(None) if may_retry => None,
-                Ok(_) => Some(self.current.stream(request.clone()).await),
+                Ok(_) => Some(send(&self.current).await),
                 Err(error) => Some(Err(error)),
             };
-            match opened.filter(|opened| !(may_retry && opened.as_ref().is_err_and(Error::is_retryable))) {
-                Some(opened) => return Ok(opened?),
+            match result.filter(|result| !(may_retry && result.as_ref().is_err_and(Error::is_retryable))) {
+                Some(result) => return Ok(result?),
                 None => self.others.push_back(addr),
             }
         }

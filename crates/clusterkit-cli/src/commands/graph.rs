@@ -12,9 +12,9 @@ use clusterkit_api::graph::{ChangedElement, Edge, ElementId, Node, Properties, P
 use clusterkit_api::text::{Query, counted, escaped};
 use clusterkit_bulk::transfer::graph::{self as elements, Created, Importer, Line};
 use clusterkit_client::Admin;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::failover::KnownNodes;
 use super::table::{self, row};
 use super::transfer::{LineReader, LineWriter, import_lines};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
@@ -215,11 +215,14 @@ async fn stats(to: &KvRemote) -> Result {
 async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     let (target, mut writer) = (Target::new(to)?, LineWriter::new("line"));
     let path = target.path(&Query::new().set("read", value_name(&freshness.read)).after("/v1/graph/query"));
+    let mut cluster = KnownNodes::new(target.admin);
     // Nodes are exported first, since an edge can only be created if its start node exists.
     for kind in ["nodes", "edges"] {
         let mut cursor = None::<String>;
         loop {
-            let page = elements::export(&target.admin, &path, kind, cursor.as_deref()).await?;
+            let page = cluster
+                .request(async |admin| elements::export(admin, &path, kind, cursor.as_deref()).await)
+                .await?;
             writer.write(&page)?;
             cursor = page.next_cursor;
             if cursor.is_none() {
@@ -235,17 +238,20 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
 /// its source's tag may belong to another partition in this cluster. Such an edge fails
 /// the import only at the end, so that all other lines are restored.
 async fn load(to: &KvRemote, input: LineReader) -> Result {
-    let (importer, left_out) = (importer(Target::new(to)?).await?, Mutex::new(None));
-    let create = async |lines| {
-        let Created { stored, left_out: refused } = importer.create_all(lines).await?;
+    let target = Target::new(to)?;
+    let mut cluster = KnownNodes::new(target.admin.clone());
+    let (importer, mut left_out) = (importer(target).await?, None);
+    let create = async |lines: Vec<Line>| {
+        let Created { stored, left_out: refused } =
+            cluster.request(async |admin| importer.at(admin).create_all(&lines).await).await?;
         for edge in refused {
-            left_out.lock().get_or_insert((edge, 0)).1 += 1;
+            left_out.get_or_insert((edge, 0)).1 += 1;
         }
         Ok(stored)
     };
     import_lines(input, LINES_AT_ONCE, Line::parse, create, "line", "already existed", to.remote.output())
         .await?;
-    left_out.into_inner().map_or(Ok(()), |(first, count)| Err(Failure::EdgesLeftOut { first, count }))
+    left_out.map_or(Ok(()), |(first, count)| Err(Failure::EdgesLeftOut { first, count }))
 }
 
 async fn importer(target: Target) -> Result<Importer> {
@@ -256,6 +262,6 @@ async fn importer(target: Target) -> Result<Importer> {
 /// Creates the sample graph in the default namespace.
 pub(crate) async fn create_sample(admin: Admin) -> Result {
     let lines = SAMPLE.lines().map(|line| Line::parse(line.as_bytes()).expect("the sample is valid"));
-    importer(Target { admin, ns: None }).await?.create_all(lines.collect()).await?;
+    importer(Target { admin, ns: None }).await?.create_all(&lines.collect::<Vec<_>>()).await?;
     Ok(())
 }

@@ -187,7 +187,7 @@ pub(super) async fn import_lines<T>(
     mut input: LineReader,
     lines_max: usize,
     parse: Parse<T>,
-    send: impl AsyncFn(Vec<T>) -> Result<Vec<bool>>,
+    mut send: impl AsyncFnMut(Vec<T>) -> Result<Vec<bool>>,
     noun: &str,
     already: &str,
     output: Output,

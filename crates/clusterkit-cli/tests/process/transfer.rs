@@ -13,7 +13,9 @@ use std::thread;
 
 use rustix::process::Signal;
 
-use crate::harness::{DEADLINE, Finished, NodePlan, Running, clusterkit, run, signal, without_reader};
+use crate::harness::{
+    DEADLINE, Finished, NodePlan, Running, clusterkit, eventually, formed, plans, run, signal, without_reader,
+};
 use crate::http::single;
 use crate::queue::call;
 
@@ -228,6 +230,62 @@ fn an_import_continues_after_the_last_acknowledged_batch() {
 }
 
 #[test]
+fn imports_and_exports_continue_at_another_node() {
+    const LINES: usize = 2_100;
+    // A page doesn't fit into a pipe, so an export can't end before the test reads it.
+    let text = "x".repeat(300);
+    let job =
+        r#""state":"ready","at_ms":0,"headers":{},"priority":0,"tries":0,"max_retries":1,"enqueued_at_ms":0"#;
+    let services = [
+        ("kv import -", "kv export", format!(r#"{{"key":"N","value_base64":"{text}"}}"#)),
+        ("queue import q -", "queue export q", format!(r#"{{"id":"N","payload":"{text}",{job}}}"#)),
+        (
+            "graph import -",
+            "graph export",
+            format!(r#"{{"node":{{"id":"N","properties":{{"a":"{text}"}}}}}}"#),
+        ),
+    ];
+    let home = tempfile::tempdir().expect("a directory");
+    let plans = plans(&home, 3, &["--partitions", "4"]);
+    let mut nodes = formed(&plans);
+    let start = |line: &str, plan: &NodePlan| {
+        let mut command = clusterkit(&[]);
+        command.args(line.split(' ')).args(["--url", &plan.http]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("started")
+    };
+
+    let imports = services.each_ref().map(|(import, export, line)| {
+        let mut lines = (0..LINES).map(|number| line.replace('N', &number.to_string()) + "\n");
+        let mut import = start(import, &plans[0]);
+        let first: String = lines.by_ref().take(600).collect();
+        import.stdin.as_ref().expect("a pipe").write_all(first.as_bytes()).expect("written");
+        eventually("the first lines", || {
+            assert_eq!(import.try_wait().expect("a child"), None);
+            start(export, &plans[1]).wait_with_output().expect("ended").stdout.first().copied()
+        });
+        (import, lines.collect::<String>())
+    });
+    nodes[0].kill();
+    for (mut import, rest) in imports {
+        drop(import.stdin.take().expect("a pipe").write_all(rest.as_bytes()));
+        assert_eq!(import.wait().expect("ended").code(), Some(0));
+    }
+
+    nodes[0] = plans[0].start();
+    plans[0].wait_until("healthy");
+    let exports = services.each_ref().map(|(_, export, _)| {
+        let mut export = start(export, &plans[0]);
+        let mut lines = BufReader::new(export.stdout.take().expect("a pipe")).lines().peekable();
+        assert!(lines.peek().is_some());
+        (export, lines)
+    });
+    nodes[0].kill();
+    for (mut export, lines) in exports {
+        assert_eq!((lines.count(), export.wait().expect("ended").code()), (LINES, Some(0)));
+    }
+}
+
+#[test]
 fn an_import_can_skip_an_invalid_line() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
@@ -363,9 +421,12 @@ fn a_graph_import_repeats_a_request_that_the_node_is_too_busy_for() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = listener.local_addr().expect("an address").to_string();
     thread::spawn(move || {
-        for (status, body) in [(200, topology.as_str()), (429, r#"{"code": "too_busy"}"#), (200, "{}")] {
+        let mut responses = [(429, r#"{"code": "too_busy"}"#), (200, "{}")].into_iter();
+        while responses.len() > 0 {
             let (stream, _) = listener.accept()?;
-            request(&stream)?;
+            let is_topology = request(&stream)?.0.starts_with("GET /v1/topology");
+            let (status, body) =
+                if is_topology { (200, &*topology) } else { responses.next().expect("a response") };
             respond(&stream, status, body)?;
         }
         io::Result::Ok(())

@@ -6,8 +6,10 @@
 use clusterkit_api::kv::ScanCursor;
 use clusterkit_api::text::Query;
 use clusterkit_bulk::transfer::{Page, kv};
+use clusterkit_client::Admin;
 
 use super::super::Target;
+use super::super::failover::KnownNodes;
 use super::super::transfer::{unless_ctrl_c, write_export};
 use super::partial::{PartialFile, Subject};
 use super::progress::{Plan, Progress, Steps};
@@ -111,20 +113,23 @@ fn partitions_done(cursor: Option<&str>) -> u64 {
 async fn write(target: &Target, options: &KvExport, sink: &mut Sink, progress: &mut Progress) -> Result {
     let query = Query::new().bytes("prefix", options.prefix.as_bytes()).set("limit", PAGE_KEYS);
     let query = query.flag("values", true).set("read", value_name(&options.freshness.read));
-    let request = |cursor: Option<&str>| {
+    let request = |admin: &Admin, cursor: Option<&str>| {
         let path = target.path(&query.clone().option("cursor", cursor).after("/v1/kv"));
-        tokio::spawn(kv::export(target.admin.clone(), path))
+        tokio::spawn(kv::export(admin.clone(), path))
     };
-    let mut requested = request(sink.cursor.as_deref());
+    let (mut nodes, mut requested) = (KnownNodes::new(target.admin.clone()), None);
     loop {
-        let listing = requested.await.expect("the task does not panic")?;
-        let following = listing.next_cursor.as_deref().map(|next| request(Some(next)));
+        let receive = async |admin: &Admin| {
+            let task = requested.take().unwrap_or_else(|| request(admin, sink.cursor.as_deref()));
+            task.await.expect("the task does not panic")
+        };
+        let listing = nodes.request(receive).await?;
+        requested = listing.next_cursor.as_deref().map(|next| request(&nodes.current, Some(next)));
         let page = kv::format(listing);
         sink.write(&page)?;
         progress.advance(page.count, partitions_done(page.next_cursor.as_deref()));
-        match following {
-            Some(following) => requested = following,
-            None => return Ok(()),
+        if requested.is_none() {
+            return Ok(());
         }
     }
 }

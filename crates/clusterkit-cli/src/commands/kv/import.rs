@@ -5,6 +5,7 @@ use std::path::Path;
 use clusterkit_bulk::transfer::kv::{Line, put};
 
 use super::super::Target;
+use super::super::failover::KnownNodes;
 use super::super::transfer::{LineReader, unless_ctrl_c};
 use super::name;
 use super::progress::{Plan, Progress, Steps};
@@ -17,6 +18,7 @@ const BATCH_KEYS_MAX: usize = 256;
 
 pub(super) async fn import(file: &Path, offset: u64, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
+    let (path, mut nodes) = (target.path("/v1/kv/batch"), KnownNodes::new(target.admin));
     let (mut input, total) = LineReader::open(file, "a valid line of an export").await?;
     let plan = Plan { verb: "imported", steps: Steps::Bytes, done: offset, total };
     let mut progress = Progress::new(plan, to.remote.output());
@@ -30,7 +32,7 @@ pub(super) async fn import(file: &Path, offset: u64, to: &KvRemote) -> Result {
             if lines.is_empty() {
                 return Ok(());
             }
-            send(&target, &lines, input.line).await?;
+            send(&mut nodes, &path, &lines, input.line).await?;
             progress.advance(lines.len(), input.offset);
         }
     };
@@ -56,8 +58,9 @@ fn resume(file: &Path, to: &KvRemote, offset: u64, failure: &Failure) -> Option<
 }
 
 /// Sends a batch whose last line has the number `line`.
-async fn send(target: &Target, lines: &[Line], line: u64) -> Result {
-    let results = lines.iter().zip(put(&target.admin, &target.path("/v1/kv/batch"), lines).await?.results);
+async fn send(nodes: &mut KnownNodes, path: &str, lines: &[Line], line: u64) -> Result {
+    let response = nodes.request(async |admin| put(admin, path, lines).await).await?;
+    let results = lines.iter().zip(response.results);
     let mut failed = results.filter_map(|(line, result)| Some((line, result.error?)));
     let Some((first, error)) = failed.next() else { return Ok(()) };
     let key = name(first.key.as_deref(), first.key_base64.as_deref()).to_string();

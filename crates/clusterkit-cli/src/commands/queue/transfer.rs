@@ -8,6 +8,7 @@ use clusterkit_api::text::Query;
 use clusterkit_bulk::transfer::queue::{self as jobs, Line};
 
 use super::super::Target;
+use super::super::failover::KnownNodes;
 use super::super::transfer::{LineReader, LineWriter, import_lines};
 use super::path;
 use crate::cli::{Freshness, KvRemote, value_name};
@@ -18,11 +19,12 @@ const JOBS_AT_ONCE: usize = 256;
 
 pub(super) async fn export(queue: &QueueName, dead: bool, freshness: Freshness, to: &KvRemote) -> Result {
     let (target, mut writer) = (Target::new(to)?, LineWriter::new("job"));
+    let mut nodes = KnownNodes::new(target.admin.clone());
     let query = Query::new().set("limit", JOBS_AT_ONCE).set("read", value_name(&freshness.read));
     let mut cursor = None::<String>;
     loop {
-        let path = query.clone().option("cursor", cursor.as_ref()).after(&path(queue, "/jobs"));
-        let page = jobs::export(&target.admin, &target.path(&path), dead).await?;
+        let path = target.path(&query.clone().option("cursor", cursor.as_ref()).after(&path(queue, "/jobs")));
+        let page = nodes.request(async |admin| jobs::export(admin, &path, dead).await).await?;
         writer.write(&page)?;
         cursor = page.next_cursor;
         if cursor.is_none() {
@@ -36,8 +38,10 @@ pub(super) async fn import(queue: &QueueName, file: &Path, to: &KvRemote) -> Res
     let target = Target::new(to)?;
     let (input, _) = LineReader::open(file, "a job from an export").await?;
     let path = target.path(&path(queue, "/enqueue/batch"));
-    let begun = SystemTime::now();
-    let enqueue = async |lines| Ok(jobs::enqueue(&target.admin, &path, lines, begun).await?);
+    let (mut nodes, begun) = (KnownNodes::new(target.admin), SystemTime::now());
+    let enqueue = async |lines: Vec<Line>| {
+        nodes.request(async |admin| jobs::enqueue(admin, &path, lines.clone(), begun).await).await
+    };
     import_lines(
         input,
         JOBS_AT_ONCE,
