@@ -1169,8 +1169,8 @@ pub mod kv_service_client {
                 .insert(GrpcMethod::new("clusterkit.kv.v1.KvService", "BatchGet"));
             self.inner.unary(req, path, codec).await
         }
-        /// Writes up to 4,096 keys in any partitions. Writes to the same partition succeed or fail together.
-        /// Different partitions are independent: some may fail while others succeed.
+        /// Writes up to 4,096 keys, at most 1,024 in each partition. Writes to the same partition succeed or fail
+        /// together. Different partitions are independent: some may fail while others succeed.
         pub async fn batch_write(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchWriteRequest>,
@@ -1406,8 +1406,8 @@ pub mod kv_service_server {
             tonic::Response<super::BatchGetResponse>,
             tonic::Status,
         >;
-        /// Writes up to 4,096 keys in any partitions. Writes to the same partition succeed or fail together.
-        /// Different partitions are independent: some may fail while others succeed.
+        /// Writes up to 4,096 keys, at most 1,024 in each partition. Writes to the same partition succeed or fail
+        /// together. Different partitions are independent: some may fail while others succeed.
         async fn batch_write(
             &self,
             request: tonic::Request<super::BatchWriteRequest>,

@@ -37,13 +37,12 @@ impl Health for HealthApi {
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
-        let open = open_stream(&self.streams, &request)?;
         let (shared, is_known) = (Arc::clone(self.node.shared()), self.is_known(&request));
-        let changes = stream::unfold((shared, None, open), move |(shared, sent, open)| async move {
+        let changes = stream::unfold((shared, None), move |(shared, sent)| async move {
             let status = other_status(&shared, is_known, sent).await?;
-            Some((Ok(HealthCheckResponse { status: status.into() }), (shared, Some(status), open)))
+            Some((Ok(HealthCheckResponse { status: status.into() }), (shared, Some(status))))
         });
-        Ok(Response::new(changes.boxed()))
+        open_stream(&self.streams, &request, changes.boxed()).map(Response::new)
     }
 }
 

@@ -18,6 +18,8 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use clusterkit_wire::grpc::FILE_DESCRIPTOR_SET;
 use clusterkit_wire::grpc::cluster::v1::cluster_service_server::ClusterServiceServer;
+use futures_util::FutureExt;
+use futures_util::stream::{BoxStream, StreamExt};
 use tonic::{Response, Status};
 use tonic_health::pb::health_server::HealthServer;
 
@@ -31,7 +33,7 @@ pub use self::limits::{
 pub use self::program::Service;
 use self::service::ClusterApi;
 use crate::handle::ClusterKit;
-use crate::http::{FairShares, Requirement, Share, auth, browser, code, read_body};
+use crate::http::{FairShares, PortClosing, Requirement, auth, browser, code, read_body};
 use crate::security::Verb;
 
 /// Returns the gRPC services of `node`, to be served over HTTP/2 or merged into another router.
@@ -115,12 +117,18 @@ async fn guard(
 /// Outcome of a call.
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Reserves a slot for a new stream. Dropping it frees the slot.
-fn open_stream<T>(streams: &Arc<FairShares>, request: &tonic::Request<T>) -> Result<Share, Status> {
+/// Takes a slot for a stream of `messages`, and ends the stream when the port of `request` closes.
+fn open_stream<R, M: 'static>(
+    streams: &Arc<FairShares>,
+    request: &tonic::Request<R>,
+    messages: BoxStream<'static, M>,
+) -> Result<BoxStream<'static, M>, Status> {
     let full =
         format!("too many open streams (limit {STREAMS_MAX}, half of it for one client); use another node");
     let client = request.extensions().get().copied().unwrap_or_default();
-    streams.take(client, 1).ok_or_else(|| Status::resource_exhausted(full))
+    let slot = streams.take(client, 1).ok_or_else(|| Status::resource_exhausted(full))?;
+    let PortClosing(closing) = request.extensions().get().cloned().unwrap_or_default();
+    Ok(messages.take_until(closing.cancelled_owned().map(|()| drop(slot))).boxed())
 }
 
 fn stopping() -> Status {

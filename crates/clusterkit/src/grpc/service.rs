@@ -13,7 +13,7 @@ use clusterkit_wire::grpc::cluster::v1::{
     GetRouteResponse, GetStatsRequest, GetStatsResponse, GetStatusRequest, GetStatusResponse,
     GetTopologyRequest, GetTopologyResponse, ListNodesRequest, ListNodesResponse, WatchTopologyRequest,
 };
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::watch::TopologyStream;
@@ -94,17 +94,17 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<WatchTopologyRequest>,
     ) -> RpcResult<Self::WatchTopologyStream> {
-        let open = open_stream(&self.streams, &request)?;
-        let (topology, request) = (self.topology()?, request.get_ref());
-        let known = request.from_version.filter(|_| is_of(&topology, request.cluster_id.as_deref()));
+        let (topology, WatchTopologyRequest { from_version, cluster_id }) =
+            (self.topology()?, request.get_ref());
+        let known = from_version.filter(|_| is_of(&topology, cluster_id.as_deref()));
         let stream = TopologyStream {
             watch: self.node.watch(),
             stop: self.node.shared().stop.clone(),
             known: known.map(TopologyVersion),
             sent: None,
-            _open: open,
         };
-        Ok(Response::new(stream.updates()))
+        let updates = open_stream(&self.streams, &request, stream.updates())?;
+        Ok(Response::new(updates.chain(stream::iter([Err(stopping())])).boxed()))
     }
 
     async fn list_nodes(&self, request: Request<ListNodesRequest>) -> RpcResult<ListNodesResponse> {

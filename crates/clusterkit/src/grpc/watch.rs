@@ -10,12 +10,10 @@ use clusterkit_core::id::TopologyVersion;
 use clusterkit_core::topology::Topology;
 use clusterkit_wire::grpc::cluster::v1;
 use clusterkit_wire::grpc::cluster::v1::topology_update::Update;
-use futures_util::future::ready;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::stopping;
 use crate::handle::TopologyWatch;
 
 /// Topology stream of one client.
@@ -28,8 +26,6 @@ pub(super) struct TopologyStream {
     pub(super) known: Option<TopologyVersion>,
     /// Topology that was sent last.
     pub(super) sent: Option<Arc<Topology>>,
-    /// Slot of the stream.
-    pub(super) _open: crate::http::Share,
 }
 
 impl TopologyStream {
@@ -40,7 +36,7 @@ impl TopologyStream {
             let update = stream.next().await?;
             Some((Ok(v1::TopologyUpdate { update: Some(update) }), stream))
         });
-        updates.chain(stream::once(ready(Err(stopping())))).boxed()
+        updates.boxed()
     }
 
     /// Waits until the topology has at least `version`, and returns it. Returns `None` if the node stops.
@@ -74,10 +70,8 @@ mod tests {
     use clusterkit_core::topology::{Cluster, ClusterConfig};
     use futures_util::FutureExt;
     use tokio::sync::watch;
-    use tonic::Code;
 
     use super::*;
-    use crate::http::{ClientId, FairShares};
 
     /// Returns version `version` of a cluster. The replication factor is `version`, too, so that every
     /// delta contains a change.
@@ -106,7 +100,6 @@ mod tests {
                 stop: stop.clone(),
                 known: known.map(TopologyVersion),
                 sent: None,
-                _open: FairShares::new("streams", 2).take(ClientId::default(), 1).unwrap(),
             };
             Self { topology, stop, updates: follower.updates() }
         }
@@ -115,14 +108,13 @@ mod tests {
             self.topology.send_replace(topology(version));
         }
 
-        /// Checks the next message of the stream: a whole topology, a delta with its two versions, an
-        /// error, the end, or no message yet.
+        /// Checks the next message of the stream: a whole topology, a delta with its two versions,
+        /// the end, or no message yet.
         fn check(&mut self, expect: Expect) {
             let found = match self.updates.next().now_or_never() {
                 None => Expect::Nothing,
                 Some(None) => Expect::End,
-                Some(Some(Err(status))) => Expect::Refused(status.code()),
-                Some(Some(Ok(update))) => match update.update.unwrap() {
+                Some(Some(update)) => match update.unwrap().update.unwrap() {
                     Update::Topology(whole) => Expect::Whole(whole.version),
                     Update::Delta(delta) => {
                         let copies = delta.cluster.unwrap().replication_factor;
@@ -140,7 +132,6 @@ mod tests {
         Delta(u64, u64),
         End,
         Nothing,
-        Refused(Code),
         Whole(u64),
     }
 
@@ -207,7 +198,6 @@ mod tests {
         let mut world = World::new(None);
         world.check(Expect::Whole(5));
         world.stop.cancel();
-        world.check(Expect::Refused(Code::Unavailable));
         world.check(Expect::End);
     }
 }

@@ -80,6 +80,9 @@ pub const NODES_PAGE_LIMIT_DEFAULT: usize = 50;
 pub const REQUEST_BASE_BYTES: usize = 8 * 1024;
 /// Maximum length of a request id that a client sends, in bytes. A longer id is replaced by a new one.
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
+/// Maximum number of requests of an HTTP/2 connection that were cancelled before the node saw them. More close the
+/// connection, as a defence against CVE-2023-44487. Ordinary clients cancel many requests while a node stalls.
+pub(crate) const RESET_STREAMS_MAX: usize = 256;
 /// Size of the chunks in which a response is sent, in bytes.
 pub const SEND_CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum time to wait until a client accepts the next chunk of a response. Then the connection is closed.

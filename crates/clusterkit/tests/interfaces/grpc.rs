@@ -17,7 +17,9 @@ use clusterkit_wire::grpc::cluster::v1::get_partition_request::Selector;
 use clusterkit_wire::grpc::cluster::v1::get_topology_response::Result as TopologyResult;
 use clusterkit_wire::grpc::cluster::v1::topology_update::Update;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 use tonic_health::pb::HealthCheckRequest;
@@ -454,6 +456,64 @@ async fn stopping_node_is_unavailable_for_clients() {
     assert_eq!(ended.code(), Code::Unavailable);
     assert_eq!(code(world.route(KEY).await), Code::Unavailable);
     assert!(!world.status().await.node.is_empty());
+}
+
+/// Serves the node on its own public port, and returns the address.
+async fn public_port(node: &ClusterKit, stop: CancellationToken) -> std::net::SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap();
+    tokio::spawn(clusterkit::http::serve(node, listener, clusterkit::grpc::routes(node), stop));
+    addr
+}
+
+#[tokio::test]
+async fn watches_end_when_their_port_closes() {
+    let (mut world, stop) = (World::formed().await, CancellationToken::new());
+    let addr = public_port(&world.node, stop.clone()).await;
+    let channel = within(Endpoint::from_shared(format!("http://{addr}")).unwrap().connect()).await.unwrap();
+    world.client = ClusterServiceClient::new(channel.clone());
+    let mut updates = world.watch(None).await;
+    let mut client = HealthClient::new(channel);
+    let mut health = within(client.watch(HealthCheckRequest::default())).await.unwrap().into_inner();
+    stop.cancel();
+    while within(health.message()).await.expect("the stream ends before its connection").is_some() {}
+    let ended = loop {
+        if let Err(status) = next(&mut updates).await {
+            break status;
+        }
+    };
+    assert_eq!(ended.message(), "this node is stopping; use another node");
+}
+
+#[tokio::test]
+async fn calls_that_are_cancelled_during_a_stall_leave_their_connection_open() {
+    // Frame types, flags and error codes of RFC 9113.
+    let (headers, reset, settings, go_away, ends, cancel) = (1, 3, 4, 7, 5, [0, 0, 0, 8]);
+    let frame = |kind: u8, flags: u8, stream: u32, body: &[u8]| {
+        [&[0, 0, u8::try_from(body.len()).unwrap(), kind, flags][..], &stream.to_be_bytes(), body].concat()
+    };
+    let get = |stream| frame(headers, ends, stream, b"\x82\x86\x84\x01\x09localhost");
+    let last = 401;
+    let mut sent = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(settings, 0, 0, &[])].concat();
+    sent.extend(
+        (1..last).step_by(2).flat_map(|stream| [get(stream), frame(reset, 0, stream, &cancel)].concat()),
+    );
+    sent.extend(get(last));
+
+    let world = World::formed().await;
+    let mut connection =
+        TcpStream::connect(public_port(&world.node, CancellationToken::new()).await).await.unwrap();
+    connection.write_all(&sent).await.unwrap();
+    loop {
+        let mut head = [0; 9];
+        within(connection.read_exact(&mut head)).await.unwrap();
+        assert_ne!(head[3], go_away);
+        if head[3] == headers && head[5..] == last.to_be_bytes() {
+            break;
+        }
+        let mut body = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+        within(connection.read_exact(&mut body)).await.unwrap();
+    }
 }
 
 #[tokio::test]

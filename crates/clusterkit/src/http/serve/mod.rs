@@ -38,8 +38,8 @@ use self::stream::ClientStream;
 use super::auth::ClientConnection;
 use super::edge::outer_edge;
 use super::limits::{
-    ACCEPT_PAUSE, CLOSE_TIMEOUT, HEADER_BYTES_MAX, SHUTDOWN_GRACE, STREAMS_PER_CONNECTION_MAX,
-    TLS_HANDSHAKE_TIMEOUT,
+    ACCEPT_PAUSE, CLOSE_TIMEOUT, HEADER_BYTES_MAX, RESET_STREAMS_MAX, SHUTDOWN_GRACE,
+    STREAMS_PER_CONNECTION_MAX, TLS_HANDSHAKE_TIMEOUT,
 };
 use super::request::PortClosing;
 use crate::handle::ClusterKit;
@@ -173,6 +173,7 @@ impl Port {
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+            .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
             .max_header_list_size(u32::try_from(HEADER_BYTES_MAX).unwrap_or(u32::MAX));
         let served = service_fn(|request| self.answer(request, peer, client.clone(), &activity));
         let mut connection = pin!(builder.serve_connection(io, served));
