@@ -5,13 +5,18 @@ use std::collections::BTreeSet;
 use clusterkit_api::cluster::{Changed, DataLoss, MissingCopy};
 use clusterkit_api::text::counted;
 
-use super::{admin, print, table};
+use super::{admin, print, status, table};
 use crate::cli::{self, Remote, Sent};
 use crate::failure::Result;
 
 pub(crate) async fn run(Sent { command, to }: Sent<cli::DataLoss, Remote>) -> Result {
     match command {
-        cli::DataLoss::List => print(to.output(), &admin(&to.endpoint)?.data_loss().await?, text),
+        cli::DataLoss::List => {
+            let admin = admin(&to.endpoint)?;
+            let losses = admin.data_loss().await?;
+            status::warn_if_outdated(&admin).await;
+            print(to.output(), &losses, text)
+        }
         cli::DataLoss::Accept { yes: _, partitions } => decide(partitions, &to, true).await,
         cli::DataLoss::Dismiss { partitions } => decide(partitions, &to, false).await,
     }

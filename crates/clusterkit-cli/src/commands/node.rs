@@ -18,9 +18,14 @@ pub(crate) async fn run(Sent { command, to }: &Sent<cli::Node, Remote>) -> Resul
     match command {
         cli::Node::List => {
             let status = admin.status().await?;
+            status::warn_if_outdated(&admin).await;
             print(output, &status.nodes, |_| status::nodes(&status))
         }
-        cli::Node::Show(NodeName { node }) => print(output, &admin.node(node).await?, details),
+        cli::Node::Show(NodeName { node }) => {
+            let node = admin.node(node).await?;
+            status::warn_if_outdated(&admin).await;
+            print(output, &node, details)
+        }
         cli::Node::Drain(options) => drain::run(options, admin, output).await,
         cli::Node::CancelDrain(NodeName { node }) => {
             let changed = admin.cancel_drain(node).await?;

@@ -6,7 +6,7 @@ use clusterkit_api::cluster::{
 use clusterkit_api::text::counted;
 
 use super::table::{self, or_dash, row};
-use super::{admin, print};
+use super::{admin, print, status};
 use crate::cli::{self, KeyText, Remote, Sent};
 use crate::failure::Result;
 
@@ -25,7 +25,9 @@ pub(crate) async fn run(Sent { command, to }: &Sent<cli::Partition, Remote>) -> 
         cli::Partition::Who { key } => {
             print(output, &admin.route(key.as_bytes()).await?, |route| route_text(key, route))
         }
-    }
+    }?;
+    status::warn_if_outdated(&admin).await;
+    Ok(())
 }
 
 fn rows(partitions: &[Partition]) -> String {

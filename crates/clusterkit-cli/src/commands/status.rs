@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::builder::styling::{AnsiColor, Style};
-use clusterkit_api::cluster::{Move, NodeStatus, PartitionCounts, Status};
+use clusterkit_api::cluster::{Move, NodeStatus, Status};
 use clusterkit_api::code;
 use clusterkit_client::{Admin, Error};
 use tokio::time::sleep;
@@ -168,13 +168,15 @@ fn summary(status: &Status) -> String {
     table::properties([
         ("cluster", table::or_dash(cluster.map(|cluster| format!("{} ({:?})", cluster.id, cluster.name)))),
         ("controller", table::or_dash(status.control_plane.controller.as_deref())),
-        ("partitions", counts(&status.partitions)),
+        ("partitions", counts(status)),
         ("moves", status.moves.to_string()),
         ("seen by", format!("{} at topology {}", status.node, status.version)),
     ])
 }
 
-pub(super) fn counts(counts: &PartitionCounts) -> String {
+/// Returns the number of partitions by health.
+pub(super) fn counts(status: &Status) -> String {
+    let (counts, remark) = (&status.partitions, if has_controller(status) { "" } else { " (last known)" });
     let kinds = [
         (counts.ok, "ok"),
         (counts.under_replicated, "under-replicated"),
@@ -183,12 +185,21 @@ pub(super) fn counts(counts: &PartitionCounts) -> String {
     ];
     let present = kinds.iter().filter(|(count, _)| *count > 0);
     let listed = present.map(|(count, kind)| format!("{count} {kind}")).collect::<Vec<_>>().join(", ");
-    if listed.is_empty() { counts.total.to_string() } else { format!("{}: {listed}", counts.total) }
+    if listed.is_empty() { counts.total.to_string() } else { format!("{}: {listed}{remark}", counts.total) }
 }
 
 /// Returns true if the node that reports `status` is in contact with a controller.
 pub(crate) fn has_controller(status: &Status) -> bool {
     status.health.reasons.iter().all(|reason| reason.code != "no_controller")
+}
+
+/// Warns if the node's topology isn't kept up to date, so that a healthy partition in the output may be unavailable.
+pub(super) async fn warn_if_outdated(admin: &Admin) {
+    if let Ok(status) = admin.status().await
+        && !(status.cluster.is_some() && has_controller(&status))
+    {
+        terminal::note(&format!("warning: this may be outdated; {}", status.health.sentence));
+    }
 }
 
 /// Returns the status of a node. Without a controller, statuses are not updated, so those of other nodes may be outdated.
@@ -213,7 +224,7 @@ pub(super) fn nodes(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_api::cluster::{Cluster, ControlPlane, Health, Hook, Movement, Overrun};
+    use clusterkit_api::cluster::{Cluster, ControlPlane, Health, Hook, Movement, Overrun, PartitionCounts};
 
     use super::*;
 

@@ -80,22 +80,62 @@ fn wait_for_quit(ended: &CancellationToken) -> io::Result<()> {
 }
 
 /// Updates the screen. Returns only if the terminal fails.
-async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, mut snapshot: Snapshot) -> io::Error {
-    let (mut admin, mut failures) = (first.clone(), 0);
+async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, snapshot: Snapshot) -> io::Error {
+    let mut source = Source { current: first.clone(), first, snapshot, is_stale: false, attempts: 0 };
     loop {
-        let stale = (failures > 0).then(|| snapshot.at.elapsed());
-        if let Err(error) = screen.draw(|frame| draw(frame, &snapshot, stale)) {
+        let stale = source.is_stale.then(|| source.snapshot.at.elapsed());
+        if let Err(error) = screen.draw(|frame| draw(frame, &source.snapshot, stale)) {
             return error;
         }
         sleep(REFRESH_INTERVAL).await;
-        if let Ok(Ok(newer)) = timeout(NODE_TIMEOUT, fetch(&admin)).await {
-            (snapshot, failures) = (newer, 0);
-            continue;
+        source.update().await;
+    }
+}
+
+/// The latest snapshot, and the node that it is from.
+struct Source {
+    /// The node that the user gave. It may be a load balancer, which the status doesn't list.
+    first: Admin,
+    current: Admin,
+    snapshot: Snapshot,
+    /// True if the last update has failed.
+    is_stale: bool,
+    /// Number of times that another node was tried.
+    attempts: usize,
+}
+
+impl Source {
+    /// Gets a newer snapshot. Tries another node first if the current one has failed, or has no controller: it may be
+    /// cut off or drained while the cluster works.
+    async fn update(&mut self) {
+        if self.is_stale || !status::has_controller(&self.snapshot.status) {
+            let other = self.next_node();
+            let is_better = |newer: &Snapshot| self.is_stale || status::has_controller(&newer.status);
+            if let Some(newer) = self.fetch_from(&other).await.filter(is_better) {
+                (self.current, self.snapshot, self.is_stale) = (other, newer, false);
+                return;
+            }
         }
-        let others = snapshot.status.nodes.iter().filter(|node| node.id != snapshot.status.node);
-        let addrs: Vec<_> = others.map(|node| node.public_addr.as_str()).chain([first.addr()]).collect();
-        admin = first.at(addrs[failures % addrs.len()]);
-        failures += 1;
+        match self.fetch_from(&self.current).await {
+            Some(newer) => (self.snapshot, self.is_stale) = (newer, false),
+            None => self.is_stale = true,
+        }
+    }
+
+    fn next_node(&mut self) -> Admin {
+        let Status { nodes, node: own, .. } = &self.snapshot.status;
+        let others = nodes.iter().filter(|node| node.id != *own).map(|node| node.public_addr.as_str());
+        let addrs: Vec<_> = others.chain([self.first.addr()]).collect();
+        self.attempts += 1;
+        self.first.at(addrs[(self.attempts - 1) % addrs.len()])
+    }
+
+    /// Returns `None` if the node fails, belongs to another cluster, or doesn't know its cluster yet.
+    async fn fetch_from(&self, admin: &Admin) -> Option<Snapshot> {
+        let newer = timeout(NODE_TIMEOUT, fetch(admin)).await.ok()?.ok()?;
+        let [known, found] =
+            [&self.snapshot, &newer].map(|of| of.status.cluster.as_ref().map(|cluster| &cluster.id));
+        (known.is_none() || known == found).then_some(newer)
     }
 }
 
@@ -119,7 +159,7 @@ fn draw(frame: &mut Frame<'_>, snapshot: &Snapshot, stale: Option<Duration>) {
         Constraint::Fill(1),
     ]));
     frame.render_widget(Paragraph::new(health_line(status, stale)).wrap(Wrap { trim: true }), health);
-    let (partitions, moves, node) = (status::counts(&status.partitions), status.moves, &status.node);
+    let (partitions, moves, node) = (status::counts(status), status.moves, &status.node);
     frame.render_widget(
         format!("partitions {partitions} | moves {moves} | seen by {node} | q quits"),
         summary,
@@ -187,12 +227,62 @@ fn milliseconds(micros: Option<u64>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_api::cluster::{Health, NodeStatus};
+    use axum::Json;
+    use axum::routing::get;
+    use clusterkit_api::activity::NodeActivity;
+    use clusterkit_api::cluster::{Cluster, EventList, Health, NodeStatus, Reason};
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
 
     use super::*;
-    use clusterkit_api::activity::NodeActivity;
+
+    /// Serves a fixed status, and returns a client for it.
+    async fn fake_node(status: Status) -> Admin {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let admin = Admin::new(&listener.local_addr().expect("an address").to_string()).expect("a URL");
+        let header = [("ck-topology", "1")];
+        let routes = axum::Router::new()
+            .route("/v1/status", get(async move || (header, Json(status))))
+            .route("/v1/events", get(async move || (header, Json(EventList::default()))));
+        tokio::spawn(axum::serve(listener, routes).into_future());
+        admin
+    }
+
+    fn status(node: &str, cluster: Option<&str>, reasons: &[&str]) -> Status {
+        let cluster = cluster.map(|id| Cluster { id: id.into(), ..Cluster::default() });
+        let reasons = reasons.iter().map(|code| Reason { code: (*code).into(), ..Reason::default() });
+        let health = Health { reasons: reasons.collect(), ..Health::default() };
+        Status { node: node.into(), cluster, health, ..Status::default() }
+    }
+
+    /// Returns the node that is shown after an update, if the snapshot is `own` and the other member responds with `other`.
+    async fn shown_after_update(mut own: Status, is_stale: bool, other: Status) -> String {
+        let public_addr = fake_node(other).await.addr().to_owned();
+        own.nodes.push(NodeStatus { public_addr, ..NodeStatus::default() });
+        let first = fake_node(own).await;
+        let snapshot = fetch(&first).await.expect("a snapshot");
+        let mut source = Source { current: first.clone(), first, snapshot, is_stale, attempts: 0 };
+        source.update().await;
+        source.snapshot.status.node
+    }
+
+    #[tokio::test]
+    async fn a_failed_node_is_replaced_only_by_a_node_of_the_same_cluster() {
+        for (cluster, shown) in [(Some("x"), "b"), (Some("y"), "a"), (None, "a")] {
+            assert_eq!(
+                shown_after_update(status("a", Some("x"), &[]), true, status("b", cluster, &[])).await,
+                shown
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_without_a_controller_is_replaced_by_a_node_that_has_one() {
+        for (reasons, shown) in [(&[][..], "b"), (&["no_controller"], "a")] {
+            let own = status("a", Some("x"), &["no_controller"]);
+            assert_eq!(shown_after_update(own, false, status("b", Some("x"), reasons)).await, shown);
+        }
+    }
 
     fn screen(width: u16, height: u16, stale: Option<Duration>) -> String {
         let node = |id: &str, status: &str| NodeStatus {

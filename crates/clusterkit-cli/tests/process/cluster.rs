@@ -68,6 +68,14 @@ fn the_last_of_three_nodes_reports_why_there_is_no_leader() {
     let table = plans[0].ask(&["status"]).stdout;
     // Between the two kills, node-1 and node-3 may have declared node-2 dead.
     assert!(table.contains("node-2  was ") && table.contains("node-3  was alive"), "{table}");
+    assert!(table.contains(" (last known)\n"), "{table}");
+    for command in [&["partition", "explain", "1"][..], &["data-loss", "list"], &["node", "show", "node-3"]] {
+        let warning = plans[0].ask(command).stderr;
+        assert!(
+            warning.starts_with("warning: this may be outdated; unavailable: "),
+            "{command:?}: {warning}"
+        );
+    }
     // With this many keys, some are in partitions that the killed nodes have led.
     let put = |number: u32| {
         let target = format!("/v1/kv/k{number}?timeout=1s");

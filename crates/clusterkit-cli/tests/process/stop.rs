@@ -159,6 +159,9 @@ fn a_starting_node_reports_what_it_waits_for() {
     assert!(answer.text.contains("node-2, node-3"), "{}", answer.text);
     let status = run(&["status", "--url", &plans[0].http]);
     assert!(!status.stdout.contains("has not formed"), "{status:?}");
+    for command in [&["data-loss", "list"][..], &["node", "stop-check"]] {
+        plans[0].ask(command).assert_refused(1, "this node is starting");
+    }
     let exported = eventually("an export of the node's own replicas", || {
         let exported = plans[0].ask(&["kv", "export", "--read", "any"]);
         (exported.code == Some(0)).then_some(exported)

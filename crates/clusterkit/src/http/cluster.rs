@@ -30,7 +30,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .changes(&[code::INVALID_VALUE]),
         Endpoint::get("/v1/data_loss", list)
             .summary("Lists the partitions that wait for missing replicas or have lost data.")
-            .json::<cluster::DataLoss>("Partitions with missing data. Empty if there are none."),
+            .json::<cluster::DataLoss>("Partitions with missing data. Empty if there are none.")
+            .fails(&[code::NOT_FORMED]),
         Endpoint::post("/v1/data_loss/accept", accept)
             .summary("Accepts the loss of acknowledged writes that only missing replicas have.")
             .body::<Partitions>()
@@ -55,8 +56,10 @@ async fn set_min_in_sync(State(api): State<Api>, Body(body): Body<MinInSync>) ->
     changed(&api, api.ck.admin().set_min_in_sync(body.min_in_sync).await)
 }
 
-async fn list(State(api): State<Api>) -> Json<cluster::DataLoss> {
+async fn list(State(api): State<Api>) -> JsonResult<cluster::DataLoss> {
     let topology = api.ck.topology();
+    // An empty list would claim that no data is missing.
+    topology.cluster.as_ref().ok_or_else(Problem::not_formed)?;
     let loss = |record: &Arc<Partition>| {
         let lacks_data = record.lacks_data(&topology);
         let state = match record.loss {
@@ -82,7 +85,7 @@ async fn list(State(api): State<Api>) -> Json<cluster::DataLoss> {
             epoch: record.unclean.map(|epoch| epoch.0),
         })
     };
-    Json(cluster::DataLoss { partitions: topology.partitions.iter().filter_map(loss).collect() })
+    Ok(Json(cluster::DataLoss { partitions: topology.partitions.iter().filter_map(loss).collect() }))
 }
 
 fn find(api: &Api, Partitions { partitions }: Partitions) -> Result<Vec<PartitionId>, Problem> {

@@ -29,11 +29,11 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         Endpoint::get("/v1/nodes/{node}", show)
             .summary("Returns a node.")
             .json::<Node>("The requested node.")
-            .fails(&[code::UNKNOWN_NODE]),
+            .fails(&[code::NOT_FORMED, code::UNKNOWN_NODE]),
         Endpoint::get("/v1/nodes/{node}/stop-check", stop_check)
             .summary("Checks whether the node can be stopped safely now.")
             .json::<StopCheck>("Consequences of stopping the node.")
-            .fails(&[code::UNKNOWN_NODE]),
+            .fails(&[code::NOT_FORMED, code::UNKNOWN_NODE]),
         Endpoint::post("/v1/nodes/{node}/drain", drain)
             .summary(
                 "Drains a node: moves its partitions away and removes it. `dry_run` only returns the plan.",

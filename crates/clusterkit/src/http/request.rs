@@ -304,6 +304,9 @@ pub(super) fn find_node<'a>(topology: &'a Topology, node: &NodeId) -> Result<&'a
 
 /// Returns the error for a node that doesn't exist. It suggests the node with the most similar id.
 pub(super) fn unknown_node(topology: &Topology, node: &NodeId) -> Problem {
+    if topology.cluster.is_none() {
+        return Problem::not_formed();
+    }
     let meant = nearest(node.as_str(), topology.nodes.keys().map(NodeId::as_str));
     let hint = meant.map(|meant| format!("; did you mean `{meant}`?"));
     let hint = hint.unwrap_or_else(|| "; check the id".to_owned());
