@@ -145,11 +145,11 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitSlowDisk", severity="warning", job="clusterkit", instance="a"}' }
 
-  - name: jobs wait, and jobs are dead
+  - name: jobs wait, and jobs are dead, also across a change of the leader
     interval: 1m
     input_series:
-      - { series: 'clusterkit_queue_oldest_ready_seconds{job="clusterkit", instance="a", queue="mail"}', values: 0+60x30 }
-      - { series: 'clusterkit_queue_dead_jobs{job="clusterkit", instance="a", queue="mail"}', values: 2x30 }
+      - { series: 'clusterkit_queue_oldest_ready_seconds{job="clusterkit", instance="a", queue="mail"}', values: 0+60x22 stale 1440+60x6 }
+      - { series: 'clusterkit_queue_dead_jobs{job="clusterkit", instance="a", queue="mail"}', values: 2x22 stale 2x6 }
     promql_expr_test:
       - eval_time: 14m
         expr: ALERTS{alertstate="firing"}

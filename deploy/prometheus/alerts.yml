@@ -67,15 +67,16 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 7 days. Check its renewal."
 
+      # After a change of its leader, a queue has no metrics for some seconds. `last_over_time` bridges the gap.
       - alert: ClusterKitQueueBacklog
-        expr: max by (job, queue) (clusterkit_queue_oldest_ready_seconds) > 900
+        expr: max by (job, queue) (last_over_time(clusterkit_queue_oldest_ready_seconds[2m])) > 900
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "A job of {{ $labels.queue }} has waited for over 15 minutes. Check its workers."
 
       - alert: ClusterKitDeadJobs
-        expr: sum by (job, queue) (clusterkit_queue_dead_jobs) > 0
+        expr: sum by (job, queue) (last_over_time(clusterkit_queue_dead_jobs[2m])) > 0
         for: 15m
         labels: { severity: info }
         annotations:

@@ -54,6 +54,11 @@ export function staleSeconds(): number | null {
   return age > STALE_MS ? Math.floor(age / 1_000) : null;
 }
 
+/** Without a controller, the states of other nodes and of partitions are not updated. */
+export function hasController(status: Status): boolean {
+  return status.health.reasons.every(({ code }) => code !== "no_controller");
+}
+
 export function isDenied(): boolean {
   return live.error?.status === 401 || live.error?.status === 403;
 }
@@ -83,7 +88,7 @@ function sleep(ms: number) {
 }
 
 async function followCluster() {
-  for (let failures = 0; ; ) {
+  for (let failures = 0, probes = 0; ; ) {
     const woken = new Promise<void>((resolve) => (wake = resolve));
     if (!document.hidden && !isDenied()) {
       const bases = candidates();
@@ -91,6 +96,7 @@ async function followCluster() {
       try {
         await update(base);
         [failures, live.error] = [0, null];
+        if (!hasController(live.cluster!.status)) void moveToController(probes++);
       } catch (error) {
         closeStream();
         // Another server at the address of a member must not make the page ask for a token.
@@ -117,9 +123,23 @@ function candidates(): string[] {
   return [...new Set([connection.base, location.origin, ...members.map(url)])];
 }
 
+/** Asks one of the other nodes, and continues there if it has a controller. The current node may be cut off or drained. */
+async function moveToController(probe: number) {
+  const others = candidates().slice(1);
+  const base = others[probe % others.length];
+  const status = base && (await requestStatus(base).catch(() => null));
+  if (!status || !hasController(status) || status.cluster?.id !== live.cluster?.status.cluster?.id) return;
+  closeStream();
+  connection.base = base;
+}
+
+function requestStatus(base: string) {
+  return request<Status>("/v1/status", { base, signal: AbortSignal.timeout(STATUS_TIMEOUT_MS) });
+}
+
 /** Reads the state from the node at `base`. All requests go there from now on, if the node is a member of the cluster. */
 async function update(base: string) {
-  const status = await request<Status>("/v1/status", { base, signal: AbortSignal.timeout(STATUS_TIMEOUT_MS) });
+  const status = await requestStatus(base);
   const known = live.cluster?.topology;
   const isOtherCluster = known !== undefined && known.cluster?.id !== status.cluster?.id;
   if (isOtherCluster && known.cluster && (!status.cluster || base !== location.origin)) {

@@ -382,6 +382,34 @@ describe("three nodes that need tokens", () => {
     assert.deepEqual([...asked], [origin]);
   });
 
+  test("the page leaves a node that has no controller, and its stop check leaves a node that hangs", async () => {
+    const [cutOff, hanging] = [cluster.nodes[1].url, cluster.nodes[0].url];
+    const tab = await openPage(browser, cutOff);
+    const withoutController = async (route) => {
+      const status = await (await route.fetch()).json();
+      status.health.reasons.push({ code: "no_controller", message: "" });
+      await route.fulfill({ json: status });
+    };
+    await tab.route(`${cutOff}/v1/status`, withoutController);
+    await tab.route(`${cluster.nodes[2].url}/**`, (route) => route.abort());
+    await tab.route(`${hanging}/**`, (route) => route.abort());
+    await tab.getByLabel("Token").fill(founding);
+    await tab.keyboard.press("Enter");
+    await tab.getByText("? / 3").waitFor();
+    await tab.unroute(`${hanging}/**`);
+    await tab.getByText("seen by node-1").waitFor();
+
+    await tab.getByRole("link", { name: "Nodes", exact: true }).click();
+    await tab.getByRole("button", { name: "Stop check of node-3" }).click();
+    await tab.getByText("yes: node-3").waitFor();
+    await tab.route(`${cutOff}/**/stop-check`, () => {});
+    await tab.route(`${hanging}/**`, () => {});
+    await tab.getByText("seen by node-2").waitFor();
+    assert.equal(await tab.getByRole("dialog").getByRole("status").textContent(), "");
+    await tab.unrouteAll({ behavior: "ignoreErrors" });
+    await tab.close();
+  });
+
   test("the page continues at another node when its own node dies", async () => {
     await signIn(founding);
     await shows("seen by node-1");

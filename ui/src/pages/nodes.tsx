@@ -1,7 +1,7 @@
 import type { ComponentChildren } from "preact";
-import { request } from "../api";
+import { connection, request } from "../api";
 import { Badge, Card, Command, DialogButton, Failure, Form, Table, useLoad } from "../components";
-import { live } from "../live";
+import { hasController, live, staleSeconds } from "../live";
 import { link, type PageProps } from "../route";
 import { command, counted, milliseconds, number } from "../text";
 import type { NodeStatus, Status } from "../types";
@@ -13,8 +13,7 @@ function latest(node: NodeStatus) {
 }
 
 export function NodeTable({ status, more }: { status: Status; more?: Columns }) {
-  // Without a controller, the statuses of other nodes are not updated.
-  const isKnown = (node: NodeStatus) => node.id === status.node || status.health.reasons.every(({ code }) => code !== "no_controller");
+  const isKnown = (node: NodeStatus) => node.id === status.node || hasController(status);
   const columns: Columns = {
     Node: (node) => node.id,
     Status: (node) => <Badge state={isKnown(node) ? node.status : `was ${node.status}`} />,
@@ -55,9 +54,9 @@ export function Nodes({ status }: PageProps) {
 
 function StopCheck({ node }: { node: string }) {
   type Check = { safe: boolean; reasons: { message: string }[] };
-  const { value, error } = useLoad(() => request<Check>(`/v1/nodes/${node}/stop-check`), [node], true);
+  const { value, error } = useLoad(() => request<Check>(`/v1/nodes/${node}/stop-check`), [node, connection.base], true);
   // An outdated "yes" could make an operator stop a node that the cluster needs.
-  const check = error === null ? value : undefined;
+  const check = error === null && staleSeconds() === null ? value : undefined;
   return (
     <>
       <p role="status">{check && (check.safe ? `yes: ${node} can be stopped now` : `no: ${node} should not be stopped now`)}</p>

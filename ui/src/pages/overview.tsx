@@ -1,6 +1,6 @@
 import { LatencyChart } from "../chart";
 import { Card, Command, tone } from "../components";
-import { live } from "../live";
+import { hasController, live } from "../live";
 import { PartitionMap } from "../map";
 import { link, type PageProps } from "../route";
 import { clock, command, milliseconds, number, summarize, words } from "../text";
@@ -32,6 +32,7 @@ export function Overview({ status, topology }: PageProps) {
   const alive = members.filter((node) => node.status === "alive").length;
   const lacking = partitions.under_replicated + partitions.below_min_in_sync;
   const latest = live.seconds.at(-1);
+  const ifKnown = (count: number) => (hasController(status) ? number(count) : "?");
   return (
     <>
       <div class={`banner ${tone(health.state)}`}>
@@ -48,9 +49,9 @@ export function Overview({ status, topology }: PageProps) {
         {health.reasons.some((reason) => reason.code.startsWith("data_")) && <Command line={command("data-loss list")} />}
       </div>
       <div class="tiles">
-        <Tile value={`${alive} / ${members.length}`} label="nodes alive" href={link("nodes")} isBad={alive < members.length} />
-        <Tile value={number(partitions.leaderless)} label="without a leader" href={link("partitions", { health: "leaderless" })} isBad={partitions.leaderless > 0} />
-        <Tile value={number(lacking)} label="lack replicas" href={SHOW_PARTITIONS[1]} isBad={lacking > 0} />
+        <Tile value={`${ifKnown(alive)} / ${members.length}`} label="nodes alive" href={link("nodes")} isBad={alive < members.length} />
+        <Tile value={ifKnown(partitions.leaderless)} label="without a leader" href={link("partitions", { health: "leaderless" })} isBad={partitions.leaderless > 0} />
+        <Tile value={ifKnown(lacking)} label="lack replicas" href={SHOW_PARTITIONS[1]} isBad={lacking > 0} />
         <Tile value={number(latest && latest.reads + latest.writes)} label="requests / s" href={link("nodes")} />
         <Tile value={number(latest?.errors)} label="errors / s" href={link("nodes")} isBad={Boolean(latest?.errors)} />
         <Tile value={milliseconds(latest?.write_p99_us)} label="write p99" href={link("nodes")} />
