@@ -2,6 +2,7 @@ package clusterkit
 
 import (
 	"bufio"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"io"
@@ -43,9 +44,13 @@ func TestPropertiesKeepTheirTypes(t *testing.T) {
 }
 
 func TestLargeFloatsAreNotWrittenAsIntegers(t *testing.T) {
-	text, _ := json.Marshal(Properties{"f": 1e19})
-	expect(t, "JSON", string(text), `{"f":1e+19}`)
+	text, _ := json.Marshal(Properties{"f": 1e19, "g": float32(1 << 63)})
+	expect(t, "JSON", string(text), `{"f":1e+19,"g":9.223372036854776e+18}`)
 }
+
+type hexText string
+
+func (h hexText) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, []byte(h)), nil }
 
 func TestStringsThatAreNotUTF8AreRefused(t *testing.T) {
 	bodies := []any{
@@ -58,6 +63,17 @@ func TestStringsThatAreNotUTF8AreRefused(t *testing.T) {
 		err := scope{}.newCall(writeCall, "POST", "/", "").withJSON(body).err
 		expect(t, "refused", errors.Is(err, ErrInvalidArgument), true)
 	}
-	valid := JobSpec{Payload: []byte{0xff}, Group: "\ufffd"}.toWire()
+	valid := []any{JobSpec{Payload: []byte{0xff}, Group: "\ufffd"}.toWire(), hexText("\xff")}
 	expect(t, "error", scope{}.newCall(writeCall, "POST", "/", "").withJSON(valid).err, nil)
+}
+
+func TestBytesStayBytesInTypedSlicesAndMaps(t *testing.T) {
+	filters := []map[string][][]byte{{"values": {{0, 1}}}}
+	text, _ := json.Marshal(Properties{"a": filters, "b": json.RawMessage("[1]"), "c": []int(nil)})
+	expect(t, "JSON", string(text), `{"a":[{"values":[{"/":{"bytes":"AAE"}}]}],"b":[1],"c":null}`)
+}
+
+func TestAnEmptyCIDDoesNotRemoveTheCondition(t *testing.T) {
+	text, _ := json.Marshal(DeleteNode("a").Expect(""))
+	expect(t, "JSON", string(text), `{"delete_node":{"id":"a","expect":""}}`)
 }

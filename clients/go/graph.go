@@ -106,7 +106,7 @@ func (g Graph) Edge(ctx context.Context, id string) (edge GraphEdge, found bool,
 	return edge, found, err
 }
 
-// Query executes a query: a [json.RawMessage], or any value that encoding/json can write. The query language is
+// Query executes a query: a [json.RawMessage], or a value that is written like [Properties]. The query language is
 // described at https://github.com/clusterkit/clusterkit/blob/main/docs/graph.md#queries.
 func (g Graph) Query(ctx context.Context, query any) (results GraphResults, err error) {
 	err = g.scope.newCall(readCall, http.MethodPost, "/v1/graph/query", "").withJSON(toDAG(query)).decode(ctx, &results)

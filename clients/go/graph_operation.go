@@ -17,7 +17,7 @@ type operationFields struct {
 	From       string      `json:"from,omitempty"`
 	To         string      `json:"to,omitempty"`
 	Properties *Properties `json:"properties,omitempty"`
-	Expect     CID         `json:"expect,omitempty"`
+	Expect     *CID        `json:"expect,omitempty"` // The node refuses an empty CID.
 }
 
 // CreateNode creates a node. An empty id is replaced by a random one.
@@ -63,7 +63,7 @@ func (o GraphOperation) ID() string { return o.fields.ID }
 
 // Expect returns an update or deletion that fails with [ErrVersionMismatch] unless the element still has this CID.
 func (o GraphOperation) Expect(cid CID) GraphOperation {
-	o.fields.Expect = cid
+	o.fields.Expect = &cid
 	return o
 }
 

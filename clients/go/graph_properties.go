@@ -2,9 +2,11 @@ package clusterkit
 
 import (
 	"bytes"
+	"encoding"
 	"encoding/base64"
 	"encoding/json"
 	"math"
+	"reflect"
 	"strconv"
 )
 
@@ -14,7 +16,8 @@ type CID string
 // Properties has the properties of a node or edge, by name.
 //
 // Values are read as nil, bool, int64, float64, string, []byte, [CID], []any and map[string]any. These types can be
-// written, too; others are written as encoding/json does. A float64 without a fraction may be stored as an integer.
+// written, too, also in typed slices and maps. Others are written as encoding/json does: in a struct, bytes become text
+// and invalid UTF-8 is replaced. A float64 without a fraction may be stored as an integer.
 type Properties map[string]any
 
 // MarshalJSON writes the properties as DAG-JSON.
@@ -36,13 +39,42 @@ func toDAG(value any) any {
 		return map[string]any{"/": map[string]any{"bytes": base64.RawStdEncoding.EncodeToString(value)}}
 	case CID:
 		return map[string]any{"/": string(value)}
-	case float64:
+	case float32, float64:
 		// Without an exponent, the node would take a large float for an exact integer.
-		if math.Abs(value) > 1<<53 && !math.IsInf(value, 0) {
-			return json.Number(strconv.FormatFloat(value, 'e', -1, 64))
+		if float := reflect.ValueOf(value).Float(); math.Abs(float) > 1<<53 && !math.IsInf(float, 0) {
+			return json.Number(strconv.FormatFloat(float, 'e', -1, 64))
 		}
 	}
-	return convertElements(value, toDAG)
+	return convertElements(untyped(value), toDAG)
+}
+
+// untyped converts slices and maps such as [][]byte to []any and map[string]any, so that their elements are converted.
+func untyped(value any) any {
+	switch value.(type) {
+	case []any, map[string]any, json.Marshaler, encoding.TextMarshaler:
+		return value
+	}
+	typed := reflect.ValueOf(value)
+	if typed.Kind() != reflect.Slice && typed.Kind() != reflect.Map || typed.IsNil() {
+		return value
+	}
+	switch element := typed.Type().Elem().Kind(); {
+	case element == reflect.Uint8 || element == reflect.Struct:
+		return value // Methods with pointer receivers may write structs.
+	case typed.Kind() == reflect.Slice:
+		list := make([]any, typed.Len())
+		for i := range list {
+			list[i] = typed.Index(i).Interface()
+		}
+		return list
+	case typed.Type().Key().Kind() == reflect.String:
+		values := make(map[string]any, typed.Len())
+		for entry := typed.MapRange(); entry.Next(); {
+			values[entry.Key().String()] = entry.Value().Interface()
+		}
+		return values
+	}
+	return value
 }
 
 func fromDAG(value any) any {

@@ -3,7 +3,9 @@ package clusterkit
 import (
 	"cmp"
 	"crypto/rand"
+	"encoding"
 	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"reflect"
@@ -23,12 +25,18 @@ func isHeaderWord(text string) bool {
 	return text != "" && !strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
-var ownPackage = reflect.TypeFor[Client]().PkgPath()
+var (
+	ownPackage    = reflect.TypeFor[Client]().PkgPath()
+	jsonMarshaler = reflect.TypeFor[json.Marshaler]()
+	textMarshaler = reflect.TypeFor[encoding.TextMarshaler]()
+)
 
 // checkUTF8 refuses strings that aren't UTF-8. encoding/json replaces their invalid bytes, so different ids would become
 // the same. The structs of other packages aren't checked, because they may hold anything in fields that aren't written.
 func checkUTF8(value reflect.Value) (err error) {
 	switch kind := value.Kind(); {
+	case kind == reflect.String && (value.Type().Implements(textMarshaler) || value.Type().Implements(jsonMarshaler)):
+		return nil
 	case kind == reflect.String && !utf8.ValidString(value.String()):
 		return invalid("the string %.40q isn't UTF-8; encode it, for example with hex.EncodeToString", value.String())
 	case kind == reflect.Interface || kind == reflect.Pointer:

@@ -10,6 +10,10 @@ export function toBuffer(name: string, bytes: Bytes, bytesMax = Infinity): Buffe
   if (typeof bytes !== "string" && !ArrayBuffer.isView(bytes)) {
     throw new InvalidArgumentError(`the ${name} isn't a string or a Uint8Array; encode objects with JSON.stringify`);
   }
+  // UTF-8 has the same replacement for all lone surrogates, so different strings would become equal.
+  if (typeof bytes === "string" && !bytes.isWellFormed()) {
+    throw new InvalidArgumentError(`the ${name} has half a surrogate pair; use toWellFormed, or pass a Uint8Array`);
+  }
   const buffer =
     typeof bytes === "string" ? Buffer.from(bytes) : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   if (buffer.length > bytesMax) {
@@ -19,10 +23,6 @@ export function toBuffer(name: string, bytes: Bytes, bytesMax = Infinity): Buffe
 }
 
 export function checkedPrefix(prefix: Bytes, name = "prefix"): Buffer {
-  // UTF-8 has the same replacement for all lone surrogates, so different strings would be the same key.
-  if (typeof prefix === "string" && !prefix.isWellFormed()) {
-    throw new InvalidArgumentError(`the ${name} has half a surrogate pair; pass a Uint8Array for binary keys`);
-  }
   return toBuffer(name, prefix, KEY_BYTES_MAX);
 }
 

@@ -67,7 +67,10 @@ function parseValidJson(text: string, keepSource?: KeepSource): unknown {
 
 /** Writes JSON, with a `bigint` as an integer. Refuses values that `JSON.stringify` would change silently. */
 export function stringifyJson(value: unknown): string {
-  if (typeof value === "bigint") return value.toString();
+  if (typeof value === "bigint") {
+    if (value >= -(2n ** 63n) && value < 2n ** 64n) return value.toString();
+    throw new InvalidArgumentError(`the integer ${value} has more than 64 bits; convert it to text`);
+  }
   if (typeof value === "number" && Number.isFinite(value)) {
     // Without an exponent, the node would take a large float for an exact integer.
     return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : value.toString();
@@ -78,6 +81,9 @@ export function stringifyJson(value: unknown): string {
   if (type !== "[object Object]") {
     const shown = typeof value === "number" ? value : type;
     throw new InvalidArgumentError(`JSON can't represent ${shown}; convert it to text or a finite number`);
+  }
+  if (typeof (value as { toJSON?: unknown }).toJSON === "function") {
+    throw new InvalidArgumentError("an object has a `toJSON` method, which isn't called; pass the result of that method");
   }
   const members = Object.entries(value as object).filter(([, member]) => member !== undefined);
   return `{${members.map(([name, member]) => `${JSON.stringify(name)}:${stringifyJson(member)}`).join(",")}}`;

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { checkedValue } from "../src/arguments.js";
 import { parseJson, stringifyJson } from "../src/json.js";
 import { EVENT_LENGTH_MAX } from "../src/limits.js";
 import { EventParser } from "../src/net/event-stream.js";
@@ -31,9 +32,13 @@ test("64-bit integers stay exact in JSON", () => {
 });
 
 test("values that JSON can't represent are refused", () => {
-  for (const value of [NaN, new Date(), new Map(), [undefined]]) {
+  for (const value of [NaN, new Date(), new Map(), [undefined], 2n ** 64n, -(2n ** 63n) - 1n, { toJSON: () => 1 }]) {
     assert.throws(() => stringifyJson({ value }), { kind: "invalid_argument" });
   }
+});
+
+test("a value with half a surrogate pair is refused", () => {
+  assert.throws(() => checkedValue("x\ud83d"), { kind: "invalid_argument" });
 });
 
 test("a JSON payload keeps its bytes", () => {

@@ -8,7 +8,7 @@ import threading
 import unittest
 from importlib.metadata import version
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import MagicMock, patch
 
 import clusterkit as ck
 from clusterkit._background import run
@@ -52,6 +52,7 @@ class ArgumentTest(unittest.TestCase):
         ]
         for client, handler, advice in cases:
             self.assertRaisesRegex(ck.InvalidArgumentError, advice, client.queue("q").worker, handler)
+        ck.Client("a:1").queue("q").worker(MagicMock(spec=lambda job, cancelled: None))
 
     def test_a_batch_of_the_wrong_shape_is_refused(self) -> None:
         client = ck.Client("127.0.0.1:1", timeout=0)

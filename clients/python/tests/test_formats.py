@@ -3,11 +3,13 @@
 import unittest
 from datetime import timedelta
 
+from clusterkit._graph import _parse_node
 from clusterkit._job import parse_jobs
 from clusterkit._retry import AttemptError
 from clusterkit._settings import is_loopback
 from clusterkit._sse import EventParser, StreamEvent
-from clusterkit._wire import format_duration, key_path
+from clusterkit._wire import format_duration, key_path, to_json
+from clusterkit.errors import InvalidArgumentError
 from clusterkit.limits import EVENT_BYTES_MAX
 
 
@@ -42,3 +44,12 @@ class WireTest(unittest.TestCase):
         for payload in ('{ "a": [1.50, 1e2], "ä": "\\u0041]" }', '"text"', "null"):
             [job] = parse_jobs(f'{{"jobs": [{{"id":"1-1", "payload": {payload}, {rest}}}]}}'.encode())
             self.assertEqual(job.payload, payload.encode())
+
+    def test_values_that_would_change_in_json_are_refused(self) -> None:
+        for value in (2**64, -(2**63) - 1, {1: "a", "1": "b"}, [({None: 0},)]):
+            self.assertRaises(InvalidArgumentError, to_json, {"value": value})
+        self.assertEqual(to_json({"value": [-(2**63), 1e30]}), b'{"value":[-9223372036854775808,1e+30]}')
+
+    def test_properties_that_look_like_bytes_stay_properties(self) -> None:
+        properties = {"/": {"bytes": "AAE"}}
+        self.assertEqual(_parse_node({"id": "a", "cid": "c", "properties": properties}).properties, properties)

@@ -142,18 +142,22 @@ def _parse_value(value: Any) -> Any:
         case {"/": {"bytes": str(encoded)}} if len(value) == 1:
             return base64.b64decode(encoded + "=" * (-len(encoded) % 4))
         case dict():
-            return {name: _parse_value(item) for name, item in value.items()}
+            return _parse_map(value)
         case list():
             return [_parse_value(item) for item in value]
     return value
 
 
+def _parse_map(values: Any) -> dict[str, Any]:
+    return {name: _parse_value(item) for name, item in values.items()}
+
+
 def _parse_node(body: Any) -> GraphNode:
-    return GraphNode(body["id"], body["cid"], _parse_value(body["properties"]), body.get("depth"))
+    return GraphNode(body["id"], body["cid"], _parse_map(body["properties"]), body.get("depth"))
 
 
 def _parse_edge(body: Any) -> GraphEdge:
-    return GraphEdge(body["id"], body["cid"], body["label"], body["from"], body["to"], _parse_value(body["properties"]))
+    return GraphEdge(body["id"], body["cid"], body["label"], body["from"], body["to"], _parse_map(body["properties"]))
 
 
 def _parse_results(body: Any) -> GraphResults:

@@ -147,10 +147,28 @@ def to_json(body: Mapping[str, object]) -> bytes:
     """Encodes a request body, without the fields that are None."""
     given = {name: value for name, value in body.items() if value is not None}
     try:
-        return json.dumps(given, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_tagged).encode()
+        text = json.dumps(given, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_tagged)
+        _check_exact(given)
+        return text.encode()
     except ValueError as error:
         message = f"an argument can't be written as JSON ({error}); convert or remove that value"
         raise InvalidArgumentError(message) from error
+
+
+def _check_exact(value: object) -> None:
+    """Raises `ValueError` for parts that would change on their way to the node, so that different ones become equal."""
+    if isinstance(value, str):
+        return
+    if isinstance(value, int) and not -(2**63) <= value < 2**64:
+        raise ValueError(f"the integer {value} has more than 64 bits")
+    if isinstance(value, Mapping):
+        for name, item in value.items():
+            if not isinstance(name, str):
+                raise ValueError(f"the key {name!r} isn't a string")
+            _check_exact(item)
+    elif isinstance(value, list | tuple):
+        for item in value:
+            _check_exact(item)
 
 
 def _tagged(value: object) -> object:

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from time import monotonic
+from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any
 
 from ._job import Job
@@ -176,13 +177,18 @@ class AsyncWorker:
             await asyncio.sleep(WORKER_PAUSE)
 
 
+def is_function(handler: object) -> bool:
+    """Returns True if `inspect` describes the handler reliably. Mocks, for example, only pretend to be functions."""
+    return type(handler) in (FunctionType, MethodType)
+
+
 def check_handler(handler: object, *parameters: str) -> None:
     """Refuses a handler that would fail every job, because it can't be called with these arguments."""
     if not callable(handler):
         raise InvalidArgumentError("the handler isn't callable; pass a function that processes a job")
     try:
-        # A decorator may supply further arguments. Some built-in functions have no signature.
-        with suppress(ValueError):
+        if is_function(handler):
+            # A decorator may supply further arguments.
             inspect.signature(handler, follow_wrapped=False).bind(*parameters)
     except TypeError as error:
         expected = f"handler({', '.join(parameters)})"
