@@ -84,10 +84,8 @@ impl PropertyValue {
     /// Converts a floating-point number without a fraction to an integer, so that equal values have the same
     /// encoding.
     pub fn plain(self) -> Self {
-        /// Up to this number, every integer has an exact `f64`.
-        const EXACT: f64 = 9_007_199_254_740_992.0;
         match self {
-            Self::Float(number) if number.fract() == 0.0 && number.abs() <= EXACT => Self::Int(number as i64),
+            Self::Float(number) if compare(number as i64, number).is_eq() => Self::Int(number as i64),
             Self::Array(values) => Self::Array(values.into_iter().map(Self::plain).collect()),
             Self::Map(values) => {
                 Self::Map(values.into_iter().map(|(key, value)| (key, value.plain())).collect())
@@ -326,6 +324,12 @@ mod tests {
         let key = "$serde_json::private::RawValue";
         let value: PropertyValue = serde_json::from_str(&format!(r#"{{"{key}":"[1]"}}"#)).expect("a value");
         assert_eq!(value, PropertyValue::Map(BTreeMap::from([(key.to_owned(), "[1]".into())])));
+    }
+
+    #[test]
+    fn large_floats_are_counted_with_the_integers_that_they_equal() {
+        assert_eq!(PropertyValue::Float(1e18).plain(), PropertyValue::Int(10_i64.pow(18)));
+        assert_eq!(PropertyValue::Float(1e19).plain(), PropertyValue::Float(1e19));
     }
 
     #[test]

@@ -12,7 +12,9 @@ use clusterkit_api::graph::{ChangedElement, Edge, ElementId, Node, Properties, P
 use clusterkit_api::text::{Query, counted, escaped};
 use clusterkit_bulk::transfer::graph::{self as elements, Created, Importer, Line};
 use clusterkit_client::Admin;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
+use serde_json::value::RawValue;
 
 use super::failover::KnownNodes;
 use super::table::{self, row};
@@ -140,7 +142,7 @@ fn reasons(results: &GraphResults) -> Vec<String> {
     limits.chain(missing.map(|partition| format!("partition {} did not respond", partition.0))).collect()
 }
 
-async fn ask(to: &KvRemote, query: &Value) -> Result {
+async fn ask(to: &KvRemote, query: &impl Serialize) -> Result {
     show(to, Method::POST, "/v1/graph/query", body(query), tables).await
 }
 
@@ -162,7 +164,7 @@ async fn query(query: Option<String>, explain: bool, to: &KvRemote) -> Result {
     if text.len() > QUERY_BYTES_MAX {
         return Err(Failure::QueryTooLarge);
     }
-    let query: Value = serde_json::from_slice(&text).map_err(Failure::NoJson)?;
+    let query: &RawValue = serde_json::from_slice(&text).map_err(Failure::NoJson)?;
     if explain {
         return show(to, Method::POST, "/v1/graph/explain", body(&query), plan).await;
     }
