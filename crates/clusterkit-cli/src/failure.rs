@@ -249,6 +249,12 @@ impl Failure {
         matches!(self, Self::Client(Error::InvalidArgument { .. }))
     }
 
+    /// Returns true if the same request may succeed later. An import checks its keys, so refusals come from their partitions.
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(self, Self::ImportRefused { .. })
+            || matches!(self, Self::Client(error) if error.is_retryable())
+    }
+
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Config(_)

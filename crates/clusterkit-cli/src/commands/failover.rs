@@ -2,23 +2,26 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::pin::pin;
+use std::time::Duration;
 
 use axum::http::Request;
 use axum::http::header::IF_NONE_MATCH;
 use bytes::Bytes;
 use clusterkit_api::cluster::Topology;
-use clusterkit_client::{Admin, Error, EventStream};
-use tokio::time::sleep;
+use clusterkit_client::{Admin, EventStream};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::EMPTY;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Result, is_unreachable};
 use crate::terminal::note;
 
 /// Maximum time to find another node after a stream has ended or a request has failed.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Time between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
+/// Time after which the user learns that a request is being repeated. A failover takes less.
+const NOTE_DELAY: Duration = Duration::from_secs(3);
 /// Time between two requests for a newer topology. It is shorter than the default shutdown delay.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -80,31 +83,40 @@ impl KnownNodes {
     }
 
     /// Makes a request that is safe to repeat. After a temporary error, repeats it at the next nodes.
-    pub(super) async fn request<T>(
+    pub(super) async fn request<T, E: Into<Failure>>(
         &mut self,
-        mut send: impl AsyncFnMut(&Admin) -> Result<T, Error>,
+        mut send: impl AsyncFnMut(&Admin) -> Result<T, E>,
     ) -> Result<T> {
         if self.discovered_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL) {
             self.discover().await;
         }
-        match send(&self.current).await {
+        let mut send = async |admin: &Admin| send(admin).await.map_err(Into::into);
+        let failure = match send(&self.current).await {
             // If no node has ever responded, the address is probably wrong.
-            Err(error) if error.is_retryable() && self.known.is_some() => {
-                let (url, seconds) = (self.current.url(), PATIENCE.as_secs());
-                note(&format!("a request to {url} has failed; trying all nodes for up to {seconds} s"));
-                self.repeat(send).await
-            }
-            result => Ok(result?),
+            Err(failure) if failure.is_temporary() && self.known.is_some() => failure,
+            result => return result,
+        };
+        let text = format!("trying again for up to {} s after this error: {failure}", PATIENCE.as_secs());
+        let mut repeating = pin!(self.repeat(send, Some(failure)));
+        if let Ok(result) = timeout(NOTE_DELAY, &mut repeating).await {
+            return result;
         }
+        note(&text);
+        repeating.await
     }
 
     /// Opens a stream again, beginning with the next node.
     pub(super) async fn reopen(&mut self, request: &Request<Bytes>) -> Result<EventStream> {
-        self.repeat(async |admin| admin.stream(request.clone()).await).await
+        self.repeat(async |admin| Ok(admin.stream(request.clone()).await?), None).await
     }
 
-    /// Tries one node after the other, until the request succeeds or fails for good, or [`PATIENCE`] has elapsed.
-    async fn repeat<T>(&mut self, mut send: impl AsyncFnMut(&Admin) -> Result<T, Error>) -> Result<T> {
+    /// Tries one node after the other, until the request succeeds or fails for good, or [`PATIENCE`] has elapsed. Then
+    /// returns the latest error that a node has sent, or else the earliest error, which may be `reason`.
+    async fn repeat<T>(
+        &mut self,
+        mut send: impl AsyncFnMut(&Admin) -> Result<T>,
+        mut reason: Option<Failure>,
+    ) -> Result<T> {
         let begun = Instant::now();
         self.others.push_back(self.current.addr().to_owned());
         while let Some(addr) = self.others.pop_front() {
@@ -117,13 +129,35 @@ impl KnownNodes {
                 Ok(Some(cluster)) if self.is_foreign(&cluster.id) => continue,
                 Ok(None) if may_retry => None,
                 Ok(_) => Some(send(&self.current).await),
-                Err(error) => Some(Err(error)),
+                Err(error) => Some(Err(error.into())),
             };
-            match result.filter(|result| !(may_retry && result.as_ref().is_err_and(Error::is_retryable))) {
-                Some(result) => return Ok(result?),
-                None => self.others.push_back(addr),
+            match result {
+                Some(Err(Failure::Client(error))) if error.is_retryable() && is_unreachable(&error) => {
+                    reason.get_or_insert(error.into());
+                }
+                Some(Err(failure)) if failure.is_temporary() => reason = Some(failure),
+                Some(result) => return result,
+                None => {}
             }
+            if let Some(reason) = reason.take_if(|_| !may_retry) {
+                return Err(reason);
+            }
+            self.others.push_back(addr);
         }
         Err(Failure::ClusterReplaced { addr: self.current.addr().to_owned() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_error_of_a_node_is_reported_instead_of_an_unreachable_address() {
+        let mut nodes = KnownNodes::new(Admin::new("127.0.0.1:1").expect("an address"));
+        let refused =
+            Failure::ImportRefused { line: 1, count: 1, key: "k".into(), detail: "no leader".into() };
+        let failure = nodes.repeat(async |_| Ok(()), Some(refused)).await.expect_err("no node responds");
+        assert!(failure.to_string().ends_with("no leader"), "{failure}");
     }
 }

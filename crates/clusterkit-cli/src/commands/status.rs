@@ -193,10 +193,15 @@ pub(crate) fn has_controller(status: &Status) -> bool {
     status.health.reasons.iter().all(|reason| reason.code != "no_controller")
 }
 
+/// Returns true if the node that reports `status` knows its cluster, and learns of its changes.
+pub(super) fn is_current(status: &Status) -> bool {
+    status.cluster.is_some() && has_controller(status)
+}
+
 /// Warns if the node's topology isn't kept up to date, so that a healthy partition in the output may be unavailable.
 pub(super) async fn warn_if_outdated(admin: &Admin) {
     if let Ok(status) = admin.status().await
-        && !(status.cluster.is_some() && has_controller(&status))
+        && !is_current(&status)
     {
         terminal::note(&format!("warning: this may be outdated; {}", status.health.sentence));
     }

@@ -81,7 +81,7 @@ fn wait_for_quit(ended: &CancellationToken) -> io::Result<()> {
 
 /// Updates the screen. Returns only if the terminal fails.
 async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, snapshot: Snapshot) -> io::Error {
-    let mut source = Source { current: first.clone(), first, snapshot, is_stale: false, attempts: 0 };
+    let mut source = Source::new(first, snapshot);
     loop {
         let stale = source.is_stale.then(|| source.snapshot.at.elapsed());
         if let Err(error) = screen.draw(|frame| draw(frame, &source.snapshot, stale)) {
@@ -98,6 +98,8 @@ struct Source {
     first: Admin,
     current: Admin,
     snapshot: Snapshot,
+    /// The latest status that names the cluster and its members. That of a starting node doesn't.
+    known: Status,
     /// True if the last update has failed.
     is_stale: bool,
     /// Number of times that another node was tried.
@@ -105,37 +107,47 @@ struct Source {
 }
 
 impl Source {
+    fn new(first: Admin, snapshot: Snapshot) -> Self {
+        let known = snapshot.status.clone();
+        Self { current: first.clone(), first, snapshot, known, is_stale: false, attempts: 0 }
+    }
+
     /// Gets a newer snapshot. Tries another node first if the current one has failed, or has no controller: it may be
     /// cut off or drained while the cluster works.
     async fn update(&mut self) {
-        if self.is_stale || !status::has_controller(&self.snapshot.status) {
+        if self.is_stale || !status::is_current(&self.snapshot.status) {
             let other = self.next_node();
-            let is_better = |newer: &Snapshot| self.is_stale || status::has_controller(&newer.status);
+            let is_better = |newer: &Snapshot| self.is_stale || status::is_current(&newer.status);
             if let Some(newer) = self.fetch_from(&other).await.filter(is_better) {
-                (self.current, self.snapshot, self.is_stale) = (other, newer, false);
-                return;
+                self.current = other;
+                return self.accept(newer);
             }
         }
         match self.fetch_from(&self.current).await {
-            Some(newer) => (self.snapshot, self.is_stale) = (newer, false),
+            Some(newer) => self.accept(newer),
             None => self.is_stale = true,
         }
     }
 
+    fn accept(&mut self, newer: Snapshot) {
+        if newer.status.cluster.is_some() {
+            self.known.clone_from(&newer.status);
+        }
+        (self.snapshot, self.is_stale) = (newer, false);
+    }
+
     fn next_node(&mut self) -> Admin {
-        let Status { nodes, node: own, .. } = &self.snapshot.status;
-        let others = nodes.iter().filter(|node| node.id != *own).map(|node| node.public_addr.as_str());
-        let addrs: Vec<_> = others.chain([self.first.addr()]).collect();
+        let others = self.known.nodes.iter().filter(|node| node.id != self.snapshot.status.node);
+        let addrs: Vec<_> = others.map(|node| node.public_addr.as_str()).chain([self.first.addr()]).collect();
         self.attempts += 1;
         self.first.at(addrs[(self.attempts - 1) % addrs.len()])
     }
 
-    /// Returns `None` if the node fails, belongs to another cluster, or doesn't know its cluster yet.
+    /// Returns `None` if the node fails, or belongs to another cluster.
     async fn fetch_from(&self, admin: &Admin) -> Option<Snapshot> {
         let newer = timeout(NODE_TIMEOUT, fetch(admin)).await.ok()?.ok()?;
-        let [known, found] =
-            [&self.snapshot, &newer].map(|of| of.status.cluster.as_ref().map(|cluster| &cluster.id));
-        (known.is_none() || known == found).then_some(newer)
+        let clusters = self.known.cluster.as_ref().zip(newer.status.cluster.as_ref());
+        clusters.is_none_or(|(known, found)| known.id == found.id).then_some(newer)
     }
 }
 
@@ -261,14 +273,15 @@ mod tests {
         own.nodes.push(NodeStatus { public_addr, ..NodeStatus::default() });
         let first = fake_node(own).await;
         let snapshot = fetch(&first).await.expect("a snapshot");
-        let mut source = Source { current: first.clone(), first, snapshot, is_stale, attempts: 0 };
+        let mut source = Source { is_stale, ..Source::new(first, snapshot) };
         source.update().await;
+        assert!(source.known.cluster.is_some(), "a starting node doesn't replace the known members");
         source.snapshot.status.node
     }
 
     #[tokio::test]
-    async fn a_failed_node_is_replaced_only_by_a_node_of_the_same_cluster() {
-        for (cluster, shown) in [(Some("x"), "b"), (Some("y"), "a"), (None, "a")] {
+    async fn a_failed_node_is_not_replaced_by_a_node_of_another_cluster() {
+        for (cluster, shown) in [(Some("x"), "b"), (Some("y"), "a"), (None, "b")] {
             assert_eq!(
                 shown_after_update(status("a", Some("x"), &[]), true, status("b", cluster, &[])).await,
                 shown

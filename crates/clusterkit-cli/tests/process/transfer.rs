@@ -413,15 +413,15 @@ fn a_long_request_waits_as_long_as_its_node_responds() {
     assert_eq!(busy.wait().code(), Some(0), "{}", busy.stderr());
 }
 
-#[test]
-fn a_graph_import_repeats_a_request_that_the_node_is_too_busy_for() {
+/// Imports `line` at a node that sends these `responses`, and returns the output.
+fn import_at_scripted_node(service: &str, line: &str, responses: [(u16, &'static str); 2]) -> String {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     let topology = call(&plan.http, "GET", "/v1/topology", &serde_json::Value::Null).json().to_string();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = listener.local_addr().expect("an address").to_string();
     thread::spawn(move || {
-        let mut responses = [(429, r#"{"code": "too_busy"}"#), (200, "{}")].into_iter();
+        let mut responses = responses.into_iter();
         while responses.len() > 0 {
             let (stream, _) = listener.accept()?;
             let is_topology = request(&stream)?.0.starts_with("GET /v1/topology");
@@ -431,10 +431,25 @@ fn a_graph_import_repeats_a_request_that_the_node_is_too_busy_for() {
         }
         io::Result::Ok(())
     });
-    let file = home.path().join("graph.ndjson");
-    std::fs::write(&file, r#"{"node": {"id": "a", "properties": {}}}"#).expect("a file");
-    let import = run(&["graph", "import", file.to_str().expect("text"), "--url", &addr]);
-    assert_eq!(import.stdout, "1 line imported\n", "{import:?}");
+    let file = home.path().join("lines.ndjson");
+    std::fs::write(&file, line).expect("a file");
+    run(&[service, "import", file.to_str().expect("text"), "--url", &addr]).stdout
+}
+
+#[test]
+fn a_graph_import_repeats_a_request_that_the_node_is_too_busy_for() {
+    let (line, busy) = (r#"{"node": {"id": "a", "properties": {}}}"#, r#"{"code": "too_busy"}"#);
+    assert_eq!(import_at_scripted_node("graph", line, [(429, busy), (200, "{}")]), "1 line imported\n");
+}
+
+#[test]
+fn an_import_repeats_keys_whose_partition_was_unavailable() {
+    let refused = r#"{"results": [{"error": {"code": "unavailable", "detail": ""}}], "places": []}"#;
+    let responses = [(200, refused), (200, r#"{"results": [{}], "places": []}"#)];
+    assert_eq!(
+        import_at_scripted_node("kv", r#"{"key": "k", "value_base64": ""}"#, responses),
+        "1 key imported\n"
+    );
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clusterkit_bulk::transfer::kv::{Line, put};
+use clusterkit_client::Admin;
 
 use super::super::Target;
 use super::super::failover::KnownNodes;
@@ -32,7 +33,7 @@ pub(super) async fn import(file: &Path, offset: u64, to: &KvRemote) -> Result {
             if lines.is_empty() {
                 return Ok(());
             }
-            send(&mut nodes, &path, &lines, input.line).await?;
+            nodes.request(async |admin| send(admin, &path, &lines, input.line).await).await?;
             progress.advance(lines.len(), input.offset);
         }
     };
@@ -58,9 +59,8 @@ fn resume(file: &Path, to: &KvRemote, offset: u64, failure: &Failure) -> Option<
 }
 
 /// Sends a batch whose last line has the number `line`.
-async fn send(nodes: &mut KnownNodes, path: &str, lines: &[Line], line: u64) -> Result {
-    let response = nodes.request(async |admin| put(admin, path, lines).await).await?;
-    let results = lines.iter().zip(response.results);
+async fn send(admin: &Admin, path: &str, lines: &[Line], line: u64) -> Result {
+    let results = lines.iter().zip(put(admin, path, lines).await?.results);
     let mut failed = results.filter_map(|(line, result)| Some((line, result.error?)));
     let Some((first, error)) = failed.next() else { return Ok(()) };
     let key = name(first.key.as_deref(), first.key_base64.as_deref()).to_string();
