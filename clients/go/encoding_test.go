@@ -45,7 +45,7 @@ func TestPropertiesKeepTheirTypes(t *testing.T) {
 
 func TestLargeFloatsAreNotWrittenAsIntegers(t *testing.T) {
 	text, _ := json.Marshal(Properties{"f": 1e19, "g": float32(1 << 63)})
-	expect(t, "JSON", string(text), `{"f":1e+19,"g":9.223372036854776e+18}`)
+	expect(t, "JSON", string(text), `{"f":1e+19,"g":9.223372e+18}`)
 }
 
 type hexText string
@@ -76,4 +76,18 @@ func TestBytesStayBytesInTypedSlicesAndMaps(t *testing.T) {
 func TestAnEmptyCIDDoesNotRemoveTheCondition(t *testing.T) {
 	text, _ := json.Marshal(DeleteNode("a").Expect(""))
 	expect(t, "JSON", string(text), `{"delete_node":{"id":"a","expect":""}}`)
+}
+
+type secret string
+
+func (*secret) MarshalText() ([]byte, error) { return []byte("***"), nil }
+
+func TestNamedTypesAreLeftToEncodingJSON(t *testing.T) {
+	text, _ := json.Marshal(Properties{"a": []secret{"password"}})
+	expect(t, "JSON", string(text), `{"a":["***"]}`)
+	type tree map[string]tree
+	cycle := tree{}
+	cycle["a"] = cycle
+	_, err := json.Marshal(Properties{"a": cycle})
+	expect(t, "refused", err != nil, true)
 }

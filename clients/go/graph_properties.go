@@ -2,7 +2,6 @@ package clusterkit
 
 import (
 	"bytes"
-	"encoding"
 	"encoding/base64"
 	"encoding/json"
 	"math"
@@ -16,8 +15,9 @@ type CID string
 // Properties has the properties of a node or edge, by name.
 //
 // Values are read as nil, bool, int64, float64, string, []byte, [CID], []any and map[string]any. These types can be
-// written, too, also in typed slices and maps. Others are written as encoding/json does: in a struct, bytes become text
-// and invalid UTF-8 is replaced. A float64 without a fraction may be stored as an integer.
+// written, too, also in slices and maps with string keys, such as [][]byte. Others, including your own named types, are
+// written as encoding/json does: bytes in them become text, and in structs invalid UTF-8 is replaced.
+// A float64 without a fraction may be stored as an integer.
 type Properties map[string]any
 
 // MarshalJSON writes the properties as DAG-JSON.
@@ -42,25 +42,22 @@ func toDAG(value any) any {
 	case float32, float64:
 		// Without an exponent, the node would take a large float for an exact integer.
 		if float := reflect.ValueOf(value).Float(); math.Abs(float) > 1<<53 && !math.IsInf(float, 0) {
-			return json.Number(strconv.FormatFloat(float, 'e', -1, 64))
+			return json.Number(strconv.FormatFloat(float, 'e', -1, reflect.TypeOf(value).Bits()))
 		}
 	}
 	return convertElements(untyped(value), toDAG)
 }
 
 // untyped converts slices and maps such as [][]byte to []any and map[string]any, so that their elements are converted.
+// Named types are left to encoding/json, because they can have marshalers, or contain themselves.
 func untyped(value any) any {
-	switch value.(type) {
-	case []any, map[string]any, json.Marshaler, encoding.TextMarshaler:
-		return value
-	}
 	typed := reflect.ValueOf(value)
-	if typed.Kind() != reflect.Slice && typed.Kind() != reflect.Map || typed.IsNil() {
+	if typed.Kind() != reflect.Slice && typed.Kind() != reflect.Map || typed.IsNil() || typed.Type().Name() != "" {
 		return value
 	}
-	switch element := typed.Type().Elem().Kind(); {
-	case element == reflect.Uint8 || element == reflect.Struct:
-		return value // Methods with pointer receivers may write structs.
+	switch element := typed.Type().Elem(); {
+	case element.Kind() == reflect.Interface || element.PkgPath() != "" && element != reflect.TypeFor[CID]():
+		return value
 	case typed.Kind() == reflect.Slice:
 		list := make([]any, typed.Len())
 		for i := range list {

@@ -243,7 +243,10 @@ func graphOperation(named map[string]graphFields) (operation clusterkit.GraphOpe
 			"create_edge": clusterkit.CreateEdge(f.ID, f.Label, f.From, f.To, f.Properties),
 			"update_edge": clusterkit.UpdateEdge(f.ID, f.Properties),
 			"delete_edge": clusterkit.DeleteEdge(f.ID),
-		}[name].Expect(f.Expect)
+		}[name]
+		if f.Expect != "" {
+			operation = operation.Expect(f.Expect)
+		}
 	}
 	return operation
 }

@@ -6,6 +6,7 @@ import pickle
 import signal
 import threading
 import unittest
+from functools import partial
 from importlib.metadata import version
 from typing import Any
 from unittest.mock import MagicMock, patch
@@ -48,11 +49,13 @@ class ArgumentTest(unittest.TestCase):
         cases: list[tuple[Any, object, str]] = [
             (ck.Client("a:1"), lambda _: None, r"define `handler\(job, cancelled\)`"),
             (ck.Client("a:1"), asynchronous, "use it with AsyncClient"),
+            (ck.Client("a:1"), partial(asynchronous), "use it with AsyncClient"),
             (ck.AsyncClient("a:1"), asynchronous, r"define `handler\(job\)`"),
         ]
         for client, handler, advice in cases:
             self.assertRaisesRegex(ck.InvalidArgumentError, advice, client.queue("q").worker, handler)
         ck.Client("a:1").queue("q").worker(MagicMock(spec=lambda job, cancelled: None))
+        ck.Client("a:1").queue("q").worker(MagicMock())
 
     def test_a_batch_of_the_wrong_shape_is_refused(self) -> None:
         client = ck.Client("127.0.0.1:1", timeout=0)

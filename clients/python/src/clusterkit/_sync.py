@@ -21,7 +21,7 @@ from ._scope import Ack
 from ._settings import CertificateAuthority
 from ._watch import AsyncWatch, Change
 from ._wire import Data, Duration
-from ._worker import AsyncWorker, check_handler, is_function
+from ._worker import AsyncWorker, check_handler, is_mock
 from .errors import InvalidArgumentError
 
 _ASYNC_HANDLER = "the handler is a coroutine function; use it with AsyncClient"
@@ -63,7 +63,7 @@ class Worker(Blocking[AsyncWorker]):
         visibility: Duration,
     ) -> None:
         check_handler(handler, "job", "cancelled")
-        if is_function(handler) and inspect.iscoroutinefunction(handler):
+        if not is_mock(handler) and inspect.iscoroutinefunction(handler):
             raise InvalidArgumentError(_ASYNC_HANDLER)
         super().__init__(queue.worker(self._handle, concurrency=concurrency, visibility=visibility))
         self._handler, self._concurrency = handler, concurrency

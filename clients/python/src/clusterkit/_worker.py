@@ -6,7 +6,6 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from time import monotonic
-from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any
 
 from ._job import Job
@@ -177,18 +176,20 @@ class AsyncWorker:
             await asyncio.sleep(WORKER_PAUSE)
 
 
-def is_function(handler: object) -> bool:
-    """Returns True if `inspect` describes the handler reliably. Mocks, for example, only pretend to be functions."""
-    return type(handler) in (FunctionType, MethodType)
+def is_mock(handler: object) -> bool:
+    """Returns True if the handler pretends to be of another class. `inspect` then describes it wrongly."""
+    return handler.__class__ is not type(handler)
 
 
 def check_handler(handler: object, *parameters: str) -> None:
     """Refuses a handler that would fail every job, because it can't be called with these arguments."""
     if not callable(handler):
         raise InvalidArgumentError("the handler isn't callable; pass a function that processes a job")
+    if is_mock(handler):
+        return
     try:
-        if is_function(handler):
-            # A decorator may supply further arguments.
+        # A decorator may supply further arguments. Some built-in functions have no signature.
+        with suppress(ValueError):
             inspect.signature(handler, follow_wrapped=False).bind(*parameters)
     except TypeError as error:
         expected = f"handler({', '.join(parameters)})"
