@@ -126,7 +126,7 @@ pub(crate) enum Failure {
     ImportOffset { offset: u64 },
     /// Some keys of an import could not be set. The others are set.
     #[error("{count} of the keys up to line {line} were not set; the first is {key:?}: {detail}")]
-    ImportRefused { line: u64, count: usize, key: String, detail: String },
+    ImportRefused { line: u64, count: usize, key: String, detail: String, is_invalid: bool },
     /// An import has left out edges that the cluster refuses. All other lines are stored.
     #[error(
         "left out {}, such as {first}; all other lines are stored; correct these edges, and import again",
@@ -249,9 +249,9 @@ impl Failure {
         matches!(self, Self::Client(Error::InvalidArgument { .. }))
     }
 
-    /// Returns true if the same request may succeed later. An import checks its keys, so refusals come from their partitions.
+    /// Returns true if the same request may succeed later.
     pub(crate) fn is_temporary(&self) -> bool {
-        matches!(self, Self::ImportRefused { .. })
+        matches!(self, Self::ImportRefused { is_invalid: false, .. })
             || matches!(self, Self::Client(error) if error.is_retryable())
     }
 

@@ -155,8 +155,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_error_of_a_node_is_reported_instead_of_an_unreachable_address() {
         let mut nodes = KnownNodes::new(Admin::new("127.0.0.1:1").expect("an address"));
-        let refused =
-            Failure::ImportRefused { line: 1, count: 1, key: "k".into(), detail: "no leader".into() };
+        let refused = Failure::ImportRefused {
+            line: 1,
+            count: 1,
+            key: "k".into(),
+            detail: "no leader".into(),
+            is_invalid: false,
+        };
         let failure = nodes.repeat(async |_| Ok(()), Some(refused)).await.expect_err("no node responds");
         assert!(failure.to_string().ends_with("no leader"), "{failure}");
     }

@@ -443,6 +443,13 @@ fn a_graph_import_repeats_a_request_that_the_node_is_too_busy_for() {
 }
 
 #[test]
+fn an_import_does_not_repeat_an_invalid_key() {
+    let refused = r#"{"results": [{"error": {"code": "invalid_value", "detail": ""}}], "places": []}"#;
+    let responses = [(200, refused), (200, r#"{"results": [{}], "places": []}"#)];
+    assert_eq!(import_at_scripted_node("kv", r#"{"key": "k", "value_base64": ""}"#, responses), "");
+}
+
+#[test]
 fn an_import_repeats_keys_whose_partition_was_unavailable() {
     let refused = r#"{"results": [{"error": {"code": "unavailable", "detail": ""}}], "places": []}"#;
     let responses = [(200, refused), (200, r#"{"results": [{}], "places": []}"#)];

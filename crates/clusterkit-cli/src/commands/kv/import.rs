@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use clusterkit_api::code;
 use clusterkit_bulk::transfer::kv::{Line, put};
 use clusterkit_client::Admin;
 
@@ -65,5 +66,6 @@ async fn send(admin: &Admin, path: &str, lines: &[Line], line: u64) -> Result {
     let Some((first, error)) = failed.next() else { return Ok(()) };
     let key = name(first.key.as_deref(), first.key_base64.as_deref()).to_string();
     let count = 1 + failed.count();
-    Err(Failure::ImportRefused { line, count, key, detail: error.detail })
+    let is_invalid = [code::INVALID_VALUE, code::TOO_LARGE].iter().any(|code| code.name() == error.code);
+    Err(Failure::ImportRefused { line, count, key, detail: error.detail, is_invalid })
 }
