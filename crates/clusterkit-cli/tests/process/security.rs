@@ -342,6 +342,32 @@ async fn requests_with_too_many_values_are_refused_before_they_are_decoded() {
 }
 
 #[test]
+fn a_node_that_has_missed_a_revocation_does_not_change_the_cluster() {
+    let mut cluster = SecureCluster::start(3);
+    cluster.admin(&["user", "set", "ann", "--role", "admin"]);
+    let token =
+        Credential::Token(cluster.admin(&["token", "create", "--user", "ann"]).stdout.trim().to_owned());
+    assert_eq!(cluster.command(2, &token, &["status", "--wait", "healthy"]).code, Some(0));
+    eventually("three voters", || {
+        let status = cluster.admin(&["node", "list"]).stdout;
+        (status.matches("voter").count() == 2 && status.contains("controller")).then_some(())
+    });
+    // In an orderly stop, the node stores the token.
+    cluster.nodes[2].terminate();
+    cluster.admin(&["user", "delete", "ann"]);
+    cluster.nodes.iter_mut().for_each(Running::kill);
+    cluster.nodes[2] = cluster.plans[2].start();
+    let drain = || cluster.command(2, &token, &["node", "drain", "node-2", "--no-wait"]);
+    eventually("a node without a majority", || (drain().code == Some(1)).then_some(()));
+    let _majority = cluster.plans[0].start();
+    eventually("the refusal of the token", || {
+        let refused = drain();
+        assert_ne!(refused.code, Some(0), "{refused:?}");
+        refused.stderr.contains("revoked").then_some(())
+    });
+}
+
+#[test]
 fn an_access_key_that_is_revoked_during_the_upload_is_refused() {
     let cluster = SecureCluster::start(1);
     cluster.user("ann", "*:default:write");

@@ -49,7 +49,8 @@ pub enum Requirement {
         /// cover it.
         action_header: &'static str,
     },
-    /// A credential with the given permission for the cluster itself.
+    /// A credential with the given permission for the cluster itself. For a change that needs [`Verb::Admin`], the node
+    /// first asks the controller whether the token was revoked, and responds with 503 if there is no controller.
     Cluster(Verb),
     /// The certificate of a node, or the permission to administer the cluster.
     Node,
@@ -190,7 +191,12 @@ async fn authenticate(
         return Err(unauthenticated("the header `authorization` has no bearer token"));
     }
     let hash = hash_token(token.trim_ascii());
-    let user = find_user(shared, hash..=hash).await?;
+    let mut user = find_user(shared, hash..=hash).await?;
+    // A node that was cut off may have missed the revocation, and the change would outlast that moment.
+    if user.is_some() && requirement == Requirement::Cluster(Verb::Admin) && !request.method().is_safe() {
+        shared.confirm_access_for_change().await?;
+        user = find_user(shared, hash..=hash).await?;
+    }
     user.map(of_user).ok_or_else(|| unauthenticated("the token is unknown, expired or revoked"))
 }
 

@@ -398,6 +398,18 @@ impl Shared {
         self.has_controller() && timeout(CONFIRM_TIMEOUT, confirmed).await == Ok(Some(()))
     }
 
+    /// Like [`Self::confirm_access`], but waits for a controller as long as a change of the cluster does.
+    pub(crate) async fn confirm_access_for_change(&self) -> Result<(), ChangeError> {
+        let since = Instant::now();
+        while !self.confirm_access(since).await {
+            if since.elapsed() >= CONTROLLER_TIMEOUT {
+                return Err(ChangeError::NoController);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
     /// Asks the controller until it responds. The caller limits the time.
     async fn ask_access_version(&self) -> u64 {
         loop {
