@@ -40,6 +40,11 @@ pub fn start(level: &str, output: Output) -> Result<(), InvalidLevel> {
     Ok(())
 }
 
+/// Starts to log warnings as text to standard error, for commands whose standard output has other content.
+pub fn start_warnings() {
+    registry().with(LevelFilter::WARN).with(fmt::layer().with_writer(io::stderr).with_ansi(false)).init();
+}
+
 fn filter(level: &str) -> Result<Targets, InvalidLevel> {
     let directives: Option<Vec<String>> = level.split(',').map(str::trim).map(directive).collect();
     let unknown = || InvalidLevel("use error, warn, info, debug, trace, off or module=level".to_owned());

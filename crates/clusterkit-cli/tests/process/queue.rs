@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -302,6 +304,46 @@ fn a_worker_runs_a_command_for_each_job_and_repeats_failed_ones() {
         (shown["totals"]["acked"] == 3 && shown["totals"]["nacked"] == 1).then_some(())
     });
     assert!(worker.terminate().success(), "the worker stops cleanly on SIGTERM");
+}
+
+/// Starts a worker for the queue `q`, with one job that doesn't fit into a pipe. Nobody reads its standard error.
+fn worker_with_a_large_job(plan: &NodePlan, script: &str) -> Child {
+    fine(&plan.http, "POST", "/v1/queues/q/enqueue", &json!({ "payload": "x".repeat(200_000) }));
+    let args = ["queue", "worker", "q", "--visibility", "6s", "--exec", script, "--url", &plan.http];
+    clusterkit(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started")
+}
+
+#[test]
+fn a_worker_kills_a_command_that_has_lost_its_lease_while_standard_error_blocks() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let fifo = home.path().join("fifo");
+    let script = format!("mkfifo '{0}'; echo started; exec cat 3>'{0}' >&2", fifo.display());
+    let mut worker = worker_with_a_large_job(&plan, &script);
+    first_line(worker.stdout.take());
+    let held = File::open(fifo).expect("the command opens the other end");
+    let reading = std::thread::spawn(move || std::io::read_to_string(held));
+    assert_eq!(plan.ask(&["queue", "purge", "q", "--yes"]).code, Some(0));
+    eventually("the end of the command", || reading.is_finished().then_some(()));
+    let warning = first_line(worker.stderr.take());
+    worker.kill().and_then(|()| worker.wait()).expect("ended");
+    assert!(warning.contains("lost a lease"), "{}", warning.trim_start_matches(['"', 'x']));
+}
+
+#[test]
+fn a_worker_acknowledges_a_job_whose_input_a_background_process_keeps_open() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    // The background process ends with the test, when its output is closed.
+    let mut worker = worker_with_a_large_job(&plan, "exec 3<&0; yes <&3 &");
+    eventually("the acknowledgement", || {
+        (fine(&plan.http, "GET", "/v1/queues/q", &Value::Null)["totals"]["acked"] == 1).then_some(())
+    });
+    worker.kill().and_then(|()| worker.wait()).expect("ended");
+}
+
+fn first_line(pipe: Option<impl Read>) -> String {
+    BufReader::new(pipe.expect("a pipe")).lines().next().expect("a line").expect("text")
 }
 
 pub(crate) async fn connect(plans: &[NodePlan]) -> Client {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clusterkit_api::queue::limits::{JOBS_MAX, REASON_BYTES_MAX};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tracing::warn;
 
 use super::{Job, LeaseOptions, Queue};
 use crate::error::Error;
@@ -54,6 +55,8 @@ impl Default for WorkerOptions {
 ///   another worker may have the job.
 /// - Each job is processed at least once, and more than once only after a failure. So handlers must be
 ///   idempotent.
+/// - Lost leases, results that can't be reported and the first of a series of temporary errors are logged with
+///   [`tracing`], as warnings.
 #[derive(Debug)]
 pub struct Worker<H> {
     queue: Queue,
@@ -81,7 +84,7 @@ where
     /// queues. The worker finishes the running jobs first.
     pub async fn run_until(self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         let (mut running, mut stop) = (JoinSet::new(), pin!(stop));
-        let mut may_be_ready = true;
+        let (mut may_be_ready, mut is_failing) = (true, false);
         let outcome = loop {
             let waited = tokio::select! {
                 biased;
@@ -94,11 +97,14 @@ where
                 Ok(()) => self.take(&mut running).await,
                 Err(error) => Err(error),
             };
-            may_be_ready = match taken {
-                Ok(jobs) => jobs > 0,
+            (may_be_ready, is_failing) = match taken {
+                Ok(jobs) => (jobs > 0, false),
                 Err(error) if error.is_retryable() => {
+                    if !is_failing {
+                        warn!(%error, "could not lease jobs; trying again");
+                    }
                     sleep(WORKER_PAUSE).await;
-                    true
+                    (true, true)
                 }
                 Err(error) => break Err(error),
             };
@@ -171,7 +177,10 @@ impl RunningJob {
         handling.spawn(async move { handler(job).await.map_err(|error| error.to_string()) });
         let outcome = tokio::select! {
             Some(outcome) = handling.join_next() => outcome,
-            () = self.hold() => return,
+            () = self.hold() => {
+                handling.shutdown().await;
+                return warn!(job = %self.job.id, "lost a lease, and cancelled its handler; if frequent, raise the visibility");
+            }
         };
         self.end(outcome.unwrap_or_else(|_| {
             Err("the handler panicked; see the panic message in the worker's output".to_owned())
@@ -208,7 +217,10 @@ impl RunningJob {
             };
             match reported {
                 Err(error) if error.is_retryable() && Instant::now() < until => sleep(WORKER_PAUSE).await,
-                _ => return,
+                Err(error) => {
+                    return warn!(job = %self.job.id, %error, "could not report a result; the job may run again");
+                }
+                Ok(()) => return,
             }
         }
     }

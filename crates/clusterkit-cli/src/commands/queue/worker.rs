@@ -1,10 +1,11 @@
 //! `clusterkit queue worker`: runs a shell command for each job.
 
-use std::io::Write as _;
+use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
 use clusterkit_client::{Client, Job, WorkerOptions};
+use futures_util::future::join;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, Command};
@@ -16,6 +17,7 @@ use crate::failure::{self, Failure};
 use crate::terminal::Signals;
 
 pub(super) async fn worker(options: Worker, to: &KvRemote) -> failure::Result {
+    clusterkit_server::logging::start_warnings();
     let stops = [SignalKind::interrupt(), SignalKind::terminate()];
     let mut signals = Signals::listen(stops).map_err(Failure::Runtime)?;
     let (url, credentials) = crate::commands::context::resolve(&to.remote.endpoint)?;
@@ -51,17 +53,18 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
     let errors = child.stderr.take().expect("the pipe was requested");
     // The command may end before it has read the whole payload.
     let feeding = async move { drop(input.write_all(&job.payload).await) };
-    let ending = async {
-        let (status, ()) = tokio::join!(child.wait(), feeding);
-        // Background processes of the command can keep its standard error open, so there is a time limit.
-        tokio::time::sleep(STDERR_DRAIN_TIME).await;
-        status
-    };
     let mut tail = Vec::new();
-    let status = tokio::select! {
-        status = ending => status,
-        // The command may continue after it has closed its standard error.
-        never = async { pass_on(errors, &mut tail).await; std::future::pending().await } => never,
+    let status = {
+        let mut piping = pin!(join(feeding, pass_on(errors, &mut tail)));
+        tokio::select! {
+            // The command may continue after it has closed its pipes.
+            _ = &mut piping => child.wait().await,
+            status = child.wait() => {
+                // Background processes of the command can keep the pipes open, so there is a time limit.
+                drop(tokio::time::timeout(STDERR_DRAIN_TIME, piping).await);
+                status
+            }
+        }
     };
     let status = status.map_err(|error| error.to_string())?;
     group.0 = None;
@@ -73,21 +76,22 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
     Err(last.map_or_else(|| status.to_string(), |line| format!("{line} ({status})")))
 }
 
-/// Time to read the rest of standard error after a command has ended.
-const STDERR_DRAIN_TIME: Duration = Duration::from_millis(20);
+/// Maximum time to read the rest of standard error after a command has ended.
+const STDERR_DRAIN_TIME: Duration = Duration::from_secs(1);
 /// Size of the end of standard error that is kept for the failure reason, in bytes.
 const TAIL_BYTES: usize = 512;
 
 /// Forwards standard error of a command, and keeps its end in `tail`.
 async fn pass_on(mut errors: ChildStderr, tail: &mut Vec<u8>) {
-    let mut buffer = [0; 4_096];
+    // A blocking write would stop the extension of leases while nobody reads the worker's standard error.
+    let (mut buffer, mut out) = ([0; 4_096], tokio::io::stderr());
     while let Ok(count @ 1..) = errors.read(&mut buffer).await {
         let part = &buffer[..count];
-        // If standard error of the worker is closed, the failure reason still has the text.
-        drop(std::io::stderr().write_all(part));
         tail.extend_from_slice(part);
         let excess = tail.len().saturating_sub(TAIL_BYTES);
         tail.drain(..excess);
+        // If standard error of the worker is closed, the failure reason still has the text.
+        drop((out.write_all(part).await, out.flush().await));
     }
 }
 
