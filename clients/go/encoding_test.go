@@ -68,7 +68,7 @@ func TestStringsThatAreNotUTF8AreRefused(t *testing.T) {
 }
 
 func TestBytesStayBytesInTypedSlicesAndMaps(t *testing.T) {
-	filters := []map[string][][]byte{{"values": {{0, 1}}}}
+	filters := []map[CID]any{{"values": [][]byte{{0, 1}}}}
 	text, _ := json.Marshal(Properties{"a": filters, "b": json.RawMessage("[1]"), "c": []int(nil)})
 	expect(t, "JSON", string(text), `{"a":[{"values":[{"/":{"bytes":"AAE"}}]}],"b":[1],"c":null}`)
 }

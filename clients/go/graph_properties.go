@@ -56,7 +56,7 @@ func untyped(value any) any {
 		return value
 	}
 	switch element := typed.Type().Elem(); {
-	case element.Kind() == reflect.Interface || element.PkgPath() != "" && element != reflect.TypeFor[CID]():
+	case element.PkgPath() != "" && element != reflect.TypeFor[CID]():
 		return value
 	case typed.Kind() == reflect.Slice:
 		list := make([]any, typed.Len())
