@@ -1,15 +1,14 @@
 //! `clusterkit queue worker`: runs a shell command for each job.
 
-use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
 use clusterkit_client::{Client, Job, WorkerOptions};
-use futures_util::future::join;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, Command};
 use tokio::signal::unix::SignalKind;
+use tokio_util::sync::CancellationToken;
 
 use crate::cli::{KvRemote, Worker};
 use crate::config::environment;
@@ -53,19 +52,17 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
     let errors = child.stderr.take().expect("the pipe was requested");
     // The command may end before it has read the whole payload.
     let feeding = async move { drop(input.write_all(&job.payload).await) };
-    let mut tail = Vec::new();
-    let status = {
-        let mut piping = pin!(join(feeding, pass_on(errors, &mut tail)));
-        tokio::select! {
-            // The command may continue after it has closed its pipes.
-            _ = &mut piping => child.wait().await,
-            status = child.wait() => {
-                // Background processes of the command can keep the pipes open, so there is a time limit.
-                drop(tokio::time::timeout(STDERR_DRAIN_TIME, piping).await);
-                status
-            }
-        }
+    let ended = CancellationToken::new();
+    let waiting = async {
+        let status = tokio::select! {
+            status = child.wait() => status,
+            () = feeding => child.wait().await,
+        };
+        tokio::time::sleep(STDERR_DRAIN_TIME).await;
+        ended.cancel();
+        status
     };
+    let (status, tail) = tokio::join!(waiting, pass_on(errors, &ended));
     let status = status.map_err(|error| error.to_string())?;
     group.0 = None;
     if status.success() {
@@ -76,22 +73,33 @@ async fn run(command: String, queue: String, job: Job) -> Result<(), String> {
     Err(last.map_or_else(|| status.to_string(), |line| format!("{line} ({status})")))
 }
 
-/// Maximum time to read the rest of standard error after a command has ended.
-const STDERR_DRAIN_TIME: Duration = Duration::from_secs(1);
+/// Time for the last output of a command to become readable.
+const STDERR_DRAIN_TIME: Duration = Duration::from_millis(20);
+/// Maximum number of bytes that are read after that time: the largest capacity of a pipe.
+const STDERR_DRAIN_BYTES_MAX: u64 = 1 << 20;
 /// Size of the end of standard error that is kept for the failure reason, in bytes.
 const TAIL_BYTES: usize = 512;
 
-/// Forwards standard error of a command, and keeps its end in `tail`.
-async fn pass_on(mut errors: ChildStderr, tail: &mut Vec<u8>) {
+/// Forwards standard error of a command, and returns its end. Once the command has `ended`, doesn't wait for more, because
+/// its background processes can keep the pipe open.
+async fn pass_on(errors: ChildStderr, ended: &CancellationToken) -> Vec<u8> {
+    let (mut errors, mut buffer, mut tail) = (errors.take(u64::MAX), [0; 4_096], Vec::new());
     // A blocking write would stop the extension of leases while nobody reads the worker's standard error.
-    let (mut buffer, mut out) = ([0; 4_096], tokio::io::stderr());
-    while let Ok(count @ 1..) = errors.read(&mut buffer).await {
-        let part = &buffer[..count];
-        tail.extend_from_slice(part);
-        let excess = tail.len().saturating_sub(TAIL_BYTES);
-        tail.drain(..excess);
+    let mut out = tokio::io::stderr();
+    loop {
+        if ended.is_cancelled() {
+            errors.set_limit(errors.limit().min(STDERR_DRAIN_BYTES_MAX));
+        }
+        let read = tokio::select! {
+            biased;
+            read = errors.read(&mut buffer) => read,
+            () = ended.cancelled() => return tail,
+        };
+        let Ok(count @ 1..) = read else { return tail };
+        tail.extend_from_slice(&buffer[..count]);
+        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
         // If standard error of the worker is closed, the failure reason still has the text.
-        drop((out.write_all(part).await, out.flush().await));
+        drop((out.write_all(&buffer[..count]).await, out.flush().await));
     }
 }
 
