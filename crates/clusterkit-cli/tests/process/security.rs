@@ -368,6 +368,16 @@ fn a_node_that_has_missed_a_revocation_does_not_change_the_cluster() {
 }
 
 #[test]
+fn a_drained_node_accepts_the_command_to_rejoin_with_a_token() {
+    let mut cluster = SecureCluster::start(2);
+    cluster.admin(&["node", "drain", "node-2"]);
+    cluster.nodes[1].wait();
+    cluster.nodes[1] = cluster.plans[1].start();
+    let rejoin = || cluster.command(1, &cluster.founder(), &["node", "rejoin", "node-2"]).code;
+    eventually("the command to succeed", || (rejoin() == Some(0)).then_some(()));
+}
+
+#[test]
 fn an_access_key_that_is_revoked_during_the_upload_is_refused() {
     let cluster = SecureCluster::start(1);
     cluster.user("ann", "*:default:write");

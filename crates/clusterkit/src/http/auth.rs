@@ -21,7 +21,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use super::limits::{NEW_TOKEN_WAIT, REVOCATION_GRACE, SIGNED_BODY_BYTES_MAX};
 use super::signature::{Signature, access_key};
 use super::{ClientId, Problem, code, memory, read_body};
-use crate::node::Shared;
+use crate::node::{CONTROLLER_TIMEOUT, Shared};
 use crate::security::{
     Authenticated, CLUSTER_SERVICE, Denied, Directory, Kind, Principal, TokenUser, Verb, hash_token,
     log_denial,
@@ -194,7 +194,10 @@ async fn authenticate(
     let mut user = find_user(shared, hash..=hash).await?;
     // A node that was cut off may have missed the revocation, and the change would outlast that moment.
     if user.is_some() && requirement == Requirement::Cluster(Verb::Admin) && !request.method().is_safe() {
-        shared.confirm_access_for_change().await?;
+        if !shared.confirm_access_within(Instant::now(), CONTROLLER_TIMEOUT).await {
+            let detail = "this node can't check the token, because it lags or reaches no controller; nothing changed, try again or use another node";
+            return Err(Problem::new(code::NO_CONTROLLER, detail));
+        }
         user = find_user(shared, hash..=hash).await?;
     }
     user.map(of_user).ok_or_else(|| unauthenticated("the token is unknown, expired or revoked"))

@@ -384,6 +384,11 @@ impl Shared {
     /// Waits until this node has adopted every change of [`Access`] that was acknowledged before `since`. Only then
     /// may it refuse a token that it doesn't know. Returns false if there is no controller, or this node lags.
     pub(crate) async fn confirm_access(&self, since: Instant) -> bool {
+        self.has_controller() && self.confirm_access_within(since, CONFIRM_TIMEOUT).await
+    }
+
+    /// Like [`Self::confirm_access`], but also asks while the controller is being elected, or this node has left.
+    pub(crate) async fn confirm_access_within(&self, since: Instant, patience: Duration) -> bool {
         let confirmed = async {
             // Strangers can cause these requests, so there is one at a time, and waiting callers share its result.
             let mut confirmed_at = self.access_confirmed_at.lock().await;
@@ -395,19 +400,7 @@ impl Shared {
             }
             Some(())
         };
-        self.has_controller() && timeout(CONFIRM_TIMEOUT, confirmed).await == Ok(Some(()))
-    }
-
-    /// Like [`Self::confirm_access`], but waits for a controller as long as a change of the cluster does.
-    pub(crate) async fn confirm_access_for_change(&self) -> Result<(), ChangeError> {
-        let since = Instant::now();
-        while !self.confirm_access(since).await {
-            if since.elapsed() >= CONTROLLER_TIMEOUT {
-                return Err(ChangeError::NoController);
-            }
-            sleep(RETRY_PAUSE).await;
-        }
-        Ok(())
+        timeout(patience, confirmed).await == Ok(Some(()))
     }
 
     /// Asks the controller until it responds. The caller limits the time.

@@ -23,5 +23,5 @@ mod stop;
 pub(crate) use self::identity::{DataDir, Membership};
 pub(crate) use self::lifecycle::{MEMBERS_FILE, launch, random_u64};
 pub(crate) use self::notes::KnownMembers;
-pub(crate) use self::shared::{Phase, Shared, StopReason};
+pub(crate) use self::shared::{CONTROLLER_TIMEOUT, Phase, Shared, StopReason};
 pub use self::starting::StartWait;
