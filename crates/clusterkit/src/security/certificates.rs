@@ -15,6 +15,7 @@ use rcgen::{
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 
+use super::CertificateFiles;
 use crate::net::WallTime;
 
 /// Lifetime of a CA: ten years.
@@ -31,10 +32,16 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub(crate) enum CertificateError {
     #[error("cannot create a certificate: {0}; retry, and report a bug if it fails again")]
     Create(#[from] rcgen::Error),
-    #[error("{} has expired or is not valid yet; renew the certificate, or check the clock", file.display())]
-    Dates { file: PathBuf },
     #[error("cannot read {}: {source}; check the path and its permissions", file.display())]
     File { file: PathBuf, source: io::Error },
+    #[error("other machines would refuse the certificate in {}: {source}; {advice}", file.display())]
+    Invalid { file: PathBuf, source: rustls::Error, advice: &'static str },
+    #[error(
+        "cannot use the key in {} with the certificate in {}: {source}; check that they match, and that the key is RSA of 2,048 bits \
+         or more, P-256, P-384 or Ed25519",
+        files.key.display(), files.certificate.display()
+    )]
+    Key { files: CertificateFiles, source: rustls::Error },
     #[error("{} has no {what} in PEM format; check the file", file.display())]
     Pem { file: PathBuf, what: &'static str },
     #[error("the operating system returned no random bytes: {0}; check that getrandom is allowed")]

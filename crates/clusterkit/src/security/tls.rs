@@ -8,11 +8,13 @@ use std::{fs, io};
 
 use clusterkit_core::access::Authority;
 use parking_lot::Mutex;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, ConfigBuilder, RootCertStore, ServerConfig};
@@ -20,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{CertificateError, Credentials, Subject, issue, node_uri_prefix};
-use super::verifier::{KeyPin, NodeVerifier, Trust, expiry, is_out_of_date, node_of};
+use super::verifier::{KeyPin, NodeVerifier, Trust, expiry, node_of, server_defect};
 use super::{CertificateFiles, Security};
 use crate::net::{Clock, Connection};
 
@@ -134,32 +136,71 @@ impl Tls {
         if contents == self.current.lock().files {
             return Ok(false);
         }
-        if let Some((files, authorities)) = node_files {
-            let credentials = self.read_replacement(files)?;
-            if node_of(&credentials.chain[0], &self.uri_prefix).as_ref() != Some(&self.node) {
-                return Err(CertificateError::Role { file: files.certificate.clone(), uri: self.uri() });
-            }
-            self.use_for_node(credentials, read_certificates(authorities)?)?;
-        }
-        if let Some(files) = public_files {
-            self.use_for_public(self.read_replacement(files)?)?;
-        }
+        // The files of one port must not hold up the renewal of the other port's certificate.
+        let node =
+            node_files.iter().try_for_each(|(files, authorities)| self.reload_node(files, authorities));
+        let public = public_files.iter().try_for_each(|files| self.reload_public(files));
+        node.and(public)?;
         self.current.lock().files = contents;
         Ok(true)
     }
 
-    /// Reads a certificate of the operator. It replaces an earlier one only while it is valid.
-    fn read_replacement(&self, files: &CertificateFiles) -> Result<Credentials> {
-        let credentials = read_credentials(files)?;
-        let used = self.current.lock().files.clone();
-        // The certificate in use must not hold up changes of the other files.
-        let is_replacement = !used.is_empty() && !used.contains(&read(&files.certificate)?);
-        if is_replacement
-            && self.time.current_time().is_some_and(|now| is_out_of_date(&credentials.chain[0], now))
-        {
-            return Err(CertificateError::Dates { file: files.certificate.clone() });
+    fn reload_node(&self, files: &CertificateFiles, authorities: &Path) -> Result<()> {
+        let (credentials, roots) = (self.read_credentials(files)?, read_certificates(authorities)?);
+        if node_of(&credentials.chain[0], &self.uri_prefix).as_ref() != Some(&self.node) {
+            return Err(CertificateError::Role { file: files.certificate.clone(), uri: self.uri() });
         }
-        Ok(credentials)
+        let (chain, store, now) = (&credentials.chain, root_store(&roots)?, self.time.now());
+        let (verifier, algorithms) =
+            (self.client_verifier(&store)?, self.provider.signature_verification_algorithms);
+        let as_server = ParsedCertificate::try_from(&chain[0]).and_then(|certificate| {
+            verify_server_cert_signed_by_trust_anchor(&certificate, &store, &chain[1..], now, algorithms.all)
+        });
+        let as_client = verifier.verify_client_cert(&chain[0], &chain[1..], now);
+        let advice = "check its dates and the clock, that it is valid for servers and clients, that the file \
+                      includes the intermediate certificates, and that the CA file has its CA";
+        self.refuse_replacement(files, as_server.and(as_client).err(), advice)?;
+        self.use_for_node(credentials, roots)
+    }
+
+    fn reload_public(&self, files: &CertificateFiles) -> Result<()> {
+        let credentials = self.read_credentials(files)?;
+        let defect = server_defect(&credentials.chain[0], self.time.now());
+        self.refuse_replacement(
+            files,
+            defect,
+            "check its dates and the clock, and that it is valid for servers",
+        )?;
+        self.use_for_public(credentials)
+    }
+
+    /// Fails if a certificate with a defect would replace an earlier one. Only warns at the start, and of the certificate in use,
+    /// which must not hold up changes of the other files.
+    fn refuse_replacement(
+        &self,
+        files: &CertificateFiles,
+        defect: Option<rustls::Error>,
+        advice: &'static str,
+    ) -> Result<()> {
+        let Some(source) = defect else { return Ok(()) };
+        let error = CertificateError::Invalid { file: files.certificate.clone(), source, advice };
+        let used = self.current.lock().files.clone();
+        if !used.is_empty() && !used.contains(&read(&files.certificate)?) {
+            return Err(error);
+        }
+        tracing::warn!(target: "clusterkit::security", %error, "TLS connections may fail");
+        Ok(())
+    }
+
+    fn read_credentials(&self, files: &CertificateFiles) -> Result<Credentials> {
+        let key = PrivateKeyDer::from_pem_slice(&read(&files.key)?).map_err(|_| CertificateError::Pem {
+            file: files.key.clone(),
+            what: "unencrypted private key",
+        })?;
+        let chain = read_certificates(&files.certificate)?;
+        CertifiedKey::from_der(chain.clone(), key.clone_key(), &self.provider)
+            .map_err(|source| CertificateError::Key { files: files.clone(), source })?;
+        Ok(Credentials { chain, key })
     }
 
     /// Performs the handshake on a connection to another node.
@@ -224,17 +265,13 @@ impl Tls {
     }
 
     fn use_for_node(&self, credentials: Credentials, roots: Vec<CertificateDer<'static>>) -> Result<()> {
-        let mut store = RootCertStore::empty();
-        roots.iter().try_for_each(|root| store.add(root.clone()))?;
-        let store = Arc::new(store);
+        let store = root_store(&roots)?;
         let (chain, key) = (&credentials.chain, &credentials.key);
         let client = self.client_builder(Trust::Roots(Arc::clone(&store)), self.uri_prefix.clone())?;
         let mut client = client.with_client_auth_cert(chain.clone(), key.clone_key())?;
         // A resumed session would skip the check of the certificate.
         client.resumption = Resumption::disabled();
-        let verifier = WebPkiClientVerifier::builder_with_provider(store, Arc::clone(&self.provider));
-        let verifier = verifier.allow_unauthenticated().build();
-        let verifier = verifier.map_err(|error| rustls::Error::General(error.to_string()))?;
+        let verifier = self.client_verifier(&store)?;
         let server = ServerConfig::builder_with_details(Arc::clone(&self.provider), self.time.clone());
         let server = server.with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(verifier);
         let mut server = server.with_single_cert(chain.clone(), key.clone_key())?;
@@ -264,6 +301,15 @@ impl Tls {
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         self.current.lock().public = Some(Arc::new(server));
         Ok(())
+    }
+
+    fn client_verifier(&self, roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>> {
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(&self.provider));
+        Ok(verifier
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| rustls::Error::General(error.to_string()))?)
     }
 
     fn client_builder(
@@ -313,19 +359,25 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
         .ok_or_else(|| CertificateError::Pem { file: file.to_owned(), what: "certificate" })
 }
 
-fn read_credentials(files: &CertificateFiles) -> Result<Credentials> {
-    let key = PrivateKeyDer::from_pem_slice(&read(&files.key)?)
-        .map_err(|_| CertificateError::Pem { file: files.key.clone(), what: "private key" })?;
-    Ok(Credentials { chain: read_certificates(&files.certificate)?, key })
+fn root_store(roots: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>> {
+    let mut store = RootCertStore::empty();
+    roots.iter().try_for_each(|root| store.add(root.clone()))?;
+    Ok(Arc::new(store))
 }
 
 /// Checks the validity of certificates by the clock of the node.
 #[derive(Debug)]
 struct NodeTime(Arc<dyn Clock>);
 
+impl NodeTime {
+    fn now(&self) -> UnixTime {
+        UnixTime::since_unix_epoch(Duration::from_millis(self.0.wall().0))
+    }
+}
+
 impl TimeProvider for NodeTime {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0.wall().0)))
+        Some(self.now())
     }
 }
 

@@ -85,13 +85,17 @@ pub(crate) fn node_of(certificate: &CertificateDer<'_>, uri_prefix: &str) -> Opt
     parsed.valid_uri_names().find_map(|uri| uri.strip_prefix(uri_prefix)).map(str::to_owned)
 }
 
-/// Returns true if a certificate has expired or is not valid yet.
-pub(super) fn is_out_of_date(certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-    use CertificateError::{ExpiredContext, NotValidYetContext};
-    matches!(
-        check_dates(certificate, now),
-        Err(Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }))
-    )
+/// Returns an error if a certificate has expired, is not valid yet, or is not one for servers.
+pub(super) fn server_defect(certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Error> {
+    use CertificateError::{ExpiredContext, InvalidPurposeContext, NotValidYetContext};
+    check_dates(certificate, now).err().filter(|error| {
+        matches!(
+            error,
+            Error::InvalidCertificate(
+                ExpiredContext { .. } | InvalidPurposeContext { .. } | NotValidYetContext { .. }
+            )
+        )
+    })
 }
 
 /// Returns the time at which a certificate expires, in seconds since 1970.
@@ -104,7 +108,7 @@ pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
     }
 }
 
-/// Verifies a certificate without a CA. This always fails, but the dates are checked before the issuer.
+/// Verifies a certificate without a CA. This always fails, but the dates and the purpose are checked before the issuer.
 fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let parsed = ParsedCertificate::try_from(certificate)?;
     verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], now, &[])

@@ -18,7 +18,7 @@ use super::link::ConnectionError;
 use super::stream::{ReadError, own_frame, split};
 use super::{CallError, CallResult, Shared, Transport};
 use crate::net::Connection;
-use crate::security::{Authenticated, TLS_FIRST_BYTE};
+use crate::security::{Authenticated, TLS_FIRST_BYTE, Tls};
 
 /// The trust in the peer of a connection before its hello.
 #[derive(Debug)]
@@ -51,22 +51,24 @@ pub(super) async fn accept(
     }
     let accepted = evicted.run_until_cancelled(tls.accept(connection)).await.ok_or(ReadError::Silent)?;
     let (connection, authenticated) =
-        accepted.inspect_err(|error| warn_of_other_authority(shared, error)).map_err(ReadError::Io)?;
+        accepted.inspect_err(|error| warn_of_other_authority(shared, tls, error)).map_err(ReadError::Io)?;
     Ok((connection, authenticated.map_or(PeerTrust::Enrolling, PeerTrust::Certified)))
 }
 
 /// Warns once that a node of another CA connects. The members of a cluster do so if this node has lost its disk and formed a
 /// new cluster. They can't prove that, so this node continues.
-fn warn_of_other_authority(shared: &Shared, error: &io::Error) {
+fn warn_of_other_authority(shared: &Shared, tls: &Tls, error: &io::Error) {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     if matches!(cause, Some(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA))) {
+        let advice = if tls.options.node_files.is_some() {
+            "check that the CA file of that node has the CA of this node, and that this node's certificate file includes the \
+             intermediate certificates"
+        } else {
+            "if this node has missed `ca rotate --force`, keep its data directory, and restart it with a new join token; if this node \
+             has lost its data directory, stop it, and start it with an empty one, the seeds of that cluster and a join token"
+        };
         shared.other_authority_warning.call_once(|| {
-            tracing::warn!(
-                target: "clusterkit::security",
-                "a node with another CA is looking for a member at this address; if this node has missed `ca rotate --force`, \
-                 keep its data directory, and restart it with a new join token; if this node has lost its data directory, \
-                 stop it, and start it with an empty one, the seeds of that cluster and a join token"
-            );
+            tracing::warn!(target: "clusterkit::security", "a node with another CA is looking for a member at this address; {advice}");
         });
     }
 }

@@ -13,7 +13,10 @@ use clusterkit::testing::{Cluster, PATIENCE};
 use clusterkit::{Builder, ClusterKit, ControllerConfig, StartError};
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    SanType,
+};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{interval, sleep, timeout};
@@ -366,13 +369,46 @@ async fn own_certificates_must_name_a_node_of_the_cluster_and_are_reloaded() {
     sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
     let of_the_old = own_certificate(dir.path(), 5, &uri(5), &old, &[&old, &new]);
     assert!(start(5, "clusterkit-cluster", of_the_old).await.unwrap_err().contains("retired"));
+}
 
-    // An expired certificate doesn't replace the valid one.
+#[tokio::test(start_paused = true)]
+async fn a_certificate_that_other_nodes_would_refuse_does_not_replace_a_valid_one() {
+    let (own, other) = (authority("own"), authority("other"));
     let mut expired = CertificateParams::default();
     expired.not_after = rcgen::date_time_ymd(1980, 1, 1);
-    drop(certificate_with(expired, dir.path(), 1, &uri(1), &new, &[&new]));
-    sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
-    start(6, "clusterkit-cluster", own_certificate(dir.path(), 6, &uri(6), &new, &[&new])).await.unwrap();
+    let only_for = |purpose| {
+        let mut params = CertificateParams::default();
+        params.extended_key_usages = vec![purpose];
+        params
+    };
+    let replacements = [
+        ("expired", expired, &own),
+        ("only for servers", only_for(ExtendedKeyUsagePurpose::ServerAuth), &own),
+        ("only for clients", only_for(ExtendedKeyUsagePurpose::ClientAuth), &own),
+        ("of an unknown CA", CertificateParams::default(), &other),
+    ];
+    for (defect, params, signer) in replacements {
+        let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new());
+        let uri = |number| format!("spiffe://clusterkit-cluster/node/node-{number}");
+        let [first, second] =
+            [1, 2].map(|number| own_certificate(dir.path(), number, &uri(number), &own, &[&own]));
+        cluster.launch([1], |builder| builder.expect(1).partitions(2).security(first.clone())).await;
+        cluster.ready(1).await.unwrap();
+        drop(certificate_with(params, dir.path(), 1, &uri(1), signer, &[&own]));
+        sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
+        let joined = cluster.builder(2).security(second).join_timeout(Duration::from_secs(5)).start().await;
+        assert!(joined.is_ok(), "{defect}: {:?}", joined.err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_of_another_certificate_is_reported_with_its_file() {
+    let (dir, own) = (tempfile::tempdir().unwrap(), authority("own"));
+    let uri = "spiffe://clusterkit-cluster/node/node-1";
+    let [security, _] = [1, 2].map(|number| own_certificate(dir.path(), number, uri, &own, &[&own]));
+    fs::rename(dir.path().join("key-2.pem"), dir.path().join("key-1.pem")).unwrap();
+    let error = Cluster::new().builder(1).security(security).start().await.unwrap_err().to_string();
+    assert!(error.contains("key-1.pem") && error.contains("node-1.pem"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
