@@ -98,6 +98,17 @@ services! {
     SERVICE_GRAPH: [GraphCommand, GraphPartitionQuery] -> [GraphResponse, GraphPartitionResult];
 }
 
+impl KvEvent {
+    /// Returns the key of an encoded event without allocating. `None` if the event is of another service or namespace.
+    #[must_use]
+    pub fn peek_key<'a>(event: &'a [u8], namespace: &Namespace) -> Option<&'a [u8]> {
+        let [VERSION, SERVICE_KV, count, rest @ ..] = event else { return None };
+        let (name, body) = rest.split_at_checked(usize::from(*count))?;
+        let (key, _) = postcard::take_from_bytes(body).ok()?;
+        (name == namespace.as_str().as_bytes()).then_some(key)
+    }
+}
+
 /// Returns the number of the service that an encoded request is for; `None` if the request is too short.
 #[must_use]
 pub fn service(request: &[u8]) -> Option<u8> {
@@ -138,4 +149,24 @@ pub enum ResponseError {
     /// No service could read the request. Nothing changed.
     #[error(transparent)]
     Request(#[from] RequestError),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{KvEventKind, Version};
+    use crate::queue::QueueName;
+
+    #[test]
+    fn only_an_event_of_the_store_and_the_namespace_has_a_key() {
+        let (own, other) = (Namespace::default(), Namespace::new("other").expect("a name"));
+        let key = Bytes::from(vec![0xff; 300]);
+        let event =
+            KvEvent { key: key.clone(), version: Version(1), kind: KvEventKind::Deleted }.encode(&own);
+        assert_eq!(KvEvent::peek_key(&event, &own), Some(&*key));
+        assert_eq!(KvEvent::peek_key(&event, &other), None);
+        assert_eq!(KvEvent::peek_key(&event[..100], &own), None);
+        let ready = QueueEvent::Ready(QueueName::new("jobs").expect("a name")).encode(&own);
+        assert_eq!(KvEvent::peek_key(&ready, &own), None);
+    }
 }

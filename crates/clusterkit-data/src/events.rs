@@ -2,12 +2,16 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{self, AtomicU64};
 
 use bytes::Bytes;
 use clusterkit_core::id::{PartitionId, ReplicaUid};
 use clusterkit_core::replica::{EpochIndex, ReplicaKey};
-use tokio::sync::watch;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 
 use crate::limits::{EVENTS_BYTES_MAX, EVENTS_KEPT};
 use crate::shards::Striped;
@@ -36,11 +40,52 @@ struct EventBuffer {
     events: VecDeque<(u64, Bytes)>,
     bytes: usize,
     changed: watch::Sender<()>,
+    /// The filters of the watches that skip events, by id. These watches want no event before `end`.
+    skipping: BTreeMap<u64, Arc<Filter>>,
+}
+
+/// The events that a watch wants. The watch skips all others without being woken, which costs a hundred times more than a test.
+pub(crate) struct Filter {
+    id: u64,
+    pub(crate) is_wanted: Box<IsWanted>,
+    /// Position at which the skipping has ended, until the watch continues there.
+    pub(crate) stopped_at: Mutex<Option<WatchPosition>>,
+    /// Notified when the watch has to continue.
+    pub(crate) stopped: Notify,
+}
+
+type IsWanted = dyn Fn(&[u8]) -> bool + Send + Sync;
+
+impl Filter {
+    pub(crate) fn new(is_wanted: Box<IsWanted>) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let id = NEXT_ID.fetch_add(1, atomic::Ordering::Relaxed);
+        Self { id, is_wanted, stopped_at: Mutex::default(), stopped: Notify::new() }
+    }
+}
+
+impl fmt::Debug for Filter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Filter").field("id", &self.id).finish_non_exhaustive()
+    }
 }
 
 impl EventBuffer {
+    fn position(&self) -> WatchPosition {
+        WatchPosition::within(self.end, &self.epochs)
+    }
+
+    /// Wakes those of the skipping watches whose filter `is_due`. They continue at the present end.
+    fn wake(&mut self, is_due: impl Fn(&Filter) -> bool) {
+        for (_, filter) in self.skipping.extract_if(.., |_, filter| is_due(filter)) {
+            *filter.stopped_at.lock() = Some(WatchPosition::within(self.end, &self.epochs));
+            filter.stopped.notify_one();
+        }
+    }
+
     /// Starts at `applied`: earlier events are missing, and all later ones will be added.
     fn begin(&mut self, uid: ReplicaUid, applied: u64, epochs: &EpochIndex) {
+        self.wake(|_| true);
         let changed = self.changed.clone();
         let epochs = epochs.between(applied, applied).collect();
         *self = Self { uid: Some(uid), start: applied, end: applied, epochs, changed, ..Self::default() };
@@ -48,6 +93,9 @@ impl EventBuffer {
     }
 
     fn push(&mut self, end: u64, events: Vec<(u64, Bytes)>, epochs: &EpochIndex) {
+        if !events.is_empty() {
+            self.wake(|filter| events.iter().any(|(_, event)| (filter.is_wanted)(event)));
+        }
         epochs.between(self.end, end).for_each(|(epoch, start)| self.epochs.note(epoch, start));
         self.end = end;
         for (offset, event) in events {
@@ -134,6 +182,7 @@ impl EventHub {
     pub(crate) fn forget(&self, partition: PartitionId) {
         let mut partitions = self.partitions.lock(partition);
         if let Some(kept) = partitions.get_mut(&partition).filter(|kept| kept.uid.is_some()) {
+            kept.wake(|_| true);
             *kept = EventBuffer { changed: kept.changed.clone(), ..EventBuffer::default() };
             kept.changed.send_replace(());
         }
@@ -149,8 +198,34 @@ impl EventHub {
     /// Returns the position up to which the events of a partition are known.
     pub(crate) fn position(&self, partition: PartitionId) -> Option<WatchPosition> {
         let partitions = self.partitions.lock(partition);
-        let kept = partitions.get(&partition).filter(|kept| kept.uid.is_some())?;
-        Some(WatchPosition::within(kept.end, &kept.epochs))
+        partitions.get(&partition).filter(|kept| kept.uid.is_some()).map(EventBuffer::position)
+    }
+
+    /// Lets a watch skip the events that `filter` doesn't want. Returns false unless `from` is the end of the known events.
+    pub(crate) fn skip(&self, partition: PartitionId, from: WatchPosition, filter: &Arc<Filter>) -> bool {
+        let mut partitions = self.partitions.lock(partition);
+        let kept =
+            partitions.get_mut(&partition).filter(|kept| kept.uid.is_some() && kept.position() == from);
+        kept.map(|kept| kept.skipping.insert(filter.id, filter.clone())).is_some()
+    }
+
+    /// Returns the position of a watch while it skips events.
+    pub(crate) fn skipped_to(&self, partition: PartitionId, filter: &Filter) -> Option<WatchPosition> {
+        let partitions = self.partitions.lock(partition);
+        partitions
+            .get(&partition)
+            .filter(|kept| kept.skipping.contains_key(&filter.id))
+            .map(EventBuffer::position)
+    }
+
+    /// Ends the skipping of a watch, and notes its position in the filter. Does nothing if the watch doesn't skip events.
+    pub(crate) fn stop_skipping(&self, partition: PartitionId, filter: &Filter) {
+        let mut partitions = self.partitions.lock(partition);
+        if let Some(kept) = partitions.get_mut(&partition)
+            && kept.skipping.remove(&filter.id).is_some()
+        {
+            *filter.stopped_at.lock() = Some(kept.position());
+        }
     }
 
     /// Returns a receiver that is notified of new events of a partition.
@@ -162,6 +237,7 @@ impl EventHub {
 #[cfg(test)]
 mod tests {
     use clusterkit_core::id::Epoch;
+    use futures_util::FutureExt as _;
 
     use super::*;
 
@@ -198,6 +274,44 @@ mod tests {
 
     fn key(uid: u64) -> ReplicaKey {
         ReplicaKey { partition: P, uid: ReplicaUid(uid) }
+    }
+
+    /// Returns a hub at offset 7, and the filter of a watch that skips all events except that of offset 9.
+    fn skipping() -> (EventHub, Arc<Filter>) {
+        let (hub, filter) = (EventHub::default(), Arc::new(Filter::new(Box::new(|event| event == b"9"))));
+        hub.begin(key(1), 7, &first());
+        assert!(hub.skip(P, at(7), &filter));
+        (hub, filter)
+    }
+
+    fn at(offset: u64) -> WatchPosition {
+        WatchPosition::within(offset, &first())
+    }
+
+    #[test]
+    fn a_watch_skips_events_until_one_is_wanted_or_the_replica_changes() {
+        let check = |stop: fn(&EventHub)| {
+            let (hub, filter) = skipping();
+            let is_woken = || filter.stopped.notified().now_or_never().is_some();
+            hub.publish(key(1), 7..8, vec![event(7)], &first());
+            assert_eq!((hub.skipped_to(P, &filter), is_woken()), (Some(at(8)), false));
+            stop(&hub);
+            assert_eq!((hub.skipped_to(P, &filter), is_woken()), (None, true));
+            assert_eq!(*filter.stopped_at.lock(), Some(at(8)));
+        };
+        check(|hub| hub.publish(key(1), 8..10, vec![event(8), event(9)], &first()));
+        check(|hub| hub.publish(key(1), 10..11, vec![event(10)], &first()));
+        check(|hub| hub.begin(key(2), 8, &first()));
+        check(|hub| hub.reset(key(1), 5, &first()));
+        check(|hub| hub.forget(P));
+    }
+
+    #[test]
+    fn only_a_watch_at_the_end_of_the_same_log_skips_events() {
+        let (hub, filter) = skipping();
+        for from in [at(6), at(8), 7.into(), WatchPosition { offset: 7, epoch: Some(Epoch(2)) }] {
+            assert!(!hub.skip(P, from, &filter), "{from:?}");
+        }
     }
 
     #[test]

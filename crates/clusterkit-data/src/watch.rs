@@ -8,11 +8,11 @@ use bytes::Bytes;
 use clusterkit::ClusterKit;
 use clusterkit_core::id::{Epoch, PartitionId};
 use clusterkit_core::replica::EpochIndex;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::events::EventHub;
+use crate::events::{EventHub, Filter};
 use crate::limits::EVENTS_RETRY;
 use crate::relay::{self, FollowGuard};
 use crate::shared::Shared;
@@ -33,6 +33,31 @@ pub struct Watch {
     /// Position of the next command. `None` if the watch begins now.
     next: Option<WatchPosition>,
     source: Source,
+    filter: Option<Arc<Filter>>,
+}
+
+/// Shows how far a [filtered](Watch::filter) watch has advanced while another task awaits it.
+pub struct WatchFilter {
+    shared: Arc<Shared>,
+    partition: PartitionId,
+    filter: Arc<Filter>,
+}
+
+impl WatchFilter {
+    /// Returns the position up to which the watch has skipped events. The watch has returned all wanted events
+    /// before this position. `None` if the watch isn't skipping; then its last [position](Watch::position) applies.
+    #[must_use]
+    pub fn skipped_to(&self) -> Option<WatchPosition> {
+        let hubs = [&self.shared.events, &self.shared.relays.events];
+        let skipping = hubs.iter().find_map(|hub| hub.skipped_to(self.partition, &self.filter));
+        skipping.or_else(|| *self.filter.stopped_at.lock())
+    }
+}
+
+impl fmt::Debug for WatchFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchFilter").field("partition", &self.partition).finish_non_exhaustive()
+    }
 }
 
 /// Position of a watch. Another watch can continue from it, on any node.
@@ -67,6 +92,14 @@ enum Source {
     Others { changed: watch::Receiver<()>, _followed: FollowGuard },
 }
 
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if let Some(filter) = &self.filter {
+            self.hub().stop_skipping(self.partition, filter);
+        }
+    }
+}
+
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch")
@@ -95,13 +128,26 @@ type Events = Vec<(u64, Bytes)>;
 impl Watch {
     pub(crate) fn new(shared: Arc<Shared>, partition: PartitionId, next: Option<WatchPosition>) -> Self {
         let source = Source::Own(shared.events.watch(partition));
-        Self { shared, partition, next, source }
+        Self { shared, partition, next, source, filter: None }
+    }
+
+    /// Limits the watch to the events for which `is_wanted` returns true, in place of an earlier filter.
+    ///
+    /// Every command wakes all watches of its partition that have no filter, so use a filter if there are many
+    /// watches. The node calls `is_wanted` while it applies commands: it must be fast, must not panic, and
+    /// must not use the node. While the watch skips events, [`progress`](Self::progress) need not return, and
+    /// the returned handle has the position.
+    pub fn filter(&mut self, is_wanted: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> WatchFilter {
+        self.stop_skipping();
+        let filter = self.filter.insert(Arc::new(Filter::new(Box::new(is_wanted)))).clone();
+        WatchFilter { shared: self.shared.clone(), partition: self.partition, filter }
     }
 
     /// Returns the position of the next command whose events will be returned, or of a later one. Another
     /// watch can continue from there. A watch that begins now waits until its position is known; it returns
     /// the events of every command that is written afterwards. Returns `None` when the node stops.
     pub async fn position(&mut self) -> Option<WatchPosition> {
+        self.stop_skipping();
         while self.next.is_none() {
             self.step().await?;
         }
@@ -133,7 +179,10 @@ impl Watch {
     /// See [`next`](Self::next).
     pub async fn progress(&mut self) -> Option<Result<Events, EventsLost>> {
         loop {
-            if let Some(result) = self.step().await? {
+            if let Some(mut result) = self.step().await? {
+                if let (Ok(events), Some(filter)) = (&mut result, &self.filter) {
+                    events.retain(|(_, event)| (filter.is_wanted)(event));
+                }
                 return Some(result);
             }
         }
@@ -151,6 +200,9 @@ impl Watch {
             return None;
         }
         let node = self.shared.node.get()?.clone();
+        if self.stop_skipping() {
+            return Some(Some(Ok(Events::new())));
+        }
         let mut topology = node.watch();
         let is_own = relay::is_own(&topology.current(), self.partition, node.node_id());
         // The replica of a node that has missed a newer epoch receives no records.
@@ -173,17 +225,30 @@ impl Watch {
                 return Some(self.report_lost(WatchPosition::within(applied, &epochs)));
             }
         }
+        let skips = |filter: &&Arc<Filter>| {
+            self.next.is_some_and(|next| self.hub().skip(self.partition, next, filter))
+        };
+        let skipping = self.filter.as_ref().filter(skips);
         let (Source::Own(changed) | Source::Others { changed, .. }) = &mut self.source;
         let moved =
             topology.wait_for(|topology| relay::is_own(topology, self.partition, node.node_id()) != is_own);
         tokio::select! {
-            changed = changed.changed() => changed.ok()?,
+            changed = changed.changed(), if skipping.is_none() => changed.ok()?,
+            Some(()) = OptionFuture::from(skipping.map(|filter| filter.stopped.notified())) => {}
             moved = moved => drop(moved?),
             () = self.shared.until_outdated(self.partition), if !is_outdated => {}
             _ = outdated.changed(), if is_outdated => {}
             () = self.shared.stop.cancelled() => return None,
         }
         Some(None)
+    }
+
+    /// Continues after the events that the filter has skipped. Returns true if this changes the position.
+    fn stop_skipping(&mut self) -> bool {
+        let Some(filter) = &self.filter else { return false };
+        self.hub().stop_skipping(self.partition, filter);
+        let stopped_at = filter.stopped_at.lock().take();
+        stopped_at.is_some_and(|position| self.next.replace(position) != Some(position))
     }
 
     /// Selects the source of the events, and marks its notifications as seen.

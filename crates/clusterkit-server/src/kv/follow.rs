@@ -8,12 +8,13 @@
 //! complete position only at the beginning and from time to time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
 use clusterkit_api::kv::{KvEvent, KvRefusal};
-use clusterkit_api::{Namespace, ServiceRequest, code};
-use clusterkit_data::{Data, EventsLost, Watch, WatchPosition};
+use clusterkit_api::{ServiceRequest, code};
+use clusterkit_data::{Data, EventsLost, Watch, WatchFilter, WatchPosition};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -76,7 +77,14 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     let watches = begin(watches.collect()).await?;
     let positions: Positions =
         watches.iter().map(|(partition, position, _)| (*partition, *position)).collect();
-    let batches = watches.into_iter().map(|(partition, position, watch)| {
+    let (wanted, mut filters) = (Arc::new((call.options.namespace.clone(), keys)), Vec::new());
+    let batches = watches.into_iter().map(|(partition, position, mut watch)| {
+        let wanted = wanted.clone();
+        let is_wanted = move |event: &[u8]| {
+            let (namespace, keys) = &*wanted;
+            KvEvent::peek_key(event, namespace).is_some_and(|key| keys.contains(key))
+        };
+        filters.push((partition, watch.filter(is_wanted)));
         let lost = EventsLost { partition, from: 0, next: position.offset };
         let first = is_lost.then_some(PartitionEvents { events: Err(lost), position });
         partition_events(partition, first, watch)
@@ -85,8 +93,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     reports.set_missed_tick_behavior(MissedTickBehavior::Delay);
     Ok(KeyWatch {
         batches: batches.collect(),
-        namespace: call.options.namespace.clone(),
-        keys,
+        filters,
         losses_due: positions.keys().copied().filter(|_| is_lost).collect(),
         positions,
         unreported: Unreported::default(),
@@ -200,8 +207,7 @@ struct PartitionEvents {
 /// The watch of one client.
 pub(crate) struct KeyWatch {
     batches: SelectAll<BoxStream<'static, (PartitionId, PartitionEvents)>>,
-    namespace: Namespace,
-    keys: Keys,
+    filters: Vec<(PartitionId, WatchFilter)>,
     positions: Positions,
     /// The partitions whose first event `lost` hasn't been sent yet. Until then, resuming must repeat these events.
     losses_due: BTreeSet<PartitionId>,
@@ -231,30 +237,51 @@ impl KeyWatch {
             let found = tokio::select! {
                 found = self.batches.next() => found,
                 () = &mut self.end => None,
-                _ = self.reports.tick(), if self.unreported.partition.is_some() => break,
+                _ = self.reports.tick() => match self.report() {
+                    Some(report) => return Some(report),
+                    None => continue,
+                },
             };
             let Some((partition, found)) = found else {
                 self.batches.clear();
                 break;
             };
-            let batch = self.filter(partition, &found);
+            let batch = self.decode(partition, &found);
+            if batch.is_position_due {
+                self.follow_skipped();
+            }
             if batch.is_lost || !batch.changes.is_empty() {
                 return Some(batch);
             }
         }
-        let partition = std::mem::take(&mut self.unreported).partition?;
+        self.report()
+    }
+
+    /// Returns a batch without changes if the position has changed since the client last got all of it.
+    fn report(&mut self) -> Option<WatchBatch> {
+        let partition = self.follow_skipped().or(std::mem::take(&mut self.unreported).partition)?;
         let position = format_position((&partition, &self.positions[&partition]));
         Some(WatchBatch { partition, position, changes: Vec::new(), is_lost: false, is_position_due: true })
     }
 
-    fn filter(&mut self, partition: PartitionId, found: &PartitionEvents) -> WatchBatch {
+    /// Advances the positions past the changes of other keys. Returns a partition whose position has changed.
+    fn follow_skipped(&mut self) -> Option<PartitionId> {
+        let mut changed = None;
+        for (partition, filter) in &self.filters {
+            if let Some(position) = filter.skipped_to()
+                && self.positions.insert(*partition, position) != Some(position)
+            {
+                changed = Some(*partition);
+            }
+        }
+        changed
+    }
+
+    fn decode(&mut self, partition: PartitionId, found: &PartitionEvents) -> WatchBatch {
         self.positions.insert(partition, found.position);
         let is_last_loss = self.losses_due.remove(&partition) && self.losses_due.is_empty();
-        // Events of the other services fail to decode.
         let events = found.events.iter().flatten().filter_map(|(_, event)| KvEvent::decode(event).ok());
-        let watched = events
-            .filter(|(namespace, event)| *namespace == self.namespace && self.keys.contains(&event.key));
-        let changes: Vec<_> = watched.map(|(_, event)| event).collect();
+        let changes: Vec<_> = events.map(|(_, event)| event).collect();
         let is_lost = found.events.is_err();
         let change_count = changes.len() + usize::from(is_lost);
         let is_position_due =

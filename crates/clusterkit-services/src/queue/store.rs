@@ -382,7 +382,12 @@ impl QueueStore {
     ///
     /// Fails if the cluster hasn't formed yet.
     pub fn watch(&self, namespace: &Namespace, queue: &QueueName) -> Result<ReadyWatch> {
-        let watch = |lane| Ok((self.data.watch_from_now(self.lane(queue, lane)?), false));
+        let watch = |lane| {
+            let mut watch = self.data.watch_from_now(self.lane(queue, lane)?);
+            let ready = QueueEvent::Ready(queue.clone()).encode(namespace);
+            watch.filter(move |event| event == ready);
+            Ok((watch, false))
+        };
         let watches = (0..self.lanes.of(namespace, queue)).map(watch).collect::<Result<_>>()?;
         let (namespace, queue, lanes) = (namespace.clone(), queue.clone(), self.lanes.clone());
         Ok(ReadyWatch { watches, namespace, queue, lanes })
@@ -524,9 +529,7 @@ impl ReadyWatch {
     /// Waits until jobs have become ready since the last call, or may have. Returns false when the node
     /// stops. No event is lost if the future is dropped.
     pub async fn ready(&mut self) -> bool {
-        let Self { watches, namespace, queue, .. } = self;
-        let ready = watches.iter_mut().map(|watch| Box::pin(until_ready(watch, namespace, queue)));
-        select_all(ready).await.0
+        select_all(self.watches.iter_mut().map(|watch| Box::pin(until_ready(watch)))).await.0
     }
 
     /// Returns true if the queue has got more lanes, which this watch doesn't cover.
@@ -536,24 +539,11 @@ impl ReadyWatch {
     }
 }
 
-async fn until_ready(
-    (watch, has_started): &mut (Watch, bool),
-    namespace: &Namespace,
-    queue: &QueueName,
-) -> bool {
+async fn until_ready((watch, has_started): &mut (Watch, bool)) -> bool {
     if !*has_started {
         // Jobs that became ready before the start aren't reported.
         *has_started = watch.position().await.is_some();
         return *has_started;
     }
-    let is_match = |event: &[u8]| match QueueEvent::decode(event) {
-        Ok((of, QueueEvent::Ready(ready))) => of == *namespace && ready == *queue,
-        _ => false,
-    };
-    loop {
-        match watch.next().await {
-            Some(Ok(events)) if !events.iter().any(|(_, event)| is_match(event)) => {}
-            result => return result.is_some(),
-        }
-    }
+    watch.next().await.is_some()
 }

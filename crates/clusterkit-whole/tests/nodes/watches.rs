@@ -1,5 +1,9 @@
 //! Watches and metrics at nodes that can't reach other nodes.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clusterkit_sim::cluster::{Cluster, Progress};
@@ -71,6 +75,70 @@ fn a_watch_ends_when_its_node_is_cut_off() {
     cluster.run_for(Duration::from_secs(15));
     assert!(matches!(cut_off.progress(), Progress::Done(Ok(response)) if response.status() == 200));
     assert!(matches!(other.progress(), Progress::Running));
+}
+
+#[test]
+fn a_filtered_watch_is_not_woken_by_other_events_and_loses_none_of_its_own() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    cluster.form(5);
+    let node = cluster.node(1).unwrap();
+    let partition = node.kit.partition(b"key").unwrap();
+    let leader = number(&node.kit.leader(partition).unwrap().id);
+    let poll_count = Arc::new(AtomicUsize::new(0));
+    let watch_at = |at| {
+        let poll_count = poll_count.clone();
+        cluster.spawn_on(at, move |node| async move {
+            let mut watch = node.data.watch_from_now(partition);
+            watch.filter(|event| event.windows(6).any(|part| part == b"wanted"));
+            let mut next = pin!(watch.next());
+            poll_fn(|context| {
+                poll_count.fetch_add(1, Ordering::Relaxed);
+                next.as_mut().poll(context)
+            })
+            .await
+        })
+    };
+    let watches: Vec<_> = (1..=5).filter(|at| *at != leader).map(watch_at).collect();
+    cluster.run_for(Duration::from_secs(1));
+    poll_count.store(0, Ordering::Relaxed);
+    // More events than a node keeps.
+    let large = "x".repeat(60_000).leak();
+    for _ in 0..25 {
+        put(&mut cluster, leader, large);
+    }
+    assert_eq!(poll_count.load(Ordering::Relaxed), 0);
+    cluster.run_for(Duration::from_secs(1));
+    cluster.kill(leader);
+    cluster.run_for(Duration::from_secs(4));
+    put(&mut cluster, leader % 5 + 1, "wanted");
+    cluster.run_for(Duration::from_secs(1));
+    for mut watch in watches {
+        let Progress::Done(events) = watch.progress() else { panic!("the event is late") };
+        assert_eq!(events.unwrap().unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn the_id_of_a_change_has_the_position_after_the_changes_of_other_keys() {
+    let mut cluster = Cluster::new(1, serve);
+    cluster.form(3);
+    let watches = ["", "wanted"].map(|prefix| {
+        cluster.spawn_request(1, request_to("GET", &format!("/v1/kv/watch?prefix={prefix}"), ""))
+    });
+    cluster.run_for(Duration::from_millis(200));
+    for key in ["a", "b", "c", "d", "e", "f", "wanted"] {
+        send(&mut cluster, request_to("PUT", &format!("/v1/kv/{key}"), "1"));
+        cluster.run_for(Duration::from_millis(200));
+    }
+    cluster.run_on(1, |node| async move { node.stop().await }).unwrap();
+    cluster.run_for(Duration::from_millis(200));
+    let [all, filtered] = watches.map(|mut watch| {
+        let Progress::Done(Ok(response)) = watch.progress() else { panic!("the watch has not ended") };
+        let events = String::from_utf8(response.into_body().into()).unwrap();
+        events.split("\n\n").find(|event| event.contains("wanted")).unwrap().to_owned()
+    });
+    assert!(all.contains("\nid: "), "{all}");
+    assert_eq!(all, filtered);
 }
 
 /// Restarted nodes can't continue a watch from an old position, even if no key has changed since.
