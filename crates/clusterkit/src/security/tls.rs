@@ -22,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{CertificateError, Credentials, Subject, issue, node_uri_prefix};
-use super::verifier::{KeyPin, NodeVerifier, Trust, expiry, node_of, server_defect};
+use super::verifier::{KeyPin, NodeVerifier, Trust, expiry, node_of, server_defect, without_time};
 use super::{CertificateFiles, Security};
 use crate::net::{Clock, Connection};
 
@@ -35,6 +35,9 @@ const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 const NO_CERTIFICATE: &str =
     "this node has no certificate; start it with a token of `clusterkit token create --join`";
+const NODE_ADVICE: &str = "check its dates and the clock, that it is valid for servers and clients, that the file includes the \
+                           intermediate certificates, and that the CA file has its CA";
+const PUBLIC_ADVICE: &str = "check its dates and the clock, and that it is valid for servers";
 
 type Result<T, E = CertificateError> = std::result::Result<T, E>;
 
@@ -53,8 +56,8 @@ pub(crate) struct Tls {
 struct Current {
     node: Option<Arc<NodeConfig>>,
     public: Option<Arc<ServerConfig>>,
-    /// Content of the operator's files when they were last used.
-    files: Vec<Vec<u8>>,
+    /// Content of the operator's files for each port when they were last used. The certificate comes first.
+    files: BTreeMap<&'static str, Vec<Vec<u8>>>,
     /// When the certificate of each port expires, in seconds since 1970.
     expiries: BTreeMap<&'static str, u64>,
 }
@@ -129,67 +132,60 @@ impl Tls {
     /// Reads the operator's certificates again. Returns true if they have changed. Blocks.
     pub(crate) fn reload(&self) -> Result<bool> {
         let Security { node_files, public_files, .. } = &self.options;
-        let pairs = node_files.iter().map(|(files, _)| files).chain(public_files);
-        let paths = pairs.flat_map(|files| [&files.certificate, &files.key]);
-        let paths = paths.chain(node_files.iter().map(|(_, authorities)| authorities));
-        let contents = paths.map(|path| read(path)).collect::<Result<Vec<_>>>()?;
-        if contents == self.current.lock().files {
+        // The files of one port must not hold up the renewal of the other port's certificate.
+        let node = node_files.as_ref().map(|(files, authorities)| self.reload_port(files, Some(authorities)));
+        let public = public_files.as_ref().map(|files| self.reload_port(files, None));
+        Ok(node.unwrap_or(Ok(false))? | public.unwrap_or(Ok(false))?)
+    }
+
+    /// Reloads the certificate of the node port, which has `authorities`, or else that of the public port.
+    fn reload_port(&self, files: &CertificateFiles, authorities: Option<&Path>) -> Result<bool> {
+        let port = if authorities.is_some() { "node" } else { "public" };
+        let paths = [&*files.certificate, &files.key].into_iter().chain(authorities);
+        let contents = paths.map(read).collect::<Result<Vec<_>>>()?;
+        let used = self.current.lock().files.get(port).cloned();
+        if used.as_ref() == Some(&contents) {
             return Ok(false);
         }
-        // The files of one port must not hold up the renewal of the other port's certificate.
-        let node =
-            node_files.iter().try_for_each(|(files, authorities)| self.reload_node(files, authorities));
-        let public = public_files.iter().try_for_each(|files| self.reload_public(files));
-        node.and(public)?;
-        self.current.lock().files = contents;
+        let (credentials, roots) =
+            (self.read_credentials(files)?, authorities.map(read_certificates).transpose()?);
+        let (chain, file) = (&credentials.chain, files.certificate.clone());
+        let (defect, advice) = match &roots {
+            Some(_) if node_of(&chain[0], &self.uri_prefix).as_ref() != Some(&self.node) => {
+                return Err(CertificateError::Role { file, uri: self.uri() });
+            }
+            Some(roots) => (self.node_defect(chain, roots)?, NODE_ADVICE),
+            None => (server_defect(&chain[0], self.time.now()), PUBLIC_ADVICE),
+        };
+        if let Some(defect) = defect {
+            let error = CertificateError::Invalid { file, source: without_time(defect), advice };
+            // The certificate in use must not hold up changes of the other files.
+            if used.is_some_and(|used| used[0] != contents[0]) {
+                return Err(error);
+            }
+            tracing::warn!(target: "clusterkit::security", %error, "TLS connections may fail");
+        }
+        match roots {
+            Some(roots) => self.use_for_node(credentials, roots)?,
+            None => self.use_for_public(credentials)?,
+        }
+        self.current.lock().files.insert(port, contents);
         Ok(true)
     }
 
-    fn reload_node(&self, files: &CertificateFiles, authorities: &Path) -> Result<()> {
-        let (credentials, roots) = (self.read_credentials(files)?, read_certificates(authorities)?);
-        if node_of(&credentials.chain[0], &self.uri_prefix).as_ref() != Some(&self.node) {
-            return Err(CertificateError::Role { file: files.certificate.clone(), uri: self.uri() });
-        }
-        let (chain, store, now) = (&credentials.chain, root_store(&roots)?, self.time.now());
-        let (verifier, algorithms) =
-            (self.client_verifier(&store)?, self.provider.signature_verification_algorithms);
+    /// Returns the error with which a node that trusts `roots` would refuse a chain, from a server or from a client.
+    fn node_defect(
+        &self,
+        chain: &[CertificateDer<'_>],
+        roots: &[CertificateDer<'static>],
+    ) -> Result<Option<rustls::Error>> {
+        let (store, now, algorithms) =
+            (root_store(roots)?, self.time.now(), self.provider.signature_verification_algorithms);
         let as_server = ParsedCertificate::try_from(&chain[0]).and_then(|certificate| {
             verify_server_cert_signed_by_trust_anchor(&certificate, &store, &chain[1..], now, algorithms.all)
         });
-        let as_client = verifier.verify_client_cert(&chain[0], &chain[1..], now);
-        let advice = "check its dates and the clock, that it is valid for servers and clients, that the file \
-                      includes the intermediate certificates, and that the CA file has its CA";
-        self.refuse_replacement(files, as_server.and(as_client).err(), advice)?;
-        self.use_for_node(credentials, roots)
-    }
-
-    fn reload_public(&self, files: &CertificateFiles) -> Result<()> {
-        let credentials = self.read_credentials(files)?;
-        let defect = server_defect(&credentials.chain[0], self.time.now());
-        self.refuse_replacement(
-            files,
-            defect,
-            "check its dates and the clock, and that it is valid for servers",
-        )?;
-        self.use_for_public(credentials)
-    }
-
-    /// Fails if a certificate with a defect would replace an earlier one. Only warns at the start, and of the certificate in use,
-    /// which must not hold up changes of the other files.
-    fn refuse_replacement(
-        &self,
-        files: &CertificateFiles,
-        defect: Option<rustls::Error>,
-        advice: &'static str,
-    ) -> Result<()> {
-        let Some(source) = defect else { return Ok(()) };
-        let error = CertificateError::Invalid { file: files.certificate.clone(), source, advice };
-        let used = self.current.lock().files.clone();
-        if !used.is_empty() && !used.contains(&read(&files.certificate)?) {
-            return Err(error);
-        }
-        tracing::warn!(target: "clusterkit::security", %error, "TLS connections may fail");
-        Ok(())
+        let as_client = self.client_verifier(&store)?.verify_client_cert(&chain[0], &chain[1..], now);
+        Ok(as_server.and(as_client).err())
     }
 
     fn read_credentials(&self, files: &CertificateFiles) -> Result<Credentials> {

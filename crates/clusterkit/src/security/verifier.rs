@@ -85,7 +85,7 @@ pub(crate) fn node_of(certificate: &CertificateDer<'_>, uri_prefix: &str) -> Opt
     parsed.valid_uri_names().find_map(|uri| uri.strip_prefix(uri_prefix)).map(str::to_owned)
 }
 
-/// Returns an error if a certificate has expired, is not valid yet, or is not one for servers.
+/// Returns an error if a certificate has expired, is not valid yet, or is not valid for servers.
 pub(super) fn server_defect(certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Error> {
     use CertificateError::{ExpiredContext, InvalidPurposeContext, NotValidYetContext};
     check_dates(certificate, now).err().filter(|error| {
@@ -96,6 +96,19 @@ pub(super) fn server_defect(certificate: &CertificateDer<'_>, now: UnixTime) -> 
             )
         )
     })
+}
+
+/// Removes the current time from an error, because a warning is logged again whenever its text changes.
+pub(super) fn without_time(error: Error) -> Error {
+    match error {
+        Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
+            CertificateError::Expired.into()
+        }
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }) => {
+            CertificateError::NotValidYet.into()
+        }
+        error => error,
+    }
 }
 
 /// Returns the time at which a certificate expires, in seconds since 1970.
