@@ -31,6 +31,11 @@ pub const CLIENT_REQUESTS_PER_NODE_MAX: usize = 32;
 pub const CLIENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an idle or silent connection may take to shut down gracefully before it is dropped.
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of connections that may wait to be accepted, if the operating system allows so many (`net.core.somaxconn` on Linux). It ignores
+/// further attempts to connect, which clients repeat only after a second. Many clients connect at once when another node has failed.
+pub(crate) const LISTEN_BACKLOG: i32 = 1_024;
+/// Maximum number of connections that are accepted before other tasks run.
+pub(crate) const ACCEPT_BATCH_MAX: usize = 8;
 /// Pause after a connection couldn't be accepted, for example because no file descriptors were left.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of controller rounds that are simulated for the plan of a drain. A round has up to 256 commands, and

@@ -38,8 +38,8 @@ use self::stream::ClientStream;
 use super::auth::ClientConnection;
 use super::edge::outer_edge;
 use super::limits::{
-    ACCEPT_PAUSE, CLOSE_TIMEOUT, HEADER_BYTES_MAX, RESET_STREAMS_MAX, SHUTDOWN_GRACE,
-    STREAMS_PER_CONNECTION_MAX, TLS_HANDSHAKE_TIMEOUT,
+    ACCEPT_BATCH_MAX, ACCEPT_PAUSE, CLOSE_TIMEOUT, HEADER_BYTES_MAX, LISTEN_BACKLOG, RESET_STREAMS_MAX,
+    SHUTDOWN_GRACE, STREAMS_PER_CONNECTION_MAX, TLS_HANDSHAKE_TIMEOUT,
 };
 use super::request::PortClosing;
 use crate::handle::ClusterKit;
@@ -50,7 +50,8 @@ use crate::security::{TLS_FIRST_BYTE, Tls};
 ///
 /// The port accepts HTTP/1.1 and HTTP/2, with and without TLS, including gRPC if the router has gRPC services. Every
 /// response to a valid request has the headers `ck-topology` and `x-request-id`. Error responses without a body get a problem
-/// document (RFC 9457). [`limits`](super::limits) lists the limits of the port.
+/// document (RFC 9457). [`limits`](super::limits) lists the limits of the port. The backlog of the listener is set to
+/// 1,024 connections.
 ///
 /// After `stop` is cancelled, long polls and event streams end. Other running requests have
 /// [`SHUTDOWN_GRACE`](super::limits::SHUTDOWN_GRACE) to finish; then the function returns.
@@ -73,14 +74,18 @@ pub fn serve(
     };
     let connections =
         Connections::new(ck.shared().settings.connections_max, ck.shared().counters.connections_shed.clone());
+    // Listening again only changes the length of the queue, which is 128 after `TcpListener::bind`. An error only costs latency.
+    rustix::net::listen(&listener, LISTEN_BACKLOG).ok();
     Box::pin(async move {
-        loop {
+        for number in (1..=ACCEPT_BATCH_MAX).cycle() {
             tokio::select! {
                 accepted = listener.accept() => match accepted {
                     Ok((stream, peer)) => {
                         port.take(stream, peer, &connections);
                         // Otherwise a burst of new connections gets ahead of the requests on existing ones.
-                        tokio::task::yield_now().await;
+                        if number == ACCEPT_BATCH_MAX {
+                            tokio::task::yield_now().await;
+                        }
                     }
                     Err(error) => {
                         tracing::warn!(target: "clusterkit::http", %error, "cannot accept a connection; trying again; if this repeats, check the limit of open files");

@@ -20,6 +20,20 @@ async fn serve(node: &TestNode, program: Vec<Endpoint<()>>) -> SocketAddr {
     addr
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_burst_of_clients_can_connect_while_the_node_is_busy() {
+    let (node, listener) = (single().await, TcpListener::bind("127.0.0.1:0").await.expect("a port"));
+    let addr = listener.local_addr().expect("an address");
+    let _never_polled = http::serve(&node.ck, listener, http::router(&node.ck), node.close.clone());
+    let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn")
+        .map_or(128, |text| text.trim().parse().expect("a number"));
+    for number in 0..allowed.min(300) {
+        let connected = std::net::TcpStream::connect_timeout(&addr, std::time::Duration::from_secs(20));
+        assert!(connected.is_ok(), "connection {number}: {connected:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_patch_route_does_not_answer_get() {
     let node = single().await;
