@@ -27,7 +27,7 @@ pub(super) const RECHECK_DELAY: Duration = Duration::from_millis(500);
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of requests that wait for jobs at this node.
 pub(crate) const WAITS_MAX: usize = 16_384;
-/// Maximum number of waiting requests that look for a job of the same queue at a time.
+/// Maximum number of waiting requests that watch the same queue, and of those that look for its jobs, at a time.
 pub(super) const LEASE_PERMITS_MAX: usize = 4;
 /// Interval at which a node reads the counts of its queues for metrics.
 pub(super) const MEASURE_INTERVAL: Duration = Duration::from_secs(5);

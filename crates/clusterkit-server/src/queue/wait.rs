@@ -1,6 +1,7 @@
 //! Waiting for jobs.
 //!
-//! Thousands of clients may wait for the same queue. When a job becomes ready, only a few of them at a time look for it.
+//! Thousands of clients may wait for the same queue. Only the few that have waited longest watch the queue, and only a few at a time
+//! look for a job.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -30,6 +31,8 @@ pub(super) struct LeasePermit {
 #[derive(Debug)]
 struct QueuePermits {
     permits: Arc<Semaphore>,
+    /// Permits to watch the queue. A request that stops waiting passes its permit on, and the next request reads the queue.
+    watchers: Semaphore,
     /// When a read of the queue last got a response.
     responded_at: Mutex<Instant>,
 }
@@ -94,7 +97,11 @@ impl LeasePermits {
         }
         known.retain(|_, permits| permits.strong_count() > 0);
         let permits = Arc::new(Semaphore::new(LEASE_PERMITS_MAX));
-        let permits = Arc::new(QueuePermits { permits, responded_at: Mutex::new(Instant::now()) });
+        let permits = Arc::new(QueuePermits {
+            permits,
+            watchers: Semaphore::new(LEASE_PERMITS_MAX),
+            responded_at: Mutex::new(Instant::now()),
+        });
         known.insert(name, Arc::downgrade(&permits));
         permits
     }
@@ -124,7 +131,7 @@ async fn until_ready(
     until: Instant,
 ) -> Result<Option<LeasePermit>, ServiceError> {
     let permits = server.lease_permits.of(&reads.namespace, queue);
-    let mut watch: Option<ReadyWatch> = None;
+    let (mut watcher, mut watch) = (None, None::<ReadyWatch>);
     let timeout = reads.deadline.min(WAIT_MAX);
     let check = |deadline| async move {
         server.queue.readiness(queue, &RequestOptions { deadline, ..reads.clone() }).await
@@ -151,6 +158,15 @@ async fn until_ready(
             Err(_) => break,
         };
         drop(permit);
+        // A request whose read has failed has to read again, so that it fails in time.
+        if watcher.is_none() && found != Err(UNAVAILABLE) {
+            watcher = permits.watchers.try_acquire().ok();
+            if watcher.is_none() {
+                let Ok(acquired) = timeout_at(until, permits.watchers.acquire()).await else { break };
+                watcher = acquired.ok();
+                continue;
+            }
+        }
         let is_stopping = match watch.as_mut().filter(|watch| !watch.is_outdated()) {
             Some(watch) => timeout_at(wake_at, watch.ready()).await == Ok(false),
             // Watch first, then look again: a job that becomes ready in between is not missed.

@@ -7,7 +7,7 @@ use clusterkit_sim::cluster::{Cluster, Progress};
 use hyper::Request;
 
 use super::NODES;
-use super::queue_http::{lane_leader, request, send, serve, with_lanes};
+use super::queue_http::{lane_leader, request, request_to, send, serve, with_lanes};
 
 /// Sends `poll` to a follower, and returns the body of the response. The only job becomes due while each sync of its
 /// leader takes `sync_time`.
@@ -108,4 +108,36 @@ fn a_wait_notices_that_its_queue_was_created() {
     cluster.run_for(Duration::from_secs(3));
     let Progress::Done(response) = poll.progress() else { panic!("no response") };
     assert_eq!(response.unwrap().status(), 200);
+}
+
+#[test]
+fn a_job_does_not_make_all_waiting_requests_read_its_queue() {
+    const POLLS: usize = 200;
+    let mut cluster = with_lanes(1);
+    let leader = lane_leader(&cluster, 0);
+    let read_count = |cluster: &mut Cluster<_>| -> u64 {
+        let metrics =
+            cluster.request(leader, request_to("GET", "/metrics", "")).unwrap().unwrap().into_body();
+        let lines = str::from_utf8(&metrics)
+            .unwrap()
+            .lines()
+            .filter(|line| line.starts_with("clusterkit_data_reads"));
+        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    };
+    let lease = |_| cluster.spawn_request(1, request("POST", "/lease?wait=20s", "{}"));
+    let polls: Vec<_> = (0..POLLS).map(lease).collect();
+    cluster.run_for(Duration::from_secs(2));
+    let before = read_count(&mut cluster);
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"a"}"#));
+    cluster.run_for(Duration::from_secs(1));
+    let reads = read_count(&mut cluster) - before;
+    assert!((1..POLLS as u64 / 4).contains(&reads), "{reads} reads");
+
+    let jobs = vec![r#"{"payload":"a"}"#; POLLS - 1].join(",");
+    send(&mut cluster, request("POST", "/enqueue/batch", &format!(r#"{{"jobs":[{jobs}]}}"#)));
+    cluster.run_for(Duration::from_secs(2));
+    for mut poll in polls {
+        let Progress::Done(Ok(response)) = poll.progress() else { panic!("a request still waits") };
+        assert!(str::from_utf8(response.body()).unwrap().contains("lease_id"), "{response:?}");
+    }
 }
