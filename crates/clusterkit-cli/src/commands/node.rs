@@ -18,7 +18,7 @@ pub(crate) async fn run(Sent { command, to }: &Sent<cli::Node, Remote>) -> Resul
     match command {
         cli::Node::List => {
             let status = admin.status().await?;
-            status::warn_if_outdated(&admin).await;
+            status::warn_unless_current(&status);
             print(output, &status.nodes, |_| status::nodes(&status))
         }
         cli::Node::Show(NodeName { node }) => {

@@ -200,9 +200,14 @@ pub(super) fn is_current(status: &Status) -> bool {
 
 /// Warns if the node's topology isn't kept up to date, so that a healthy partition in the output may be unavailable.
 pub(super) async fn warn_if_outdated(admin: &Admin) {
-    if let Ok(status) = admin.status().await
-        && !is_current(&status)
-    {
+    if let Ok(status) = admin.status().await {
+        warn_unless_current(&status);
+    }
+}
+
+/// Like [`warn_if_outdated`], for a command that already has the status.
+pub(super) fn warn_unless_current(status: &Status) {
+    if !is_current(status) {
         terminal::note(&format!("warning: this may be outdated; {}", status.health.sentence));
     }
 }
