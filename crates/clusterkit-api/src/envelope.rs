@@ -99,13 +99,13 @@ services! {
 }
 
 impl KvEvent {
-    /// Returns the key of an encoded event without allocating. `None` if the event is of another service or namespace.
+    /// Returns the name of the namespace and the key of an encoded event, without allocating. `None` for events of other services.
     #[must_use]
-    pub fn peek_key<'a>(event: &'a [u8], namespace: &Namespace) -> Option<&'a [u8]> {
+    pub fn peek(event: &[u8]) -> Option<(&[u8], &[u8])> {
         let [VERSION, SERVICE_KV, count, rest @ ..] = event else { return None };
-        let (name, body) = rest.split_at_checked(usize::from(*count))?;
+        let (namespace, body) = rest.split_at_checked(usize::from(*count))?;
         let (key, _) = postcard::take_from_bytes(body).ok()?;
-        (name == namespace.as_str().as_bytes()).then_some(key)
+        Some((namespace, key))
     }
 }
 
@@ -158,15 +158,14 @@ mod tests {
     use crate::queue::QueueName;
 
     #[test]
-    fn only_an_event_of_the_store_and_the_namespace_has_a_key() {
-        let (own, other) = (Namespace::default(), Namespace::new("other").expect("a name"));
+    fn only_an_event_of_the_key_value_store_has_a_key() {
+        let own = Namespace::default();
         let key = Bytes::from(vec![0xff; 300]);
         let event =
             KvEvent { key: key.clone(), version: Version(1), kind: KvEventKind::Deleted }.encode(&own);
-        assert_eq!(KvEvent::peek_key(&event, &own), Some(&*key));
-        assert_eq!(KvEvent::peek_key(&event, &other), None);
-        assert_eq!(KvEvent::peek_key(&event[..100], &own), None);
+        assert_eq!(KvEvent::peek(&event), Some((own.as_str().as_bytes(), &*key)));
+        assert_eq!(KvEvent::peek(&event[..100]), None);
         let ready = QueueEvent::Ready(QueueName::new("jobs").expect("a name")).encode(&own);
-        assert_eq!(KvEvent::peek_key(&ready, &own), None);
+        assert_eq!(KvEvent::peek(&ready), None);
     }
 }

@@ -13,9 +13,9 @@ use clusterkit_core::replica::{EpochIndex, ReplicaKey};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::limits::{EVENTS_BYTES_MAX, EVENTS_KEPT};
+use crate::limits::{EVENTS_BYTES_MAX, EVENTS_KEPT, FILTER_CALLS_MAX};
 use crate::shards::Striped;
-use crate::watch::WatchPosition;
+use crate::watch::{EventPredicate, WatchPosition};
 use crate::wire::PartitionEvents;
 
 /// The newest events of each partition, and the watches that wait for more.
@@ -41,26 +41,29 @@ struct EventBuffer {
     bytes: usize,
     changed: watch::Sender<()>,
     /// The filters of the watches that skip events, by id. These watches want no event before `end`.
-    skipping: BTreeMap<u64, Arc<Filter>>,
+    skipping: BTreeMap<u64, Filter>,
 }
 
-/// The events that a watch wants. The watch skips all others without being woken, which costs a hundred times more than a test.
+/// Selects the events of a watch, which skips all others without being woken. Waking a watch costs far more than a call of its filter.
+#[derive(Clone)]
 pub(crate) struct Filter {
     id: u64,
-    pub(crate) is_wanted: Box<IsWanted>,
-    /// Position at which the skipping has ended, until the watch continues there.
-    pub(crate) stopped_at: Mutex<Option<WatchPosition>>,
-    /// Notified when the watch has to continue.
-    pub(crate) stopped: Notify,
+    pub(crate) is_wanted: EventPredicate,
+    pub(crate) stop: Arc<SkipStop>,
 }
 
-type IsWanted = dyn Fn(&[u8]) -> bool + Send + Sync;
+/// Tells a watch that it has stopped skipping events.
+#[derive(Default)]
+pub(crate) struct SkipStop {
+    /// Position at which the skipping has ended, until the watch continues there.
+    pub(crate) position: Mutex<Option<WatchPosition>>,
+    pub(crate) wake: Notify,
+}
 
 impl Filter {
-    pub(crate) fn new(is_wanted: Box<IsWanted>) -> Self {
+    pub(crate) fn new(is_wanted: EventPredicate) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-        let id = NEXT_ID.fetch_add(1, atomic::Ordering::Relaxed);
-        Self { id, is_wanted, stopped_at: Mutex::default(), stopped: Notify::new() }
+        Self { id: NEXT_ID.fetch_add(1, atomic::Ordering::Relaxed), is_wanted, stop: Arc::default() }
     }
 }
 
@@ -75,11 +78,11 @@ impl EventBuffer {
         WatchPosition::within(self.end, &self.epochs)
     }
 
-    /// Wakes those of the skipping watches whose filter `is_due`. They continue at the present end.
+    /// Wakes the skipping watches for which `is_due` returns true. They continue at the present end.
     fn wake(&mut self, is_due: impl Fn(&Filter) -> bool) {
         for (_, filter) in self.skipping.extract_if(.., |_, filter| is_due(filter)) {
-            *filter.stopped_at.lock() = Some(WatchPosition::within(self.end, &self.epochs));
-            filter.stopped.notify_one();
+            *filter.stop.position.lock() = Some(WatchPosition::within(self.end, &self.epochs));
+            filter.stop.wake.notify_one();
         }
     }
 
@@ -93,7 +96,9 @@ impl EventBuffer {
     }
 
     fn push(&mut self, end: u64, events: Vec<(u64, Bytes)>, epochs: &EpochIndex) {
-        if !events.is_empty() {
+        if events.len() * self.skipping.len() > FILTER_CALLS_MAX {
+            self.wake(|_| true);
+        } else if !events.is_empty() {
             self.wake(|filter| events.iter().any(|(_, event)| (filter.is_wanted)(event)));
         }
         epochs.between(self.end, end).for_each(|(epoch, start)| self.epochs.note(epoch, start));
@@ -202,7 +207,7 @@ impl EventHub {
     }
 
     /// Lets a watch skip the events that `filter` doesn't want. Returns false unless `from` is the end of the known events.
-    pub(crate) fn skip(&self, partition: PartitionId, from: WatchPosition, filter: &Arc<Filter>) -> bool {
+    pub(crate) fn skip(&self, partition: PartitionId, from: WatchPosition, filter: &Filter) -> bool {
         let mut partitions = self.partitions.lock(partition);
         let kept =
             partitions.get_mut(&partition).filter(|kept| kept.uid.is_some() && kept.position() == from);
@@ -224,7 +229,7 @@ impl EventHub {
         if let Some(kept) = partitions.get_mut(&partition)
             && kept.skipping.remove(&filter.id).is_some()
         {
-            *filter.stopped_at.lock() = Some(kept.position());
+            *filter.stop.position.lock() = Some(kept.position());
         }
     }
 
@@ -277,8 +282,8 @@ mod tests {
     }
 
     /// Returns a hub at offset 7, and the filter of a watch that skips all events except that of offset 9.
-    fn skipping() -> (EventHub, Arc<Filter>) {
-        let (hub, filter) = (EventHub::default(), Arc::new(Filter::new(Box::new(|event| event == b"9"))));
+    fn skipping() -> (EventHub, Filter) {
+        let (hub, filter) = (EventHub::default(), Filter::new(Arc::new(|event| event == b"9")));
         hub.begin(key(1), 7, &first());
         assert!(hub.skip(P, at(7), &filter));
         (hub, filter)
@@ -292,18 +297,19 @@ mod tests {
     fn a_watch_skips_events_until_one_is_wanted_or_the_replica_changes() {
         let check = |stop: fn(&EventHub)| {
             let (hub, filter) = skipping();
-            let is_woken = || filter.stopped.notified().now_or_never().is_some();
+            let is_woken = || filter.stop.wake.notified().now_or_never().is_some();
             hub.publish(key(1), 7..8, vec![event(7)], &first());
             assert_eq!((hub.skipped_to(P, &filter), is_woken()), (Some(at(8)), false));
             stop(&hub);
             assert_eq!((hub.skipped_to(P, &filter), is_woken()), (None, true));
-            assert_eq!(*filter.stopped_at.lock(), Some(at(8)));
+            assert_eq!(*filter.stop.position.lock(), Some(at(8)));
         };
         check(|hub| hub.publish(key(1), 8..10, vec![event(8), event(9)], &first()));
         check(|hub| hub.publish(key(1), 10..11, vec![event(10)], &first()));
         check(|hub| hub.begin(key(2), 8, &first()));
         check(|hub| hub.reset(key(1), 5, &first()));
         check(|hub| hub.forget(P));
+        check(|hub| hub.publish(key(1), 8..9, vec![event(8); FILTER_CALLS_MAX + 1], &first()));
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub use metrics::LogSize;
 pub use monitoring::ReplicaOffsets;
 pub use options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 pub use storage::{OpenError, StorageError};
-pub use watch::{EventsLost, Watch, WatchFilter, WatchPosition};
+pub use watch::{EventPredicate, EventsLost, Watch, WatchFilter, WatchPosition};
 #[doc(hidden)]
 pub use wire::decode_for_fuzzing;
 

@@ -113,6 +113,9 @@ pub(crate) const SPACE_REPORT_EVERY: Duration = Duration::from_secs(2);
 pub(crate) const SPACE_REPORT_TTL: Duration = Duration::from_secs(10);
 /// Timeout of a report about disk space.
 pub(crate) const SPACE_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of calls of watch filters for the commands that are applied together, which delay the task of a shard. If more
+/// are needed, all watches are woken and filter the events in their own tasks.
+pub(crate) const FILTER_CALLS_MAX: usize = 1 << 17;
 /// How long a request for events waits at the other node if nothing happens in its partitions.
 pub(crate) const EVENTS_WAIT: Duration = Duration::from_secs(10);
 /// Additional time until the response to a request for events must have arrived.

@@ -33,14 +33,17 @@ pub struct Watch {
     /// Position of the next command. `None` if the watch begins now.
     next: Option<WatchPosition>,
     source: Source,
-    filter: Option<Arc<Filter>>,
+    filter: Option<Filter>,
 }
+
+/// Returns true for the events that a [filtered](Watch::filter) watch wants. The watches of several partitions can share a predicate.
+pub type EventPredicate = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// Shows how far a [filtered](Watch::filter) watch has advanced while another task awaits it.
 pub struct WatchFilter {
     shared: Arc<Shared>,
     partition: PartitionId,
-    filter: Arc<Filter>,
+    filter: Filter,
 }
 
 impl WatchFilter {
@@ -50,7 +53,7 @@ impl WatchFilter {
     pub fn skipped_to(&self) -> Option<WatchPosition> {
         let hubs = [&self.shared.events, &self.shared.relays.events];
         let skipping = hubs.iter().find_map(|hub| hub.skipped_to(self.partition, &self.filter));
-        skipping.or_else(|| *self.filter.stopped_at.lock())
+        skipping.or_else(|| *self.filter.stop.position.lock())
     }
 }
 
@@ -137,9 +140,9 @@ impl Watch {
     /// watches. The node calls `is_wanted` while it applies commands: it must be fast, must not panic, and
     /// must not use the node. While the watch skips events, [`progress`](Self::progress) need not return, and
     /// the returned handle has the position.
-    pub fn filter(&mut self, is_wanted: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> WatchFilter {
+    pub fn filter(&mut self, is_wanted: EventPredicate) -> WatchFilter {
         self.stop_skipping();
-        let filter = self.filter.insert(Arc::new(Filter::new(Box::new(is_wanted)))).clone();
+        let filter = self.filter.insert(Filter::new(is_wanted)).clone();
         WatchFilter { shared: self.shared.clone(), partition: self.partition, filter }
     }
 
@@ -225,16 +228,15 @@ impl Watch {
                 return Some(self.report_lost(WatchPosition::within(applied, &epochs)));
             }
         }
-        let skips = |filter: &&Arc<Filter>| {
-            self.next.is_some_and(|next| self.hub().skip(self.partition, next, filter))
-        };
+        let skips =
+            |filter: &&Filter| self.next.is_some_and(|next| self.hub().skip(self.partition, next, filter));
         let skipping = self.filter.as_ref().filter(skips);
         let (Source::Own(changed) | Source::Others { changed, .. }) = &mut self.source;
         let moved =
             topology.wait_for(|topology| relay::is_own(topology, self.partition, node.node_id()) != is_own);
         tokio::select! {
             changed = changed.changed(), if skipping.is_none() => changed.ok()?,
-            Some(()) = OptionFuture::from(skipping.map(|filter| filter.stopped.notified())) => {}
+            Some(()) = OptionFuture::from(skipping.map(|filter| filter.stop.wake.notified())) => {}
             moved = moved => drop(moved?),
             () = self.shared.until_outdated(self.partition), if !is_outdated => {}
             _ = outdated.changed(), if is_outdated => {}
@@ -247,7 +249,7 @@ impl Watch {
     fn stop_skipping(&mut self) -> bool {
         let Some(filter) = &self.filter else { return false };
         self.hub().stop_skipping(self.partition, filter);
-        let stopped_at = filter.stopped_at.lock().take();
+        let stopped_at = filter.stop.position.lock().take();
         stopped_at.is_some_and(|position| self.next.replace(position) != Some(position))
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
 use clusterkit_api::kv::{KvEvent, KvRefusal};
 use clusterkit_api::{ServiceRequest, code};
-use clusterkit_data::{Data, EventsLost, Watch, WatchFilter, WatchPosition};
+use clusterkit_data::{Data, EventPredicate, EventsLost, Watch, WatchFilter, WatchPosition};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -77,14 +77,13 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     let watches = begin(watches.collect()).await?;
     let positions: Positions =
         watches.iter().map(|(partition, position, _)| (*partition, *position)).collect();
-    let (wanted, mut filters) = (Arc::new((call.options.namespace.clone(), keys)), Vec::new());
+    let (namespace, mut filters) = (call.options.namespace.clone(), Vec::new());
+    let is_wanted: EventPredicate = Arc::new(move |event| {
+        KvEvent::peek(event)
+            .is_some_and(|(name, key)| keys.contains(key) && name == namespace.as_str().as_bytes())
+    });
     let batches = watches.into_iter().map(|(partition, position, mut watch)| {
-        let wanted = wanted.clone();
-        let is_wanted = move |event: &[u8]| {
-            let (namespace, keys) = &*wanted;
-            KvEvent::peek_key(event, namespace).is_some_and(|key| keys.contains(key))
-        };
-        filters.push((partition, watch.filter(is_wanted)));
+        filters.push((partition, watch.filter(is_wanted.clone())));
         let lost = EventsLost { partition, from: 0, next: position.offset };
         let first = is_lost.then_some(PartitionEvents { events: Err(lost), position });
         partition_events(partition, first, watch)
@@ -220,7 +219,11 @@ pub(crate) struct KeyWatch {
 impl KeyWatch {
     /// Returns the complete position, from which the client can resume.
     pub(super) fn position(&self) -> String {
-        if self.losses_due.is_empty() { format_positions(&self.positions) } else { LOST_POSITION.to_owned() }
+        if self.losses_due.is_empty() {
+            format_positions(&self.latest_positions())
+        } else {
+            LOST_POSITION.to_owned()
+        }
     }
 
     /// Returns true if the complete position is short.
@@ -247,9 +250,6 @@ impl KeyWatch {
                 break;
             };
             let batch = self.decode(partition, &found);
-            if batch.is_position_due {
-                self.follow_skipped();
-            }
             if batch.is_lost || !batch.changes.is_empty() {
                 return Some(batch);
             }
@@ -259,22 +259,21 @@ impl KeyWatch {
 
     /// Returns a batch without changes if the position has changed since the client last got all of it.
     fn report(&mut self) -> Option<WatchBatch> {
-        let partition = self.follow_skipped().or(std::mem::take(&mut self.unreported).partition)?;
+        let positions = self.latest_positions();
+        let advanced =
+            positions.keys().copied().find(|partition| positions[partition] != self.positions[partition]);
+        self.positions = positions;
+        let partition = advanced.or(std::mem::take(&mut self.unreported).partition)?;
         let position = format_position((&partition, &self.positions[&partition]));
         Some(WatchBatch { partition, position, changes: Vec::new(), is_lost: false, is_position_due: true })
     }
 
-    /// Advances the positions past the changes of other keys. Returns a partition whose position has changed.
-    fn follow_skipped(&mut self) -> Option<PartitionId> {
-        let mut changed = None;
-        for (partition, filter) in &self.filters {
-            if let Some(position) = filter.skipped_to()
-                && self.positions.insert(*partition, position) != Some(position)
-            {
-                changed = Some(*partition);
-            }
-        }
-        changed
+    /// Returns the positions after the changes of other keys, which the watches have skipped without returning.
+    fn latest_positions(&self) -> Positions {
+        let latest = |(partition, filter): &(PartitionId, WatchFilter)| {
+            (*partition, filter.skipped_to().unwrap_or(self.positions[partition]))
+        };
+        self.filters.iter().map(latest).collect()
     }
 
     fn decode(&mut self, partition: PartitionId, found: &PartitionEvents) -> WatchBatch {

@@ -385,7 +385,7 @@ impl QueueStore {
         let watch = |lane| {
             let mut watch = self.data.watch_from_now(self.lane(queue, lane)?);
             let ready = QueueEvent::Ready(queue.clone()).encode(namespace);
-            watch.filter(move |event| event == ready);
+            watch.filter(Arc::new(move |event| event == ready));
             Ok((watch, false))
         };
         let watches = (0..self.lanes.of(namespace, queue)).map(watch).collect::<Result<_>>()?;

@@ -89,7 +89,7 @@ fn a_filtered_watch_is_not_woken_by_other_events_and_loses_none_of_its_own() {
         let poll_count = poll_count.clone();
         cluster.spawn_on(at, move |node| async move {
             let mut watch = node.data.watch_from_now(partition);
-            watch.filter(|event| event.windows(6).any(|part| part == b"wanted"));
+            watch.filter(Arc::new(|event| event.windows(6).any(|part| part == b"wanted")));
             let mut next = pin!(watch.next());
             poll_fn(|context| {
                 poll_count.fetch_add(1, Ordering::Relaxed);
