@@ -30,6 +30,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// A certificate can't be created or used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertificateError {
+    #[error("{}; and {}", .0[0], .0[1])]
+    Both(Box<[Self; 2]>),
     #[error("cannot create a certificate: {0}; retry, and report a bug if it fails again")]
     Create(#[from] rcgen::Error),
     #[error("cannot read {}: {source}; check the path and its permissions", file.display())]

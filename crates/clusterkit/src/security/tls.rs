@@ -135,7 +135,10 @@ impl Tls {
         // The files of one port must not hold up the renewal of the other port's certificate.
         let node = node_files.as_ref().map(|(files, authorities)| self.reload_port(files, Some(authorities)));
         let public = public_files.as_ref().map(|files| self.reload_port(files, None));
-        Ok(node.unwrap_or(Ok(false))? | public.unwrap_or(Ok(false))?)
+        match (node.unwrap_or(Ok(false)), public.unwrap_or(Ok(false))) {
+            (Err(node), Err(public)) => Err(CertificateError::Both(Box::new([node, public]))),
+            (node, public) => Ok(node? | public?),
+        }
     }
 
     /// Reloads the certificate of the node port, which has `authorities`, or else that of the public port.
@@ -147,8 +150,7 @@ impl Tls {
         if used.as_ref() == Some(&contents) {
             return Ok(false);
         }
-        let (credentials, roots) =
-            (self.read_credentials(files)?, authorities.map(read_certificates).transpose()?);
+        let (credentials, roots) = (self.read_credentials(files)?, authorities.map(read_roots).transpose()?);
         let (chain, file) = (&credentials.chain, files.certificate.clone());
         let (defect, advice) = match &roots {
             Some(_) if node_of(&chain[0], &self.uri_prefix).as_ref() != Some(&self.node) => {
@@ -353,6 +355,15 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     certificates
         .filter(|certificates| !certificates.is_empty())
         .ok_or_else(|| CertificateError::Pem { file: file.to_owned(), what: "certificate" })
+}
+
+fn read_roots(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let roots = read_certificates(file)?;
+    root_store(&roots).map_err(|_| CertificateError::Pem {
+        file: file.to_owned(),
+        what: "valid list of CA certificates",
+    })?;
+    Ok(roots)
 }
 
 fn root_store(roots: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>> {
