@@ -13,7 +13,7 @@ use clusterkit_data::{QueryError, ReadConsistency};
 use clusterkit_services::queue::{Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::limits::{CHECK_TIMEOUT, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
@@ -33,6 +33,8 @@ struct QueuePermits {
     permits: Arc<Semaphore>,
     /// Permits to watch the queue. A request that stops waiting passes its permit on, and the next request reads the queue.
     watchers: Semaphore,
+    /// Notified when a read finds the queue unavailable.
+    unavailable: Notify,
     /// When a read of the queue last got a response.
     responded_at: Mutex<Instant>,
 }
@@ -48,8 +50,20 @@ impl QueuePermits {
         let has_responded = matches!(found, Ok(_) | Err(ServiceError::Queue(_)));
         if has_responded {
             *self.responded_at.lock() = Instant::now();
+        } else if *found == Err(UNAVAILABLE) {
+            self.unavailable.notify_waiters();
         }
         has_responded
+    }
+
+    /// Waits for a permit to watch the queue. Returns `None` if the queue becomes unavailable first. All requests then have to
+    /// read it, or they would fail only a few at a time.
+    async fn acquire_watcher(&self) -> Option<SemaphorePermit<'_>> {
+        tokio::select! {
+            biased;
+            permit = self.watchers.acquire() => permit.ok(),
+            () = self.unavailable.notified() => None,
+        }
     }
 
     /// Waits for a permit until [`Self::fail_at`]. Without this limit, a request at an isolated node would wait
@@ -100,6 +114,7 @@ impl LeasePermits {
         let permits = Arc::new(QueuePermits {
             permits,
             watchers: Semaphore::new(LEASE_PERMITS_MAX),
+            unavailable: Notify::new(),
             responded_at: Mutex::new(Instant::now()),
         });
         known.insert(name, Arc::downgrade(&permits));
@@ -131,7 +146,7 @@ async fn until_ready(
     until: Instant,
 ) -> Result<Option<LeasePermit>, ServiceError> {
     let permits = server.lease_permits.of(&reads.namespace, queue);
-    let (mut watcher, mut watch) = (None, None::<ReadyWatch>);
+    let (mut watcher, mut watch, mut has_queued) = (None, None::<ReadyWatch>, false);
     let timeout = reads.deadline.min(WAIT_MAX);
     let check = |deadline| async move {
         server.queue.readiness(queue, &RequestOptions { deadline, ..reads.clone() }).await
@@ -144,7 +159,12 @@ async fn until_ready(
         }
         let Ok(permit) = timeout_at(until, permits.acquire(since, timeout, check)).await else { break };
         let permit = permit?;
-        found = server.queue.readiness(queue, reads).await;
+        found = tokio::select! {
+            biased;
+            found = server.queue.readiness(queue, reads) => found,
+            // A request often gets its turn to watch just before its time is up.
+            () = sleep_until(until), if has_queued => break,
+        };
         permits.note_read(&found);
         let fail_at = permits.fail_at(since, timeout);
         let recheck_at = Instant::now() + RECHECK_DELAY;
@@ -162,8 +182,8 @@ async fn until_ready(
         if watcher.is_none() && found != Err(UNAVAILABLE) {
             watcher = permits.watchers.try_acquire().ok();
             if watcher.is_none() {
-                let Ok(acquired) = timeout_at(until, permits.watchers.acquire()).await else { break };
-                watcher = acquired.ok();
+                let Ok(acquired) = timeout_at(until, permits.acquire_watcher()).await else { break };
+                (watcher, has_queued) = (acquired, true);
                 continue;
             }
         }

@@ -141,3 +141,33 @@ fn a_job_does_not_make_all_waiting_requests_read_its_queue() {
         assert!(str::from_utf8(response.body()).unwrap().contains("lease_id"), "{response:?}");
     }
 }
+
+/// Sends 40 requests that wait for a job to node 1, one every 10 ms. Then cuts the node off, and waits for `time`.
+/// Returns the statuses of all requests except the first four, which watch the queue.
+fn statuses_after_isolation(first_wait: &str, wait: &str, time: Duration) -> Vec<Option<u16>> {
+    let mut cluster = with_lanes(1);
+    let poll = |number| {
+        let wait = if number < 4 { first_wait } else { wait };
+        let poll = cluster.spawn_request(1, request("GET", &format!("/ready?wait={wait}&timeout=2s"), ""));
+        cluster.run_for(Duration::from_millis(10));
+        poll
+    };
+    let polls: Vec<_> = (0..40).map(poll).collect();
+    cluster.partition(&[&[1], &[2, 3]]);
+    cluster.run_for(time);
+    let statuses = polls.into_iter().skip(4).map(|mut poll| match poll.progress() {
+        Progress::Done(Ok(response)) => Some(response.status().as_u16()),
+        _ => None,
+    });
+    statuses.collect()
+}
+
+#[test]
+fn requests_that_do_not_watch_their_queue_fail_when_it_is_unavailable() {
+    assert_eq!(statuses_after_isolation("4s", "60s", Duration::from_secs(11)), [Some(503); 36]);
+}
+
+#[test]
+fn a_request_that_gets_its_turn_to_watch_late_ends_in_time() {
+    assert_eq!(statuses_after_isolation("4s", "4s", Duration::from_millis(4_200)), [Some(200); 36]);
+}
