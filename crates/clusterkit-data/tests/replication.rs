@@ -540,6 +540,33 @@ async fn a_watch_of_a_quiet_partition_continues_after_a_restart() {
     stop(node).await;
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_query_threads_have_a_lower_priority() {
+    let name_and_nice = |thread: &Path| {
+        let stat = std::fs::read_to_string(thread.join("stat")).ok()?;
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        Some((name.to_owned(), fields.split(' ').nth(16)?.parse::<i32>().ok()?))
+    };
+    let (_, own) = name_and_nice(Path::new("/proc/thread-self")).unwrap();
+    let dir = TempDir::new().unwrap();
+    let node = start(dir.path(), 1, &[]).await;
+    let expect = ("clusterkit-quer".to_owned(), (own + 5).min(19));
+    let threads = within(async {
+        loop {
+            let threads = std::fs::read_dir("/proc/self/task").unwrap();
+            let threads: Vec<_> = threads.filter_map(|thread| name_and_nice(&thread.ok()?.path())).collect();
+            if threads.contains(&expect) {
+                return threads;
+            }
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    assert!(threads.iter().all(|thread| *thread == expect || thread.1 == own), "{threads:?}");
+    stop(node).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn impossible_writes_are_refused_with_the_reason() {
     let dir = TempDir::new().unwrap();

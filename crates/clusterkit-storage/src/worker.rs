@@ -58,6 +58,15 @@ impl IoMode {
         }
     }
 
+    /// Raises the nice value of the calling worker's thread by `increment`. Does nothing for tasks, and outside Linux, where
+    /// the value applies to the whole process.
+    pub fn lower_priority(&self, increment: i32) {
+        if cfg!(target_os = "linux") && matches!(self, IoMode::Threads) {
+            // An error only costs latency.
+            rustix::process::nice(increment).ok();
+        }
+    }
+
     /// Starts a worker, which may block. Returns its thread, if it runs in one; the thread has a runtime of
     /// its own, so the worker can outlive the current runtime.
     pub fn spawn(

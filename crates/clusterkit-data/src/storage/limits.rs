@@ -19,6 +19,9 @@ pub(crate) const DIRECT_APPLY_BYTES_MAX: usize = 32 << 10;
 /// Number of threads that answer queries. While fewer queries than this are slow, the others don't have to
 /// wait for them.
 pub(crate) const QUERY_THREADS: usize = 4;
+/// Nice value of the query threads, relative to the process. While all cores are busy, each gets a third of the time of another thread,
+/// so that scans delay heartbeats and writes less.
+pub(crate) const QUERY_NICE: i32 = 5;
 /// Maximum number of entries that a query or a command may read in the caller's task. Other tasks and writes wait meanwhile.
 pub(crate) const DIRECT_READS_MAX: usize = 16;
 /// Maximum size of each of these entries, in bytes.

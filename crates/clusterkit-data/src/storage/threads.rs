@@ -9,7 +9,7 @@ use clusterkit_storage::worker::IoMode;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::limits::{BACKGROUND_TASKS_MAX, CHECKPOINT_PAUSE, QUERY_THREADS, STEP_INPUTS_MAX};
+use super::limits::{BACKGROUND_TASKS_MAX, CHECKPOINT_PAUSE, QUERY_NICE, QUERY_THREADS, STEP_INPUTS_MAX};
 use super::log_worker::ReadTask;
 use super::open::Workers;
 use super::queue::Queue;
@@ -99,7 +99,7 @@ impl Running {
             running.workers.extend(spawn(io, "states", &shared, run_state(state, inputs, io.clone()))?);
         }
         for _ in 0..QUERY_THREADS {
-            let run = run_queries(handles.query_worker.clone(), handles.query_queue.clone());
+            let run = run_queries(handles.query_worker.clone(), handles.query_queue.clone(), io.clone());
             running.workers.extend(spawn(io, "queries", &shared, run)?);
         }
         let reads = run_reads(tasks.reads, shared.clone());
@@ -209,7 +209,8 @@ async fn run_state(mut worker: StateWorker, queue: Arc<Queue<StateInput>>, io: I
     }
 }
 
-async fn run_queries(worker: Arc<QueryWorker>, queue: Arc<Queue<QueuedQuery>>) {
+async fn run_queries(worker: Arc<QueryWorker>, queue: Arc<Queue<QueuedQuery>>, io: IoMode) {
+    io.lower_priority(QUERY_NICE);
     while let Some(query) = queue.wait_for_one().await {
         worker.step(&query);
     }
