@@ -25,6 +25,8 @@ pub(super) const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
 /// A connection whose calls were all for other nodes is closed after this time, because its host name may have resolved
 /// to an outdated address. The next call connects again.
 pub(super) const MISDIRECTED_MAX: Duration = Duration::from_secs(1);
+/// Number of consecutive failed TLS handshakes, about 5 s, that causes a warning. A starting or busy node fails a few.
+pub(super) const TLS_FAILURES_BEFORE_WARNING: u32 = 10;
 /// Pause after the first failed attempt to connect. Doubles with each further failure.
 pub(super) const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Longest pause between two attempts to connect, and so the maximum delay until a returning node is noticed.

@@ -14,13 +14,13 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::call::{Call, Claim, OutgoingMessage, PendingCalls, permits};
-use super::handshake::{DialError, EstablishedConnection, dial, differ};
+use super::handshake::{DialError, DialResult, EstablishedConnection, dial, differ};
 use super::limits::{
     BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN, DISTRUST_GRACE,
-    LINK_ADDRS_MAX, LINK_IDLE_MAX, MISDIRECTED_MAX, SILENCE_MAX,
+    LINK_ADDRS_MAX, LINK_IDLE_MAX, MISDIRECTED_MAX, SILENCE_MAX, TLS_FAILURES_BEFORE_WARNING,
 };
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use super::{CallError, CallResult, NotSent, Shared};
@@ -134,6 +134,8 @@ struct Link {
     held: Option<Call>,
     /// Failed attempts to connect since the last success, or since the other node connected to this one.
     failures: u32,
+    /// Consecutive attempts to connect that failed in the TLS handshake.
+    tls_failures: u32,
     heard: Arc<Notify>,
 }
 
@@ -143,8 +145,16 @@ impl Link {
         let room = Arc::new(Semaphore::new(BODY_BYTES_MAX));
         let heard = Arc::new(Notify::new());
         let (addr, held) = (addr.to_owned(), None);
-        let link =
-            Self { shared: shared.clone(), addr, class, calls, held, failures: 0, heard: heard.clone() };
+        let link = Self {
+            shared: shared.clone(),
+            addr,
+            class,
+            calls,
+            held,
+            failures: 0,
+            tls_failures: 0,
+            heard: heard.clone(),
+        };
         let stop = shared.options.stop.clone();
         shared.options.tracker.spawn(stop.run_until_cancelled_owned(link.run()));
         let window = Arc::new(Semaphore::new(BODY_BYTES_MAX));
@@ -154,7 +164,9 @@ impl Link {
 
     async fn run(mut self) {
         while self.has_call().await {
-            match dial(&self.shared, &self.addr, self.class, self.shared.own()).await {
+            let dialed = dial(&self.shared, &self.addr, self.class, self.shared.own()).await;
+            self.warn_of_tls_failures(&dialed);
+            match dialed {
                 Ok(connection) => {
                     let is_idle = self.run_connection(connection).await;
                     if is_idle && self.calls.is_empty() {
@@ -167,6 +179,18 @@ impl Link {
         // A call that was queued in the meantime is dropped unsent, and its caller retries with a new link.
         self.calls.close();
         self.shared.links.forget_ended(&self.addr, self.class);
+    }
+
+    /// Warns once if TLS handshakes keep failing. Otherwise the other node would only appear to be dead.
+    fn warn_of_tls_failures(&mut self, dialed: &DialResult) {
+        let Err(DialError::Tls(error)) = dialed else { return self.tls_failures = 0 };
+        self.tls_failures = self.tls_failures.saturating_add(1);
+        if self.tls_failures == TLS_FAILURES_BEFORE_WARNING && self.class == TrafficClass::Control {
+            warn!(
+                target: "clusterkit::security", addr = self.addr, %error,
+                "TLS handshakes with a node keep failing; check the TLS settings and clocks of both nodes"
+            );
+        }
     }
 
     /// Waits for a call. Returns false if none arrives for a long time.
