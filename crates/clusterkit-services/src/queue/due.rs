@@ -41,6 +41,17 @@ impl Changes<'_, '_> {
         Ok((count, !found.is_complete))
     }
 
+    /// Processes due timers before jobs join groups of `queue`, and returns the state in which these jobs begin. If
+    /// timers remain, the jobs get a timer too, so that they can't overtake a delayed job that is due.
+    pub(super) fn prepare_groups(&mut self, queue: QueueId) -> Result<JobState, Abort> {
+        let (_, has_backlog) = self.advance()?;
+        Ok(if has_backlog && self.queue(queue)?.counts.delayed > 0 {
+            JobState::Delayed { until: self.now }
+        } else {
+            JobState::Ready { since: self.now }
+        })
+    }
+
     fn job_due(&mut self, id: JobId, mut job: Job) -> Result<(), Abort> {
         let state = match job.state {
             JobState::Leased { until, .. } => {

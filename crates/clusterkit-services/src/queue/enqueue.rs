@@ -40,10 +40,8 @@ impl Changes<'_, '_> {
             }
         }
         let queue = found.unwrap_or_else(|| self.create(name));
-        if jobs.iter().any(|job| job.group.is_some()) {
-            // Delayed jobs of the same groups that are due come before the new jobs.
-            self.advance()?;
-        }
+        let has_groups = jobs.iter().any(|job| job.group.is_some());
+        let in_group = has_groups.then(|| self.prepare_groups(queue)).transpose()?;
         let (mut enqueued, mut index) = (Vec::with_capacity(jobs.len()), 0);
         for new in jobs {
             if let Some(job) = new.key.as_ref().and_then(|key| known.get(key)) {
@@ -56,7 +54,7 @@ impl Changes<'_, '_> {
                 self.assign_key(key, job)?;
                 known.insert(key.clone(), job);
             }
-            self.add_new(job, new)?;
+            self.add_new(job, new, in_group.as_ref())?;
             enqueued.push(EnqueuedJob { job, is_known: false });
         }
         Ok(QueueResponse::Enqueued(enqueued))
@@ -74,13 +72,15 @@ impl Changes<'_, '_> {
         Ok(known)
     }
 
-    fn add_new(&mut self, id: JobId, new: &NewJob) -> Result<(), StateError> {
+    /// Adds a job. `in_group` is the state of a job that has a group and no delay.
+    fn add_new(&mut self, id: JobId, new: &NewJob, in_group: Option<&JobState>) -> Result<(), StateError> {
         let now = self.now;
         let queue = self.queue(id.queue)?;
         queue.totals.enqueued += 1;
-        let state = match millis::of(new.delay) {
-            0 => JobState::Ready { since: now },
-            delay => JobState::Delayed { until: LogTime(now.0.saturating_add(delay)) },
+        let state = match (millis::of(new.delay), in_group) {
+            (0, Some(state)) if new.group.is_some() => state.clone(),
+            (0, _) => JobState::Ready { since: now },
+            (delay, _) => JobState::Delayed { until: LogTime(now.0.saturating_add(delay)) },
         };
         let retries_max = new.retries_max.unwrap_or(queue.settings.retries_max);
         let key = new.key.clone().filter(|key| !is_of_request(key));

@@ -43,6 +43,8 @@ const GROUP_ROWS: usize = 5;
 /// Maximum size of a row without data of users, in bytes.
 const ROW_BYTES_MAX: usize = 128 + NAMESPACE_BYTES_MAX + QUEUE_BYTES_MAX;
 const _: () = assert!(RETURNED_BYTES_MAX < RESPONSE_BYTES_MAX);
+// So the limits of an enqueue also cover a replay.
+const _: () = assert!(DUE_MAX * DUE_ROWS <= JOBS_MAX * JOB_ROWS);
 const _: () = assert!(JOBS_MAX * JOB_ROWS + DUE_MAX * DUE_ROWS < COMMAND_CHANGES_MAX);
 const _: () = assert!(GARBAGE_QUEUES_MAX + GARBAGE_ROWS_MAX * 3 + DUE_MAX * DUE_ROWS < COMMAND_CHANGES_MAX);
 const _: () = assert!(

@@ -38,12 +38,12 @@ impl Changes<'_, '_> {
                 *rate = rate.map(|rate| share(rate, 0, *lanes));
                 queue.bucket = rate.map_or(queue.bucket, |rate| Bucket::full(rate, now));
             }
-            QueueSetting::Lanes(_) => {}
-            QueueSetting::Paused(is_paused) => queue.settings.is_paused = *is_paused,
-            QueueSetting::Rate(rate) => {
+            QueueSetting::Rate(rate) if *rate != queue.settings.rate => {
                 queue.settings.rate = *rate;
                 queue.bucket = rate.map_or(queue.bucket, |rate| Bucket::full(rate, now));
             }
+            QueueSetting::Lanes(_) | QueueSetting::Rate(_) => {}
+            QueueSetting::Paused(is_paused) => queue.settings.is_paused = *is_paused,
             QueueSetting::RetriesMax(retries_max) => queue.settings.retries_max = *retries_max,
             QueueSetting::Visibility(visibility) => queue.settings.visibility = *visibility,
         }
@@ -128,10 +128,11 @@ impl Changes<'_, '_> {
 
     pub(super) fn replay(&mut self, name: &QueueName, jobs_max: u32) -> Result<QueueResponse, Abort> {
         let queue = self.existing(name)?;
-        let since = self.now;
+        let (since, in_group) = (self.now, self.prepare_groups(queue)?);
         self.each_dead(queue, jobs_max, |changes, id, mut job| {
             (job.tries, job.failures, job.lost_leases) = (0, 0, 0);
-            Ok(changes.set_state(id, &mut job, JobState::Ready { since })?)
+            let state = if job.group.is_some() { in_group.clone() } else { JobState::Ready { since } };
+            Ok(changes.set_state(id, &mut job, state)?)
         })
     }
 

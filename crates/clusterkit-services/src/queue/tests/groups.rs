@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::lab::{Lab, name, text};
+use crate::queue::limits::DUE_MAX;
 use crate::queue::{
     JobId, LeasedJob, NewJob, QueueCommand, QueueLimit, QueueRefusal, QueueResponse, SettleOutcome,
 };
@@ -127,6 +128,31 @@ fn a_replayed_job_comes_after_the_due_jobs_of_its_group() {
     for payload in ["a3", "a1"] {
         let job = only(&mut lab, payload);
         lab.ack(&job);
+    }
+}
+
+#[test]
+fn no_job_overtakes_a_due_job_of_its_group_that_waits_behind_other_timers() {
+    let joins: [fn(&mut Lab); 2] = [
+        |lab| drop(lab.put_group("a", &["second"])),
+        |lab| drop(lab.run(&QueueCommand::Replay { queue: name("jobs"), jobs_max: 1 })),
+    ];
+    for (join, batches) in joins.into_iter().flat_map(|join| [(join, 0), (join, 3)]) {
+        let mut lab = Lab::default();
+        let job = |payload| NewJob { retries_max: Some(0), group: Some("a".into()), ..NewJob::new(payload) };
+        lab.enqueue(vec![job("second")]);
+        lab.take_and_nack();
+        let jobs = vec![NewJob { delay: Duration::from_millis(1), ..NewJob::new("other") }; DUE_MAX];
+        for _ in 0..batches {
+            lab.run(&QueueCommand::Enqueue { queue: name("other"), jobs: jobs.clone(), lanes: None });
+        }
+        lab.enqueue(vec![NewJob { delay: Duration::from_millis(2), ..job("first") }]);
+        lab.now += 10;
+        join(&mut lab);
+        while matches!(lab.run(&QueueCommand::Tick), QueueResponse::Done { more: true, .. }) {}
+        let first = only(&mut lab, "first");
+        lab.ack(&first);
+        only(&mut lab, "second");
     }
 }
 

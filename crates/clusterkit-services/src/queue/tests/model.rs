@@ -145,6 +145,7 @@ impl ReferenceModel {
                 let Some(queue) = self.queue(queue) else {
                     return Ok(QueueResponse::Refused(QueueRefusal::QueueUnknown));
                 };
+                self.advance(now);
                 let mut dead: Vec<&mut Job> = self
                     .jobs
                     .iter_mut()

@@ -205,6 +205,18 @@ fn the_rate_limit_does_not_count_duplicates() {
 }
 
 #[test]
+fn setting_the_same_rate_limit_again_adds_no_tokens() {
+    let mut lab = Lab::default();
+    let rate = RateLimit { capacity: 1, refill_millis: 1_000 };
+    let limit = QueueCommand::Configure { queue: name("jobs"), change: QueueSetting::Rate(Some(rate)) };
+    lab.run(&limit);
+    lab.put("a");
+    lab.run(&limit);
+    let more = QueueCommand::Enqueue { queue: name("jobs"), jobs: vec![NewJob::new("b")], lanes: None };
+    assert_eq!(lab.run(&more), QueueResponse::Refused(QueueRefusal::RateLimited { after_millis: 1_000 }));
+}
+
+#[test]
 fn a_paused_queue_accepts_jobs_but_leases_none() {
     let mut lab = Lab::default();
     lab.run(&QueueCommand::Configure { queue: name("jobs"), change: QueueSetting::Paused(true) });
