@@ -17,7 +17,7 @@ use parking_lot::RwLock;
 use super::limits::{LANES_KNOWN_MAX, REQUEST_KEY};
 use crate::request::grouped;
 use clusterkit_api::Namespace;
-use clusterkit_api::queue::{NewJob, QueueName, RateLimit};
+use clusterkit_api::queue::{NewJob, QueueName, QueueSetting, QueueSettings, RateLimit};
 
 /// The number of lanes of queues, as far as this node knows.
 #[derive(Debug, Default)]
@@ -111,6 +111,31 @@ pub(super) fn share(rate: RateLimit, lane: u32, lanes: u32) -> RateLimit {
         capacity: u32::try_from(part(rate.capacity.into())).expect("a share is at most the whole"),
         refill_millis: part(rate.refill_millis),
     }
+}
+
+/// Returns the settings that each lane stores for itself.
+pub(super) fn of_each_lane(settings: QueueSettings) -> [QueueSetting; 4] {
+    [
+        QueueSetting::Paused(settings.is_paused),
+        QueueSetting::RetriesMax(settings.retries_max),
+        QueueSetting::Visibility(settings.visibility),
+        QueueSetting::Rate(settings.rate),
+    ]
+}
+
+/// Returns the changes that make the settings of a lane agree with those of the `first` lane.
+pub(super) fn corrections(
+    own: QueueSettings,
+    mut first: QueueSettings,
+) -> impl Iterator<Item = QueueSetting> {
+    // The share of the first lane is rounded up.
+    if let (Some(own), Some(share)) = (own.rate, &mut first.rate)
+        && matches!(share.capacity.checked_sub(own.capacity), Some(0 | 1))
+        && matches!(share.refill_millis.checked_sub(own.refill_millis), Some(0 | 1))
+    {
+        *share = own;
+    }
+    of_each_lane(first).into_iter().filter(move |setting| !of_each_lane(own).contains(setting))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod blocked_partitions;
 mod broken_disks;
 mod bulk_work;
 mod clocks;
+mod concurrent_settings;
 mod dead_partitions;
 mod deposed;
 mod full_disks;

@@ -23,6 +23,9 @@ use super::limits::PARTITIONS_AT_ONCE_MAX;
 use super::size;
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 
+/// The partition that decides whether an index exists. The other partitions follow it.
+const INDEX_OWNER: PartitionId = PartitionId(0);
+
 /// The graphs of a cluster. Every node accepts requests for all graphs and forwards them to the leader of the
 /// partition. Clones share their state.
 ///
@@ -100,7 +103,8 @@ impl GraphStore {
     }
 
     /// Creates an index, or deletes it if `exists` is false. All partitions build the index in the
-    /// background; see [`indexes`](Self::indexes) for the progress.
+    /// background; see [`indexes`](Self::indexes) for the progress. After concurrent calls that succeed or are refused,
+    /// all partitions have the same indexes.
     ///
     /// # Errors
     ///
@@ -112,13 +116,50 @@ impl GraphStore {
         exists: bool,
         options: &RequestOptions,
     ) -> Result<()> {
-        let command = &match exists {
-            true => GraphCommand::CreateIndex(index.clone()),
-            false => GraphCommand::DeleteIndex(index.clone()),
-        };
         let until = self.data.now() + options.deadline;
-        let change = async |partition| self.run(partition, command, &options.until(until, &self.data)?).await;
-        self.in_all_partitions(change).await.map(drop)
+        let set = |partition, exists| self.set_index_in(partition, index, exists, until, options);
+        set(INDEX_OWNER, exists).await?;
+        let (mut exists, mut result) = (exists, Ok(()));
+        // Each request compares with the owner after its last write, so the request that writes last leaves all
+        // partitions in agreement.
+        loop {
+            // A refusal doesn't abandon the other writes, which could then arrive after they were undone.
+            let copy = async |partition| {
+                if partition == INDEX_OWNER {
+                    return Ok(None);
+                }
+                match set(partition, exists).await {
+                    Err(refusal @ ServiceError::Graph(_)) => Ok(Some(refusal)),
+                    copied => copied.map(|()| None),
+                }
+            };
+            if let Some(refusal) = self.in_all_partitions(copy).await?.into_iter().flatten().next() {
+                // A partition has no room, because an index isn't deleted there yet.
+                set(INDEX_OWNER, false).await?;
+                (exists, result) = (false, Err(refusal));
+                continue;
+            }
+            let options =
+                RequestOptions { read: ReadConsistency::Linearizable, ..options.until(until, &self.data)? };
+            let found = self.read(INDEX_OWNER, &GraphPartitionQuery::Indexes, &options).await?.value;
+            let GraphPartitionResult::Indexes(found) = found else { return Err(UNEXPECTED) };
+            if found.iter().any(|(other, _)| other == index) == exists {
+                return result;
+            }
+            exists = !exists;
+        }
+    }
+
+    async fn set_index_in(
+        &self,
+        partition: PartitionId,
+        index: &PropertyIndex,
+        exists: bool,
+        until: Instant,
+        options: &RequestOptions,
+    ) -> Result<()> {
+        let command = if exists { GraphCommand::CreateIndex } else { GraphCommand::DeleteIndex };
+        self.run(partition, &command(index.clone()), &options.until(until, &self.data)?).await.map(drop)
     }
 }
 

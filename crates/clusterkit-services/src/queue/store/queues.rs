@@ -11,16 +11,17 @@ use clusterkit_api::queue::{
 };
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
-use clusterkit_data::{QueryError, WriteError};
+use clusterkit_data::{QueryError, ReadConsistency, WriteError};
 use futures_util::stream::{self, StreamExt};
 
-use super::super::lanes::share;
+use super::super::lanes::{corrections, of_each_lane, share};
 use super::super::limits::PARTITIONS_AT_ONCE_MAX;
 use super::{QueueStore, for_reads};
 use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 
 impl QueueStore {
-    /// Changes a setting of a queue. Creates the queue if it is missing.
+    /// Changes a setting of a queue. Creates the queue if it is missing. After concurrent calls that succeed, all
+    /// lanes have the same settings.
     ///
     /// # Errors
     ///
@@ -36,15 +37,60 @@ impl QueueStore {
         if let QueueSetting::Lanes(lanes) = change {
             return self.set_lanes(queue, lanes, until, options).await;
         }
-        let lanes = match self.lane_count(queue, &for_reads(options)).await {
+        let mut lanes = match self.lane_count(queue, &for_reads(options)).await {
             Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => 1,
             lanes => lanes?,
         };
-        self.lanes.learn(&options.namespace, queue, lanes);
-        self.configure_lanes(queue, 0..lanes, lanes, &[change], until, options).await
+        // Repeats at most once, if the queue gets its lanes meanwhile.
+        loop {
+            self.configure_lanes(queue, 0..lanes, lanes, &[change], until, options).await?;
+            match self.align_lanes(queue, until, options).await? {
+                found if found > lanes => lanes = found,
+                _ => return Ok(()),
+            }
+        }
     }
 
-    /// Changes settings of some lanes, in order. Each lane gets its share of a rate limit.
+    /// Copies the settings of the first lane to the lanes that differ, until none differs. Returns the number of lanes.
+    ///
+    /// Concurrent requests write to the lanes in any order. Each request calls this after its last write, so the
+    /// request that writes last leaves the lanes in agreement.
+    async fn align_lanes(&self, queue: &QueueName, until: Instant, options: &RequestOptions) -> Result<u32> {
+        let options =
+            RequestOptions { read: ReadConsistency::Linearizable, forward: true, ..options.clone() };
+        loop {
+            let first = self.settings_in(queue, 0, &options.until(until, &self.data)?).await?;
+            self.lanes.learn(&options.namespace, queue, first.lanes);
+            let mut is_aligned = true;
+            for lane in 1..first.lanes {
+                let own = self.settings_in(queue, lane, &options.until(until, &self.data)?).await?;
+                for change in corrections(own, first) {
+                    is_aligned = false;
+                    let command = QueueCommand::Configure { queue: queue.clone(), change };
+                    self.run(self.lane(queue, lane)?, &command, &options.until(until, &self.data)?).await?;
+                }
+            }
+            if is_aligned {
+                return Ok(first.lanes);
+            }
+        }
+    }
+
+    /// Returns the settings of a lane, or the defaults if the lane doesn't exist.
+    async fn settings_in(
+        &self,
+        queue: &QueueName,
+        lane: u32,
+        options: &RequestOptions,
+    ) -> Result<QueueSettings> {
+        match self.status_in(queue, lane, options).await {
+            Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => Ok(QueueSettings::default()),
+            status => Ok(status?.settings),
+        }
+    }
+
+    /// Changes settings of some lanes. Each lane gets its share of a rate limit. The first lane changes last, so
+    /// the status doesn't show a setting that a failed request has written to only some lanes.
     async fn configure_lanes(
         &self,
         queue: &QueueName,
@@ -63,7 +109,7 @@ impl QueueStore {
         // Check all lanes first, so that none changes if the share of one is refused.
         some.clone().flat_map(of_lane).try_for_each(|change| change.check())?;
         let options = options.across(lanes);
-        for lane in some {
+        for lane in some.rev() {
             for change in of_lane(lane) {
                 let command = QueueCommand::Configure { queue: queue.clone(), change };
                 self.run(self.lane(queue, lane)?, &command, &options.until(until, &self.data)?).await?;
@@ -99,20 +145,18 @@ impl QueueStore {
             Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => QueueSettings::default(),
             Err(error) => return Err(error),
         };
-        let QueueSettings { is_paused, rate, retries_max, visibility, .. } = settings;
-        let settings = [
-            QueueSetting::Paused(is_paused),
-            QueueSetting::RetriesMax(retries_max),
-            QueueSetting::Visibility(visibility),
-            QueueSetting::Rate(rate),
-        ];
-        // An earlier attempt may have left other settings.
-        self.configure_lanes(queue, 1..lanes, lanes, &settings, until, options).await?;
-        // This also reduces the rate limit of the first lane to its share.
-        let change = QueueSetting::Lanes(lanes);
-        self.configure_lanes(queue, 0..1, lanes, &[change], until, options).await?;
-        self.lanes.learn(&options.namespace, queue, lanes);
-        Ok(())
+        let written = async {
+            // An earlier attempt may have left other settings.
+            self.configure_lanes(queue, 1..lanes, lanes, &of_each_lane(settings), until, options).await?;
+            // This also reduces the rate limit of the first lane to its share.
+            self.configure_lanes(queue, 0..1, lanes, &[QueueSetting::Lanes(lanes)], until, options).await
+        };
+        let written = written.await;
+        // If a concurrent request has set the number first, this one has overwritten the settings of lanes in use.
+        if matches!(written, Ok(()) | Err(ServiceError::Queue(_))) {
+            self.align_lanes(queue, until, options).await?;
+        }
+        written
     }
 
     /// Creates a queue with attributes. Changes nothing if the queue exists.
@@ -194,6 +238,9 @@ impl QueueStore {
                 Err(_) if done > 0 => return Err(WriteError::OutcomeUnknown.into()),
                 result => result?,
             }
+        }
+        if action == QueueAction::Delete && lanes > 1 {
+            self.align_lanes(queue, until, &options).await.map_err(|_| WriteError::OutcomeUnknown)?;
         }
         Ok(done)
     }
