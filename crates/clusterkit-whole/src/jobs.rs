@@ -352,7 +352,11 @@ async fn carry_out(queue: QueueStore, ask: Request) -> Response {
     };
     match outcome {
         Ok(reply) => reply,
-        Err(ServiceError::Write(WriteError::OutcomeUnknown) | ServiceError::Response(_)) => Response::Unknown,
+        Err(
+            ServiceError::Write(WriteError::OutcomeUnknown)
+            | ServiceError::PartlyEnqueued(_)
+            | ServiceError::Response(_),
+        ) => Response::Unknown,
         Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => Response::Leased(Vec::new()),
         Err(ServiceError::Queue(refusal @ QueueRefusal::LanesFixed(..))) => {
             Response::Impossible(refusal.to_string())

@@ -153,7 +153,9 @@ impl QueueLimit {
     fn advice(self) -> &'static str {
         match self {
             Self::BatchBytes | Self::Jobs => "split the request",
-            Self::JobsAtOnce => "split the request, or raise the rate limit's `capacity` (--burst)",
+            Self::JobsAtOnce => {
+                "split the request, or raise the rate limit's `capacity` (--burst), which lanes share"
+            }
             Self::AttributesBytes | Self::KeyBytes | Self::ReasonBytes | Self::GroupBytes => {
                 "send fewer bytes"
             }

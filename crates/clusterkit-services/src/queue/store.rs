@@ -188,7 +188,8 @@ impl QueueStore {
     ///
     /// # Errors
     ///
-    /// Fails if the request is refused ([`ServiceError::Queue`]) or not confirmed ([`ServiceError::Write`]).
+    /// Fails if the request is refused ([`ServiceError::Queue`]), refused by only some lanes
+    /// ([`ServiceError::PartlyEnqueued`]), or not confirmed ([`ServiceError::Write`]).
     pub async fn enqueue(
         &self,
         queue: &QueueName,
@@ -230,7 +231,11 @@ impl QueueStore {
         };
         let is_partial = results.iter().any(may_have_jobs);
         let results: Result<Vec<_>> = results.into_iter().collect();
-        results.map_err(|error| if is_partial { WriteError::OutcomeUnknown.into() } else { error })
+        results.map_err(|error| match error {
+            ServiceError::Queue(refusal) if is_partial => ServiceError::PartlyEnqueued(refusal),
+            _ if is_partial => WriteError::OutcomeUnknown.into(),
+            error => error,
+        })
     }
 
     /// Leases jobs that are ready. Returns an empty list if there are none.

@@ -148,6 +148,29 @@ fn an_invalid_setting_changes_no_other_setting() {
 }
 
 #[test]
+fn a_pause_that_has_missed_a_lane_is_not_shown() {
+    let mut cluster = with_lanes(2);
+    let (first, second) = (lane_leader(&cluster, 0), lane_leader(&cluster, 1));
+    let node = (1..=NODES).find(|node| ![first, second].contains(node)).unwrap();
+    cluster.delay(node, second, Duration::from_millis(150));
+    let response = cluster.request(node, request("POST", "/pause?timeout=100ms", ""));
+    assert!(response.unwrap().unwrap().status().is_server_error());
+    cluster.run_for(Duration::from_secs(1));
+    assert!(send(&mut cluster, request("GET", "", "")).contains(r#""paused":false"#));
+}
+
+#[test]
+fn an_enqueue_that_only_one_lane_refuses_reports_the_reason() {
+    let mut cluster = with_lanes(2);
+    send(&mut cluster, request("POST", "/rate_limit", r#"{"capacity":4,"refill_rate":1}"#));
+    // The two groups are in different lanes.
+    let jobs = ["a", "a", "a", "b"].map(|group| format!(r#"{{"payload":1,"group":"{group}"}}"#)).join(",");
+    let response = cluster.request(1, request("POST", "/enqueue/batch", &format!(r#"{{"jobs":[{jobs}]}}"#)));
+    let problem = String::from_utf8(response.unwrap().unwrap().into_body().into()).unwrap();
+    assert!(problem.contains("outcome_unknown") && problem.contains("the rate limit allows"), "{problem}");
+}
+
+#[test]
 fn a_move_of_sqs_messages_is_not_completed_without_a_lane_that_responds_late() {
     let mut cluster = with_lanes(2);
     send(&mut cluster, request_to("PUT", "/v1/queues/other", r#"{"paused":false}"#));
