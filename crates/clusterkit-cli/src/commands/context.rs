@@ -38,6 +38,7 @@ struct Context {
 }
 
 pub(crate) fn run(command: cli::Context) -> Result {
+    let _lock = (!matches!(command, cli::Context::List(_))).then(Contexts::lock).transpose()?;
     let mut all = Contexts::load()?;
     let done = match command {
         cli::Context::List(format) => {
@@ -97,6 +98,7 @@ pub(crate) fn resolve(endpoint: &Endpoint) -> Result<(String, Options)> {
 /// Replaces the CA of the context that a command uses, if the context has one. Returns the name of that context.
 pub(crate) fn replace_ca(endpoint: &Endpoint, certificate: &str) -> Result<Option<String>> {
     let Some(name) = endpoint.context_in_use()? else { return Ok(None) };
+    let _lock = Contexts::lock()?;
     let mut all = Contexts::load()?;
     let Some(context) = all.contexts.get_mut(&name) else { return Ok(None) };
     // The public port may have a certificate of another CA, which the context has to keep.
@@ -153,6 +155,18 @@ impl Context {
 }
 
 impl Contexts {
+    /// Creates the directory of the file, and keeps other commands from changing the file until the result is dropped.
+    fn lock() -> Result<fs::File> {
+        let file = file().ok_or(Failure::NoHome)?;
+        let lock = || {
+            let directory = file.parent().expect("the file is in a directory");
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            let directory = fs::File::open(directory)?;
+            directory.lock().map(|()| directory)
+        };
+        lock().map_err(Failure::file("write", &file))
+    }
+
     fn load() -> Result<Self> {
         let Some(file) = file() else { return Ok(Self::default()) };
         let contexts = match fs::read_to_string(&file) {
@@ -168,7 +182,6 @@ impl Contexts {
         let file = file().ok_or(Failure::NoHome)?;
         let write = || {
             let directory = file.parent().expect("the file is in a directory");
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
             // Only the owner can read a temporary file.
             let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
             temporary.write_all(toml::to_string(self).map_err(io::Error::other)?.as_bytes())?;

@@ -198,6 +198,24 @@ fn a_request_through_a_proxy_on_the_same_machine_is_not_trusted() {
 }
 
 #[test]
+fn concurrent_commands_lose_no_context() {
+    let home = tempfile::tempdir().expect("a directory");
+    let run = |args: &[&str]| {
+        let mut command = clusterkit(args);
+        command.env("XDG_CONFIG_HOME", home.path());
+        finish(command)
+    };
+    std::thread::scope(|scope| {
+        for number in 0..16 {
+            scope.spawn(move || {
+                run(&["context", "add", &format!("added-{number}"), "--url", "http://127.0.0.1:1"])
+            });
+        }
+    });
+    assert_eq!(run(&["context", "list"]).stdout.matches("added-").count(), 16);
+}
+
+#[test]
 fn the_token_of_the_current_context_is_private_and_not_sent_to_another_url() {
     let cluster = SecureCluster::start(1);
     let (home, url) = (cluster.home.path(), format!("https://{}", cluster.plans[0].http));
@@ -286,6 +304,18 @@ fn node_and_client_report_an_expired_certificate() {
     let status = crate::harness::run(&["status", "--url", &url, "--ca", &certificate]);
     assert!(status.stderr.contains("renew the node's certificate"), "{status:?}");
     assert_eq!(node.stdout().matches("certificate has expired").count(), 1, "{}", node.stdout());
+}
+
+#[test]
+fn a_node_warns_if_tls_handshakes_with_a_member_keep_failing() {
+    let mut cluster = SecureCluster::start(2);
+    cluster.nodes[1].kill();
+    // A node of another CA takes the address of the member.
+    let options = ["--bootstrap", "--trust-local=false", "--replication-factor=1"];
+    let stranger = NodePlan::new(cluster.home.path(), "stranger", &options);
+    let _stranger = NodePlan { node: cluster.plans[1].node.clone(), ..stranger }.start();
+    let log = cluster.nodes[0].wait_for("TLS handshakes with a node keep failing");
+    assert!(log.contains("its certificate is of another CA"), "{log}");
 }
 
 #[test]
