@@ -1,6 +1,7 @@
 //! Commands that change queues and jobs.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -147,13 +148,15 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
-    /// Creates a limit from the number of tokens per second. Returns `None` if the number is negative or not a
-    /// number.
+    /// The valid numbers of tokens per second.
+    pub const REFILL_RATES: RangeInclusive<f64> = 0.001..=1e15;
+
+    /// Creates a limit from the number of tokens per second. Returns `None` unless the number is in
+    /// [`REFILL_RATES`](Self::REFILL_RATES).
     #[must_use]
     pub fn new(capacity: u32, refill_rate: f64) -> Option<Self> {
-        let millis = refill_rate * 1_000.0;
-        let is_valid = (0.0..=u64::MAX as f64).contains(&millis);
-        is_valid.then(|| Self { capacity, refill_millis: millis.round() as u64 })
+        let refill_millis = (refill_rate * 1_000.0).round() as u64;
+        Self::REFILL_RATES.contains(&refill_rate).then_some(Self { capacity, refill_millis })
     }
 
     /// Returns the refill rate in tokens per second.
@@ -271,6 +274,6 @@ mod tests {
     #[test]
     fn rates_are_exact_to_a_thousandth() {
         assert_eq!(RateLimit::new(10, 0.5), Some(RateLimit { capacity: 10, refill_millis: 500 }));
-        assert_eq!((RateLimit::new(10, -1.0), RateLimit::new(10, f64::NAN)), (None, None));
+        assert_eq!([-1.0, 0.000_5, 1e18, f64::NAN].map(|rate| RateLimit::new(10, rate)), [None; 4]);
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
-use clusterkit_api::queue::{JobHandle, QueueName};
+use clusterkit_api::queue::{JobHandle, QueueName, RateLimit};
 
 use super::Freshness;
 use crate::config::Span;
@@ -32,10 +32,10 @@ Examples:
         /// Number of lanes, 1 to 64; each lane is in a different partition
         #[arg(long, value_name = "N", group = "setting", value_parser = clap::value_parser!(u32).range(1..=64))]
         lanes: Option<u32>,
-        /// Maximum number of retries of a job, unless the job has its own
+        /// Maximum number of retries of jobs that are added from now on, unless a job has its own
         #[arg(long, value_name = "N", group = "setting")]
         max_retries: Option<u32>,
-        /// Duration of leases, unless the lease request has its own, as in 30s or 5m
+        /// Duration of leases, as in 30s or 5m, unless the lease request has its own; workers have their own
         #[arg(long, value_name = "TIME", group = "setting")]
         visibility: Option<Span>,
     },
@@ -170,7 +170,7 @@ Examples:
         /// Name of the queue
         queue: QueueName,
         /// Average number of jobs per second that can be added
-        #[arg(long, value_name = "N", group = "what", requires = "burst")]
+        #[arg(long, value_name = "N", group = "what", requires = "burst", value_parser = refill_rate)]
         per_second: Option<f64>,
         /// Maximum number of jobs that can be added at once after an idle time
         #[arg(long, value_name = "N", conflicts_with = "off")]
@@ -314,4 +314,9 @@ fn job(text: &str) -> Result<JobHandle, &'static str> {
 fn header(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, as in user=ann")?;
     Ok((name.to_owned(), value.to_owned()))
+}
+
+fn refill_rate(text: &str) -> Result<f64, &'static str> {
+    let rate = text.parse().ok().filter(|rate| RateLimit::REFILL_RATES.contains(rate));
+    rate.ok_or("use a number from 0.001 to 1e15")
 }

@@ -40,6 +40,8 @@ fn errors_of_commands_say_how_to_continue() {
     let check = |code: i32, args: &[&str], part: &str| plan.ask(args).assert_refused(code, part);
     check(2, &["kv", "get", ""], "the key is empty; use at least one byte");
     check(2, &["kv", "watch", "--key", ""], "the key is empty; use at least one byte");
+    check(2, &["kv", "watch", "--key", &"k".repeat(5_000)], "5000, limit 4096");
+    check(2, &["queue", "rate-limit", "q", "--per-second", "nan", "--burst", "1"], "from 0.001");
     check(2, &["kv", "del", "--prefix", ""], "use --all");
     check(2, &["kv", "put", "k", "x", "--if-version", "new"], "a version is a number");
     check(2, &["kv", "incr", "k", "--by", "1.5"], "expected an integer");

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
-use clusterkit_api::kv::{KvEvent, KvRefusal};
+use clusterkit_api::kv::limits::KEY_BYTES_MAX;
+use clusterkit_api::kv::{KvEvent, KvLimit, KvRefusal};
 use clusterkit_api::{ServiceRequest, code};
 use clusterkit_data::{Data, EventPredicate, EventsLost, Watch, WatchFilter, WatchPosition};
 use futures_util::future::{BoxFuture, join_all};
@@ -120,6 +121,8 @@ fn partitions(server: &Server, keys: &Keys, partition: Option<u32>) -> Result<Ve
     let Some(count) = server.data.partition_count() else {
         return Err(CallError::new(code::NOT_FORMED, "the cluster has not formed yet; try again later"));
     };
+    let (Keys::One(bytes) | Keys::Prefix(bytes)) = keys;
+    KvLimit::KeyBytes.check(bytes.len(), KEY_BYTES_MAX)?;
     match (keys, partition) {
         (Keys::One(key), _) if key.is_empty() => Err(KvRefusal::KeyEmpty.into()),
         (Keys::One(key), None) => Ok(vec![server.kv.partition(key)?]),

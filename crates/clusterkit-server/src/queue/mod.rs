@@ -35,7 +35,7 @@ fn settings(QueueSettings { lanes, max_retries, visibility_ms, paused }: QueueSe
 /// Returns the setting of a rate limit. `refill_rate` is the number of tokens that are added each second.
 fn rate(capacity: u32, refill_rate: f64) -> Result<QueueSetting> {
     let Some(limit) = RateLimit::new(capacity, refill_rate) else {
-        return Err(invalid("invalid `refill_rate`; use the number of tokens that are added each second"));
+        return Err(invalid("invalid `refill_rate`; use 0.001 to 1e15 tokens per second"));
     };
     Ok(QueueSetting::Rate(Some(limit)))
 }
