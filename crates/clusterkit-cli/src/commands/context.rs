@@ -21,7 +21,7 @@ use crate::terminal;
 /// The file of contexts, in the user's configuration directory.
 const FILE: &str = "clusterkit/contexts.toml";
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Contexts {
     current: Option<String>,
     #[serde(default)]
@@ -29,7 +29,7 @@ struct Contexts {
 }
 
 /// How to reach a cluster.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Context {
     url: String,
     /// Certificates in PEM format.
@@ -38,10 +38,9 @@ struct Context {
 }
 
 pub(crate) fn run(command: cli::Context) -> Result {
-    let _lock = (!matches!(command, cli::Context::List(_))).then(Contexts::lock).transpose()?;
-    let mut all = Contexts::load()?;
     let done = match command {
         cli::Context::List(format) => {
+            let all = Contexts::load()?;
             let is_current = |name| all.current.as_ref() == Some(name);
             let item = |(name, context): (_, &Context)| json!({ "name": name, "url": context.url, "current": is_current(name) });
             let row = |(name, context): (_, &Context)| {
@@ -55,23 +54,24 @@ pub(crate) fn run(command: cli::Context) -> Result {
             let context = Context { url, ..Context::default() }
                 .with(ca.as_deref(), read_secret(token_file.as_deref(), Some(environment::TOKEN))?)?;
             Admin::with_options(&context.url, &context.options())?;
-            all.contexts.insert(name.clone(), context);
-            let current = all.current.get_or_insert_with(|| name.clone());
-            format!("context {name} is saved; the current context is {current}")
+            Contexts::update(|all| {
+                all.contexts.insert(name.clone(), context);
+                let current = all.current.get_or_insert_with(|| name.clone());
+                Ok(format!("context {name} is saved; the current context is {current}"))
+            })
         }
-        cli::Context::Select { name } => {
+        cli::Context::Select { name } => Contexts::update(|all| {
             all.find(&name)?;
-            format!("the current context is {}", all.current.insert(name))
-        }
-        cli::Context::Remove { name } => {
+            Ok(format!("the current context is {}", all.current.insert(name)))
+        }),
+        cli::Context::Remove { name } => Contexts::update(|all| {
             all.find(&name)?;
             all.contexts.remove(&name);
             all.current.take_if(|current| *current == name);
-            format!("context {name} is removed")
-        }
+            Ok(format!("context {name} is removed"))
+        }),
     };
-    all.save()?;
-    Ok(terminal::print(&done)?)
+    Ok(terminal::print(&done?)?)
 }
 
 /// Returns the URL of the node that a command asks, and the options with its credentials.
@@ -98,15 +98,14 @@ pub(crate) fn resolve(endpoint: &Endpoint) -> Result<(String, Options)> {
 /// Replaces the CA of the context that a command uses, if the context has one. Returns the name of that context.
 pub(crate) fn replace_ca(endpoint: &Endpoint, certificate: &str) -> Result<Option<String>> {
     let Some(name) = endpoint.context_in_use()? else { return Ok(None) };
-    let _lock = Contexts::lock()?;
-    let mut all = Contexts::load()?;
-    let Some(context) = all.contexts.get_mut(&name) else { return Ok(None) };
-    // The public port may have a certificate of another CA, which the context has to keep.
-    if !context.trusted().is_some_and(|pem| is_cluster_ca(&pem)) {
-        return Ok(None);
-    }
-    context.ca = Some(certificate.to_owned());
-    all.save().map(|()| Some(name))
+    Contexts::update(|all| {
+        // The public port may have a certificate of another CA, which the context has to keep.
+        let has_cluster_ca =
+            |context: &&mut Context| context.trusted().is_some_and(|pem| is_cluster_ca(&pem));
+        let Some(context) = all.contexts.get_mut(&name).filter(has_cluster_ca) else { return Ok(None) };
+        context.ca = Some(certificate.to_owned());
+        Ok(Some(name))
+    })
 }
 
 /// Returns true if a certificate has the name that clusters give their CAs.
@@ -155,18 +154,6 @@ impl Context {
 }
 
 impl Contexts {
-    /// Creates the directory of the file, and keeps other commands from changing the file until the result is dropped.
-    fn lock() -> Result<fs::File> {
-        let file = file().ok_or(Failure::NoHome)?;
-        let lock = || {
-            let directory = file.parent().expect("the file is in a directory");
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            let directory = fs::File::open(directory)?;
-            directory.lock().map(|()| directory)
-        };
-        lock().map_err(Failure::file("write", &file))
-    }
-
     fn load() -> Result<Self> {
         let Some(file) = file() else { return Ok(Self::default()) };
         let contexts = match fs::read_to_string(&file) {
@@ -178,17 +165,27 @@ impl Contexts {
         contexts.map_err(Failure::file("read", &file))
     }
 
-    fn save(&self) -> Result {
+    /// Changes the file. Other commands that change it wait meanwhile, so `change` must not wait for input.
+    fn update<T>(change: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let file = file().ok_or(Failure::NoHome)?;
+        let directory = file.parent().expect("the file is in a directory");
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        let lock = created.and_then(|()| fs::File::open(directory)).map_err(Failure::file("write", &file))?;
+        lock.lock().map_err(Failure::file("lock", directory))?;
+        let mut all = Self::load()?;
+        let before = all.clone();
+        let result = change(&mut all)?;
         let write = || {
-            let directory = file.parent().expect("the file is in a directory");
             // Only the owner can read a temporary file.
             let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
-            temporary.write_all(toml::to_string(self).map_err(io::Error::other)?.as_bytes())?;
+            temporary.write_all(toml::to_string(&all).map_err(io::Error::other)?.as_bytes())?;
             temporary.as_file().sync_all()?;
             temporary.persist(&file).map(drop).map_err(io::Error::from)
         };
-        write().map_err(Failure::file("write", &file))
+        if all != before {
+            write().map_err(Failure::file("write", &file))?;
+        }
+        Ok(result)
     }
 
     fn find(&self, name: &str) -> Result<&Context> {

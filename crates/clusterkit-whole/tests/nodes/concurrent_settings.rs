@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clusterkit_api::graph::PropertyIndex;
 use clusterkit_api::queue::{QueueName, QueueSetting, RateLimit};
+use clusterkit_data::WriteError;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::{Cluster, Progress};
@@ -46,6 +47,10 @@ where
     }
 }
 
+async fn configure(node: Node, name: QueueName, change: QueueSetting) -> Result<(), ServiceError> {
+    node.queue.configure(&name, change, &RequestOptions::default()).await
+}
+
 #[test]
 fn lanes_agree_after_concurrent_changes_of_settings() {
     use QueueSetting::{Lanes, Paused};
@@ -58,9 +63,6 @@ fn lanes_agree_after_concurrent_changes_of_settings() {
         (Lanes(2), [rate(9), rate(99)]),
     ];
     let mut cluster = cluster();
-    let configure = async |node: Node, name: QueueName, change| {
-        node.queue.configure(&name, change, &RequestOptions::default()).await
-    };
     for (case, (before, changes)) in races.into_iter().enumerate() {
         for run in 0..20 {
             let name = QueueName::new(format!("race-{case}-{run}")).unwrap();
@@ -84,9 +86,30 @@ fn lanes_agree_after_concurrent_changes_of_settings() {
     }
 }
 
+#[test]
+fn a_change_of_another_setting_does_not_round_up_a_concurrent_rate_limit() {
+    let rate = Some(RateLimit { capacity: 4, refill_millis: 4 });
+    let mut cluster = cluster();
+    for run in 0..60 {
+        let name = QueueName::new(format!("race-{run}")).unwrap();
+        cluster.run_on(1, |node| configure(node, name.clone(), QueueSetting::Lanes(3))).unwrap().unwrap();
+        let changes = [QueueSetting::Rate(rate), QueueSetting::RetriesMax(9)];
+        race(&mut cluster, run, changes, |node, change| configure(node, name.clone(), change));
+        let status = |node: Node| async move { node.queue.status(&name, &RequestOptions::default()).await };
+        assert_eq!(cluster.run_on(1, status).unwrap().unwrap().settings.rate, rate, "run {run}");
+    }
+}
+
 async fn set_index(node: Node, (number, exists): (usize, bool)) -> Result<(), ServiceError> {
     let index = PropertyIndex { label: None, property: format!("p{number}") };
-    GraphStore::new(node.data).set_index(&index, exists, &RequestOptions::default()).await
+    let (graph, options) = (GraphStore::new(node.data), RequestOptions::default());
+    loop {
+        match graph.set_index(&index, exists, &options).await {
+            // A concurrent deletion hasn't made room in all partitions yet.
+            Err(ServiceError::Write(WriteError::OutcomeUnknown)) => {}
+            result => return result,
+        }
+    }
 }
 
 #[test]

@@ -16,7 +16,7 @@ use clusterkit_api::graph::{
 use clusterkit_api::{LogPosition, Reply};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
-use clusterkit_data::{Data, QueryError, ReadConsistency};
+use clusterkit_data::{Data, QueryError, ReadConsistency, WriteError};
 use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
 
 use super::limits::PARTITIONS_AT_ONCE_MAX;
@@ -113,38 +113,29 @@ impl GraphStore {
     pub async fn set_index(
         &self,
         index: &PropertyIndex,
-        exists: bool,
+        mut exists: bool,
         options: &RequestOptions,
     ) -> Result<()> {
         let until = self.data.now() + options.deadline;
         let set = |partition, exists| self.set_index_in(partition, index, exists, until, options);
         set(INDEX_OWNER, exists).await?;
-        let (mut exists, mut result) = (exists, Ok(()));
         // Each request compares with the owner after its last write, so the request that writes last leaves all
         // partitions in agreement.
         loop {
-            // A refusal doesn't abandon the other writes, which could then arrive after they were undone.
             let copy = async |partition| {
-                if partition == INDEX_OWNER {
-                    return Ok(None);
-                }
-                match set(partition, exists).await {
-                    Err(refusal @ ServiceError::Graph(_)) => Ok(Some(refusal)),
-                    copied => copied.map(|()| None),
-                }
+                if partition == INDEX_OWNER { Ok(()) } else { set(partition, exists).await }
             };
-            if let Some(refusal) = self.in_all_partitions(copy).await?.into_iter().flatten().next() {
-                // A partition has no room, because an index isn't deleted there yet.
-                set(INDEX_OWNER, false).await?;
-                (exists, result) = (false, Err(refusal));
-                continue;
-            }
+            self.in_all_partitions(copy).await.map_err(|error| match error {
+                // The partition has no room until another index is deleted there, too. The owner has already changed.
+                ServiceError::Graph(_) => WriteError::OutcomeUnknown.into(),
+                error => error,
+            })?;
             let options =
                 RequestOptions { read: ReadConsistency::Linearizable, ..options.until(until, &self.data)? };
             let found = self.read(INDEX_OWNER, &GraphPartitionQuery::Indexes, &options).await?.value;
             let GraphPartitionResult::Indexes(found) = found else { return Err(UNEXPECTED) };
             if found.iter().any(|(other, _)| other == index) == exists {
-                return result;
+                return Ok(());
             }
             exists = !exists;
         }

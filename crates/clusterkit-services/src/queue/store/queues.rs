@@ -1,6 +1,7 @@
 //! Requests that concern a queue as a whole.
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::request::{RequestOptions, Result, ServiceError, UNEXPECTED};
 
 impl QueueStore {
     /// Changes a setting of a queue. Creates the queue if it is missing. After concurrent calls that succeed, all
-    /// lanes have the same settings.
+    /// lanes have the same settings, except that their shares of a rate limit can be off by one token.
     ///
     /// # Errors
     ///
@@ -44,7 +45,7 @@ impl QueueStore {
         // Repeats at most once, if the queue gets its lanes meanwhile.
         loop {
             self.configure_lanes(queue, 0..lanes, lanes, &[change], until, options).await?;
-            match self.align_lanes(queue, until, options).await? {
+            match self.align_lanes(queue, Some(change), until, options).await? {
                 found if found > lanes => lanes = found,
                 _ => return Ok(()),
             }
@@ -54,8 +55,15 @@ impl QueueStore {
     /// Copies the settings of the first lane to the lanes that differ, until none differs. Returns the number of lanes.
     ///
     /// Concurrent requests write to the lanes in any order. Each request calls this after its last write, so the
-    /// request that writes last leaves the lanes in agreement.
-    async fn align_lanes(&self, queue: &QueueName, until: Instant, options: &RequestOptions) -> Result<u32> {
+    /// request that writes last leaves the lanes in agreement. With `only`, settings of other kinds are left alone,
+    /// because another request may be in the middle of changing them.
+    async fn align_lanes(
+        &self,
+        queue: &QueueName,
+        only: Option<QueueSetting>,
+        until: Instant,
+        options: &RequestOptions,
+    ) -> Result<u32> {
         let options =
             RequestOptions { read: ReadConsistency::Linearizable, forward: true, ..options.clone() };
         loop {
@@ -64,7 +72,9 @@ impl QueueStore {
             let mut is_aligned = true;
             for lane in 1..first.lanes {
                 let own = self.settings_in(queue, lane, &options.until(until, &self.data)?).await?;
-                for change in corrections(own, first) {
+                for change in corrections(own, first)
+                    .filter(|change| only.is_none_or(|only| discriminant(&only) == discriminant(change)))
+                {
                     is_aligned = false;
                     let command = QueueCommand::Configure { queue: queue.clone(), change };
                     self.run(self.lane(queue, lane)?, &command, &options.until(until, &self.data)?).await?;
@@ -90,7 +100,7 @@ impl QueueStore {
     }
 
     /// Changes settings of some lanes. Each lane gets its share of a rate limit. The first lane changes last, so
-    /// the status doesn't show a setting that a failed request has written to only some lanes.
+    /// the status doesn't show a pause that a failed request has written to only some lanes.
     async fn configure_lanes(
         &self,
         queue: &QueueName,
@@ -154,7 +164,7 @@ impl QueueStore {
         let written = written.await;
         // If a concurrent request has set the number first, this one has overwritten the settings of lanes in use.
         if matches!(written, Ok(()) | Err(ServiceError::Queue(_))) {
-            self.align_lanes(queue, until, options).await?;
+            self.align_lanes(queue, None, until, options).await?;
         }
         written
     }
@@ -240,7 +250,7 @@ impl QueueStore {
             }
         }
         if action == QueueAction::Delete && lanes > 1 {
-            self.align_lanes(queue, until, &options).await.map_err(|_| WriteError::OutcomeUnknown)?;
+            self.align_lanes(queue, None, until, &options).await.map_err(|_| WriteError::OutcomeUnknown)?;
         }
         Ok(done)
     }
