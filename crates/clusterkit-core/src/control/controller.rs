@@ -225,9 +225,15 @@ impl Controller {
         // A controller that is drained or is to lose its vote hands over as soon as it has a successor. So does a
         // learner, which can be elected if it restarts before it knows that its demotion is committed.
         let yields = is_draining || loses_vote || !set.voters.contains(&me);
-        let stays =
-            |node: &Node| node.stage == MembershipStage::Member && node.is_live() && !node.is_stopping();
-        let successor = set.successor(me, |store| yields && topology.node_of_store(store).is_some_and(stays));
+        let successor_in = |stage| {
+            let is_fit = |node: &Node| node.stage == stage && node.is_live() && !node.is_stopping();
+            set.successor(me, |store| yields && topology.node_of_store(store).is_some_and(is_fit))
+        };
+        // A removed controller ends only after a handover, so a draining voter will do. Among draining voters, the
+        // control plane would move back and forth.
+        let is_removed = topology.node_of_store(me).is_none();
+        let successor = successor_in(MembershipStage::Member)
+            .or_else(|| successor_in(MembershipStage::Leaving).filter(|_| is_removed));
         successor.map(VoterAction::HandOver).or(step.filter(|_| !loses_vote).map(VoterAction::Change))
     }
 

@@ -102,7 +102,7 @@ fn can_make_progress(state: &ControlState, record: &Partition, node: &NodeId) ->
     let left = record.in_sync.iter().filter(|member| *member != node && topology.is_live(member)).count();
     let staying = record.holders().filter_map(|holder| topology.node(holder));
     let staying_count = staying.filter(|holder| holder.is_live() && holder.is_placement_target()).count();
-    let is_surplus = staying_count >= topology.replication_factor_effective() as usize;
+    let is_surplus = staying_count >= topology.replication_factor_effective().max(1) as usize;
     is_surplus && left >= state.copies_kept_min(record) as usize
         || topology.nodes.values().any(|other| can_take(other, record))
         || record.holders().any(comes)

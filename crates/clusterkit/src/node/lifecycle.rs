@@ -1,14 +1,14 @@
 //! Life cycle of a node: start, membership and end.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clusterkit_core::forming::{Candidate, Greeting};
 use clusterkit_core::id::{BootId, Incarnation, NodeId, StoreId};
 use clusterkit_core::limits::VOTERS_MAX;
-use clusterkit_core::topology::Topology;
+use clusterkit_core::topology::{MembershipStage, Topology};
 use clusterkit_wire::hello;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -175,6 +175,7 @@ fn share(
         controller_term: AtomicU64::new(0),
         has_served: AtomicBool::new(false),
         awaits_rejoin: AtomicBool::new(false),
+        was_drained: AtomicBool::new(false),
         was_unreachable: AtomicBool::new(false),
         stop_reason: watch::Sender::new(None),
         leases: Leases::new(support, adopted.subscribe())
@@ -441,6 +442,9 @@ async fn publish(shared: Arc<Shared>, raft: RaftGroup) {
         let known = shared.topology.borrow().version;
         if view.state.topology.version > known {
             note_addrs(&shared, &view.state.topology);
+            if let Some(own) = view.state.topology.node_of_store(shared.store) {
+                shared.was_drained.store(own.stage != MembershipStage::Member, Ordering::Relaxed);
+            }
             shared.topology.send_replace(Arc::new(view.state.topology.clone()));
         }
         tokio::select! {

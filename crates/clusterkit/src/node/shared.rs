@@ -114,6 +114,8 @@ pub(crate) struct Shared {
     pub(crate) has_served: AtomicBool,
     /// True if this node is drained and waits until it may rejoin.
     pub(crate) awaits_rejoin: AtomicBool,
+    /// True if this node was leaving or had left in the last topology that contained it.
+    pub(crate) was_drained: AtomicBool,
     /// True if the controller has failed to reach this node at its address.
     pub(crate) was_unreachable: AtomicBool,
     /// Reason why this node has to stop without being asked to.
@@ -259,7 +261,7 @@ impl Shared {
     /// Returns the reason why a drained node can't leave yet.
     pub(crate) fn obstacle(&self, node: &NodeId) -> Option<DrainBlocker> {
         // Checked first because it is cheap: this method is called often, and most nodes aren't leaving.
-        if !self.is_leaving(node) {
+        if self.topology.borrow().node(node).is_none_or(|node| node.stage == MembershipStage::Member) {
             return None;
         }
         let view = self.raft.get()?.view();
@@ -555,15 +557,11 @@ impl Shared {
             RunStatus::Known => return,
             RunStatus::Left => StopReason::Left,
             // The record may be deleted before the node learns that it has left.
-            RunStatus::Removed if self.is_leaving(&self.node) => StopReason::Left,
+            RunStatus::Removed if self.was_drained.load(Ordering::Relaxed) => StopReason::Left,
             RunStatus::Removed => StopReason::Failed(StartError::Removed),
             RunStatus::Replaced => StopReason::Failed(StartError::Replaced),
         };
         self.stop_reason.send_replace(Some(reason));
-    }
-
-    fn is_leaving(&self, node: &NodeId) -> bool {
-        self.topology.borrow().node(node).is_some_and(|node| node.stage != MembershipStage::Member)
     }
 
     /// Returns the time without contact after which a node counts as dead.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clusterkit::core::control::Rejected;
 use clusterkit::core::forming::{SearchProblem, Unreachable};
+use clusterkit::core::topology::{MembershipStage, Node};
 use clusterkit::testing::{Cluster, SimDisk};
 use clusterkit::{
     ChangeError, FormingProblem, HealthReason, JoinRefusal, NodeStatus, Route, StartError, Topology,
@@ -401,6 +402,44 @@ async fn a_node_that_was_removed_stops_and_says_why() {
     let error = removed.stopped().await.unwrap_err();
     assert!(matches!(error, StartError::Removed), "{error}");
     cluster.until(witness, "the other nodes hold all partitions", healthy_with(3)).await;
+}
+
+/// Starts four nodes and kills the learner, so that no drain can finish. Returns the controller and the other voters.
+async fn without_learner() -> (Cluster, u32, Vec<u32>) {
+    let mut cluster = Cluster::start(4).await;
+    cluster.until(1, "healthy", healthy_with(4)).await;
+    let plane = cluster.node(1).protocol().control_plane();
+    let controller = (1..=4).find(|number| plane.controller == Some(id(*number))).expect("a controller");
+    let learner = (1..=4).find(|number| !plane.voters.contains(&id(*number))).expect("a learner");
+    cluster.kill(learner).await;
+    (cluster, controller, (1..=4).filter(|number| ![controller, learner].contains(number)).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_controller_stops_although_all_other_voters_are_draining() {
+    let (cluster, controller, voters) = without_learner().await;
+    let removed = cluster.node(controller).clone();
+    for voter in voters {
+        removed.admin().drain(&id(voter)).await.unwrap();
+    }
+    removed.admin().remove(&id(controller), true).await.unwrap();
+    let stopped = tokio::time::timeout(Duration::from_secs(20), removed.stopped()).await;
+    assert!(matches!(stopped, Ok(Err(StartError::Removed))), "{stopped:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drained_node_that_applies_its_own_removal_ends_without_an_error() {
+    // Depending on the time of its next heartbeat, the node learns of the removal from the log or from the response.
+    for delay_ms in [10, 60, 110, 160] {
+        let (cluster, controller, voters) = without_learner().await;
+        let (admin, drained) = (cluster.node(controller).admin(), cluster.node(voters[0]).clone());
+        admin.drain(drained.node_id()).await.unwrap();
+        let is_leaving = |node: &Node| node.stage == MembershipStage::Leaving;
+        drained.watch().wait_for(|topology| topology.node(drained.node_id()).is_some_and(is_leaving)).await;
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await; // tidy: the clock is paused
+        admin.remove(drained.node_id(), true).await.unwrap();
+        drained.stopped().await.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -132,6 +132,20 @@ fn a_drain_that_would_leave_too_few_replicas_reports_the_nodes_that_are_down() {
 }
 
 #[test]
+fn a_drain_reports_that_all_other_nodes_are_draining_too() {
+    let mut world = World::formed(4, PARTITIONS, 3);
+    world.report(4, Liveness::Dead);
+    for number in 1..=3 {
+        world.apply(&Command::Drain { node: node(number) }).unwrap();
+    }
+    world.apply(&Command::RemoveNode { node: node(4), force: true }).unwrap();
+    world.settle();
+    assert!(
+        matches!(hindrance_of(&world, 3), Some(DrainBlocker::Copies { missing, .. }) if missing.is_empty())
+    );
+}
+
+#[test]
 fn a_drained_node_whose_vote_is_needed_reports_the_voters_that_are_down() {
     let mut world = World::formed(4, PARTITIONS, 2);
     world.report(4, Liveness::Dead);
