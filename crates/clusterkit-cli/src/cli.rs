@@ -415,14 +415,18 @@ pub(crate) enum Partition {
     #[command(after_help = "\
 The node hands another partition over in exchange, so that the number of partitions per leader stays balanced.
 
-Example:
-  clusterkit partition move 17 --to node-2")]
+Examples:
+  clusterkit partition move 17 --to node-2
+  clusterkit partition move 18 --to node-2 --keep 17")]
     Move {
         /// Partition, as 17 or partition-17
         partition: String,
         /// Id of the node that becomes the leader
         #[arg(long, value_name = "NODE")]
         to: String,
+        /// Numbers of partitions that the node must not hand over in exchange, separated by commas
+        #[arg(long, value_name = "PARTITIONS", value_delimiter = ',')]
+        keep: Vec<u32>,
     },
     /// Show the partition of a key and its leader
     #[command(after_help = "Example:\n  clusterkit partition who user:42")]

@@ -17,8 +17,8 @@ pub(crate) async fn run(Sent { command, to }: &Sent<cli::Partition, Remote>) -> 
         cli::Partition::Explain { partition } => {
             print(output, &admin.partition(partition).await?, explanation)
         }
-        cli::Partition::Move { partition, to } => {
-            let target = PartitionMove { to: to.clone(), keep: Vec::new() };
+        cli::Partition::Move { partition, to, keep } => {
+            let target = PartitionMove { to: to.clone(), keep: keep.clone() };
             let changed = admin.move_partition(partition, &target).await?;
             print(output, &changed, |changed| move_text(changed, partition, to))
         }
