@@ -369,8 +369,18 @@ pub(super) async fn release(shared: &Shared) {
         drop(adopted.wait_for(holds_nothing).await);
         drop(stages.wait_for(|view| view.is_released).await);
     };
+    // A node that has been removed calls no more hooks.
+    let removed = async {
+        drop(shared.adopted.subscribe().wait_for(|topology| topology.node(&shared.node).is_none()).await);
+    };
+    let ended = async {
+        tokio::select! {
+            () = released => {}
+            () = removed => {}
+        }
+    };
     let patience = shared.settings.hooks.release_deadline;
-    if tokio::time::timeout(patience, released).await.is_err() {
+    if tokio::time::timeout(patience, ended).await.is_err() {
         warn!(target: "clusterkit::hooks", "leaving before all replicas are released; check what blocks the `release` hook");
     }
 }

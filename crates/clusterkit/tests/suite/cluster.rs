@@ -438,7 +438,7 @@ async fn a_drained_node_that_applies_its_own_removal_ends_without_an_error() {
         drained.watch().wait_for(|topology| topology.node(drained.node_id()).is_some_and(is_leaving)).await;
         tokio::time::sleep(Duration::from_millis(delay_ms)).await; // tidy: the clock is paused
         admin.remove(drained.node_id(), true).await.unwrap();
-        drained.stopped().await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), drained.stopped()).await.unwrap().unwrap();
     }
 }
 
