@@ -414,6 +414,7 @@ pub(crate) enum Partition {
     /// Move the leadership of a partition to a node; the node first copies the partition if it has no replica
     #[command(after_help = "\
 The node hands another partition over in exchange, so that the number of partitions per leader stays balanced.
+If --keep leaves no partition to exchange, the cluster restores the balance later, and may move a kept partition.
 
 Examples:
   clusterkit partition move 17 --to node-2

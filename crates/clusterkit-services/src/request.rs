@@ -140,10 +140,10 @@ pub enum ServiceError {
     /// [`GraphQuery::partial`](clusterkit_api::graph::GraphQuery::partial).
     #[error("{0}")]
     LimitReached(ReachedLimit),
-    /// A lane of a queue refused its jobs, and other lanes may have added theirs. Repeat the request only in a session, or
-    /// if the jobs have idempotency keys.
-    #[error("other lanes may have added their jobs, but one lane refused: {0}")]
-    PartlyEnqueued(QueueRefusal),
+    /// One partition refused its part of an enqueue or of a change of an index, and others may have carried out theirs.
+    /// Repeat an enqueue only in a session, or if the jobs have idempotency keys.
+    #[error("other partitions may have carried out their part, but one refused: {0}")]
+    PartlyRefused(Box<Self>),
     /// The read failed.
     #[error(transparent)]
     Query(#[from] QueryError),

@@ -354,7 +354,7 @@ async fn carry_out(queue: QueueStore, ask: Request) -> Response {
         Ok(reply) => reply,
         Err(
             ServiceError::Write(WriteError::OutcomeUnknown)
-            | ServiceError::PartlyEnqueued(_)
+            | ServiceError::PartlyRefused(_)
             | ServiceError::Response(_),
         ) => Response::Unknown,
         Err(ServiceError::Queue(QueueRefusal::QueueUnknown)) => Response::Leased(Vec::new()),

@@ -81,9 +81,7 @@ operations! {
 
 async fn enqueue(Enqueue { queue, jobs }: Enqueue, call: Call<'_>) -> Result<Vec<(JobHandle, bool)>> {
     let enqueued = call.server.queue.enqueue(&queue, jobs, call.options).await;
-    if let Err(ServiceError::Queue(refusal) | ServiceError::PartlyEnqueued(refusal)) = &enqueued
-        && matches!(refusal, QueueRefusal::RateLimited { .. })
-    {
+    if matches!(enqueued, Err(ServiceError::Queue(QueueRefusal::RateLimited { .. }))) {
         call.server.measures.note_rejected(&call.options.namespace, &queue);
     }
     Ok(enqueued?)

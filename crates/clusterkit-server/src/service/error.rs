@@ -224,7 +224,7 @@ impl From<ServiceError> for CallError {
             ServiceError::Write(error) => return error.into(),
             ServiceError::CrossPartition { .. } => code::CROSS_PARTITION,
             ServiceError::CursorInvalid => code::INVALID_VALUE,
-            ServiceError::PartlyEnqueued(_) => code::OUTCOME_UNKNOWN,
+            ServiceError::PartlyRefused(_) => code::OUTCOME_UNKNOWN,
             ServiceError::LimitReached(ReachedLimit { limit: QueryLimit::Time, .. }) => code::UNAVAILABLE,
             ServiceError::LimitReached(_) | ServiceError::ResponseTooLarge => code::TOO_LARGE,
             // The response of a newer version: whether anything changed is unknown.

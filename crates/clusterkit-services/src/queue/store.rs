@@ -189,7 +189,7 @@ impl QueueStore {
     /// # Errors
     ///
     /// Fails if the request is refused ([`ServiceError::Queue`]), refused by only some lanes
-    /// ([`ServiceError::PartlyEnqueued`]), or not confirmed ([`ServiceError::Write`]).
+    /// ([`ServiceError::PartlyRefused`]), or not confirmed ([`ServiceError::Write`]).
     pub async fn enqueue(
         &self,
         queue: &QueueName,
@@ -232,7 +232,7 @@ impl QueueStore {
         let is_partial = results.iter().any(may_have_jobs);
         let results: Result<Vec<_>> = results.into_iter().collect();
         results.map_err(|error| match error {
-            ServiceError::Queue(refusal) if is_partial => ServiceError::PartlyEnqueued(refusal),
+            ServiceError::Queue(_) if is_partial => ServiceError::PartlyRefused(Box::new(error)),
             _ if is_partial => WriteError::OutcomeUnknown.into(),
             error => error,
         })

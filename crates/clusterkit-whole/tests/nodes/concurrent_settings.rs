@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clusterkit_api::graph::PropertyIndex;
 use clusterkit_api::queue::{QueueName, QueueSetting, RateLimit};
-use clusterkit_data::WriteError;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::{Cluster, Progress};
@@ -33,7 +32,7 @@ where
         cluster.spawn_on(node, |node| {
             let request = request(node, argument);
             async move {
-                sleep(Duration::from_millis(delay_ms)).await;
+                sleep(Duration::from_millis(delay_ms)).await; // tidy: the time is simulated
                 request.await
             }
         })
@@ -106,7 +105,7 @@ async fn set_index(node: Node, (number, exists): (usize, bool)) -> Result<(), Se
     loop {
         match graph.set_index(&index, exists, &options).await {
             // A concurrent deletion hasn't made room in all partitions yet.
-            Err(ServiceError::Write(WriteError::OutcomeUnknown)) => {}
+            Err(ServiceError::PartlyRefused(_)) => {}
             result => return result,
         }
     }

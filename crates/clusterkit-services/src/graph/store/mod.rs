@@ -16,7 +16,7 @@ use clusterkit_api::graph::{
 use clusterkit_api::{LogPosition, Reply};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
-use clusterkit_data::{Data, QueryError, ReadConsistency, WriteError};
+use clusterkit_data::{Data, QueryError, ReadConsistency};
 use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
 
 use super::limits::PARTITIONS_AT_ONCE_MAX;
@@ -108,8 +108,8 @@ impl GraphStore {
     ///
     /// # Errors
     ///
-    /// Fails if the index is refused ([`ServiceError::Graph`]) or a partition doesn't confirm in time. Some
-    /// partitions may have the change then; repeat the call.
+    /// Fails if the index is refused ([`ServiceError::Graph`]) and nothing has changed. After any other error, such as
+    /// [`ServiceError::PartlyRefused`], some partitions may have the change; repeat the call.
     pub async fn set_index(
         &self,
         index: &PropertyIndex,
@@ -127,7 +127,7 @@ impl GraphStore {
             };
             self.in_all_partitions(copy).await.map_err(|error| match error {
                 // The partition has no room until another index is deleted there, too. The owner has already changed.
-                ServiceError::Graph(_) => WriteError::OutcomeUnknown.into(),
+                ServiceError::Graph(_) => ServiceError::PartlyRefused(Box::new(error)),
                 error => error,
             })?;
             let options =
