@@ -275,6 +275,10 @@ impl Data {
     /// Registers the hooks, message handlers and metrics of the partitions with the node. The node opens the
     /// stored partitions before it starts. If they can't be opened, the node doesn't start, and the source of
     /// its error is an [`OpenError`].
+    ///
+    /// A node has only one of each, so this replaces what the program has set with [`Builder::handler`],
+    /// [`Builder::partition_hooks`], [`Builder::messages`] and [`Builder::open_storage`]. So does [`start`](Self::start).
+    /// Don't call these methods afterwards either: replication would no longer work.
     pub fn attach(&self, builder: Builder) -> Builder {
         let data = self.clone();
         let shared = Arc::downgrade(&self.shared);
@@ -294,10 +298,13 @@ impl Data {
         data_dir: &Path,
         earlier: &EarlierRun,
     ) -> Result<BTreeMap<PartitionId, ReplicaUid>, OpenError> {
+        // This call continues if the start is cancelled, and `stopped` has to wait for it.
+        let _opening = self.shared.tracker.token();
         let mut startup = self.startup.lock();
         if self.shared.storage.get().is_some() || self.shared.stop.is_cancelled() {
             return Err(OpenError::OpenedBefore);
         }
+        startup.options.replicas.check().map_err(OpenError::Options)?;
         let Options {
             dir, sessions, memory, cache_bytes, disk_reserve, segment_bytes, clock, disk, io, ..
         } = &startup.options;
@@ -398,6 +405,8 @@ impl Data {
         self.shared.stop.cancelled().await;
         self.shared.tracker.close();
         self.shared.tracker.wait().await;
+        // If the replicas have never run, requests would wait in these inboxes.
+        self.startup.lock().inboxes.clear();
         self.shared.incoming.close();
         if let Some(storage) = self.shared.storage.get() {
             storage.end(&self.shared.io).await;

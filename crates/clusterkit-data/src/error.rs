@@ -159,6 +159,12 @@ pub enum QueryError {
         /// Maximum size, in bytes.
         limit: usize,
     },
+    // New variants come last, because nodes send their numbers.
+    /// The state machine panicked. Nothing was changed, and the node continues. A retry probably fails, too.
+    #[error(
+        "the query caused a panic; report this as a bug, with the panic message from the nodes' standard error"
+    )]
+    Panicked,
 }
 
 impl OpenError {

@@ -520,9 +520,10 @@ impl Router<'_> {
         }
         match response {
             Ok(Some(Response::Query(Err(error)))) => match error {
-                QueryError::Overloaded | QueryError::NoPartition | QueryError::TooLarge { .. } => {
-                    Attempt::Done(Err(error))
-                }
+                QueryError::Overloaded
+                | QueryError::NoPartition
+                | QueryError::TooLarge { .. }
+                | QueryError::Panicked => Attempt::Done(Err(error)),
                 _ => Attempt::Retry(error),
             },
             Ok(Some(Response::Query(result))) => Attempt::Done(result),

@@ -220,6 +220,8 @@ impl Watch {
                     return Some(Some(Ok(events)));
                 }
             }
+            // A stopped node can't ask other nodes.
+            PartitionEvents::Forgotten { .. } if self.shared.stop.is_cancelled() => return None,
             PartitionEvents::Forgotten { applied, epochs } => {
                 return Some(self.catch_up(&node, WatchPosition::within(applied, &epochs)).await);
             }

@@ -17,6 +17,7 @@ use clusterkit_data::{
 use clusterkit_storage::checked::write_checked;
 use clusterkit_storage::disk::RealDisk;
 use clusterkit_storage::state_store::StateError;
+use futures_util::FutureExt as _;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
@@ -45,6 +46,7 @@ impl StateMachine for Lists {
         if request.payload == "slow" || request.payload == "counted" {
             std::thread::sleep(Duration::from_secs(1)); // tidy: stands for an expensive query
         }
+        assert_ne!(request.payload, "panic");
         if request.payload == "huge" {
             return Ok(vec![0; 16 << 20].into());
         }
@@ -697,6 +699,57 @@ async fn the_replicas_stop_if_the_node_cannot_be_launched() {
     data.start(builder.data_dir(dir.path())).await.unwrap_err();
     within(data.stopped()).await.unwrap();
     assert!(within(data.status(PartitionId(0))).await.is_none());
+}
+
+#[tokio::test]
+async fn invalid_options_of_the_replicas_fail_the_start() {
+    let (dir, mut config) = (TempDir::new().unwrap(), clusterkit_core::replica::Config::default());
+    config.lag_max = config.resend;
+    let options = data_options().replicas(config);
+    let builder = ClusterKit::builder("node", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(dir.path());
+    let started = within(Data::new(options, Lists).start(builder)).await;
+    assert!(format!("{started:?}").contains("resend must be shorter than lag_max"), "{started:?}");
+}
+
+#[tokio::test]
+async fn nothing_waits_for_replicas_whose_start_was_cancelled_at_once() {
+    let (dir, data) = (TempDir::new().unwrap(), Data::new(data_options(), Lists));
+    let builder = ClusterKit::builder("node", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(dir.path());
+    assert!(data.start(builder).now_or_never().is_none());
+    within(data.stopped()).await.unwrap();
+    assert!(within(data.status(PartitionId(0))).await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_query_that_panics_stops_no_node() {
+    let (dir, partition) = (TempDir::new().unwrap(), PartitionId(0));
+    let nodes = cluster(dir.path(), 2).await;
+    for node in &nodes {
+        within(node.data.write(partition, "a", &write_options())).await.unwrap();
+        for read in [ReadConsistency::Linearizable, ReadConsistency::Leader, ReadConsistency::Any] {
+            let queried = within(node.data.query(partition, "panic", &read_options(read))).await;
+            assert_eq!(queried.err(), Some(QueryError::Panicked), "{read:?}");
+        }
+    }
+    for node in nodes {
+        stop(node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_that_is_behind_ends_when_its_node_stops() {
+    let (dir, partition) = (TempDir::new().unwrap(), PartitionId(0));
+    let nodes = cluster(dir.path(), 2).await;
+    let Node { kit, data } = &nodes[0];
+    let first = within(data.write(partition, "a", &write_options())).await.unwrap();
+    let mut watch = data.watch(partition, first.offset);
+    // More events than a node keeps.
+    for _ in 0..5 {
+        within(data.write(partition, vec![0; 500 << 10], &write_options())).await.unwrap();
+    }
+    within(kit.protocol().abort()).await;
+    within(data.stopped()).await.unwrap();
+    assert!(within(watch.next()).await.is_none());
 }
 
 #[tokio::test]

@@ -86,7 +86,8 @@ impl ClusterKit {
     ///
     /// # Errors
     ///
-    /// The failure that stopped the node, such as a broken disk.
+    /// The failure that stopped the node, such as a broken disk. A failure of the program's own storage isn't known
+    /// here: with `clusterkit-data`, also check the result of `Data::stopped`.
     pub async fn stopped(&self) -> Result<(), StartError> {
         match self.end().await {
             StopReason::Asked | StopReason::Left => Ok(()),

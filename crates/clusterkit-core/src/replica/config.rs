@@ -103,10 +103,10 @@ impl Default for Config {
 impl Config {
     /// Checks the settings and the relations between them.
     ///
-    /// # Panics
+    /// # Errors
     ///
-    /// Panics if a rule is violated.
-    pub(super) fn assert_valid(&self) {
+    /// The first rule that is violated.
+    pub fn check(&self) -> Result<(), &'static str> {
         let pauses =
             [self.lag_max, self.support, self.resend, self.expand_after, self.drain_max, self.drain_pause];
         let bytes = [
@@ -118,14 +118,17 @@ impl Config {
             self.tails_bytes_max,
         ];
         let are_set = pauses.iter().all(|pause| !pause.is_zero()) && bytes.iter().all(|bytes| *bytes > 0);
-        assert!(are_set, "durations and sizes must not be zero");
-        // A smaller margin for clock rates isn't safe, and a larger one isn't useful.
-        assert!((10..=50).contains(&self.clock_margin_percent), "clock_margin_percent must be from 10 to 50");
-        assert!(self.support <= SUPPORT_MAX, "support must not exceed {SUPPORT_MAX:?}");
-        // Otherwise a lost message would not be sent again before its receiver counts as lagging.
-        assert!(self.resend < self.lag_max, "resend must be shorter than lag_max");
-        assert!(self.resend <= self.attach_pause_max, "resend must not exceed attach_pause_max");
-        assert!(self.lag_max <= self.stall_pause_max, "lag_max must not exceed stall_pause_max");
-        assert!(self.expand_after <= self.expand_after_max, "expand_after must not exceed expand_after_max");
+        let rules = [
+            (are_set, "durations and sizes must not be zero"),
+            // A smaller margin for clock rates isn't safe, and a larger one isn't useful.
+            ((10..=50).contains(&self.clock_margin_percent), "clock_margin_percent must be from 10 to 50"),
+            (self.support <= SUPPORT_MAX, "support must not exceed SUPPORT_MAX"),
+            // Otherwise a lost message would not be sent again before its receiver counts as lagging.
+            (self.resend < self.lag_max, "resend must be shorter than lag_max"),
+            (self.resend <= self.attach_pause_max, "resend must not exceed attach_pause_max"),
+            (self.lag_max <= self.stall_pause_max, "lag_max must not exceed stall_pause_max"),
+            (self.expand_after <= self.expand_after_max, "expand_after must not exceed expand_after_max"),
+        ];
+        rules.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err(rule))
     }
 }

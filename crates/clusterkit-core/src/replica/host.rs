@@ -178,7 +178,7 @@ impl Replicas {
         started_at: Instant,
         recovered: BTreeMap<ReplicaKey, RecoveredReplica>,
     ) -> Self {
-        config.assert_valid();
+        config.check().expect("invalid configuration");
         Self {
             support: Support::new(&config, started_at),
             config,

@@ -143,6 +143,9 @@ pub enum OpenError {
         "the partitions already belong to another node of this process; create separate ones for each node"
     )]
     OpenedBefore,
+    /// The configuration of the replicas violates a rule. Nothing was changed.
+    #[error("invalid `Options::replicas`: {0}")]
+    Options(&'static str),
     /// The system provides no random numbers. Nothing was changed.
     #[error("the system provides no random numbers: {0}; check that getrandom is allowed")]
     Randomness(getrandom::Error),

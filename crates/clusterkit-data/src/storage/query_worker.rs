@@ -1,5 +1,6 @@
 //! Answers queries of states.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -83,7 +84,7 @@ impl QueryWorker {
         self.shared.store.read_in_memory(state_of(key), &mut |state| {
             if state.applied_offset() >= applied_min {
                 let state = MemoryView::new(state);
-                result = state.attempt(|| self.run(key, Some(&state), query, time));
+                result = state.attempt(|| self.run(key, Some(&state), query, time)).flatten();
             }
         });
         result
@@ -98,25 +99,31 @@ impl QueryWorker {
         let slot = (!self.shared.store.is_durable()).then(|| self.shared.slot(key));
         let _commands_wait = slot.as_deref().map(Mutex::lock);
         let result = self.shared.store.view(state_of(key)).map_err(RowError::from);
-        result.and_then(|state| self.run(key, state.as_deref(), query, time)).map_err(|error| {
-            self.shared.note_row_error(key, error);
-            // Another replica can answer.
-            QueryError::Damaged
-        })
+        match result.and_then(|state| self.run(key, state.as_deref(), query, time)) {
+            Ok(result) => result.ok_or(QueryError::Panicked),
+            Err(error) => {
+                self.shared.note_row_error(key, error);
+                // Another replica can answer.
+                Err(QueryError::Damaged)
+            }
+        }
     }
 
+    /// Returns `None` if the state machine panics. A query changes nothing, so the node can continue. If it stopped,
+    /// retries of the query would stop the other replicas too.
     fn run(
         &self,
         key: ReplicaKey,
         state: Option<&dyn StateView>,
         query: &Bytes,
         time: LogTime,
-    ) -> Result<QueryResult, RowError> {
+    ) -> Result<Option<QueryResult>, RowError> {
         let logged = state.map(read_time).transpose()?.unwrap_or_default();
         let applied = state.map_or(0, StateView::applied_offset);
         let now = time.max(logged);
         let query = QueryRequest::new(key.partition, applied, now, query).logged(logged);
-        let response = self.machine.query(&query, &View::of(state))?;
-        Ok(QueryResult { response, applied, time: now, passed: query.passed() })
+        let response = catch_unwind(AssertUnwindSafe(|| self.machine.query(&query, &View::of(state))));
+        let response = response.ok().transpose()?;
+        Ok(response.map(|response| QueryResult { response, applied, time: now, passed: query.passed() }))
     }
 }

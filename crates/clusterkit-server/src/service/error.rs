@@ -242,6 +242,7 @@ impl From<QueryError> for CallError {
                 return Self::not_leader(error.to_string(), leader.as_ref(), *epoch);
             }
             QueryError::Overloaded => code::OVERLOADED,
+            QueryError::Panicked => code::INTERNAL,
             QueryError::Stopped => code::NODE_STOPPED,
             QueryError::TooLarge { .. } => code::TOO_LARGE,
             _ => code::UNAVAILABLE,

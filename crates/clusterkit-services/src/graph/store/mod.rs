@@ -463,7 +463,7 @@ impl QueryExecution<'_> {
                 }
                 return Ok(None);
             }
-            Err(ServiceError::Query(_)) if self.reader.is_partial => {
+            Err(ServiceError::Query(error)) if self.reader.is_partial && error != QueryError::Panicked => {
                 self.results.complete = false;
                 self.results.missing_partitions.insert(partition);
                 return Ok(None);
