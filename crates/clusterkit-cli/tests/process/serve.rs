@@ -178,3 +178,12 @@ fn waiting_for_health_continues_while_the_node_cannot_check_the_token() {
     finish(command).assert_refused(2, "not healthy after 1s: this node doesn't know the token");
     assert_eq!(plan.ask(&["ready"]).code, Some(1));
 }
+
+#[test]
+fn a_listen_address_that_resolves_to_loopback_is_reported() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut plan = NodePlan::new(home.path(), "node-1", &["--bootstrap"]);
+    // Only the resolver knows this short form, like the name of a machine.
+    plan.node = "127.1:0".to_owned();
+    plan.start().wait_for("the listen address resolves to loopback");
+}

@@ -141,6 +141,12 @@ pub(crate) fn is_same_machine(local: IpAddr, peer: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || peer.to_canonical() == local.to_canonical()
 }
 
+/// Returns true if the host of `host` or `host:port` is `localhost` or a loopback address. Resolves no names.
+pub(crate) fn is_loopback(authority: &str) -> bool {
+    let host = host_of(authority);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
 /// Returns the host of `host` or `host:port`, without the brackets of an IPv6 address and the final dot of a name.
 pub(crate) fn host_of(authority: &str) -> &str {
     let host = match authority.rsplit_once(':') {

@@ -38,16 +38,20 @@ impl Net for TcpNet {
     /// Looks up the route in the operating system without sending a packet, so the other node does not have
     /// to be running.
     fn local_host_towards<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<String>> {
-        Box::pin(async move {
-            let target = tokio::net::lookup_host(addr).await?.next();
-            let target = target.ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))?;
-            let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-            let socket = UdpSocket::bind(any).await?;
-            socket.connect(target).await?;
-            let host = socket.local_addr()?.ip();
-            Ok(if host.is_ipv6() { format!("[{host}]") } else { host.to_string() })
-        })
+        Box::pin(async move { local_host_towards(tokio::net::lookup_host(addr).await?.collect()).await })
     }
+}
+
+/// Returns the local host of a route to one of `targets`. Prefers IPv4, which `[::]` accepts too, by default.
+async fn local_host_towards(mut targets: Vec<SocketAddr>) -> io::Result<String> {
+    targets.sort_by_key(SocketAddr::is_ipv6);
+    let route = |target: SocketAddr| async move {
+        let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
+        socket.connect(target).await?;
+        socket.local_addr()
+    };
+    let host = first_success(targets.into_iter().map(route)).await?.ip();
+    Ok(if host.is_ipv6() { format!("[{host}]") } else { host.to_string() })
 }
 
 /// Starts each attempt when an earlier one has failed or is slow. Returns the first success, or the last error.
@@ -121,6 +125,12 @@ mod tests {
         let host = TcpNet.local_host_towards("127.0.0.1:9").await.unwrap();
         assert_eq!(host, "127.0.0.1", "no process has to listen there");
         assert!(TcpNet.local_host_towards("no such host:9").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn the_local_host_towards_a_name_with_both_kinds_of_addresses_is_ipv4() {
+        let targets = ["[::1]:9", "127.0.0.1:9"].map(|addr| addr.parse().unwrap());
+        assert_eq!(local_host_towards(targets.into()).await.unwrap(), "127.0.0.1");
     }
 
     #[tokio::test]

@@ -83,7 +83,7 @@ pub(super) fn refusal(cluster: &Cluster, join: &Join) -> Option<JoinRefusal> {
 
 /// Returns false for addresses that no node can have. Members would connect to them again and again, for example to the
 /// metadata service of a cloud at 169.254.169.254.
-fn is_dialable(addr: &str) -> bool {
+pub(super) fn is_dialable(addr: &str) -> bool {
     match host_of(addr).parse::<IpAddr>().map(|ip| ip.to_canonical()) {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => false,
         Ok(IpAddr::V4(ip)) => !ip.is_link_local() && !ip.is_broadcast(),

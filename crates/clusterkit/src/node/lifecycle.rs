@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
 use super::access::AccessTask;
+use super::admission::is_dialable;
 use super::cluster;
 use super::controller::{self, ControllerInput, INBOX_MAX};
 use super::identity::{DataDir, Membership};
@@ -33,6 +34,7 @@ use crate::error::{DataDirError, StartError};
 use crate::events::{ClusterEvent, EventLog, Events};
 use crate::handle::ClusterKit;
 use crate::lease::{ControllerSupport, Leases};
+use crate::net::{Net, is_loopback};
 use crate::security::Tls;
 use crate::shares::FairShares;
 use crate::transport::{Limits, Options, Transport};
@@ -93,7 +95,7 @@ pub(crate) async fn launch(
         let damaged = damaged.map_err(|source| StartError::OpenStorage { source: source.into() })?;
         settings.replicas_damaged.extend(damaged);
     }
-    let public_addr = reachable(&settings, &settings.public_addr).await;
+    let public_addr = reachable(&*settings.net, &settings.seeds, &settings.public_addr).await;
     let (shared, inboxes) = share(settings, node, tls, &data_dir, public_addr)?;
     // From here on, an error or a dropped future stops the node's tasks.
     let node = ClusterKit::new(Arc::clone(&shared));
@@ -114,8 +116,15 @@ pub(crate) async fn launch(
     })?;
     let local_addr = transport.local_addr().to_owned();
     shared.transport.get_or_init(|| transport);
+    if is_loopback(&local_addr) && !is_loopback(&shared.settings.listen) {
+        warn!(
+            target: LOG, addr = shared.settings.listen, local_addr,
+            "the listen address resolves to loopback, so other machines cannot connect; set --listen to `:PORT`, and --advertise to the name"
+        );
+    }
     let advertised = shared.settings.advertise.clone().unwrap_or_else(|| local_addr.clone());
-    let node_addr = reachable(&shared.settings, &with_port_of(&advertised, &local_addr)).await;
+    let advertised = with_port_of(&advertised, &local_addr);
+    let node_addr = reachable(&*shared.settings.net, &shared.settings.seeds, &advertised).await;
     shared.identity.send_modify(|identity| identity.node_addr = node_addr);
     let access = AccessTask::open(&shared, &data_dir)?;
     // Not tracked, because it waits for the tracked tasks.
@@ -504,15 +513,21 @@ fn with_port_of(addr: &str, local: &str) -> String {
 
 /// Replaces an unspecified host in `addr` by one that other nodes can connect to: the local address that
 /// reaches the first reachable seed, or else that of the default route, or else loopback.
-async fn reachable(settings: &Settings, addr: &str) -> String {
+async fn reachable(net: &dyn Net, seeds: &[String], addr: &str) -> String {
     let Some((host, port)) = addr.rsplit_once(':') else { return addr.to_owned() };
     if !matches!(host, "" | "0.0.0.0" | "[::]" | "::" | "*") {
         return addr.to_owned();
     }
-    let default_routes = DEFAULT_ROUTE_ADDRS.into_iter().take(if host.contains("::") { 2 } else { 1 });
-    for seed in settings.seeds.iter().map(String::as_str).chain(default_routes) {
-        let route = tokio::time::timeout(ROUTE_TIMEOUT, settings.net.local_host_towards(seed)).await;
-        if let Ok(Ok(host)) = route {
+    let has_ipv6 = host.contains("::");
+    let default_routes = DEFAULT_ROUTE_ADDRS.into_iter().take(if has_ipv6 { 2 } else { 1 });
+    for seed in seeds.iter().map(String::as_str).chain(default_routes) {
+        let route = tokio::time::timeout(ROUTE_TIMEOUT, net.local_host_towards(seed)).await;
+        // Debian and others resolve the machine's own name to loopback, which other machines can't reach.
+        if let Ok(Ok(host)) = route
+            && (!is_loopback(&host) || is_loopback(seed))
+            && (has_ipv6 || !host.starts_with('['))
+            && is_dialable(&host)
+        {
             info!(target: LOG, %addr, %host, "the advertised address has no host; using a local address");
             return format!("{host}:{port}");
         }
@@ -528,7 +543,47 @@ async fn reachable(settings: &Settings, addr: &str) -> String {
 mod tests {
     use super::stop::HAND_OVER_TIMEOUT;
     use super::*;
+    use crate::net::{BoxFuture, Connection, Listener, TcpNet, host_of};
     use crate::testing::{Cluster, PATIENCE};
+
+    /// The network of a machine with the address 10.0.0.1, whose name `me` resolves to loopback.
+    #[derive(Debug)]
+    struct OwnNameIsLoopback;
+
+    impl Net for OwnNameIsLoopback {
+        fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Listener>>> {
+            TcpNet.listen(addr)
+        }
+
+        fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, std::io::Result<Connection>> {
+            TcpNet.connect(addr)
+        }
+
+        fn local_host_towards<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, std::io::Result<String>> {
+            let host = match host_of(addr) {
+                "me" | "localhost" | "127.0.0.1" => "127.0.0.1",
+                "ipv6" => "[fd00::1]",
+                "link-local" => "169.254.0.2",
+                _ => "10.0.0.1",
+            };
+            Box::pin(async move { Ok(host.to_owned()) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_advertises_an_address_that_other_nodes_can_reach() {
+        for (listen, seeds, expected) in [
+            (":7000", "me:7000,other:7000", "10.0.0.1:7000"),
+            (":7000", "me:7000", "10.0.0.1:7000"),
+            (":7000", "localhost:7001", "127.0.0.1:7000"),
+            (":7000", "127.0.0.1:7001", "127.0.0.1:7000"),
+            (":7000", "ipv6:7000", "10.0.0.1:7000"),
+            ("[::]:7000", "link-local:7000,ipv6:7000", "[fd00::1]:7000"),
+        ] {
+            let seeds: Vec<_> = seeds.split(',').map(str::to_owned).collect();
+            assert_eq!(reachable(&OwnNameIsLoopback, &seeds, listen).await, expected, "{seeds:?}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn data_directory_stays_locked_while_a_hook_of_a_stopped_node_runs() {

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 
 use self::pipe::{PipeReader, PipeWriter};
 use self::state::{Backlog, End, Ends, PipeId, Released, State};
-use super::{BoxFuture, Connection, Listener, Net};
+use super::{BoxFuture, Connection, Listener, Net, is_loopback};
 
 /// Maximum number of connections per address that wait to be accepted.
 const BACKLOG_MAX: usize = 128;
@@ -243,10 +243,6 @@ impl Net for MemHost {
 fn split(addr: &str) -> io::Result<(&str, u16)> {
     let parts = addr.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     parts.ok_or_else(|| io::ErrorKind::InvalidInput.into())
-}
-
-fn is_loopback(host: &str) -> bool {
-    matches!(host, "localhost" | "127.0.0.1" | "[::1]")
 }
 
 #[derive(Debug)]
