@@ -19,7 +19,7 @@ use super::heartbeat_schedule::HeartbeatSchedule;
 use super::message::{self, Heartbeat, HeartbeatResponse, RunStatus, kind};
 use super::register;
 use super::service;
-use super::shared::{Shared, StopReason};
+use super::shared::{Shared, StageView, StopReason};
 use super::stages::{StageInput, StageRunner};
 use crate::error::DataDirError;
 use crate::transport::Target;
@@ -369,9 +369,11 @@ pub(super) async fn release(shared: &Shared) {
         drop(adopted.wait_for(holds_nothing).await);
         drop(stages.wait_for(|view| view.is_released).await);
     };
-    // A node that has been removed calls no more hooks.
+    // A node that has been removed starts no more hooks, but lets the running ones finish.
     let removed = async {
         drop(shared.adopted.subscribe().wait_for(|topology| topology.node(&shared.node).is_none()).await);
+        let is_idle = |view: &StageView| !view.statuses.iter().any(|status| status.running);
+        drop(shared.stages.subscribe().wait_for(is_idle).await);
     };
     let ended = async {
         tokio::select! {

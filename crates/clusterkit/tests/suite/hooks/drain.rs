@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::node;
+use super::recorder::Rule;
 
 const NODES: u32 = 5;
 const PARTITIONS: u32 = 16;
@@ -163,4 +164,25 @@ async fn a_node_that_learns_late_that_it_has_left_releases_its_replicas_first() 
     cluster.node(other).admin().drain(&node(learner)).await.expect("request accepted");
     cluster.node(learner).stopped().await.expect("node leaves");
     assert!(recorders.stages(learner).contains(&Stage::Release), "{:?}", recorders.stages(learner));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drained_node_that_is_removed_finishes_its_running_release() {
+    let (cluster, recorders) = super::start(3, 3).await;
+    let controller = cluster.node(1).protocol().control_plane().controller;
+    let number = (1..=3).find(|number| controller != Some(node(*number))).expect("a follower");
+    let other = (1..=3).find(|number| controller == Some(node(*number))).expect("a controller");
+    super::led(&cluster).await;
+    recorders.rule(number, Stage::Release, Rule::Hang);
+    cluster.node(other).admin().drain(&node(number)).await.expect("request accepted");
+    let has_left = |topology: &Topology| {
+        topology.node(&node(number)).is_some_and(|node| node.status() == NodeStatus::Left)
+    };
+    cluster.until(other, "the node has left", has_left).await;
+    cluster.node(other).admin().remove(&node(number), false).await.expect("request accepted");
+    sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+    recorders.rule(number, Stage::Release, Rule::Agree);
+    let released = timeout(Duration::from_secs(1), recorders.answered(number, Stage::Release)).await;
+    released.expect("the hook finishes");
+    cluster.node(number).stopped().await.expect("node leaves");
 }
