@@ -118,6 +118,10 @@ async fn execute(operations: Vec<GraphOperation>, call: Call<'_>) -> Result<Repl
 async fn set_index(SetIndex { index, exists }: SetIndex, call: Call<'_>) -> Result<()> {
     call.server.graph.set_index(&index, exists, call.options).await.map_err(|error| match error {
         ServiceError::Graph(_) => error.into(),
+        ServiceError::PartlyRefused(_) => {
+            CallError::new(code::OUTCOME_UNKNOWN, "some partitions have no room for the index yet")
+                .partial("repeat any deletion of an index that has failed, then send this request again")
+        }
         _ => CallError::from(error)
             .partial("some partitions may already have the change; send the same request again"),
     })

@@ -81,7 +81,11 @@ operations! {
 
 async fn enqueue(Enqueue { queue, jobs }: Enqueue, call: Call<'_>) -> Result<Vec<(JobHandle, bool)>> {
     let enqueued = call.server.queue.enqueue(&queue, jobs, call.options).await;
-    if matches!(enqueued, Err(ServiceError::Queue(QueueRefusal::RateLimited { .. }))) {
+    let error = match &enqueued {
+        Err(ServiceError::PartlyRefused(error)) => Some(&**error),
+        other => other.as_ref().err(),
+    };
+    if matches!(error, Some(ServiceError::Queue(QueueRefusal::RateLimited { .. }))) {
         call.server.measures.note_rejected(&call.options.namespace, &queue);
     }
     Ok(enqueued?)

@@ -171,6 +171,19 @@ fn an_enqueue_that_only_one_lane_refuses_reports_the_reason() {
 }
 
 #[test]
+fn an_enqueue_that_exceeds_the_rate_limit_of_one_lane_is_counted() {
+    let mut cluster = with_lanes(2);
+    send(&mut cluster, request("POST", "/rate_limit", r#"{"capacity":2,"refill_rate":0.01}"#));
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":1,"group":"a"}"#));
+    let jobs = r#"{"jobs":[{"payload":1,"group":"a"},{"payload":1,"group":"b"}]}"#;
+    let response = cluster.request(1, request("POST", "/enqueue/batch", jobs));
+    assert!(response.unwrap().unwrap().status().is_server_error());
+    let metrics = send(&mut cluster, request_to("GET", "/metrics", ""));
+    let counter = metrics.lines().find(|line| line.starts_with("clusterkit_queue_rate_limited_requests"));
+    assert!(counter.is_some_and(|line| line.ends_with(" 1")), "{counter:?}");
+}
+
+#[test]
 fn a_move_of_sqs_messages_is_not_completed_without_a_lane_that_responds_late() {
     let mut cluster = with_lanes(2);
     send(&mut cluster, request_to("PUT", "/v1/queues/other", r#"{"paused":false}"#));
