@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a failed step of the setup fails the test")]
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::extract::ConnectInfo;
 use axum::http::{Request, StatusCode};
 use clusterkit::security::{CertificateFiles, JoinToken, Security};
 use clusterkit::testing::{Cluster, PATIENCE};
@@ -399,6 +401,33 @@ async fn a_certificate_that_other_nodes_would_refuse_does_not_replace_a_valid_on
         let joined = cluster.builder(2).security(second).join_timeout(Duration::from_secs(5)).start().await;
         assert!(joined.is_ok(), "{defect}: {:?}", joined.err());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_files_of_the_node_port_do_not_block_a_new_public_certificate() {
+    let (dir, own, mut cluster) = (tempfile::tempdir().unwrap(), authority("own"), Cluster::new());
+    let renew_public = |year| {
+        let mut params = CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let expiry = params.not_after.unix_timestamp();
+        drop(certificate_with(params, dir.path(), 9, "https://example.org", &own, &[]));
+        format!("clusterkit_certificate_expiry_timestamp_seconds{{port=\"public\"}} {expiry}")
+    };
+    renew_public(2100);
+    let files =
+        CertificateFiles { certificate: dir.path().join("node-9.pem"), key: dir.path().join("key-9.pem") };
+    let security = own_certificate(dir.path(), 1, "spiffe://clusterkit-cluster/node/node-1", &own, &[&own]);
+    let security = security.public_certificate(files).trust_local(true);
+    cluster.launch([1], |builder| builder.expect(1).partitions(2).security(security.clone())).await;
+    cluster.ready(1).await.unwrap();
+    fs::write(dir.path().join("key-1.pem"), "damaged").unwrap();
+    let expected = renew_public(2200);
+    sleep(2 * clusterkit::security::RELOAD_INTERVAL).await; // tidy: the clock is paused
+    let request = Request::get("/metrics").extension(ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 1))));
+    let response = clusterkit::http::router(cluster.node(1)).oneshot(request.body(Body::empty()).unwrap());
+    let metrics = response.await.unwrap().into_body().collect().await.unwrap().to_bytes();
+    let metrics = String::from_utf8_lossy(&metrics);
+    assert!(metrics.contains(&expected), "{metrics}");
 }
 
 #[tokio::test(start_paused = true)]
