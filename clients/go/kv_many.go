@@ -60,6 +60,8 @@ func (kv KV) getBatch(ctx context.Context, b *batch, keys []string, results []Ge
 	outcomes, err := b.send(ctx, c, func(i int) batchOperation {
 		return batchOperation{"get", newWireKey(keys[i]), nil}
 	})
+	// After one key has used up its timeout, the others keep their errors, so that the timeouts don't add up.
+	retries := true
 	for at, i := range b.indexes {
 		switch {
 		case err != nil:
@@ -68,8 +70,9 @@ func (kv KV) getBatch(ctx context.Context, b *batch, keys []string, results []Ge
 			if entry := outcomes[at].Entry; entry.Found {
 				results[i] = GetResult{Entry: entry.toEntry(keys[i]), Found: true}
 			}
-		case isRetryable(outcomes[at].err), errors.Is(outcomes[at].err, ErrTooLarge):
+		case retries && isRetryable(outcomes[at].err), errors.Is(outcomes[at].err, ErrTooLarge):
 			getAlone(i) // The error may concern only this attempt, or the size of the batch.
+			retries = retries && !isRetryable(results[i].Err)
 		default:
 			results[i].Err = outcomes[at].err
 		}

@@ -11,6 +11,8 @@ from importlib.metadata import version
 from typing import Any
 from unittest.mock import MagicMock, patch
 
+import httpx
+
 import clusterkit as ck
 from clusterkit._background import run
 from clusterkit._settings import Settings
@@ -38,6 +40,12 @@ class ArgumentTest(unittest.TestCase):
     def test_without_tls_a_token_goes_only_to_loopback(self) -> None:
         may_ask = settings("http://a:1", "secret").may_ask
         self.assertEqual([may_ask(each) for each in ("a:1", "127.0.0.2:1", "[::1]:1")], [False, True, True])
+
+    @patch("httpx.AsyncHTTPTransport.handle_async_request", side_effect=httpx.ConnectError("refused"))
+    def test_a_certificate_is_checked_without_the_final_dot_of_a_name(self, send: MagicMock) -> None:
+        with self.assertRaises(ck.UnavailableError), ck.Client("https://a.example.:1", timeout=1) as client:
+            client.get("a")
+        self.assertEqual(send.call_args.args[0].extensions["sni_hostname"], "a.example")
 
     def test_the_handler_of_a_worker_must_be_callable(self) -> None:
         for client in (ck.Client("a:1"), ck.AsyncClient("a:1")):

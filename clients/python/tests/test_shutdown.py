@@ -36,6 +36,17 @@ class ShutdownTest(unittest.IsolatedAsyncioTestCase):
     def test_a_worker_runs_handlers_after_the_main_thread_has_returned(self) -> None:
         self.assertEqual(subprocess.check_output([sys.executable, __file__], timeout=PATIENCE, text=True), "handled\n")
 
+    def test_closing_a_client_while_the_interpreter_exits_does_not_hang(self) -> None:
+        program = (
+            "import clusterkit, contextlib\n"
+            "def hold():\n"
+            "    with contextlib.closing(clusterkit.Client('a:1')): yield\n"
+            "clusterkit.Client('a:1').close()\n"
+            "next(held := hold())"
+        )
+        ended = subprocess.run([sys.executable, "-c", program], timeout=PATIENCE, capture_output=True, check=True)
+        self.assertEqual(ended.stderr, b"")
+
     def test_a_worker_fails_a_job_whose_exception_is_falsy(self) -> None:
         class EmptyError(Exception):
             def __len__(self) -> int:

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{self, Builder};
 
 use crate::{
     Ack, ChangedElement, Edge, Entry, Error, GraphOperation, GraphResults, Job, JobHandle, LeaseOptions,
@@ -51,7 +51,7 @@ impl Client {
             .thread_name("clusterkit-client")
             .enable_all()
             .build();
-        let runtime = Arc::new(runtime.expect("could not start the thread of the client"));
+        let runtime = Arc::new(Runtime(Some(runtime.expect("could not start the thread of the client"))));
         Ok(Self { inner: runtime.block_on(crate::Client::connect(seeds, options))?, runtime })
     }
 
@@ -62,6 +62,9 @@ impl Client {
     }
 
     /// Runs a call of the [async client](Self::as_async), and waits for its result.
+    ///
+    /// The handlers of a [`Worker`](crate::Worker) run on the client's only thread. A handler that blocks stops all calls of the
+    /// client and the extension of its lease, so run blocking code with [`tokio::task::spawn_blocking`].
     pub fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
         self.runtime.block_on(call)
     }
@@ -81,6 +84,24 @@ impl Client {
     #[must_use]
     pub fn graph(&self) -> Graph {
         Graph { inner: self.inner.graph(), runtime: self.runtime.clone() }
+    }
+}
+
+/// A tokio runtime that can be dropped in async code, where tokio's own would panic.
+#[derive(Debug)]
+struct Runtime(Option<runtime::Runtime>);
+
+impl Runtime {
+    fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
+        self.0.as_ref().expect("only `drop` takes the runtime").block_on(call)
+    }
+}
+
+impl Drop for Runtime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 

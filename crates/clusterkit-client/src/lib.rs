@@ -25,7 +25,7 @@
 //!   for a while.
 //!
 //! The client needs a tokio runtime. It runs one background task, which follows the topology until the last
-//! clone of the [`Client`] is dropped.
+//! clone of the [`Client`] is dropped. The task runs on the runtime that connected, so keep that runtime as long as the client.
 
 mod admin;
 #[cfg(feature = "blocking")]

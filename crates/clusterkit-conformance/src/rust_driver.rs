@@ -9,6 +9,7 @@ use clusterkit_client::{
     Client, Entry, Error, GraphOperation, Job, Kv, LeaseOptions, Member, NewJob, Options, PutCondition,
     PutOptions, Queue, Read, Ttl, Version, Watch, WatchEvent, WorkerOptions,
 };
+use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -170,7 +171,7 @@ impl State {
             }
             "delete_prefix" => json!(kv.delete_prefix(prefix).await?),
             "watch" => json!(drop(self.watch.lock().await.replace(kv.watch(prefix).await?))),
-            "watch_next" => match self.watch.lock().await.as_mut().unwrap().next().await? {
+            "watch_next" => match next_change(self.watch.lock().await.as_mut().unwrap()).await? {
                 WatchEvent::Put { key, value, .. } => {
                     json!({"kind": "put", "key": latin1(&key), "value": value.as_deref().map(latin1)})
                 }
@@ -337,4 +338,14 @@ fn millis(value: &Value) -> Option<Duration> {
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
+}
+
+/// Waits for the next change. Keeps dropping the future, as a busy `select!` does.
+async fn next_change(watch: &mut Watch) -> Result<WatchEvent, Error> {
+    loop {
+        if let Some(change) = watch.next().now_or_never() {
+            return change;
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
 }

@@ -4,6 +4,7 @@ import asyncio
 import functools
 import os
 import selectors
+import sys
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
@@ -50,6 +51,9 @@ def run(call: Coroutine[Any, Any, T]) -> T:
     if threading.current_thread() is _thread:
         call.close()
         raise RuntimeError("a blocking call would block the client's own thread; pass lists instead of generators")
+    if sys.is_finalizing():
+        call.close()
+        raise RuntimeError("the interpreter is exiting, so the client's thread has ended; use `atexit` for last calls")
     loop, ended = background_loop(), threading.Event()
     started: list[asyncio.Task[T]] = []
 
@@ -86,3 +90,18 @@ def blocking(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Cal
         return run(method(self._inner, *args, **kwargs))
 
     return call
+
+
+def closing(method: Callable[[A], Coroutine[Any, Any, None]]) -> Callable[[Blocking[A]], None]:
+    """Like `blocking`, for `close`. Finalizers call it too: in any thread, and while the interpreter exits."""
+
+    @functools.wraps(method)
+    def close(self: Blocking[A], /) -> None:
+        if sys.is_finalizing():
+            return
+        if threading.current_thread() is _thread:
+            asyncio.run_coroutine_threadsafe(method(self._inner), background_loop())
+        else:
+            run(method(self._inner))
+
+    return close

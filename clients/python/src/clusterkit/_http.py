@@ -126,7 +126,9 @@ class Http:
         headers = {**request.headers, **settings.authorization, "user-agent": f"clusterkit-python/{VERSION}"}
         connection = self._acquire(address)
         # `target` bypasses the normalisation of URLs.
-        extensions = {"target": request.target.encode(), "timeout": _TIMEOUTS}
+        # Certificates have names without the final dot.
+        name = connection.url.raw_host.decode().removesuffix(".")
+        extensions = {"target": request.target.encode(), "timeout": _TIMEOUTS, "sni_hostname": name}
         stream = None
         try:
             sent = httpx.Request(

@@ -220,13 +220,16 @@ class KeyValueCalls:
             return [await self.get_entry(parts[0].key)] * len(parts)
         call = _batch_call(CallKind.READ, [{"op": "get", **wire.bytes_field("key", part.key)} for part in parts])
         results = await send_batch(self._scope, replace(call, address=leader), parts, found)
+        # After one key has used up its timeout, the others keep their errors, so that the timeouts don't add up.
+        retries = True
         for at, result in enumerate(results):
             # The error may be about this key only, or about the size of the batch. Read the key alone, with retries.
-            if isinstance(result, ClusterKitError) and (result.retryable or isinstance(result, TooLargeError)):
+            is_retryable = isinstance(result, ClusterKitError) and result.retryable
+            if (retries and is_retryable) or isinstance(result, TooLargeError):
                 try:
                     results[at] = await self.get_entry(parts[at].key)
                 except ClusterKitError as error:
-                    results[at] = error
+                    results[at], retries = error, retries and not error.retryable
         return results
 
     async def _set_parts(self, parts: list[Part]) -> Sequence[int | ClusterKitError]:

@@ -10,7 +10,7 @@ from queue import SimpleQueue
 from typing import Self
 
 from . import limits
-from ._background import Blocking, background_loop, blocking, run
+from ._background import Blocking, background_loop, blocking, closing, run
 from ._call import Read
 from ._client import AsyncClient
 from ._entry import Entry
@@ -31,7 +31,7 @@ class Watch(Blocking[AsyncWatch]):
     """An iterator of changes, and a context manager that closes the watch; see `AsyncWatch`."""
 
     next = blocking(AsyncWatch.next)
-    close = blocking(AsyncWatch.close)
+    close = closing(AsyncWatch.close)
 
     def __iter__(self) -> Self:
         return self
@@ -212,7 +212,7 @@ class Client(Blocking[AsyncClient]):
     delete_prefix = blocking(AsyncClient.delete_prefix)
     topology = blocking(AsyncClient.topology)
     connect = blocking(AsyncClient.connect)
-    close = blocking(AsyncClient.close)
+    close = closing(AsyncClient.close)
 
     def scan(self, prefix: Data = b"", *, page_entries: int = limits.PAGE_ENTRIES_MAX) -> Iterator[Entry]:
         """Iterates over the entries whose keys begin with `prefix`; see `AsyncClient.scan`."""

@@ -34,7 +34,7 @@ class AsyncWorker:
     If the handler returns, the job is acknowledged. If it raises an exception, the worker logs it to the logger
     `clusterkit`, and the queue retries the job. The lease is extended while the handler runs. If it is lost or runs
     out nevertheless, the handler is cancelled, because another worker may have the job. Closing the client also
-    cancels the handler.
+    cancels the handler. A handler must not block the event loop, which extends the leases; use `asyncio.to_thread`.
     """
 
     def __init__(

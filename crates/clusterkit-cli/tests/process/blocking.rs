@@ -35,3 +35,11 @@ fn all_services_are_used_without_async_code() {
     graph.execute(&[GraphOperation::CreateNode { id: id.clone(), properties: Properties::new() }]).unwrap();
     assert_eq!(graph.node("ann").unwrap().map(|node| node.id), Some(id));
 }
+
+#[test]
+fn a_blocking_client_can_be_dropped_in_async_code() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let client = Client::connect([&plan.http], Options::default().deadline(DEADLINE)).unwrap();
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async { drop(client) });
+}

@@ -117,13 +117,16 @@ impl Kv {
             Ok(entries) => entries,
             Err(error) => return vec![Err(error); parts.len()],
         };
+        // After one key has used up its deadline, the others keep their errors, so that the deadlines don't add up.
+        let mut retries = true;
         for (entry, part) in entries.iter_mut().zip(parts) {
             // The error may affect only this key, or only the size of the batch. Read the key alone, with all
             // retries.
             if let Err(error) = entry
-                && (error.is_retryable() || matches!(error, Error::TooLarge { .. }))
+                && (retries && error.is_retryable() || matches!(error, Error::TooLarge { .. }))
             {
                 *entry = self.get(&part.key).await;
+                retries &= !entry.as_ref().is_err_and(Error::is_retryable);
             }
         }
         entries

@@ -1,12 +1,13 @@
 //! Watching keys.
 
 use std::collections::VecDeque;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use clusterkit_api::kv::json::{KvChange, WatchPositions};
 use clusterkit_api::text::{bytes_of, from_base64};
 use clusterkit_core::id::PartitionId;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::scan::checked_prefix;
@@ -14,7 +15,6 @@ use super::{Kv, Version};
 use crate::error::{Error, ProtocolFault};
 use crate::limits::BACKOFF_FIRST;
 use crate::net::{EventStream, StreamEvent};
-use crate::scope::Scope;
 use crate::wire::{optional, time};
 
 /// A change of a watched key.
@@ -65,6 +65,8 @@ pub struct Watch {
     /// Where the watch continues after a broken connection.
     positions: WatchPositions,
     stream: Option<EventStream>,
+    /// The task that opens the next stream. It continues if the caller drops the future of `next`.
+    opening: JoinSet<Result<(EventStream, StreamEvent), Error>>,
     /// Changes that the caller gets next.
     ready: VecDeque<WatchEvent>,
     /// Changes of a command whose last event hasn't arrived yet.
@@ -80,8 +82,15 @@ impl Kv {
     pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, Error> {
         let prefix = checked_prefix(prefix.as_ref())?;
         let path = self.scope.query().bytes("prefix", &prefix).after("/v1/kv/watch");
-        let (positions, ready, partial) = (WatchPositions::default(), VecDeque::new(), Vec::new());
-        let mut watch = Watch { kv: self.clone(), path, positions, stream: None, ready, partial };
+        let mut watch = Watch {
+            kv: self.clone(),
+            path,
+            positions: WatchPositions::default(),
+            stream: None,
+            opening: JoinSet::new(),
+            ready: VecDeque::new(),
+            partial: Vec::new(),
+        };
         watch.connect().await?;
         Ok(watch)
     }
@@ -108,16 +117,28 @@ impl Watch {
                     self.stream = None;
                     self.partial.clear();
                     // A proxy may end every stream at once.
-                    sleep(BACKOFF_FIRST).await;
+                    self.open_after(BACKOFF_FIRST);
                 }
             }
         }
     }
 
+    fn open_after(&mut self, pause: Duration) {
+        let (scope, path, body) = (self.kv.scope.clone(), self.path.clone(), self.positions.to_string());
+        self.opening.spawn(async move {
+            sleep(pause).await;
+            scope.client.shared.open_stream(&path, body.into(), scope.deadline).await
+        });
+    }
+
     async fn connect(&mut self) -> Result<(), Error> {
-        let Scope { client, deadline, .. } = &self.kv.scope;
-        let body = self.positions.to_string().into();
-        let (stream, first) = client.shared.open_stream(&self.path, body, *deadline).await?;
+        let mut opened = self.opening.join_next().await;
+        // There is no task yet, or it has ended with the runtime of an earlier call.
+        if !matches!(opened, Some(Ok(_))) {
+            self.open_after(Duration::ZERO);
+            opened = self.opening.join_next().await;
+        }
+        let (stream, first) = opened.expect("a task was spawned").expect("the runtime is still running")?;
         self.stream = Some(stream);
         // The first event has the position from which changes are reported.
         self.receive(first)

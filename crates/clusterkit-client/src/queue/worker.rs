@@ -53,6 +53,7 @@ impl Default for WorkerOptions {
 /// - The worker extends the lease while the handler runs. If the lease expires nevertheless, because the
 ///   process was suspended or no node could be reached, the handler is cancelled at its next `await`, because
 ///   another worker may have the job.
+/// - A handler must not block its thread, which may be needed to extend the lease. Use [`tokio::task::spawn_blocking`].
 /// - Each job is processed at least once, and more than once only after a failure. So handlers must be
 ///   idempotent.
 /// - Lost leases, results that can't be reported and the first of a series of temporary errors are logged with
@@ -76,7 +77,8 @@ where
     }
 
     /// Processes jobs until the future `stop` is ready. Then the worker leases no more jobs, and finishes the
-    /// running ones. Temporary errors are retried without a limit.
+    /// running ones. Temporary errors are retried without a limit. A request for leases that is under way isn't cancelled,
+    /// so without a cluster, the stop can take as long as the [deadline](Queue::deadline) of the queue.
     ///
     /// # Errors
     ///
@@ -170,8 +172,7 @@ impl RunningJob {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        // The handler has its own task, so that panics are detected, and so that the lease is extended while
-        // the handler blocks.
+        // The handler has its own task, so that panics are detected.
         let mut handling = JoinSet::new();
         let job = self.job.clone();
         handling.spawn(async move { handler(job).await.map_err(|error| error.to_string()) });

@@ -71,6 +71,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_key_that_is_read_twice_from_any_replica_needs_no_leader,
     batch_reads_are_grouped_by_node_and_batch_writes_by_partition,
     an_invalid_key_in_a_batch_fails_alone,
+    the_deadlines_of_unavailable_keys_in_a_batch_do_not_add_up,
     batches_of_large_values_fit_into_the_limits,
     a_refusal_without_a_body_is_denied,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
@@ -769,6 +770,30 @@ async fn an_invalid_key_in_a_batch_fails_alone(language: Language) {
     let cluster = Cluster::start(batch).await;
     let found = connect(&language, &cluster).await.ok("get_many", json!({"keys": ["a", ""]})).await;
     assert!(found[0] == json!({"ok": null}) && found[1]["error"]["kind"] == "invalid_argument", "{found}");
+}
+
+async fn the_deadlines_of_unavailable_keys_in_a_batch_do_not_add_up(language: Language) {
+    holds_once(async || {
+        let [unavailable, too_large] =
+            ["unavailable", "too_large"].map(|code| json!({"error": {"code": code, "detail": code}}));
+        let results = json!({"results": [unavailable, unavailable, too_large, {"entry": {"found": false}}]});
+        let cluster = Cluster::start(move |seen, _| {
+            if seen.line.contains("/kv/c") {
+                Reaction::problem(404, "not_found_key", "")
+            } else if seen.body.is_empty() {
+                Reaction::problem(503, "unavailable", "")
+            } else {
+                Reaction::json(&results.to_string())
+            }
+        })
+        .await;
+        let arguments = json!({"keys": ["a", "b", "c", "d"], "deadline_ms": 500});
+        let found = connect(&language, &cluster).await.ok("get_many", arguments).await;
+        let lines = cluster.lines();
+        assert!(lines.iter().all(|line| line.contains("/kv/batch") || !line.contains("/kv/b")), "{lines:?}");
+        found[1]["error"]["kind"] == "unavailable" && [&found[2], &found[3]] == [&json!({"ok": null}); 2]
+    })
+    .await;
 }
 
 async fn batches_of_large_values_fit_into_the_limits(language: Language) {
