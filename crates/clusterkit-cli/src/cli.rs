@@ -398,6 +398,9 @@ pub(crate) struct Drain {
     /// Show where each partition would move, and change nothing
     #[arg(long, conflicts_with = "no_wait")]
     pub(crate) dry_run: bool,
+    /// Succeed if the node is not a member, because it has never joined or was removed
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) ignore_not_found: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -414,6 +417,7 @@ pub(crate) enum Partition {
     /// Move the leadership of a partition to a node; the node first copies the partition if it has no replica
     #[command(after_help = "\
 The node hands another partition over in exchange, so that the number of partitions per leader stays balanced.
+
 If --keep leaves no partition to exchange, the cluster restores the balance later, and may move a kept partition.
 
 Examples:

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use clusterkit_api::cluster::{DrainPlan, Move, Status};
+use clusterkit_api::code;
 use clusterkit_api::text::counted;
 use clusterkit_client::Admin;
 use serde_json::json;
@@ -26,11 +27,18 @@ const WITNESSES_MAX: usize = 4;
 /// Maximum time until the drain is visible in the status of the node that is asked.
 const VISIBLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(Drain { node, no_wait, dry_run }: &Drain, admin: Admin, output: Output) -> Result {
+pub(super) async fn run(options: &Drain, admin: Admin, output: Output) -> Result {
+    let Drain { node, no_wait, dry_run, ignore_not_found } = options;
     if *dry_run {
         return print(output, &admin.drain_plan(node).await?, |found| plan(node, found));
     }
-    let changed = admin.drain(node).await?;
+    let changed = match admin.drain(node).await {
+        Err(error) if *ignore_not_found && error.code() == code::UNKNOWN_NODE.name() => {
+            let response = json!({ "node": node, "left": true, "waits_for": null });
+            return print(output, &response, |_| format!("{node} is not a member of the cluster"));
+        }
+        changed => changed?,
+    };
     if *no_wait {
         return print_change(output, node, &changed, "is leaving", "is already leaving");
     }

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use clusterkit_api::cluster::{Changed, Node, StopCheck};
-use clusterkit_client::Admin;
+use clusterkit_client::{Admin, Error};
 
 use super::{admin, drain, print, status, table};
 use crate::cli::{self, NodeName, Output, Remote, Sent};
 use crate::config::Span;
-use crate::failure::{EXIT_FAILED, Failure, Result};
+use crate::failure::{EXIT_FAILED, Failure, Result, is_unreachable};
 
 /// Time between two requests of `stop-check --wait`.
 const STOP_CHECK_PAUSE: Duration = Duration::from_millis(200);
@@ -56,13 +56,17 @@ pub(crate) async fn run(Sent { command, to }: &Sent<cli::Node, Remote>) -> Resul
 /// Repeats the check until the node can be stopped, or `patience` is over.
 async fn stop_check(admin: &Admin, node: &str, patience: Duration) -> Result<StopCheck> {
     let begun = Instant::now();
-    loop {
-        let check = admin.stop_check(node).await?;
-        if check.safe || begun.elapsed() >= patience {
-            return Ok(check);
-        }
+    let is_transient = |error: &Error| is_unreachable(error) || matches!(error, Error::Overloaded { .. });
+    let mut check = admin.stop_check(node).await?;
+    while !check.safe && begun.elapsed() < patience {
         tokio::time::sleep(STOP_CHECK_PAUSE).await;
+        match admin.stop_check(node).await {
+            // Kubernetes stops a pod as soon as this command ends, whatever its exit code.
+            Err(error) if is_transient(&error) && begun.elapsed() < patience => {}
+            next => check = next?,
+        }
     }
+    Ok(check)
 }
 
 /// Prints the name of the node, followed by `now` if the request has changed something, and by `before` otherwise.

@@ -47,7 +47,9 @@ impl Started<'_> {
         let cluster = topology.cluster.as_ref();
         let (cluster, name) =
             cluster.map(|cluster| (cluster.id.to_string(), cluster.name.as_str())).unwrap_or_default();
-        let (milliseconds, nodes) = (took.as_millis(), self.node.nodes().len());
+        // The controller may not have recorded this node's first heartbeat yet.
+        let others = self.node.nodes().iter().filter(|node| node.id != *self.node.node_id()).count();
+        let (milliseconds, nodes) = (took.as_millis(), others + 1);
         if self.format == LogFormat::Json {
             tracing::info!(%cluster, cluster_name = name, nodes, "ready in {milliseconds} ms");
             return Ok(());

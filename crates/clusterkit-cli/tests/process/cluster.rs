@@ -138,6 +138,9 @@ fn commands_show_the_cluster_and_drain_and_remove_a_node() {
     assert!(ask(&["events"]).contains("node_left           node-3\n"));
     assert_eq!(ask(&["node", "remove", "node-3"]), "node-3 is removed\n");
     plans[1].ask(&["node", "show", "node-3"]).assert_refused(1, "there is no node \"node-3\"");
+    plans[1].ask(&["node", "drain", "node-3"]).assert_refused(1, "there is no node \"node-3\"");
+    let absent = ask(&["node", "drain", "node-3", "--ignore-not-found"]);
+    assert_eq!(absent, "node-3 is not a member of the cluster\n");
 }
 
 #[test]

@@ -199,4 +199,6 @@ fn a_moved_queue_is_led_by_the_chosen_node() {
     assert_eq!(fine(addr, "POST", "/v1/queues/mail/lease", &Value::Null)["jobs"][0]["payload"], 7);
     let nowhere = plans[0].ask(&["partition", "move", "0", "--to", "node-9"]);
     nowhere.assert_refused(1, "node-9");
+    let mistyped = plans[0].ask(&["partition", "move", "0", "--to", "node-1", "--keep", "1,99"]);
+    mistyped.assert_refused(1, "there is no partition-99");
 }

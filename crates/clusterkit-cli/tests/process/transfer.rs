@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
+use clusterkit_api::cluster::StopCheck;
 use rustix::process::Signal;
 
 use crate::harness::{
@@ -411,6 +412,24 @@ fn a_long_request_waits_as_long_as_its_node_responds() {
     }
     respond(&busy_stream, 200, r#"{"deleted": 7}"#).expect("the command still waits");
     assert_eq!(busy.wait().code(), Some(0), "{}", busy.stderr());
+}
+
+#[test]
+fn a_stop_check_keeps_waiting_after_a_failed_request() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || {
+        for safe in [Some(false), None, Some(true)] {
+            let (stream, _) = listener.accept()?;
+            request(&stream)?;
+            if let Some(safe) = safe {
+                respond(&stream, 200, &serde_json::to_string(&StopCheck { safe, ..StopCheck::default() })?)?;
+            }
+        }
+        io::Result::Ok(())
+    });
+    let checked = run(&["node", "stop-check", "node-1", "--wait", "1m", "--url", &addr]);
+    assert_eq!(checked.code, Some(0), "{checked:?}");
 }
 
 /// Imports `line` at a node that sends these `responses`, and returns the output.

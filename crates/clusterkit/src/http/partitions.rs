@@ -42,6 +42,9 @@ async fn move_partition(
     let node = NodeId::new(&to).map_err(|error| Problem::invalid(error.to_string()))?;
     find_node(&topology, &node)?;
     let kept: Vec<_> = keep.into_iter().map(PartitionId).collect();
+    for partition in &kept {
+        find_partition(&topology, *partition)?;
+    }
     changed(&api, api.ck.admin().move_partition(partition, &node, &kept).await)
 }
 
