@@ -102,9 +102,12 @@ class Files(Case):
         objects = render("tls.hosts={kv.example}", "storage.className=fast", "previousReplicas=5", "caKey=ca")
         self.assertEqual(sorted(objects), ["ConfigMap", "Job", "PodDisruptionBudget", "Service", "StatefulSet"])
         drains = objects["Job"]["spec"]["template"]["spec"]["initContainers"]
-        self.assertEqual([container["args"][2] for container in drains], ["kv-4", "kv-3"])
+        self.assertEqual([container["args"][2] for container in drains], ["kv-4", "kv-3"] * 2)
         self.assertEqual(drains[0]["args"][-2:], ["--ca", "/etc/clusterkit/token/ca"])
         self.assertNotIn("Job", render("replicas=0", "previousReplicas=3"))
+        self.assertRaisesRegex(AssertionError, "no effect", render, "settings.data_dir=/mnt")
+        (container,) = render("listenHost=[::]")["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+        self.assertIn({"name": "CK_HTTP_ADDR", "value": "[::]:8080"}, container["env"])
 
 
 @unittest.skipUnless(IS_ISOLATED, NOT_ISOLATED)
@@ -211,10 +214,12 @@ class Containers(Case):
         self.start("kv-1", container["args"])
         self.wait_for_probes("10.9.0.2", container)
 
-        job = render("previousReplicas=4")["Job"]["spec"]["template"]["spec"]
+        # The fifth pod has never started.
+        job = render("previousReplicas=5")["Job"]["spec"]["template"]["spec"]
         self.create_pod("job", "10.9.0.9", job, job["containers"][0], secrets)
         outputs = [self.execute("job", "clusterkit", *step["args"]) for step in job["initContainers"] + job["containers"]]
-        self.assertIn("kv-3 has left the cluster", outputs[0])
+        self.assertIn("kv-4 is not a member", outputs[0])
+        self.assertIn("kv-3 has left the cluster", outputs[1])
         self.assertEqual(processes[3].wait(DEADLINE_SECONDS), 0)
 
     def wait_for_probes(self, address, container):

@@ -23,12 +23,17 @@ tokenSecret: ""
 
 tls:
   # A secret of the type kubernetes.io/tls with your own certificate for clients. Default: certificates of the cluster's CA.
+  # Clients connect to the pods directly, so the certificate also needs the name *.RELEASE-nodes.NAMESPACE.svc.cluster.local.
   publicSecret: ""
   # Further host names under which clients reach the cluster.
   hosts: []
 
 # Further settings of docs/configuration.md, such as `partitions: 256` or `cluster_id: "2d5dd10ae99a758b"`.
+# The chart's defaults are `gone_after: 5m` and `join_timeout: 1h`.
 settings: {}
+
+# Address on which the pods listen. Use "[::]" if they have IPv6 addresses. The limits per client then count a /64 network as one client.
+listenHost: 0.0.0.0
 
 # Before a pod stops, it waits at most this long until no partition depends on it.
 stopWaitSeconds: 120

@@ -13,7 +13,14 @@
 {{- $_ := set $settings "public_cert" "/etc/clusterkit/tls/tls.crt" }}
 {{- $_ := set $settings "public_key" "/etc/clusterkit/tls/tls.key" }}
 {{- end }}
+{{- /* Moving a pod and its volume takes minutes. */}}
+{{- $_ := set $settings "gone_after" "5m" }}
+{{- /* The first pods must still run when the last one is scheduled, and not wait for a restart. */}}
+{{- $_ := set $settings "join_timeout" "1h" }}
 {{- range $key, $value := .Values.settings }}
+{{- if has $key (list "node_id" "data_dir" "listen" "http_addr" "advertise" "advertise_http") }}
+{{- fail (printf "settings.%s would have no effect, because the chart sets it; remove it, and see listenHost for IPv6" $key) }}
+{{- end }}
 {{- $_ := set $settings $key $value }}
 {{- end }}
 apiVersion: v1

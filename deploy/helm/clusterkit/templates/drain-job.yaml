@@ -26,11 +26,14 @@ spec:
       {{- include "clusterkit.pod" . | nindent 6 }}
       restartPolicy: Never
       initContainers:
+        {{- /* The second round finds nodes that have joined during the first. */}}
+        {{- range $round := list "drain" "confirm" }}
         {{- range untilStep $after $before 1 | toJson | fromJsonArray | reverse }}
-        - name: drain-{{ . }}
+        - name: {{ $round }}-{{ . }}
           {{- include "clusterkit.container" $ | nindent 10 }}
-          args: {{ concat (list "node" "drain" (printf "%s-%v" $.Release.Name .)) $options | toJson }}
+          args: {{ concat (list "node" "drain" (printf "%s-%v" $.Release.Name .) "--ignore-not-found") $options | toJson }}
           volumeMounts: [{ name: token, mountPath: /etc/clusterkit/token, readOnly: true }]
+        {{- end }}
         {{- end }}
       containers:
         - name: list

@@ -38,6 +38,8 @@ spec:
           env:
             - name: CK_NODE_ID
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - { name: CK_LISTEN, value: "{{ .Values.listenHost }}:7000" }
+            - { name: CK_HTTP_ADDR, value: "{{ .Values.listenHost }}:8080" }
             - name: CK_ADVERTISE
               value: $(CK_NODE_ID).{{ include "clusterkit.domain" . }}:7000
             - name: CK_ADVERTISE_HTTP
