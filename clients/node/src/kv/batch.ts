@@ -2,7 +2,7 @@
 
 import { isUtf8 } from "node:buffer";
 import { type Bytes, checkedKey, checkedValue } from "../arguments.js";
-import { ClusterKitError } from "../errors.js";
+import { ClusterKitError, TooLargeError } from "../errors.js";
 import type { Unchecked } from "../json.js";
 import { BATCH_BYTES_MAX, BATCH_KEYS_MAX, BATCH_REQUESTS_MAX } from "../limits.js";
 import { problemOf, type Reply, refusal } from "../net/reply.js";
@@ -118,19 +118,22 @@ async function send<Result>(scope: Scope, operations: Operation[], plan: Plan<ne
       ? rejected(refusal(problemOf(result.error, 409, reply.requestId)))
       : { status: "fulfilled", value: plan.decode(result) };
   const results = scope.jsonWithPlaces(reply, (body) => list(body.results, operations.length).map(settle));
-  // After one key has used up its deadline, the others keep their errors, so that the deadlines don't add up.
-  let retries = true;
+  // After one key has used up its deadline, the others get its error, so that the deadlines don't add up.
+  let failure: PromiseRejectedResult | undefined;
   for (const [at, operation] of operations.entries()) {
-    if (plan.repeatsAlone && results[at]?.status === "rejected" && (retries || !isRetryable(results[at]))) {
-      [results[at]] = await Promise.allSettled([plan.alone(operation)]);
-      retries &&= !isRetryable(results[at]);
+    const first = results[at];
+    if (!plan.repeatsAlone || first?.status !== "rejected") continue;
+    if (failure !== undefined && !(first.reason instanceof TooLargeError)) {
+      results[at] = failure;
+      continue;
     }
+    const [result] = await Promise.allSettled([plan.alone(operation)]);
+    if (result.status === "rejected" && result.reason instanceof ClusterKitError && result.reason.retryable) {
+      failure = result;
+    }
+    results[at] = result;
   }
   return results;
-}
-
-function isRetryable(result: PromiseSettledResult<unknown>): boolean {
-  return result.status === "rejected" && result.reason instanceof ClusterKitError && result.reason.retryable;
 }
 
 /** Values are always in base64, because the escapes of JSON can make text six times as large. */
