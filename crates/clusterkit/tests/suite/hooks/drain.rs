@@ -168,21 +168,29 @@ async fn a_node_that_learns_late_that_it_has_left_releases_its_replicas_first() 
 
 #[tokio::test(start_paused = true)]
 async fn a_drained_node_that_is_removed_finishes_its_running_release() {
-    let (cluster, recorders) = super::start(3, 3).await;
-    let controller = cluster.node(1).protocol().control_plane().controller;
-    let number = (1..=3).find(|number| controller != Some(node(*number))).expect("a follower");
-    let other = (1..=3).find(|number| controller == Some(node(*number))).expect("a controller");
-    super::led(&cluster).await;
-    recorders.rule(number, Stage::Release, Rule::Hang);
-    cluster.node(other).admin().drain(&node(number)).await.expect("request accepted");
-    let has_left = |topology: &Topology| {
-        topology.node(&node(number)).is_some_and(|node| node.status() == NodeStatus::Left)
-    };
-    cluster.until(other, "the node has left", has_left).await;
-    cluster.node(other).admin().remove(&node(number), false).await.expect("request accepted");
-    sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
-    recorders.rule(number, Stage::Release, Rule::Agree);
-    let released = timeout(Duration::from_secs(1), recorders.answered(number, Stage::Release)).await;
-    released.expect("the hook finishes");
-    cluster.node(number).stopped().await.expect("node leaves");
+    // Depending on the time of its next heartbeat, the node learns of the removal from the log or from the response.
+    for delay_ms in [0, 10, 60, 110, 160] {
+        let (mut cluster, recorders) = super::start(4, 2).await;
+        super::led(&cluster).await;
+        let plane = cluster.node(1).protocol().control_plane();
+        let controller =
+            (1..=4).find(|number| plane.controller == Some(node(*number))).expect("a controller");
+        // Without a learner to replace it, the drained node remains a voter.
+        let learner = (1..=4).find(|number| !plane.voters.contains(&node(*number))).expect("a learner");
+        cluster.kill(learner).await;
+        let topology = cluster.node(controller).topology();
+        let holds = |number: &u32| *number != controller && topology.partitions[0].holds(&node(*number));
+        let drained = cluster.running().into_iter().find(holds).expect("another voter has a replica");
+        recorders.rule(drained, Stage::Release, Rule::Hang);
+        let admin = cluster.node(controller).admin();
+        admin.drain(&node(drained)).await.expect("request accepted");
+        assert_eq!(recorders.called(Stage::Release).await, drained);
+        sleep(Duration::from_millis(delay_ms)).await; // tidy: the clock is paused
+        admin.remove(&node(drained), true).await.expect("request accepted");
+        sleep(Duration::from_secs(3)).await; // tidy: the clock is paused
+        recorders.rule(drained, Stage::Release, Rule::Agree);
+        let released = timeout(Duration::from_secs(1), recorders.answered(drained, Stage::Release)).await;
+        released.expect("the hook finishes");
+        cluster.node(drained).stopped().await.expect("node leaves");
+    }
 }
