@@ -43,7 +43,7 @@ use crate::offline::OfflineReader;
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::relay::{self, RemoteEvents};
 use crate::router::Router;
-use crate::session_pool::SessionPool;
+use crate::sessions::NodeSessions;
 use crate::shards::{self, Inbox, Shards};
 use crate::shared::{Shared, Storage};
 use crate::snapshots::{Incoming, SendPermits};
@@ -234,7 +234,7 @@ impl Data {
             copy_limiter: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
             copy_permits: SendPermits::new(),
             salvage_permit: Semaphore::new(1),
-            pool: SessionPool::default(),
+            sessions: NodeSessions::default(),
             detours: Detours::default(),
             leases: PublishedLeases::default(),
             requests: Semaphore::new(REQUESTS_MAX),

@@ -29,7 +29,7 @@ mod offline;
 mod options;
 mod relay;
 mod router;
-mod session_pool;
+mod sessions;
 mod shards;
 mod shared;
 mod snapshots;

@@ -135,9 +135,6 @@ pub(crate) const POOL_SESSIONS_MAX: usize = 64;
 pub(crate) const SESSION_ATTEMPTS_MAX: usize = 4;
 /// Maximum number of responses of a partition that are kept for writes that aren't acknowledged yet.
 pub(crate) const RESULTS_MAX: usize = 16_384;
-/// Idle time after which a node no longer uses one of its sessions and lets it expire: half of the default
-/// session timeout.
-pub(crate) const SESSION_IDLE_MAX: Duration = Duration::from_mins(5);
 
 // Each of the concurrent transfers gets its turn, which can end with a large entry, long before the receiver abandons it.
 const _: () = {

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use clusterkit::messages::{Lane, MessageError, NotSent};
 use clusterkit::{ClusterKit, TopologyWatch};
 use clusterkit_core::id::{NodeId, PartitionId};
-use clusterkit_core::replica::{Ack, Operation, ReadConsistency, SessionId, SessionRequest, Write};
+use clusterkit_core::replica::{
+    Ack, AcquireResult, Operation, ReadConsistency, SessionId, SessionRequest, Write,
+};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Partition, Topology};
 use tokio::sync::mpsc::error::TrySendError;
@@ -22,7 +24,7 @@ use crate::limits::{
     STALL_PAUSE_MAX,
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
-use crate::session_pool::{AcquireResult, SessionPool};
+use crate::sessions::NodeSessions;
 use crate::shared::Shared;
 use crate::wire::{self, Request, Response};
 
@@ -106,7 +108,7 @@ impl<'a> Router<'a> {
                 // The session was idle for too long, or was removed to make room. No attempt of the write
                 // took effect.
                 Err(WriteError::SessionExpired | WriteError::SessionTooOld) => {
-                    self.shared.pool.ended(partition, guard.request.session);
+                    self.shared.sessions.pool(partition).remove(guard.request.session);
                 }
                 result => return result,
             }
@@ -120,17 +122,22 @@ impl<'a> Router<'a> {
         options: &WriteOptions,
         deadline: Instant,
     ) -> Result<SessionGuard<'_>, WriteError> {
-        let pool = &self.shared.pool;
+        let sessions = &self.shared.sessions;
         // One task opens the session for all writes that need it.
         let mut turn = None;
         // The first round only waits for the turn.
         for _ in 0..=SESSION_ATTEMPTS_MAX {
             let now = self.shared.clock.now();
-            match pool.acquire(now, partition) {
-                AcquireResult::Acquired(request) => return Ok(SessionGuard { pool, partition, request }),
+            let acquired = sessions.pool(partition).acquire(now);
+            match acquired {
+                AcquireResult::Acquired { session, sequence } => {
+                    let request = SessionRequest { session, sequence };
+                    return Ok(SessionGuard { sessions, partition, request });
+                }
                 AcquireResult::Exhausted => return Err(WriteError::Overloaded),
                 AcquireResult::OpenAnother if turn.is_none() => {
-                    turn = self.shared.within(deadline.since(now), pool.turn(partition).lock_owned()).await;
+                    let lock = sessions.opening_lock(partition);
+                    turn = self.shared.within(deadline.since(now), lock.lock_owned()).await;
                     if turn.is_none() {
                         return Err(WriteError::Unavailable);
                     }
@@ -144,7 +151,7 @@ impl<'a> Router<'a> {
                         WriteError::OutcomeUnknown => WriteError::Unavailable,
                         error => error,
                     })?;
-                    pool.opened(self.shared.clock.now(), partition, SessionId { epoch, offset });
+                    sessions.pool(partition).add(self.shared.clock.now(), SessionId { epoch, offset });
                 }
             }
         }
@@ -675,14 +682,14 @@ fn needs_leader(read: ReadConsistency) -> bool {
 
 /// A session request of this node that a client's write uses until it is answered.
 struct SessionGuard<'a> {
-    pool: &'a SessionPool,
+    sessions: &'a NodeSessions,
     partition: PartitionId,
     request: SessionRequest,
 }
 
 impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
-        self.pool.release(self.partition, self.request);
+        self.sessions.pool(self.partition).release(self.request.session, self.request.sequence);
     }
 }
 

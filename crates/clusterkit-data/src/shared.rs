@@ -23,7 +23,7 @@ use crate::machine::StateMachine;
 use crate::metrics::Counters;
 use crate::monitoring::Reporter;
 use crate::relay::RemoteEvents;
-use crate::session_pool::SessionPool;
+use crate::sessions::NodeSessions;
 use crate::shards::Shards;
 use crate::snapshots::{Incoming, SendPermits};
 use crate::storage::{Running, StorageError, StorageHandles};
@@ -47,7 +47,7 @@ pub(crate) struct Shared {
     pub(crate) copy_permits: SendPermits,
     /// States are salvaged one after the other, so that the disk needs room for only one copy.
     pub(crate) salvage_permit: Semaphore,
-    pub(crate) pool: SessionPool,
+    pub(crate) sessions: NodeSessions,
     pub(crate) detours: Detours,
     pub(crate) leases: PublishedLeases,
     /// Limits the number of client requests that are in progress.

@@ -10,7 +10,7 @@ mod nodes;
 mod reply;
 mod retry_budget;
 mod running_call;
-mod session_pool;
+mod sessions;
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -32,7 +32,7 @@ use cache::Cache;
 use follower::Follower;
 use nodes::Nodes;
 use retry_budget::SharedRetryBudget;
-use session_pool::SessionPool;
+use sessions::PartitionSessions;
 
 pub(crate) use call::{Call, CallKind, Target};
 pub use event_stream::{EventStream, StreamEvent};
@@ -58,7 +58,7 @@ struct ClusterState {
     /// The id of that cluster.
     cluster: String,
     token: Token,
-    session_pools: BTreeMap<PartitionId, Arc<SessionPool>>,
+    sessions: BTreeMap<PartitionId, Arc<PartitionSessions>>,
 }
 
 impl Shared {

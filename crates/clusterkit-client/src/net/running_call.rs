@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::call::{Call, CallKind, Target};
 use super::reply::{AttemptOutcome, Reply, classify, foreign_refusal};
-use super::session_pool::RequestNumber;
+use super::sessions::RequestNumber;
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, Problem};
 use crate::limits::{NODE_TIMEOUT_MAX, SLOW_AFTER, SLOW_CHECK_INTERVAL};
@@ -167,8 +167,8 @@ impl RunningCall<'_> {
         let mut number: Option<RequestNumber> = None;
         // Looked up once, because the key may belong to another partition after a switch of clusters.
         let partition = self.partition.filter(|_| call.kind == CallKind::Write);
-        let pool = partition
-            .map(|partition| shared.cluster_state().session_pools.entry(partition).or_default().clone());
+        let pool =
+            partition.map(|partition| shared.cluster_state().sessions.entry(partition).or_default().clone());
         loop {
             if let (Some(pool), None) = (&pool, &number) {
                 match pool.claim(|| shared.open_session(call, deadline)).await {

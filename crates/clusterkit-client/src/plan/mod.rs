@@ -13,4 +13,4 @@ pub(crate) use budget::RetryBudget;
 pub(crate) use choice::{Candidates, Choice, choose};
 pub(crate) use retry_policy::{AttemptResult, NextStep, RetryPolicy, backoff, share};
 pub(crate) use routes::{InvalidTopology, Routes};
-pub(crate) use sessions::{Claim, SessionId, SessionNumbers, SessionRequest, parse_session, request_text};
+pub(crate) use sessions::{SessionId, SessionRequest, parse_session, request_text};

@@ -39,8 +39,8 @@ mod record;
 mod salvage;
 #[cfg(test)]
 mod scenarios;
-mod sequence;
 mod session;
+mod session_pool;
 mod shard;
 mod support;
 mod window;
@@ -67,10 +67,10 @@ pub use self::mistake::{DisabledRules, Mistake};
 pub use self::record::{
     EPOCHS_MAX, EpochIndex, LogTime, Operation, RECORD_BYTES, Record, SessionId, SessionRequest,
 };
-pub use self::sequence::{SESSION_WINDOW, SequenceNumbers};
 pub use self::session::{
     SESSIONS_ENDED_MAX, SessionChanges, SessionConfig, SessionDecision, SessionRow, Sessions,
 };
+pub use self::session_pool::{AcquireResult, SESSION_WINDOW, SessionPool};
 pub use self::shard::{SHARDS_MAX, Shard};
 use self::support::Support;
 use self::window::SendWindows;
