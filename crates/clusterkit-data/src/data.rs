@@ -276,9 +276,9 @@ impl Data {
     /// stored partitions before it starts. If they can't be opened, the node doesn't start, and the source of
     /// its error is an [`OpenError`].
     ///
-    /// A node has only one of each, so this replaces what the program has set with [`Builder::handler`],
-    /// [`Builder::partition_hooks`], [`Builder::messages`] and [`Builder::open_storage`]. So does [`start`](Self::start).
-    /// Don't call these methods afterwards either: replication would no longer work.
+    /// If the program also calls [`Builder::handler`], [`Builder::partition_hooks`], [`Builder::on_partition_change`],
+    /// [`Builder::messages`] or [`Builder::open_storage`], the start fails with
+    /// [`SetTwice`](clusterkit::InvalidSettings::SetTwice). To learn about moves, use [`ClusterKit::events`].
     pub fn attach(&self, builder: Builder) -> Builder {
         let data = self.clone();
         let shared = Arc::downgrade(&self.shared);

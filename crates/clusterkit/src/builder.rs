@@ -1,6 +1,6 @@
 //! Settings of a node, their validation, and starting the node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -127,6 +127,8 @@ pub(crate) struct Settings {
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "metrics are served over HTTP"))]
     pub(crate) metrics: Vec<MetricSource>,
     pub(crate) in_memory: bool,
+    /// Names of the callbacks that were set and of which a node has only one, with repetitions.
+    callbacks_set: Vec<&'static str>,
     /// Replicas that the opening step reported as damaged.
     pub(crate) replicas_damaged: BTreeMap<PartitionId, ReplicaUid>,
 }
@@ -172,6 +174,7 @@ impl Builder {
                 messages: None,
                 metrics: Vec::new(),
                 in_memory: false,
+                callbacks_set: Vec::new(),
                 replicas_damaged: BTreeMap::new(),
             },
             open_storage: None,
@@ -379,8 +382,13 @@ impl Builder {
     /// Sets the handler that manages this node's replicas. Its hooks are awaited before a replica
     /// or a leadership moves; see [`hooks`](crate::hooks). Without a handler, every move proceeds
     /// immediately.
+    ///
+    /// A node has one handler, which [`partition_hooks`](Self::partition_hooks) and
+    /// [`on_partition_change`](Self::on_partition_change) set, too. With a second handler, the start fails with
+    /// [`InvalidSettings::SetTwice`].
     pub fn handler(mut self, handler: Arc<impl PartitionHandler>) -> Self {
         self.settings.handler = handler;
+        self.settings.callbacks_set.push("the partition handler");
         self
     }
 
@@ -436,9 +444,11 @@ impl Builder {
     }
 
     /// Sets the handler for messages from the programs on other nodes; see [`messages`](crate::messages).
-    /// Without a handler, senders of requests get an error.
+    /// Without a handler, senders of requests get an error. With a second handler, the start fails with
+    /// [`InvalidSettings::SetTwice`].
     pub fn messages(mut self, handler: Arc<impl MessageHandler>) -> Self {
         self.settings.messages = Some(handler);
+        self.settings.callbacks_set.push("the message handler");
         self
     }
 
@@ -466,7 +476,8 @@ impl Builder {
 
     /// Sets a function that opens the program's own storage. It is called once, on a thread that may block,
     /// before the node contacts any other node. Its arguments are the data directory, which is already locked
-    /// and belongs to this node, and information about an [earlier run](EarlierRun).
+    /// and belongs to this node, and information about an [earlier run](EarlierRun). With a second function, the
+    /// start fails with [`InvalidSettings::SetTwice`].
     ///
     /// The function returns the replicas that it found damaged, each with its uid. They are replaced by new,
     /// empty replicas with other uids before any hook is called for them, and cannot lead until they have
@@ -496,6 +507,7 @@ impl Builder {
         F: FnOnce(&Path, &EarlierRun) -> Result<BTreeMap<PartitionId, ReplicaUid>, BoxError> + Send + 'static,
     {
         self.open_storage = Some(Box::new(step));
+        self.settings.callbacks_set.push("open_storage");
         self
     }
 
@@ -599,6 +611,10 @@ impl Settings {
         self.hooks.check().map_err(InvalidSettings::Hooks)?;
         if self.expect.is_some_and(|expect| expect > 1) && self.seeds.is_empty() {
             return Err(InvalidSettings::ExpectWithoutSeeds);
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(what) = self.callbacks_set.iter().find(|what| !seen.insert(**what)) {
+            return Err(InvalidSettings::SetTwice { what });
         }
         Ok(node)
     }

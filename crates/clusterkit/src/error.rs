@@ -287,6 +287,15 @@ pub enum InvalidSettings {
         /// Largest value that the setting allows.
         max: u32,
     },
+    /// The partition handler, the message handler or [`open_storage`](crate::Builder::open_storage) was set
+    /// twice. The first of the two would never be called.
+    #[error(
+        "{what} is set twice; set it once, or not at all if the node runs clusterkit-data, which sets its own"
+    )]
+    SetTwice {
+        /// Name of the setting.
+        what: &'static str,
+    },
     /// A text is longer than 256 bytes or contains control characters.
     #[error("{text:?} is longer than 256 bytes or contains control characters; use short, printable text")]
     Text {
