@@ -390,7 +390,11 @@ impl Data {
             shared.stop.cancel();
             drop(storage);
             // If the node still runs, it can't hand over its partitions without its replicas.
-            node.protocol().abort().await;
+            let failure = shared.failure.borrow().clone();
+            match failure {
+                Some(failure) => node.protocol().fail(failure).await,
+                None => node.protocol().abort().await,
+            }
         });
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit::{Builder, ClusterKit, NodeId, Partition, PartitionId};
+use clusterkit::{Builder, ClusterKit, NodeId, Partition, PartitionId, StartError};
 use clusterkit_data::{
     Ack, COPY_RATE_MIN, Data, LogEntry, Options, QueryError, QueryRequest, ReadConsistency, ReadOptions,
     SessionRequest, StateMachine, Transaction, View, WriteError, WriteOptions,
@@ -34,6 +34,7 @@ struct Lists;
 
 impl StateMachine for Lists {
     fn apply(&self, entry: &LogEntry<'_>, state: &mut Transaction<'_>) -> Result<Bytes, StateError> {
+        assert_ne!(entry.command, "panic");
         let count = state.get(b"count")?.map_or(0, |count| number(&count));
         state.put(count.to_be_bytes().to_vec(), entry.command.clone());
         state.put("count", (count + 1).to_be_bytes().to_vec());
@@ -763,6 +764,16 @@ async fn a_watch_that_is_behind_ends_when_its_node_stops() {
     within(kit.protocol().abort()).await;
     within(data.stopped()).await.unwrap();
     assert!(within(watch.next()).await.is_none());
+}
+
+#[tokio::test]
+async fn a_node_whose_storage_has_failed_does_not_report_an_orderly_stop() {
+    let dir = TempDir::new().unwrap();
+    let Node { kit, data } = start(dir.path(), 1, &[]).await;
+    within(data.write(PartitionId(0), "panic", &write_options())).await.unwrap_err();
+    let stopped = within(kit.stopped()).await;
+    let Err(StartError::Storage { source }) = stopped else { panic!("{stopped:?}") };
+    assert_eq!(source.to_string(), within(data.stopped()).await.unwrap_err().to_string());
 }
 
 #[tokio::test]

@@ -142,6 +142,13 @@ pub enum StartError {
     /// The node was stopped before it was ready. It can be started again.
     #[error("the node was stopped before it was ready; start it again")]
     Stopped,
+    /// The storage of the partitions failed, and the program or `clusterkit-data` reported this with
+    /// [`Protocol::fail`](crate::Protocol::fail). The source says whether a restart can help.
+    #[error("the node has stopped because its storage failed: {}", Chain(&**source))]
+    Storage {
+        /// The reported failure.
+        source: Arc<dyn Error + Send + Sync>,
+    },
 }
 
 impl From<InvalidSettings> for StartError {

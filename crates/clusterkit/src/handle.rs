@@ -86,8 +86,7 @@ impl ClusterKit {
     ///
     /// # Errors
     ///
-    /// The failure that stopped the node, such as a broken disk. A failure of the program's own storage isn't known
-    /// here: with `clusterkit-data`, also check the result of `Data::stopped`.
+    /// The failure that stopped the node, such as a broken disk.
     pub async fn stopped(&self) -> Result<(), StartError> {
         match self.end().await {
             StopReason::Asked | StopReason::Left => Ok(()),

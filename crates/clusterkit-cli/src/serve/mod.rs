@@ -114,8 +114,13 @@ async fn serve(config: &Config, prepared: Prepared, stop_requests: &mut StopRequ
     // A node that cannot serve data anymore doesn't wait for load balancers.
     let clients = serve_clients(&started, app, listeners, hurry.run_until_cancelled(data.stopped()));
     let life = async {
-        until_ended(&started, begun).await?;
-        data.stopped().await.map_err(Failure::Storage)
+        match until_ended(&started, begun).await {
+            // The files of a failed storage must be closed before the node starts again.
+            Ok(()) | Err(Failure::NodeFailed(StartError::Storage { .. })) => {
+                data.stopped().await.map_err(Failure::Storage)
+            }
+            failed => failed,
+        }
     };
     tokio::select! {
         outcome = async { tokio::try_join!(clients, life) } => {
@@ -134,8 +139,8 @@ async fn until_ended(started: &Started<'_>, begun: Instant) -> Result {
     systemd::notify(NotifyState::Ready);
     let life = async {
         match started.node.ready().await {
-            // The node was stopped before it was ready, or it had already left the cluster.
-            Err(StartError::Left | StartError::Stopped) => {}
+            // The node has stopped before it was ready, or it had already left the cluster.
+            Err(StartError::Left | StartError::Stopped | StartError::Storage { .. }) => {}
             outcome => {
                 outcome?;
                 started.node.protocol().wait_until_serving().await;

@@ -1,6 +1,7 @@
 //! [`Protocol`], for programs that replicate their partitions with a protocol of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use clusterkit_core::id::{Epoch, Incarnation, NodeId, PartitionId, PartitionVers
 use clusterkit_core::topology::{ClusterConfig, HealthReason, Node, Partition, Topology};
 
 use super::{ClusterKit, NotAdopted, Route};
-use crate::error::ChangeError;
+use crate::error::{ChangeError, StartError};
 use crate::events::{ClusterEvent, EventId, Events};
 use crate::messages::{self, Lane, MessageError};
 use crate::node::message::kind;
@@ -66,10 +67,17 @@ impl Protocol<'_> {
         }
     }
 
-    /// Stops the node immediately, like a crash, and waits until it has ended. Meant for programs that can no
-    /// longer serve the partitions of this node, for example after a disk failure, where
-    /// [`stop`](ClusterKit::stop) would wait for the handover. Once the process has exited too, the other
-    /// nodes elect new leaders within a fraction of a second.
+    /// Stops the node like [`abort`](Self::abort), because the storage of the program has failed.
+    /// [`ClusterKit::stopped`] then returns [`StartError::Storage`] with `source`, unless the node had already
+    /// failed, left its cluster or stopped.
+    pub async fn fail(self, source: Arc<dyn Error + Send + Sync>) {
+        self.ck.shared.storage_failure.get_or_init(|| StartError::Storage { source });
+        self.abort().await;
+    }
+
+    /// Stops the node immediately, like a crash, and waits until it has ended. Unlike
+    /// [`stop`](ClusterKit::stop), it doesn't wait for the handover of partitions. Once the process has exited too,
+    /// the other nodes elect new leaders within a fraction of a second.
     pub async fn abort(self) {
         self.ck.shared.leases.support.end();
         self.ck.shared.stop.cancel();

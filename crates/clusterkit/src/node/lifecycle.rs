@@ -187,6 +187,7 @@ fn share(
         was_drained: AtomicBool::new(false),
         was_unreachable: AtomicBool::new(false),
         stop_reason: watch::Sender::new(None),
+        storage_failure: OnceLock::new(),
         leases: Leases::new(support, adopted.subscribe())
             .with_own_protocol(settings.handler.leads_without_activate()),
         leases_changed: watch::Sender::new(0),
@@ -237,6 +238,11 @@ async fn run(shared: Arc<Shared>, mut data_dir: DataDir, inboxes: Inboxes, acces
         // If the node was never ready, the program gets the error from `ready`.
         StopReason::Asked | StopReason::Failed(_) => {}
     }
+    // Read last, because the storage can also fail during an orderly stop.
+    let reason = match (reason, shared.storage_failure.get()) {
+        (StopReason::Asked, Some(failure)) => StopReason::Failed(failure.clone()),
+        (reason, _) => reason,
+    };
     shared.phase.send_replace(Phase::Stopped(reason));
 }
 

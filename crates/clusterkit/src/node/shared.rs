@@ -120,6 +120,8 @@ pub(crate) struct Shared {
     pub(crate) was_unreachable: AtomicBool,
     /// Reason why this node has to stop without being asked to.
     pub(crate) stop_reason: watch::Sender<Option<StopReason>>,
+    /// The first failure of its storage that the program has reported.
+    pub(crate) storage_failure: OnceLock<StartError>,
     /// Leases of this node: which partitions it may write, and until when.
     pub(crate) leases: Leases,
     /// Incremented whenever a lease begins, pauses or ends.
