@@ -98,8 +98,8 @@ impl FromStr for Permission {
             "admin" => Verb::Admin,
             _ => return Err(InvalidPermission),
         };
-        let is_prefix = || is_name(namespace.strip_suffix('*').unwrap_or(namespace));
-        let has_namespace = namespace == "*" || (service != CLUSTER_SERVICE && is_prefix());
+        let has_namespace = namespace == "*"
+            || (service != CLUSTER_SERVICE && is_name(namespace.strip_suffix('*').unwrap_or(namespace)));
         if !has_namespace || !(service == "*" || is_name(service)) {
             return Err(InvalidPermission);
         }
@@ -117,6 +117,6 @@ pub struct InvalidPermission;
 
 /// Returns true if `name` can be the name of a user, a role, a service or a namespace.
 pub(super) fn is_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=ACCESS_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
+    (1..=ACCESS_NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

@@ -98,12 +98,13 @@ fn can_make_progress(state: &ControlState, record: &Partition, node: &NodeId) ->
     if record.leader.is_none() && record.lacks_data(topology) {
         return false;
     }
-    let comes = |other: &NodeId| other != node && topology.is_live(other) && !record.in_sync.contains(other);
+    let is_catching_up =
+        |other: &NodeId| other != node && topology.is_live(other) && !record.in_sync.contains(other);
     let left = record.in_sync.iter().filter(|member| *member != node && topology.is_live(member)).count();
     let staying = record.holders().filter_map(|holder| topology.node(holder));
     let staying_count = staying.filter(|holder| holder.is_live() && holder.is_placement_target()).count();
     let is_surplus = staying_count >= topology.replication_factor_effective().max(1) as usize;
     is_surplus && left >= state.copies_kept_min(record) as usize
         || topology.nodes.values().any(|other| can_take(other, record))
-        || record.holders().any(comes)
+        || record.holders().any(is_catching_up)
 }

@@ -59,13 +59,16 @@ impl FirstTable {
         let names = members.iter().map(|member| &member.node);
         let by_name: BTreeMap<_, _> = names.zip((0..).map(MemberIndex)).collect();
         // All members are available when the cluster forms.
-        let placement_node = |member: &Registration| PlacementNode {
-            id: member.node.clone(),
-            weight: member.weight,
-            zone: member.zone.clone(),
-            state: PlacementState::Target,
-        };
-        let nodes: Vec<_> = members.iter().filter(|member| member.holds_data).map(placement_node).collect();
+        let nodes: Vec<_> = members
+            .iter()
+            .filter(|member| member.holds_data)
+            .map(|member| PlacementNode {
+                id: member.node.clone(),
+                weight: member.weight,
+                zone: member.zone.clone(),
+                state: PlacementState::Target,
+            })
+            .collect();
         let table = first_table(config.strategy, &nodes, config.partition_count, config.replication_factor);
         Self(table.iter().map(|row| row.iter().map(|node| by_name[node]).collect()).collect())
     }
@@ -73,14 +76,14 @@ impl FirstTable {
     fn check(&self, config: &ClusterConfig, members: &[Registration]) -> Result<(), InvalidReason> {
         let holds_data =
             |member: &MemberIndex| members.get(member.index()).is_some_and(|member| member.holds_data);
-        let fits = |row: &Vec<MemberIndex>| {
+        let is_valid_row = |row: &Vec<MemberIndex>| {
             let distinct: BTreeSet<_> = row.iter().collect();
             row.len() <= config.replication_factor as usize
                 && distinct.len() == row.len()
                 && row.iter().all(holds_data)
         };
         let complete = self.0.len() == config.partition_count as usize;
-        if complete && self.0.iter().all(fits) { Ok(()) } else { Err(InvalidReason::FirstTable) }
+        if complete && self.0.iter().all(is_valid_row) { Ok(()) } else { Err(InvalidReason::FirstTable) }
     }
 }
 

@@ -86,16 +86,15 @@ impl ReconcileInput {
     #[must_use]
     pub fn all_done(state: &ControlState) -> Self {
         let topology = &state.topology;
-        let records = || topology.partitions.iter();
-        let ready = |record: &Partition| -> BTreeSet<_> {
+        let live_replicas = |record: &Partition| -> BTreeSet<_> {
             let live = record.replicas.iter().filter(|replica| topology.is_live(&replica.node));
             live.map(|replica| replica.uid).collect()
         };
-        let led = || records().filter(|record| record.leader.is_some());
+        let led = || topology.partitions.iter().filter(|record| record.leader.is_some());
         let serving = led().filter(|record| !record.is_blocked(topology));
         let handing_over = led().filter(|record| record.transfer_target.is_some());
         Self {
-            caught_up: led().map(|record| (record.id, ready(record))).collect(),
+            caught_up: led().map(|record| (record.id, live_replicas(record))).collect(),
             activated: serving.map(|record| (record.id, record.epoch)).collect(),
             sealed: handing_over.map(|record| (record.id, (record.epoch, record.version))).collect(),
             ..Self::default()
@@ -398,9 +397,11 @@ impl Round<'_> {
     /// Records late hooks, so that every node can show them. Entries of nodes that are down are cleared.
     fn record_late_hooks(&mut self) {
         let topology = &self.state.topology;
-        let is_down = |late: &LateHook| !topology.is_live(&late.node);
-        let over = topology.partitions.iter().filter(|record| record.overrun.as_ref().is_some_and(is_down));
-        let over = over.map(|record| (record.id, None));
+        let over = topology
+            .partitions
+            .iter()
+            .filter(|record| record.overrun.as_ref().is_some_and(|late| !topology.is_live(&late.node)))
+            .map(|record| (record.id, None));
         for (partition, overrun) in over.chain(self.facts.overruns.clone()).collect::<Vec<_>>() {
             let Some(record) = self.state.topology.partition(partition) else { continue };
             if record.overrun != overrun {
@@ -650,7 +651,7 @@ impl Round<'_> {
         for record in self.records() {
             let topology = &self.state.topology;
             let is_decided = |node: &NodeId| topology.is_live(node) || self.facts.gone.contains(node);
-            let takes = |node: &Arc<Node>| {
+            let can_take_replica = |node: &Arc<Node>| {
                 can_take(node, &record) && !self.facts.targets_avoided.contains(&(record.id, node.id.clone()))
             };
             let is_above_factor =
@@ -659,7 +660,7 @@ impl Round<'_> {
                 && record.replica_move.is_none()
                 && record.in_sync.iter().all(is_decided)
                 && (topology.cluster.as_ref().is_some_and(is_above_factor)
-                    || !topology.nodes.values().any(takes))
+                    || !topology.nodes.values().any(can_take_replica))
             {
                 self.propose(Command::LowerMinInSync { partition: record.id, version: record.version });
             }

@@ -117,24 +117,28 @@ impl<'a> Voters<'a> {
         let (left, staying): (Vec<_>, Vec<_>) =
             topology.nodes.values().partition(|node| node.stage == MembershipStage::Left);
         // The record of a node that has left isn't updated, so a voter may be running although it is recorded as dead.
-        let runs = |node: &&Arc<Node>| {
+        let may_be_running = |node: &&Arc<Node>| {
             matches!(node.liveness, Liveness::Alive | Liveness::Suspect) || set.voters.contains(&node.store)
         };
-        let leaving = left.into_iter().filter(runs).map(|node| node.store).collect();
+        let leaving = left.into_iter().filter(may_be_running).map(|node| node.store).collect();
         let by_store: BTreeMap<_, _> = staying.into_iter().map(|node| (node.store, node.as_ref())).collect();
         // A node that is being drained counts until it has left, unless it is gone already. Otherwise, if
         // many nodes leave at once or can't finish leaving, the few remaining ones alone would hold the
         // control state. A node that is gone and doesn't vote can't become a voter before it is back.
         let votes = |node: &Node| node.stage == MembershipStage::Member && set.voters.contains(&node.store);
-        let counts = |node: &Node| votes(node) || !gone.contains(&node.id);
-        let voter = |node: &&&Node| node.role == RaftRole::Voter && counts(node);
-        let eligible = by_store.values().filter(voter).count();
+        let eligible = by_store
+            .values()
+            .filter(|node| node.role == RaftRole::Voter && (votes(node) || !gone.contains(&node.id)))
+            .count();
         Self { by_store, leaving, set, gone, wanted: voters_wanted(eligible).max(1) }
     }
 
     fn add_learner(&self) -> Option<VoterStep> {
-        let member = |store: &&StoreId| self.set.voters.contains(store) || self.set.learners.contains(store);
-        self.by_store.keys().find(|store| !member(store)).copied().map(VoterStep::AddLearner)
+        let outsider = self
+            .by_store
+            .keys()
+            .find(|store| !self.set.voters.contains(store) && !self.set.learners.contains(store))?;
+        Some(VoterStep::AddLearner(*outsider))
     }
 
     /// Adds missing voters, and adds a replacement before a voter is demoted that is unsuitable or in a crowded zone.
@@ -179,9 +183,10 @@ impl<'a> Voters<'a> {
     /// node votes before it is recorded as alive.
     fn can_spare(&self, voter: &StoreId) -> bool {
         // A node that has left still votes while it runs.
-        let stays = |node: &&Node| node.is_live() && !node.is_stopping();
-        let votes =
-            |store: &StoreId| self.by_store.get(store).is_some_and(stays) || self.leaving.contains(store);
+        let votes = |store: &StoreId| {
+            self.by_store.get(store).is_some_and(|node| node.is_live() && !node.is_stopping())
+                || self.leaving.contains(store)
+        };
         let others =
             self.set.voters.iter().filter(|other| *other != voter && !self.set.silent.contains(other));
         2 * others.filter(|other| votes(other)).count() > self.set.voters.len() - 1

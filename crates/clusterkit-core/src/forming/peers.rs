@@ -135,8 +135,9 @@ impl Peers {
     /// Returns true if `vote`, which is this node's vote, can never become unanimous, because one of its
     /// members has shown another vote in the same or a higher round.
     pub(super) fn is_evidence_against(&self, vote: &Vote) -> bool {
-        let differs = |other: &Vote| other.round >= vote.round && other != vote;
-        vote.members.iter().any(|member| self.vote_of(member).is_some_and(differs))
+        vote.members.iter().any(|member| {
+            self.vote_of(member).is_some_and(|other| other.round >= vote.round && other != vote)
+        })
     }
 
     /// Returns the other members of `vote` that haven't shown the same vote.

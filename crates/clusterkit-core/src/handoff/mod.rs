@@ -285,11 +285,11 @@ impl HookScheduler {
             self.facts(*partition, stages, copies_wanted).into_iter().map(|fact| (*partition, fact))
         });
         // A released replica has no state left, so the end of its late hook is reported from the record.
-        let named = |record: &&Partition| {
+        let is_released_but_late = |record: &&Partition| {
             let mine = record.overrun.as_ref().is_some_and(|overrun| overrun.node == self.me);
             mine && !self.replicas.contains_key(&record.id)
         };
-        let records = self.topology.partitions.iter().map(AsRef::as_ref).filter(named);
+        let records = self.topology.partitions.iter().map(AsRef::as_ref).filter(is_released_but_late);
         let facts = facts.chain(records.map(|record| (record.id, ReportKind::OnTime)));
         let reports = facts.map(|(partition, fact)| {
             let (node, incarnation) = (self.me.clone(), self.incarnation);

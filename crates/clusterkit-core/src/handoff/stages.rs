@@ -344,8 +344,8 @@ impl ReplicaStages {
     /// Returns true if `target` has everything that this replica wrote as the leader. A replica that waits
     /// for `activate` has written nothing, unless it leads at once; then `seal` must succeed first.
     pub(super) fn is_sealed_for(&self, target: &NodeId) -> bool {
-        let done = |led: &LedEpoch| matches!(&led.phase, LeasePhase::Sealed(SealCause::Handover(to)) if to == target);
-        self.led.as_ref().map_or(!self.leads_at_once, done)
+        let Some(led) = &self.led else { return !self.leads_at_once };
+        matches!(&led.phase, LeasePhase::Sealed(SealCause::Handover(to)) if to == target)
     }
 }
 

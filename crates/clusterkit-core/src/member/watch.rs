@@ -188,9 +188,9 @@ impl Watch {
     /// Returns true if the liveness must be reported: at once after a change, and again after a while if the
     /// record doesn't show it.
     pub(super) fn wants_report(&self, now: Instant, config: &Config) -> bool {
-        let overdue = |at: Instant| now.since(at) >= config.report_again_after;
         self.differs_from_reported()
-            || (self.verdict != self.member.recorded && self.reported_at.is_none_or(overdue))
+            || (self.verdict != self.member.recorded
+                && self.reported_at.is_none_or(|at| now.since(at) >= config.report_again_after))
     }
 
     pub(super) fn report(&mut self, now: Instant) -> (Incarnation, Liveness) {

@@ -127,8 +127,7 @@ impl Graph for Leaders<'_> {
     }
 
     fn rows_of(&self, node: NodeIndex) -> impl Iterator<Item = usize> {
-        let stays = |row: &LeaderRow| row.frozen || row.pinned;
-        self.led[node].iter().copied().filter(move |&row| !stays(&self.rows[row]))
+        self.led[node].iter().copied().filter(move |&row| !(self.rows[row].frozen || self.rows[row].pinned))
     }
 
     fn allows(&self, step: Step) -> bool {
@@ -152,13 +151,13 @@ impl Graph for Leaders<'_> {
 }
 
 fn leader_row(nodes: &Nodes, row: &PartitionPlacement, indexed: &Row) -> LeaderRow {
-    let fit = |node: &NodeIndex| {
+    let is_electable = |node: &NodeIndex| {
         nodes[*node].state == PlacementState::Target && row.electable.contains(&nodes[*node].id)
     };
     LeaderRow {
         before: indexed.leader,
         leader: indexed.leader,
-        electable: indexed.before.iter().copied().filter(fit).collect(),
+        electable: indexed.before.iter().copied().filter(is_electable).collect(),
         frozen: row.busy.is_some(),
         pinned: row.pinned,
     }

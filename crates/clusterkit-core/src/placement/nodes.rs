@@ -96,8 +96,7 @@ impl Nodes {
     /// Returns the number of `copies` in the zone of `node`, without those on `node` itself and on `except`.
     pub(super) fn crowd(&self, copies: &[NodeIndex], node: NodeIndex, except: Option<NodeIndex>) -> usize {
         let zone = self[node].zone;
-        let is_beside = |copy: NodeIndex| copy != node && self[copy].zone == zone;
-        copies.iter().filter(|&&copy| Some(copy) != except && is_beside(copy)).count()
+        copies.iter().filter(|&&copy| Some(copy) != except && copy != node && self[copy].zone == zone).count()
     }
 
     /// Returns the nodes that take new replicas.

@@ -46,16 +46,16 @@ pub fn repair(
     let is_busy = !changes.is_empty() || table.rows.iter().any(|row| row.frozen);
     even_out(&mut leaders, if is_busy { Reach::Direct } else { Reach::Chains });
     let id = |node: NodeIndex| nodes[node].id.clone();
-    let planned_move = |change: Change| PlannedMove {
+    let moves = changes.into_iter().map(|change| PlannedMove {
         partition: partition_id(change.row),
         source: change.source.map(id),
         target: change.target.map(id),
         reason: change.reason,
-    };
+    });
     let leader_move =
         |(row, from, to)| LeaderMove { partition: partition_id(row), from: id(from), to: id(to) };
     Plan {
-        moves: changes.into_iter().map(planned_move).collect(),
+        moves: moves.collect(),
         leader_moves: leaders.changes().take(budget.leader_moves_max as usize).map(leader_move).collect(),
     }
 }

@@ -44,10 +44,9 @@ fn surplus_copy(table: &Table<'_>, row: usize) -> Option<NodeIndex> {
         PlacementState::Keep => false,
         PlacementState::Leave => sound >= table.factor,
     });
-    let leads = |node| table.rows[row].leader == Some(node);
     let rank = |node| {
         let leaving = table.state_of(node) == PlacementState::Leave;
-        (Reverse(leads(node)), leaving, table.crowd(row, node, None))
+        (Reverse(table.rows[row].leader == Some(node)), leaving, table.crowd(row, node, None))
     };
     spare.max_by(|&a, &b| {
         rank(a)

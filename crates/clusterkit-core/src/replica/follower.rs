@@ -132,12 +132,19 @@ impl Replica {
     }
 
     /// Truncates records that the leader doesn't have, and asks for another comparison (rule T3). The leader's
-    /// log differs after `end`, in `epoch`. `log` has the end and the last epoch of the log that this follower
+    /// log differs after `end`, in `epoch`. `log_end` and `last_epoch` describe the log that this follower
     /// reported.
-    pub(super) fn handle_diverge(&mut self, cx: &Context<'_>, epoch: Epoch, end: u64, log: (u64, Epoch)) {
+    pub(super) fn handle_diverge(
+        &mut self,
+        cx: &Context<'_>,
+        epoch: Epoch,
+        end: u64,
+        log_end: u64,
+        last_epoch: Epoch,
+    ) {
         let unchecked = cx.makes(Mistake::DivergeUnchecked);
         let is_asked = matches!(self.phase(), Some(Phase::Attaching { .. }));
-        let is_current = is_asked && log == (self.log.end, self.log.epochs.last());
+        let is_current = is_asked && log_end == self.log.end && last_epoch == self.log.epochs.last();
         if self.phase().is_none() || !is_current && !unchecked {
             return;
         }

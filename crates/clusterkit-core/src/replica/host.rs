@@ -860,9 +860,9 @@ impl Replicas {
 
     /// Continues reads that waited for promises of support.
     fn advance_readers(&mut self, now: Instant, wall_ms: u64) {
-        let waits =
+        let awaits_support =
             |partition: &&PartitionId| self.replicas.get(partition).is_some_and(Replica::awaits_support);
-        let readers: Vec<_> = self.read_at.keys().filter(waits).copied().collect();
+        let readers: Vec<_> = self.read_at.keys().filter(awaits_support).copied().collect();
         for partition in readers {
             self.with(now, wall_ms, partition, Replica::advance);
         }

@@ -199,7 +199,9 @@ impl Replica {
         }
         match write.ack {
             Ack::Leader => Ok(()),
-            Ack::All if leader.followers.iter().any(|follower| is_unavailable(cx, follower)) => {
+            Ack::All
+                if leader.followers.iter().any(|(node, progress)| is_unavailable(cx, node, progress)) =>
+            {
                 Err(ProposeError::NotAllReplicas)
             }
             Ack::All | Ack::InSync if self.is_stuck(cx, leader) => Err(ProposeError::NotEnoughReplicas),
@@ -286,13 +288,14 @@ impl Replica {
     /// of its node allow (rule W4).
     fn stream(&mut self, cx: &Context<'_>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let lacks = |(node, progress): (&NodeId, &mut Progress)| {
+        let room_if_behind = |(node, progress): (&NodeId, &mut Progress)| {
             progress.resend_if_due(cx);
             progress.next_start(cx, self.log.end, self.commit, true)?;
             Some((node.clone(), cx.windows.room(cx.config, node, progress.window_used(cx.config))))
         };
         // Usually no follower lacks anything, and the vector stays empty.
-        let followers: Vec<(NodeId, usize)> = leader.followers.iter_mut().filter_map(lacks).collect();
+        let followers: Vec<(NodeId, usize)> =
+            leader.followers.iter_mut().filter_map(room_if_behind).collect();
         for (follower, mut room) in followers {
             while let Some(sent_bytes) = self.stream_to(cx, &follower, room) {
                 room = room.saturating_sub(sent_bytes);
@@ -389,8 +392,9 @@ impl Replica {
     /// disabled, only members of the current in-sync set.
     pub(super) fn others(&self, cx: &Context<'_>, forgetting: Mistake) -> impl Iterator<Item = &NodeId> {
         let in_sync_only = cx.makes(forgetting);
-        let counts = move |member: &&NodeId| !in_sync_only || self.record.in_sync.contains(*member);
-        self.maximal().filter(|member| *member != cx.me).filter(counts)
+        self.maximal()
+            .filter(|member| *member != cx.me)
+            .filter(move |member| !in_sync_only || self.record.in_sync.contains(*member))
     }
 
     /// Advances the commit offset (rule W6, second part).
@@ -482,7 +486,7 @@ impl Replica {
 
     /// Returns the followers that are currently unavailable.
     pub(super) fn unavailable_followers(&self, cx: &Context<'_>) -> Vec<NodeId> {
-        let unavailable = self.followers().filter(|follower| is_unavailable(cx, *follower));
+        let unavailable = self.followers().filter(|(node, progress)| is_unavailable(cx, node, progress));
         unavailable.map(|(node, _)| node.clone()).collect()
     }
 
@@ -493,7 +497,7 @@ impl Replica {
 }
 
 /// Returns true if a follower is unavailable: it has not attached, makes no progress, or is declared dead.
-fn is_unavailable(cx: &Context<'_>, (node, progress): (&NodeId, &Progress)) -> bool {
+fn is_unavailable(cx: &Context<'_>, node: &NodeId, progress: &Progress) -> bool {
     !progress.is_attached || progress.lags(cx) || !cx.topology.is_live(node)
 }
 

@@ -385,7 +385,7 @@ impl Replica {
                 self.handle_append(cx, start, previous_epoch, records, commit);
             }
             ReplicaMessageBody::Diverge { epoch, end, log_end, last_epoch } if of_me => {
-                self.handle_diverge(cx, epoch, end, (log_end, last_epoch));
+                self.handle_diverge(cx, epoch, end, log_end, last_epoch);
             }
             // Confirms that this replica still follows the leader (rule L5).
             ReplicaMessageBody::Barrier { round } if !self.damaged => {

@@ -360,8 +360,9 @@ impl Replica {
         }
         // Only members that owe an acknowledgement can be detected as lagging and be removed, so write a
         // record.
-        let lags = |open: &Open| cx.now.since(open.opened_at) >= cx.config.lag_max;
-        if leader.barrier.open.as_ref().is_some_and(lags) && self.commit == self.log.end {
+        if leader.barrier.open.as_ref().is_some_and(|open| cx.now.since(open.opened_at) >= cx.config.lag_max)
+            && self.commit == self.log.end
+        {
             self.append_own(cx, Operation::NoOp);
         }
         self.send_barrier(cx);
