@@ -313,11 +313,11 @@ impl ClusterKit {
     #[cfg(feature = "http-client")]
     #[must_use]
     pub fn http(&self) -> crate::http::HttpClient {
-        let client = || {
+        let client = self.shared.http.get_or_init(|| {
             let connector = crate::http::Connector::new(self.shared.public_net());
             crate::http::HttpClient::new(connector, self.shared.topology.subscribe())
-        };
-        self.shared.http.get_or_init(client).clone()
+        });
+        client.clone()
     }
 
     /// Returns a gRPC channel to the public address of `node`, for the program's own services. The channel

@@ -97,10 +97,10 @@ impl DurationHistogram {
     /// Returns the current value for a [`Metric`].
     #[must_use]
     pub fn value(&self) -> MetricValue {
-        let count = |(bound, count): &(Duration, AtomicU64)| (*bound, count.load(Ordering::Relaxed));
+        let buckets = self.buckets.iter().map(|(bound, count)| (*bound, count.load(Ordering::Relaxed)));
         MetricValue::Durations {
             sum: Duration::from_nanos(self.sum_nanos.load(Ordering::Relaxed)),
-            buckets: self.buckets.iter().map(count).collect(),
+            buckets: buckets.collect(),
         }
     }
 }

@@ -55,10 +55,9 @@ impl HealthApi {
 
 /// Returns the status of a service. All services that the node has are ready when the node is.
 fn status(shared: &Shared, is_known: bool) -> ServingStatus {
-    let is_ready = || crate::http::is_ready(shared) && !shared.stop.is_cancelled();
     match is_known {
         false => ServingStatus::ServiceUnknown,
-        true if is_ready() => ServingStatus::Serving,
+        true if crate::http::is_ready(shared) && !shared.stop.is_cancelled() => ServingStatus::Serving,
         true => ServingStatus::NotServing,
     }
 }

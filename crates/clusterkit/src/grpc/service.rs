@@ -174,7 +174,9 @@ impl ClusterService for ClusterApi {
         for node in topology.nodes.values() {
             *nodes.entry(node.status()).or_default() += 1;
         }
-        let count = |(status, count)| v1::NodeCount { status: v1::NodeStatus::from(status).into(), count };
+        let nodes = nodes
+            .into_iter()
+            .map(|(status, count)| v1::NodeCount { status: v1::NodeStatus::from(status).into(), count });
         Ok(Response::new(GetStatusResponse {
             node: self.node.node_id().to_string(),
             ready: self.node.protocol().is_ready(),
@@ -184,7 +186,7 @@ impl ClusterService for ClusterApi {
             route_version: topology.route_version.0,
             health: Some((&self.node.health_in(&topology)).into()),
             control_plane: Some((&self.node.protocol().control_plane()).into()),
-            nodes: nodes.into_iter().map(count).collect(),
+            nodes: nodes.collect(),
             partitions: partition_counts(&stats.partitions_by_health),
             moves: stats.moves,
         }))
@@ -214,8 +216,10 @@ impl ClusterService for ClusterApi {
 }
 
 fn partition_counts(counts: &BTreeMap<PartitionHealth, u32>) -> Vec<v1::PartitionCount> {
-    let health = |health: PartitionHealth| v1::PartitionHealth::from(health).into();
-    counts.iter().map(|(&key, &count)| v1::PartitionCount { health: health(key), count }).collect()
+    counts
+        .iter()
+        .map(|(&key, &count)| v1::PartitionCount { health: v1::PartitionHealth::from(key).into(), count })
+        .collect()
 }
 
 impl From<&ControlPlaneStatus> for v1::ControlPlane {

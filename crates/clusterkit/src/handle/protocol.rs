@@ -248,8 +248,10 @@ impl Protocol<'_> {
     /// Returns the state of the control plane, as seen by this node.
     #[must_use]
     pub fn control_plane(self) -> ControlPlaneStatus {
-        let starting = || ControlPlaneStatus { state: "starting", ..ControlPlaneStatus::default() };
-        self.ck.shared.raft.get().map_or_else(starting, |raft| raft.status(&self.ck.topology()))
+        match self.ck.shared.raft.get() {
+            Some(raft) => raft.status(&self.ck.topology()),
+            None => ControlPlaneStatus { state: "starting", ..ControlPlaneStatus::default() },
+        }
     }
 
     /// Returns true if this node has recently heard from a controller that a majority of the voters answers.

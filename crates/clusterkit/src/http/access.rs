@@ -98,8 +98,11 @@ async fn set_role(
     Path(name): Path<String>,
     Body(body): Body<RolePermissions>,
 ) -> JsonResult<Changed> {
-    let parse = |text: &String| text.parse().map_err(|error| Problem::invalid(format!("{text:?}: {error}")));
-    let permissions = body.permissions.iter().map(parse).collect::<Result<_, _>>()?;
+    let permissions = body
+        .permissions
+        .iter()
+        .map(|text| text.parse().map_err(|error| Problem::invalid(format!("{text:?}: {error}"))))
+        .collect::<Result<_, _>>()?;
     let summary = format!("role {name:?} has the permissions {:?}", body.permissions);
     change(&api, &by, AccessChange::SetRole { name, permissions }, &summary).await
 }
@@ -114,11 +117,12 @@ async fn delete_role(
 }
 
 async fn users(State(api): State<Api>) -> JsonResult<UserList> {
-    let info = |(name, user): (&String, &User)| UserInfo {
-        name: name.clone(),
-        roles: user.roles.iter().cloned().collect(),
-    };
-    Ok(Json(UserList { items: access(&api)?.users.iter().map(info).collect() }))
+    let items = access(&api)?
+        .users
+        .iter()
+        .map(|(name, user)| UserInfo { name: name.clone(), roles: user.roles.iter().cloned().collect() })
+        .collect();
+    Ok(Json(UserList { items }))
 }
 
 async fn set_user(
@@ -173,9 +177,12 @@ async fn create_token(
     let joins = if body.kind == TokenKind::User { None } else { Some(current_authority(&api).await?) };
     let lifetime = match body.ttl {
         Some(text) => {
-            let wrong =
-                || Problem::invalid(format!("invalid `ttl` {text:?}; use a duration as in 30m or 720h"));
-            Some(parse_duration(&text).filter(|lifetime| !lifetime.is_zero()).ok_or_else(wrong)?)
+            let Some(lifetime) = parse_duration(&text).filter(|lifetime| !lifetime.is_zero()) else {
+                return Err(Problem::invalid(format!(
+                    "invalid `ttl` {text:?}; use a duration as in 30m or 720h"
+                )));
+            };
+            Some(lifetime)
         }
         None => joins.as_ref().map(|_| JOIN_TOKEN_LIFETIME),
     };

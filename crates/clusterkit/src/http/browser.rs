@@ -11,7 +11,6 @@ use std::net::IpAddr;
 
 use axum::extract::Request;
 use axum::http::header::{self, HOST, ORIGIN};
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 
@@ -93,8 +92,11 @@ pub(super) fn allow_origin(settings: &Settings, headers: &mut HeaderMap, origin:
 
 /// Returns the host and port to which the client sent the request. HTTP/2 has them in the URI.
 fn authority(request: &Request) -> Option<&str> {
-    let header = || request.headers().get(HOST).map(|host| host.to_str().unwrap_or("?"));
-    request.uri().authority().map(Authority::as_str).or_else(header).filter(|authority| !authority.is_empty())
+    let authority = match request.uri().authority() {
+        Some(authority) => authority.as_str(),
+        None => request.headers().get(HOST)?.to_str().unwrap_or("?"),
+    };
+    (!authority.is_empty()).then_some(authority)
 }
 
 /// Returns true if no foreign page can have this host, or the operator has allowed it.

@@ -1,14 +1,12 @@
 //! Routes for settings of the whole cluster, and for partitions whose data is on missing disks.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::extract::State;
 use clusterkit_api::cluster::{
     self, Changed, MinInSync, MissingCopy, PartitionLoss, Partitions, ReplicationFactor,
 };
 use clusterkit_core::id::PartitionId;
-use clusterkit_core::topology::{DataLoss, Partition};
+use clusterkit_core::topology::DataLoss;
 
 use super::nodes::changed;
 use super::request::{Body, find_partition};
@@ -60,7 +58,7 @@ async fn list(State(api): State<Api>) -> JsonResult<cluster::DataLoss> {
     let topology = api.ck.topology();
     // An empty list would claim that no data is missing.
     topology.cluster.as_ref().ok_or_else(Problem::not_formed)?;
-    let loss = |record: &Arc<Partition>| {
+    let losses = topology.partitions.iter().filter_map(|record| {
         let lacks_data = record.lacks_data(&topology);
         let state = match record.loss {
             DataLoss::Accepted if lacks_data => "accepted",
@@ -84,8 +82,8 @@ async fn list(State(api): State<Api>) -> JsonResult<cluster::DataLoss> {
             incomplete: living.map(ToString::to_string).collect(),
             epoch: record.unclean.map(|epoch| epoch.0),
         })
-    };
-    Ok(Json(cluster::DataLoss { partitions: topology.partitions.iter().filter_map(loss).collect() }))
+    });
+    Ok(Json(cluster::DataLoss { partitions: losses.collect() }))
 }
 
 fn find(api: &Api, Partitions { partitions }: Partitions) -> Result<Vec<PartitionId>, Problem> {

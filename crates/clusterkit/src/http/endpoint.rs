@@ -191,17 +191,23 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
     /// Returns the names of the declared query parameters.
     #[must_use]
     pub fn parameter_names(&self) -> Vec<String> {
-        let in_query = |parameter: &RefOr<Parameter>| match parameter {
-            RefOr::T(query) if query.parameter_in == ParameterIn::Query => Some(query.name.clone()),
-            _ => None,
-        };
-        self.operation.parameters.iter().flatten().filter_map(in_query).collect()
+        self.operation
+            .parameters
+            .iter()
+            .flatten()
+            .filter_map(|parameter| match parameter {
+                RefOr::T(query) if query.parameter_in == ParameterIn::Query => Some(query.name.clone()),
+                _ => None,
+            })
+            .collect()
     }
 
     /// Returns true if the request header `name` is declared.
     pub fn has_header(&self, name: &str) -> bool {
-        let is_it = |it: &RefOr<Parameter>| matches!(it, RefOr::T(it) if it.parameter_in == ParameterIn::Header && it.name == name);
-        self.operation.parameters.iter().flatten().any(is_it)
+        self.operation.parameters.iter().flatten().any(|parameter| match parameter {
+            RefOr::T(header) => header.parameter_in == ParameterIn::Header && header.name == name,
+            _ => false,
+        })
     }
 
     /// Declares an optional request header.
@@ -386,8 +392,9 @@ pub(super) fn router(endpoints: Vec<Endpoint<Api>>) -> Router<Api> {
             if body_bytes_max != BODY_BYTES_MAX {
                 request.extensions_mut().insert(BodyLimit(body_bytes_max));
             }
-            let handle = |request| handler(request, Arc::clone(&api));
-            guard(api.ck.shared(), requirement, request, handle).await.unwrap_or_else(refuse)
+            guard(api.ck.shared(), requirement, request, |request| handler(request, Arc::clone(&api)))
+                .await
+                .unwrap_or_else(refuse)
         };
         router.route(path, on(filter, guarded))
     })

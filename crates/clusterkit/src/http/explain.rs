@@ -71,7 +71,7 @@ fn why_leaderless(topology: &Topology, record: &Partition) -> Vec<String> {
     if record.lacks_data(topology) {
         return why_incomplete(topology, record);
     }
-    let reason = |node: &NodeId| {
+    let reasons = record.in_sync.iter().map(|node| {
         let node_state = node_state(topology, node);
         match record.tainted.contains(node) {
             true => format!("{node} cannot lead because it may have lost acknowledged writes ({node_state})"),
@@ -80,8 +80,8 @@ fn why_leaderless(topology: &Topology, record: &Partition) -> Vec<String> {
             }
             false => format!("{node} is in sync but cannot lead while it is {node_state}"),
         }
-    };
-    record.in_sync.iter().map(reason).collect()
+    });
+    reasons.collect()
 }
 
 /// Explains why no replica can lead the partition without losing acknowledged writes.
@@ -95,8 +95,11 @@ fn why_incomplete(topology: &Topology, record: &Partition) -> Vec<String> {
         true => "no complete copy is left; to use the best one, run `clusterkit data-loss accept`",
         false => "waiting for a complete copy; to do without, run `clusterkit data-loss accept`",
     };
-    let tainted = |node| format!("{node} lacks acknowledged writes ({})", node_state(topology, node));
-    sentences.extend(record.tainted.iter().map(tainted).chain([advice.to_owned()]));
+    let tainted = record
+        .tainted
+        .iter()
+        .map(|node| format!("{node} lacks acknowledged writes ({})", node_state(topology, node)));
+    sentences.extend(tainted.chain([advice.to_owned()]));
     sentences
 }
 

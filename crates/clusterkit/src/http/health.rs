@@ -141,11 +141,13 @@ impl Probe {
         if passed && !self.verbose {
             return "ok".to_owned();
         }
-        let line = |check: &Check| {
-            let sign = if check.ok { '+' } else { '-' };
-            format!("[{sign}]{} {}\n", check.name, check.message)
-        };
-        let lines: String = checks.iter().map(line).collect();
+        let lines: String = checks
+            .iter()
+            .map(|check| {
+                let sign = if check.ok { '+' } else { '-' };
+                format!("[{sign}]{} {}\n", check.name, check.message)
+            })
+            .collect();
         format!("{lines}{what} check {}\n", if passed { "passed" } else { "failed" })
     }
 }

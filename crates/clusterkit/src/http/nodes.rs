@@ -116,9 +116,10 @@ async fn drain(
         let _permit = permit;
         drain_plan(&view.state, &node).map_err(ChangeError::from)
     });
-    let lost =
-        |_| Problem::new(code::INTERNAL, "the drain plan could not be calculated; report this as a bug");
-    Ok(Json(rehearsal.await.map_err(lost)??).into_response())
+    let plan = rehearsal.await.map_err(|_| {
+        Problem::new(code::INTERNAL, "the drain plan could not be calculated; report this as a bug")
+    })??;
+    Ok(Json(plan).into_response())
 }
 
 async fn cancel_drain(State(api): State<Api>, NodeInPath(node): NodeInPath) -> JsonResult<Changed> {

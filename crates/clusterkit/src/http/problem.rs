@@ -221,8 +221,9 @@ impl From<ChangeError> for Problem {
         match error {
             ChangeError::Rejected(Rejected::UnknownPartition { partition }) => problem.partition(partition),
             ChangeError::Rejected(Rejected::WouldLoseData { partitions }) => {
-                let reason = |partition: &PartitionId| format!("{partition} has no other complete copy");
-                problem.reasons(partitions.iter().map(reason))
+                let reasons =
+                    partitions.iter().map(|partition| format!("{partition} has no other complete copy"));
+                problem.reasons(reasons)
             }
             _ => problem,
         }

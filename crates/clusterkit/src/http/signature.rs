@@ -94,12 +94,12 @@ impl Signature {
                 "the signature has expired, or `{DATE}` is invalid; check the clocks of the client and the node"
             ));
         }
-        let line = |name| format!("{name}:{}\n", header(request, name).unwrap_or_default());
+        let header_line = |name| format!("{name}:{}\n", header(request, name).unwrap_or_default());
         let canonical = [
             request.method().as_str(),
             request.uri().path().replace('%', "%25").replace(':', "%3A").as_str(),
             &canonical_query(request.uri().query().unwrap_or_default()),
-            self.headers.split(';').map(line).collect::<String>().as_str(),
+            self.headers.split(';').map(header_line).collect::<String>().as_str(),
             &self.headers,
             &sha256_hex(body),
         ]

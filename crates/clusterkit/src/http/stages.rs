@@ -68,7 +68,7 @@ pub(super) fn stages(subject: &Subject<'_>) -> Vec<cluster::Stage> {
             None => awaited.push(AwaitedHook { node: me.clone(), stage: own.stage }),
         }
     }
-    let stage = |awaited: AwaitedHook| {
+    let stages = awaited.into_iter().map(|awaited| {
         let own = own.filter(|own| awaited.node == *me && own.stage == awaited.stage);
         let named = record.overrun.as_ref();
         let is_named = named.is_some_and(|late| late.node == awaited.node && late.stage == awaited.stage);
@@ -79,8 +79,8 @@ pub(super) fn stages(subject: &Subject<'_>) -> Vec<cluster::Stage> {
             late: is_named || own.is_some_and(|own| own.attempt.late_since.is_some()),
             attempt: own.map(|own| own.attempt.clone()),
         }
-    };
-    awaited.into_iter().map(stage).collect()
+    });
+    stages.collect()
 }
 
 /// Returns the latest epochs of a partition, oldest first. The remembered `events` tell when they began.
@@ -89,7 +89,7 @@ pub(super) fn history(
     epochs: &[EpochRecord],
     events: &[ClusterEvent],
 ) -> Vec<cluster::Epoch> {
-    let row = |record: &EpochRecord| {
+    let rows = epochs.iter().map(|record| {
         let began = events.iter().rfind(|event| {
             matches!(event.event, TopologyEvent::LeaderElected { partition: of, epoch, .. }
                 if of == partition && epoch == record.epoch)
@@ -100,8 +100,8 @@ pub(super) fn history(
             origin: record.origin.as_str().to_owned(),
             at: began.map(|event| rfc3339(event.at)),
         }
-    };
-    epochs.iter().map(row).collect()
+    });
+    rows.collect()
 }
 
 #[cfg(test)]

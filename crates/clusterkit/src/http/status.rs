@@ -1,13 +1,11 @@
 //! Routes for the status of the cluster and for the OpenAPI document.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::extract::State;
 use clusterkit_api::cluster::{
     self, Cluster, ControlPlane, Health, Hook, Move, Movement, NodeStatus, Overrun, PartitionCounts,
 };
-use clusterkit_core::topology::{Node, Partition, PartitionHealth};
+use clusterkit_core::topology::PartitionHealth;
 
 use super::endpoint::JSON;
 use super::limits::STATUS_ROWS_MAX;
@@ -39,14 +37,14 @@ pub(super) fn partition_counts(stats: &Stats) -> PartitionCounts {
 async fn status(State(api): State<Api>) -> Json<cluster::Status> {
     let status = api.ck.protocol().status();
     let (topology, control_plane) = (&status.topology, &status.control_plane);
-    let movement = |record: &Arc<Partition>| {
+    let movements = topology.partitions.iter().filter_map(|record| {
         let movement = Movement::new(record.replica_move.as_ref()?, record.hook_awaited_by_move());
         Some(Move { partition: record.id.0, movement })
-    };
-    let overrun = |record: &Arc<Partition>| {
+    });
+    let overruns = topology.partitions.iter().filter_map(|record| {
         Some(Overrun { partition: record.id.0, hook: record.overrun.as_ref().map(Hook::from)? })
-    };
-    let node = |node: &Arc<Node>| {
+    });
+    let nodes = topology.nodes.values().map(|node| {
         let share = status.stats.nodes.get(&node.id).copied().unwrap_or_default();
         let raft = match &node.id {
             id if control_plane.voters.contains(id) => "voter",
@@ -69,7 +67,7 @@ async fn status(State(api): State<Api>) -> Json<cluster::Status> {
             incarnation: node.incarnation.0,
             software: node.software.clone(),
         }
-    };
+    });
     Json(cluster::Status {
         node: api.ck.node_id().to_string(),
         ready: status.ready,
@@ -90,9 +88,9 @@ async fn status(State(api): State<Api>) -> Json<cluster::Status> {
         },
         partitions: partition_counts(&status.stats),
         moves: status.stats.moves,
-        movements: topology.partitions.iter().filter_map(movement).take(STATUS_ROWS_MAX).collect(),
-        overruns: topology.partitions.iter().filter_map(overrun).take(STATUS_ROWS_MAX).collect(),
+        movements: movements.take(STATUS_ROWS_MAX).collect(),
+        overruns: overruns.take(STATUS_ROWS_MAX).collect(),
         variance: status.stats.variance,
-        nodes: topology.nodes.values().map(node).collect(),
+        nodes: nodes.collect(),
     })
 }

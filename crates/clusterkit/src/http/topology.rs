@@ -1,6 +1,5 @@
 //! Routes for the topology and for the partition of a key.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -12,7 +11,6 @@ use clusterkit_api::text::to_hex;
 use clusterkit_api::time::parse_duration;
 use clusterkit_core::hash::{KeyHash, slot_of};
 use clusterkit_core::id::NodeId;
-use clusterkit_core::topology::Partition;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use utoipa::{IntoParams, ToSchema};
@@ -100,7 +98,7 @@ async fn topology(
     let topology = api.ck.topology();
     Ok(unless_known(known, topology.route_version, || {
         let cluster = topology.cluster.as_deref();
-        let partition = |record: &Arc<Partition>| cluster::Partition::new(&topology, record);
+        let partitions = topology.partitions.iter().map(|record| cluster::Partition::new(&topology, record));
         Json(cluster::Topology {
             cluster: cluster.map(cluster::Cluster::from),
             version: topology.version.0,
@@ -108,7 +106,7 @@ async fn topology(
             replication_factor: cluster.map(|cluster| cluster.config.replication_factor),
             hash_config: cluster.map(HashConfig::from),
             nodes: topology.nodes.values().map(|node| Node::from(node.as_ref())).collect(),
-            partitions: topology.partitions.iter().map(partition).collect(),
+            partitions: partitions.collect(),
         })
     }))
 }

@@ -74,7 +74,7 @@ impl Migration {
         let mut attempts = Attempts { clock: &*ck.shared().settings.clock, count: 0, keys: 0 };
         loop {
             let mut bytes = copying.progress.bytes_received;
-            let heard = |entry: &v1::KeyValue| {
+            let report_progress = |entry: &v1::KeyValue| {
                 bytes += (entry.key.len() + entry.value.len()) as u64;
                 stage.context.progress(bytes, bytes_total.map(|total| total.max(bytes)));
             };
@@ -86,7 +86,9 @@ impl Migration {
             };
             let attempt = async {
                 let messages = client.stream_partition(request).await?.into_inner();
-                self.0.receive(messages.map_err(CopyError::from).inspect_ok(heard), &mut copying).await
+                self.0
+                    .receive(messages.map_err(CopyError::from).inspect_ok(report_progress), &mut copying)
+                    .await
             };
             let Err(error) = attempt.await else { break };
             attempts.again(error, copying.progress.keys_received).await?;

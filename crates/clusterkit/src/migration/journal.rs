@@ -17,8 +17,10 @@ pub(super) struct CopyProgress(Mutex<BTreeMap<PartitionId, CheckMigrationStatusR
 impl CopyProgress {
     pub(super) fn status(&self, partition: PartitionId) -> CheckMigrationStatusResponse {
         let state = MigrationState::None.into();
-        let none = || CheckMigrationStatusResponse { state, ..CheckMigrationStatusResponse::default() };
-        self.0.lock().get(&partition).cloned().unwrap_or_else(none)
+        self.0.lock().get(&partition).cloned().unwrap_or_else(|| CheckMigrationStatusResponse {
+            state,
+            ..CheckMigrationStatusResponse::default()
+        })
     }
 }
 

@@ -111,12 +111,13 @@ impl Source {
             return vec![v1::KeyValue { partition: partition.0, checksum, keys, ..v1::KeyValue::default() }];
         }
         self.keys_sent += entries.len() as u64;
-        let seal = |entry: Entry| {
+        let mut messages = Vec::with_capacity(entries.len());
+        for entry in entries {
             let mut message = entry.into_message(partition);
             self.checksum = checksum(self.checksum, &message);
             message.checksum = self.checksum;
-            message
-        };
-        entries.into_iter().map(seal).collect()
+            messages.push(message);
+        }
+        messages
     }
 }

@@ -87,8 +87,8 @@ impl DataDir {
         let lock = disk.lock(&dir.join(LOCK_FILE)).map_err(|error| DataDirError::of_lock(dir, error))?;
         let known: Option<Identity> = notes::read(disk.as_ref(), dir, IDENTITY_FILE)?;
         let is_new = known.is_none();
-        let new = || Identity { node: node.clone(), store, vote: None, membership: None };
-        let identity = known.unwrap_or_else(new);
+        let identity =
+            known.unwrap_or_else(|| Identity { node: node.clone(), store, vote: None, membership: None });
         if identity.node != *node {
             let (found, wanted) = (identity.node, node.clone());
             return Err(DataDirError::OtherNode { dir: dir.to_owned(), found, wanted });

@@ -166,7 +166,7 @@ impl Search {
     fn others(&self) -> Vec<OtherMember> {
         let topology = self.shared.topology();
         let last_controller = self.shared.contacts().leader.map(|(store, _)| store);
-        let other = |member: &Candidate| {
+        let others = self.members.values().map(|member| {
             let node = topology.node(&member.node);
             let recorded = node.map(|node| &node.node_addr);
             let founder = self.founders.iter().find(|founder| founder.node == member.node);
@@ -178,8 +178,8 @@ impl Search {
                 is_down: node.is_some_and(|node| node.liveness.is_down()),
                 was_controller: last_controller == Some(member.store),
             }
-        };
-        self.members.values().map(other).collect()
+        });
+        others.collect()
     }
 
     fn greet(&self, addr: String) {

@@ -520,11 +520,11 @@ impl Shared {
     }
 
     async fn until_known(&self, partition: PartitionId, version: PartitionVersion) {
-        let known = |topology: &Arc<Topology>| {
+        let has_version = |topology: &Arc<Topology>| {
             topology.partition(partition).is_some_and(|record| record.version >= version)
         };
         // The sender exists as long as `self`.
-        drop(self.adopted.subscribe().wait_for(known).await);
+        drop(self.adopted.subscribe().wait_for(has_version).await);
     }
 
     /// Waits until this node has adopted `version` of the partition's record: all writes that start later

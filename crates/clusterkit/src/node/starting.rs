@@ -107,10 +107,10 @@ async fn others_served(shared: &Shared) {
     loop {
         let topology = shared.topology();
         let leaders: BTreeSet<_> = topology.partitions.iter().filter_map(|it| it.leader.as_ref()).collect();
-        let is_asked = |node: &&Arc<Node>| {
+        let needs_asking = |node: &&Arc<Node>| {
             node.id != shared.node && leaders.contains(&node.id) && !serving.contains(&node.id)
         };
-        let asked: Vec<_> = topology.nodes.values().filter(is_asked).take(ASKED_MAX).collect();
+        let asked: Vec<_> = topology.nodes.values().filter(needs_asking).take(ASKED_MAX).collect();
         if asked.is_empty() {
             return;
         }
@@ -172,7 +172,7 @@ impl Shared {
             topology = Arc::clone(last_known);
         }
         // A starting node may know the addresses of the other nodes before it knows their ids.
-        let name = |store| {
+        let name_or_addr = |store| {
             let known = topology.node_of_store(store);
             known.map(|node| node.id.to_string()).or_else(|| self.book.addr(store))
         };
@@ -182,7 +182,7 @@ impl Shared {
             voters = known.map(|node| node.store).collect();
         }
         voters.retain(|store| *store != self.store && !self.transport().has_connection_from(*store));
-        let mut names: Vec<_> = voters.into_iter().filter_map(name).collect();
+        let mut names: Vec<_> = voters.into_iter().filter_map(name_or_addr).collect();
         names.sort();
         names
     }

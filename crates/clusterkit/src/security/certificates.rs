@@ -127,11 +127,11 @@ pub(super) fn issue(
     let key = generate_key()?;
     let leaf = params.signed_by(&key, &issuer(signer)?)?.der().clone();
     // The first CA is in the chain, too, because a joining node knows only a hash of it.
-    let link = |authority: &Authority| match authority.cross_certificate.is_empty() {
+    let issuers = authorities.iter().rev().map(|authority| match authority.cross_certificate.is_empty() {
         true => CertificateDer::from(authority.certificate.clone()),
         false => CertificateDer::from(authority.cross_certificate.clone()),
-    };
-    let chain = [leaf].into_iter().chain(authorities.iter().rev().map(link)).collect();
+    });
+    let chain = [leaf].into_iter().chain(issuers).collect();
     Ok(Credentials { chain, key: PrivatePkcs8KeyDer::from(key.serialize_der()).into() })
 }
 

@@ -84,12 +84,12 @@ impl Principal {
     ///
     /// The principal may not write anywhere.
     pub fn authorize_any_write(&self, action: impl fmt::Display) -> Result<(), Denied> {
-        let writes = |permission: &Permission| {
+        let allows_writes = |permission: &Permission| {
             permission.verb() >= Verb::Write && permission.service() != CLUSTER_SERVICE
         };
         match &self.0 {
             Kind::Trusted => Ok(()),
-            Kind::User(user) if user.permissions.iter().any(writes) => Ok(()),
+            Kind::User(user) if user.permissions.iter().any(allows_writes) => Ok(()),
             _ => Err(self.deny("to write".to_owned(), action)),
         }
     }

@@ -164,10 +164,10 @@ impl RaftGroup {
         if self.raft().is_initialized().await? {
             return Ok(());
         }
-        let node = |voter: &Candidate| {
+        let members = voters.iter().map(|voter| {
             (voter.store.0, RaftNode { node: voter.node.to_string(), addr: voter.node_addr.clone() })
-        };
-        match self.raft().initialize(voters.iter().map(node).collect::<BTreeMap<_, _>>()).await {
+        });
+        match self.raft().initialize(members.collect::<BTreeMap<_, _>>()).await {
             Ok(()) | Err(RaftError::APIError(_)) => Ok(()),
             Err(RaftError::Fatal(fatal)) => Err(fatal.into()),
         }

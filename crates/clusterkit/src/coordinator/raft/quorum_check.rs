@@ -45,8 +45,9 @@ pub(super) struct QuorumCheck {
 /// How long a majority hasn't answered any new message.
 #[derive(Debug, Clone, Copy)]
 struct Unanswered {
-    /// Raft term, and the send time of the last message that a majority has answered.
-    last: (u64, Option<TokioInstant>),
+    term: u64,
+    /// Send time of the last message that a majority has answered.
+    last_acked: Option<TokioInstant>,
     time: Duration,
     asked_at: TokioInstant,
 }
@@ -67,25 +68,25 @@ impl QuorumCheck {
     /// Returns an error if the leader must not send a message now. Must be called before each message.
     pub(super) fn check(&self) -> Result<(), QuorumLost> {
         let Some(metrics) = self.metrics.get() else { return Ok(()) };
-        let last = {
+        let (term, last_acked) = {
             let metrics = metrics.borrow_watched();
             if metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
                 return Ok(());
             }
             (metrics.current_term, metrics.last_quorum_acked.map(|at| *at))
         };
-        let unanswered = self.unanswered(last, TokioInstant::now());
+        let unanswered = self.unanswered(term, last_acked, TokioInstant::now());
         let is_probing = unanswered.as_millis() % PROBE_INTERVAL.as_millis() < PROBE_TIME.as_millis();
         if unanswered < UNANSWERED_MAX || is_probing { Ok(()) } else { Err(QuorumLost) }
     }
 
     /// Updates and returns the time without responses. Each call adds at most the timeout of a heartbeat, so
     /// that the time during which this node was paused doesn't count.
-    fn unanswered(&self, last: (u64, Option<TokioInstant>), now: TokioInstant) -> Duration {
+    fn unanswered(&self, term: u64, last_acked: Option<TokioInstant>, now: TokioInstant) -> Duration {
         let mut unanswered = self.unanswered.lock();
-        let before = unanswered.filter(|before| before.last == last);
+        let before = unanswered.filter(|before| before.term == term && before.last_acked == last_acked);
         let time = before.map_or(Duration::ZERO, |it| it.time + (now - it.asked_at).min(HEARTBEAT_TIMEOUT));
-        *unanswered = Some(Unanswered { last, time, asked_at: now });
+        *unanswered = Some(Unanswered { term, last_acked, time, asked_at: now });
         time
     }
 }
@@ -97,12 +98,14 @@ mod tests {
     #[test]
     fn time_during_which_the_leader_was_paused_does_not_count() {
         let (quorum_check, start) = (QuorumCheck::default(), TokioInstant::now());
-        let unanswered = |last, millis| quorum_check.unanswered(last, start + Duration::from_millis(millis));
-        assert_eq!(unanswered((1, None), 0), Duration::ZERO);
-        assert_eq!(unanswered((1, None), 100), Duration::from_millis(100));
-        assert_eq!(unanswered((1, None), 5_100), Duration::from_millis(300));
-        assert_eq!(unanswered((1, Some(start)), 5_200), Duration::ZERO);
-        assert_eq!(unanswered((1, Some(start)), 5_300), Duration::from_millis(100));
-        assert_eq!(unanswered((2, Some(start)), 5_400), Duration::ZERO);
+        let unanswered = |term, last_acked, millis| {
+            quorum_check.unanswered(term, last_acked, start + Duration::from_millis(millis))
+        };
+        assert_eq!(unanswered(1, None, 0), Duration::ZERO);
+        assert_eq!(unanswered(1, None, 100), Duration::from_millis(100));
+        assert_eq!(unanswered(1, None, 5_100), Duration::from_millis(300));
+        assert_eq!(unanswered(1, Some(start), 5_200), Duration::ZERO);
+        assert_eq!(unanswered(1, Some(start), 5_300), Duration::from_millis(100));
+        assert_eq!(unanswered(2, Some(start), 5_400), Duration::ZERO);
     }
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Extensions;
-use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::Node;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -91,8 +90,9 @@ struct HolderMap {
 
 async fn partitions(State(api): State<Api>) -> Json<HolderMap> {
     let map = api.ck.protocol().partition_map().into_iter();
-    let row = |nodes: Vec<NodeId>| nodes.iter().map(ToString::to_string).collect();
-    let partitions: BTreeMap<_, _> = map.map(|(partition, nodes)| (partition.0, row(nodes))).collect();
+    let partitions: BTreeMap<_, _> = map
+        .map(|(partition, nodes)| (partition.0, nodes.iter().map(ToString::to_string).collect()))
+        .collect();
     Json(HolderMap { count: partitions.len(), partitions })
 }
 

@@ -96,12 +96,12 @@ fn member_entries(topology: &Topology, controller: Option<&NodeId>) -> Vec<Membe
 async fn info(State(api): State<Api>) -> Json<NodeAndMembers> {
     let (topology, controller) = (api.ck.topology(), api.ck.shared().controller_node());
     let cluster = topology.cluster.as_deref();
-    let looked_for = || api.ck.shared().settings.cluster_name.clone();
     Json(NodeAndMembers {
         local_id: api.ck.node_id().to_string(),
         node_addr: api.ck.protocol().node_addr(),
         public_addr: api.ck.protocol().public_addr(),
-        cluster_name: cluster.map_or_else(looked_for, |cluster| cluster.name.clone()),
+        cluster_name: cluster
+            .map_or_else(|| api.ck.shared().settings.cluster_name.clone(), |cluster| cluster.name.clone()),
         cluster_id: cluster.map(|cluster| cluster.id.to_string()),
         leader: controller.as_ref().map(ToString::to_string).unwrap_or_default(),
         member_count: topology.nodes.len(),

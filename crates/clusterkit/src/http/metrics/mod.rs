@@ -82,8 +82,11 @@ impl Metrics {
     }
 
     pub(super) fn observe_request(&self, labels: HttpLabels, took: Duration) {
-        let histogram = || DurationHistogram::new(REQUEST_MICROS.map(Duration::from_micros));
-        self.requests.lock().entry(labels).or_insert_with(histogram).observe(took);
+        self.requests
+            .lock()
+            .entry(labels)
+            .or_insert_with(|| DurationHistogram::new(REQUEST_MICROS.map(Duration::from_micros)))
+            .observe(took);
     }
 }
 

@@ -68,8 +68,9 @@ fn write_cluster(text: &mut MetricsText, ck: &ClusterKit, topology: &Topology) {
         PartitionHealth::BelowMinInSync,
         PartitionHealth::Leaderless,
     ];
-    let count = |health| stats.partitions_by_health.get(&health).copied().unwrap_or_default().into();
-    let rows = all.map(|health| (health.as_str(), count(health)));
+    let rows = all.map(|health| {
+        (health.as_str(), stats.partitions_by_health.get(&health).copied().unwrap_or_default().into())
+    });
     text.values(GAUGE, "clusterkit_partitions", "Partitions by health.", "health", rows);
     let lossy = topology.partitions.iter().filter(|record| record.loss == DataLoss::Suffered).count();
     let help = "Partitions that may have lost acknowledged writes, until the loss is dismissed.";
