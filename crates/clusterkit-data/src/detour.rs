@@ -62,8 +62,8 @@ impl Detours {
         me: &NodeId,
         turn: usize,
     ) -> Option<NodeId> {
-        let is_there = |node: &&NodeId| *node != me && topology.is_live(node) && !self.is_silent(now, node);
-        let others: Vec<&NodeId> = topology.nodes.keys().filter(is_there).collect();
+        let can_relay = |node: &&NodeId| *node != me && topology.is_live(node) && !self.is_silent(now, node);
+        let others: Vec<&NodeId> = topology.nodes.keys().filter(can_relay).collect();
         others.get(turn % others.len().max(1)).copied().cloned()
     }
 

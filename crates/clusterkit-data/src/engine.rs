@@ -844,8 +844,9 @@ impl Engine {
         let (replicas, protocol) = (&self.replicas, self.node.protocol());
         self.stalled.retain(|partition, stall| {
             let status = replicas.status(now, *partition);
-            let leads = |status: &ReplicaStatus| matches!(status.role, RoleStatus::Leader { .. });
-            let is_stalled = status.is_some_and(|status| leads(&status) && status.commit == stall.commit);
+            let is_stalled = status.is_some_and(|status| {
+                matches!(status.role, RoleStatus::Leader { .. }) && status.commit == stall.commit
+            });
             let is_reported = is_stalled && !replicas.keeps_leading(now, *partition);
             match (stall.is_reported.replace(is_reported), is_reported) {
                 (None | Some(false), true) => protocol.report_no_progress(*partition, stall.epoch),

@@ -110,16 +110,17 @@ async fn try_send(
     let opened = shared.io.run(0, move || snapshots.open_snapshot(key)).await?;
     let (end, mut reader) = opened.ok_or("the replica has no state")?;
     let digest = reader.digest();
-    let input = |reply| Input::SnapshotHeader { key, to: to.clone(), end, tail, reply };
-    let header = shared.ask_engine(key.partition, input).await;
+    let header = shared
+        .ask_engine(key.partition, |reply| Input::SnapshotHeader { key, to: to.clone(), end, tail, reply })
+        .await;
     let header = header.flatten().ok_or("the follower no longer needs the snapshot")?;
     let transfer = shared.incoming.transfer_next();
     call(node, to, &Request::SnapshotBegin { transfer, header, digest }).await?;
     let begun = shared.clock.now();
     let (mut turn_bytes, mut next_at) = (0, begun);
     for number in 0.. {
-        let read = move || reader.next_chunk(SNAPSHOT_CHUNK_BYTES).map(|entries| (entries, reader));
-        let (entries, rest) = shared.io.run(0, read).await?;
+        let read_chunk = move || reader.next_chunk(SNAPSHOT_CHUNK_BYTES).map(|entries| (entries, reader));
+        let (entries, rest) = shared.io.run(0, read_chunk).await?;
         reader = rest;
         let Some(entries) = entries else { break };
         let bytes: usize = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
@@ -309,14 +310,18 @@ impl Incoming {
             Request::SnapshotBegin { transfer, header, digest } => {
                 // A late request of an earlier leader must not replace the current leader's snapshot. And the store
                 // would reject a snapshot that began during the installation of another.
-                let input = |reply| Input::SnapshotOffered { header: header.clone(), reply };
-                shared.ask_engine(header.partition, input).await == Some(true)
-                    && self.begin(shared, from, transfer, header, digest).await
+                let accepted = shared
+                    .ask_engine(header.partition, |reply| Input::SnapshotOffered {
+                        header: header.clone(),
+                        reply,
+                    })
+                    .await;
+                accepted == Some(true) && self.begin(shared, from, transfer, header, digest).await
             }
             Request::SnapshotChunk { transfer, number, entries } => {
-                self.receive_chunk(shared, (&from, transfer), number, entries).await
+                self.receive_chunk(shared, &from, transfer, number, entries).await
             }
-            Request::SnapshotEnd { transfer } => self.end(shared, (&from, transfer)).await,
+            Request::SnapshotEnd { transfer } => self.end(shared, &from, transfer).await,
             _ => false,
         }
     }
@@ -332,7 +337,7 @@ impl Incoming {
         let key = header.receiver();
         let now = shared.clock.now();
         // A sender that has restarted uses its numbers again.
-        self.remove((&from, transfer));
+        self.remove(&from, transfer);
         let is_urgent = shared.node.get().is_some_and(|node| node.topology().awaits_replica(key.partition));
         let count_max = SNAPSHOTS_MAX + if is_urgent { SNAPSHOTS_URGENT_MAX } else { 0 };
         {
@@ -371,11 +376,12 @@ impl Incoming {
     async fn receive_chunk(
         &self,
         shared: &Arc<Shared>,
-        transfer: (&NodeId, u64),
+        from: &NodeId,
+        transfer: u64,
         number: u64,
         entries: Vec<(Bytes, Bytes)>,
     ) -> bool {
-        let chunks = self.update(transfer, |receiving| {
+        let chunks = self.update(from, transfer, |receiving| {
             receiving.received_at = shared.clock.now();
             receiving.chunks.clone()
         });
@@ -390,39 +396,50 @@ impl Incoming {
         match shared.io.run(0, move || stored.receiver.push(&entries).map(|()| stored.receiver)).await {
             Ok(receiver) => *chunks = Some(StoredChunks { receiver, count: number + 1 }),
             Err(error) => {
-                tracing::warn!(target: "clusterkit::data", from = %transfer.0, error = &error as &dyn Error, "could not store an incoming snapshot; the leader sends it again; if this repeats, check the disk and its free space");
-                self.remove(transfer);
+                tracing::warn!(target: "clusterkit::data", %from, error = &error as &dyn Error, "could not store an incoming snapshot; the leader sends it again; if this repeats, check the disk and its free space");
+                self.remove(from, transfer);
                 return false;
             }
         }
         shared.counters.copied_in.add(bytes as u64);
-        let counted = self.update(transfer, |receiving| {
+        let counted = self.update(from, transfer, |receiving| {
             receiving.progress.bytes += bytes as u64;
             receiving.progress.entries += count;
         });
         counted.is_some()
     }
 
-    async fn end(&self, shared: &Arc<Shared>, transfer: (&NodeId, u64)) -> bool {
-        let Some(Receiving { header, digest, chunks, .. }) = self.remove(transfer) else { return false };
+    async fn end(&self, shared: &Arc<Shared>, from: &NodeId, transfer: u64) -> bool {
+        let Some(Receiving { header, digest, chunks, .. }) = self.remove(from, transfer) else {
+            return false;
+        };
         let stored = chunks.lock().await.take();
         stored.is_some_and(|stored| stored.receiver.ready(digest)) && offer(shared, header, None).await
     }
 
     /// Returns `None` if the transfer was abandoned or replaced.
-    fn update<T>(&self, transfer: (&NodeId, u64), change: impl FnOnce(&mut Receiving) -> T) -> Option<T> {
-        self.state.lock().receiving.values_mut().find(|receiving| receiving.is(transfer)).map(change)
+    fn update<T>(&self, from: &NodeId, transfer: u64, change: impl FnOnce(&mut Receiving) -> T) -> Option<T> {
+        self.state
+            .lock()
+            .receiving
+            .values_mut()
+            .find(|receiving| receiving.is_transfer(from, transfer))
+            .map(change)
     }
 
-    fn remove(&self, transfer: (&NodeId, u64)) -> Option<Receiving> {
-        let removed =
-            self.state.lock().receiving.extract_if(.., |_, receiving| receiving.is(transfer)).next();
+    fn remove(&self, from: &NodeId, transfer: u64) -> Option<Receiving> {
+        let removed = self
+            .state
+            .lock()
+            .receiving
+            .extract_if(.., |_, receiving| receiving.is_transfer(from, transfer))
+            .next();
         removed.map(|(_, receiving)| receiving)
     }
 }
 
 impl Receiving {
-    fn is(&self, (from, transfer): (&NodeId, u64)) -> bool {
+    fn is_transfer(&self, from: &NodeId, transfer: u64) -> bool {
         self.from == *from && self.transfer == transfer
     }
 }

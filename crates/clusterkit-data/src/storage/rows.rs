@@ -100,17 +100,17 @@ pub(crate) fn read_sessions(store: &dyn StateStore, state: StateKey) -> Result<S
 
 /// Returns the rows of the sessions that changed.
 pub(crate) fn session_changes(changes: SessionChanges) -> Vec<Change> {
-    let session = |(id, row): (SessionId, Option<SessionRow>)| {
+    let SessionChanges { sessions, responses } = changes;
+    let sessions = sessions.into_iter().map(|(id, row)| {
         let row = row.map(|row| versioned(&(row.used_at, row.floor)));
         Change::new(session_key(SESSION_PREFIX, id).freeze(), row)
-    };
-    let response = |((id, sequence), response): ((SessionId, u64), Option<Bytes>)| {
+    });
+    let responses = responses.into_iter().map(|((id, sequence), response)| {
         let mut key = session_key(RESPONSE_PREFIX, id);
         key.put_u64(sequence);
         Change::new(key.freeze(), response)
-    };
-    let SessionChanges { sessions, responses } = changes;
-    sessions.into_iter().map(session).chain(responses.into_iter().map(response)).collect()
+    });
+    sessions.chain(responses).collect()
 }
 
 fn session_key(prefix: u8, id: SessionId) -> BytesMut {

@@ -457,8 +457,11 @@ fn write_back(file: &dyn DiskFile, start: u64, end: u64) -> Result<(), DiskError
 }
 
 fn damage(dir: &SegmentDir, sources: &[Source], replay: &Replay) -> Option<LogDamage> {
-    let place = |&(at, position): &(usize, u64)| DamagedPlace { segment: dir.path(sources[at].id), position };
-    let places: Vec<DamagedPlace> = replay.holes.iter().map(place).collect();
+    let places: Vec<DamagedPlace> = replay
+        .holes
+        .iter()
+        .map(|&(at, position)| DamagedPlace { segment: dir.path(sources[at].id), position })
+        .collect();
     let damaged = replay.index.streams().filter(|(_, stream)| stream.is_damaged());
     let streams: Vec<StreamId> = damaged.map(|(id, _)| id).collect();
     let damage = LogDamage { places, streams };

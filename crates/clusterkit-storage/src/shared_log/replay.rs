@@ -146,11 +146,11 @@ impl Replay {
         if matches!(header.kind, EntryKind::Create) {
             return true;
         }
-        let fits = |stream: &Stream| {
+        let continues = |stream: &Stream| {
             let at_end = header.kind != EntryKind::Append || header.offset == stream.end();
             !stream.broken && at_end && header.follows(stream.last)
         };
-        self.index.stream(header.stream).is_some_and(fits)
+        self.index.stream(header.stream).is_some_and(continues)
     }
 
     /// Handles an entry that doesn't follow the last known entry of its stream, which proves that a hole
@@ -179,8 +179,9 @@ impl Replay {
 
     fn remember_position(&mut self, found: &FoundEntry) {
         let here = EntryPosition { number: found.header.number, at: found.at, position: found.position };
-        let near = |last: &EntryPosition| last.at == here.at && here.position - last.position < TRAIL_BYTES;
-        if !self.trail.back().is_some_and(near) {
+        let is_near =
+            |last: &EntryPosition| last.at == here.at && here.position - last.position < TRAIL_BYTES;
+        if !self.trail.back().is_some_and(is_near) {
             self.trail.push_back(here);
         }
         while self.trail.get(1).is_some_and(|second| second.number <= self.mark) {
