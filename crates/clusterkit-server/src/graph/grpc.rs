@@ -141,8 +141,11 @@ grpc_service! {
         let operations = operations.into_iter().map(|message| operation(message, options.session.is_some()));
         let operations = operations.collect::<Result<_>>()?;
         let reply = caller.call(Execute { operations }, &options).await?;
-        let changed = |ChangedElement { id, cid }| v1::Changed { id: id.into(), cid: cid.to_string() };
-        let changed = reply.value.into_iter().map(changed).collect();
+        let changed = reply
+            .value
+            .into_iter()
+            .map(|ChangedElement { id, cid }| v1::Changed { id: id.into(), cid: cid.to_string() })
+            .collect();
         v1::ExecuteResponse { changed, place: Some(grpc_position(reply.position)) }
     }
 
@@ -190,12 +193,15 @@ grpc_service! {
     }
 
     list_indexes(ListIndexesRequest { namespace }) -> ListIndexesResponse {
-        let index = |GraphIndexState { label, property, made, .. }| v1::Index {
-            label: label.unwrap_or_default(),
-            property,
-            made,
-        };
-        let indexes = caller.call_in(&namespace, ListIndexes).await?.into_iter().map(index).collect();
+        let states = caller.call_in(&namespace, ListIndexes).await?;
+        let indexes = states
+            .into_iter()
+            .map(|GraphIndexState { label, property, made, .. }| v1::Index {
+                label: label.unwrap_or_default(),
+                property,
+                made,
+            })
+            .collect();
         v1::ListIndexesResponse { indexes }
     }
 

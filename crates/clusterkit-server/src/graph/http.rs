@@ -229,8 +229,9 @@ fn element(request: &HttpRequest) -> Result<(ElementId, Option<Cid>)> {
 
 /// The response to a change of one node or edge.
 fn changed(reply: Reply<Vec<ChangedElement>>, _: &HttpRequest) -> Result<Response> {
-    let other = || invalid("the session already used this number for another request; use a new number");
-    let changed = reply.value.into_iter().next().ok_or_else(other)?;
+    let changed = reply.value.into_iter().next().ok_or_else(|| {
+        invalid("the session already used this number for another request; use a new number")
+    })?;
     Ok(with_etag(changed.cid, (position_headers(reply.position), Json(changed))))
 }
 
@@ -275,11 +276,13 @@ fn query(request: &mut HttpRequest) -> Result<RunQuery> {
 
 /// Parses the positions that partitions must have reached.
 fn parse_seen(text: &str) -> Result<BTreeMap<PartitionId, u64>> {
-    let pair = |pair: &str| {
-        let (partition, index) = pair.split_once(':')?;
-        Some((partition.parse().ok()?, index.parse().ok()?))
-    };
-    let pairs: Option<_> = text.split(',').map(pair).collect();
+    let pairs: Option<_> = text
+        .split(',')
+        .map(|pair| {
+            let (partition, index) = pair.split_once(':')?;
+            Some((partition.parse().ok()?, index.parse().ok()?))
+        })
+        .collect();
     pairs.map(highest_offsets).ok_or_else(|| {
         invalid(format!("invalid `seen` \"{text}\"; use partitions and offsets as in 3:170,5:12"))
     })

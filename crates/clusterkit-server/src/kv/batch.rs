@@ -11,21 +11,26 @@ use crate::service::{Result, invalid, missing};
 
 /// Returns the writes of an atomic batch.
 pub(super) fn writes(operations: Vec<BatchOperation>) -> Result<Vec<Write>> {
-    let write = |operation| match operation {
-        BatchOperation::Write(write) => Ok(write),
-        BatchOperation::Get(_) => {
-            Err(invalid("an atomic batch can't read; omit `get`, or test a version with `check`"))
-        }
-    };
-    operations.into_iter().map(write).collect()
+    operations
+        .into_iter()
+        .map(|operation| match operation {
+            BatchOperation::Write(write) => Ok(write),
+            BatchOperation::Get(_) => {
+                Err(invalid("an atomic batch can't read; omit `get`, or test a version with `check`"))
+            }
+        })
+        .collect()
 }
 
 /// Parses the operations.
 pub(super) fn parse(operations: Vec<KvOperation>) -> Result<Vec<BatchOperation>> {
-    let each = |(position, operation)| {
-        parse_one(operation).map_err(|error| error.within(format_args!("operation {position}")))
-    };
-    operations.into_iter().enumerate().map(each).collect()
+    operations
+        .into_iter()
+        .enumerate()
+        .map(|(position, operation)| {
+            parse_one(operation).map_err(|error| error.within(format_args!("operation {position}")))
+        })
+        .collect()
 }
 
 fn parse_one(mut operation: KvOperation) -> Result<BatchOperation> {

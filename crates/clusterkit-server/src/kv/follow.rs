@@ -157,11 +157,14 @@ fn parse_positions(text: &str) -> Result<Positions> {
         let position = WatchPosition { offset: offset.parse().ok()?, epoch };
         Some((PartitionId(partition.parse().ok()?), position))
     };
-    let wrong = |position: &str| {
-        invalid(format!("invalid position \"{position}\"; use an event id or `resume` of this watch"))
-    };
     let positions = text.split(',').filter(|position| !position.is_empty());
-    positions.map(|position| parse(position).ok_or_else(|| wrong(position))).collect()
+    positions
+        .map(|position| {
+            parse(position).ok_or_else(|| {
+                invalid(format!("invalid position \"{position}\"; use an event id or `resume` of this watch"))
+            })
+        })
+        .collect()
 }
 
 /// Changes of one partition.
@@ -273,10 +276,10 @@ impl KeyWatch {
 
     /// Returns the positions after the changes of other keys, which the watches have skipped without returning.
     fn latest_positions(&self) -> Positions {
-        let latest = |(partition, filter): &(PartitionId, WatchFilter)| {
-            (*partition, filter.skipped_to().unwrap_or(self.positions[partition]))
-        };
-        self.filters.iter().map(latest).collect()
+        self.filters
+            .iter()
+            .map(|(partition, filter)| (*partition, filter.skipped_to().unwrap_or(self.positions[partition])))
+            .collect()
     }
 
     fn decode(&mut self, partition: PartitionId, found: &PartitionEvents) -> WatchBatch {

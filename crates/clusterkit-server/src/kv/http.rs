@@ -227,11 +227,13 @@ async fn run_batch(request: HttpRequest) -> Result<Response> {
         split_places(request.caller.call(Batch(operations), &options).await?)
     };
     let has_written = results.iter().any(|result| matches!(result, Ok(BatchOutcome::Written(_))));
-    let result = |result: Result<BatchOutcome>| match result {
-        Ok(outcome) => outcome.into(),
-        Err(error) => KvResult { error: Some(error.into()), ..KvResult::default() },
-    };
-    let results = results.into_iter().map(result).collect();
+    let results = results
+        .into_iter()
+        .map(|result| match result {
+            Ok(outcome) => outcome.into(),
+            Err(error) => KvResult { error: Some(error.into()), ..KvResult::default() },
+        })
+        .collect();
     // Status 202 if the result of a write was not waited for.
     let is_unconfirmed = options.request.ack == Ack::Leader && has_written;
     let status = if is_unconfirmed { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -325,8 +327,10 @@ fn condition(headers: &HeaderMap) -> Result<Condition> {
         (None, None) => Ok(Condition::Any),
         (Some("*"), None) => Ok(Condition::MustExist),
         (Some(tag), None) => {
-            let wrong = || invalid(format!("invalid `if-match` {tag}; use `*` or one `etag` in quotes"));
-            Ok(Condition::VersionIs(version(tag).ok_or_else(wrong)?))
+            let version = version(tag).ok_or_else(|| {
+                invalid(format!("invalid `if-match` {tag}; use `*` or one `etag` in quotes"))
+            })?;
+            Ok(Condition::VersionIs(version))
         }
         (None, Some("*")) => Ok(Condition::MustNotExist),
         (None, Some(tag)) => Err(invalid(format!("invalid `if-none-match` {tag}; use `*` in a write"))),

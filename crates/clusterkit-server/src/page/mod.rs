@@ -18,13 +18,14 @@ pub(crate) const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static("etag, 
 
 /// Returns the routes of the page. It has no data of the cluster, so it needs no credentials.
 pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
-    let endpoint = |path| {
-        Endpoint::get(path, page)
-            .summary("Returns the admin page.")
-            .text("text/html", "The admin page.")
-            .requires(Requirement::Nothing)
-    };
-    ["/", PAGE_PATH, "/ui/"].map(endpoint).into()
+    ["/", PAGE_PATH, "/ui/"]
+        .map(|path| {
+            Endpoint::get(path, page)
+                .summary("Returns the admin page.")
+                .text("text/html", "The admin page.")
+                .requires(Requirement::Nothing)
+        })
+        .into()
 }
 
 async fn page(request: HeaderMap) -> Response {

@@ -18,8 +18,9 @@ use super::{rate, settings};
 use crate::service::{Caller, Result, Server, grpc_options, grpc_service, invalid, parse};
 
 fn held(jobs: Vec<v1::HeldJob>) -> Result<Vec<HeldJob>> {
-    let held = |job: v1::HeldJob| Ok(HeldJob { job: parse(&job.job_id)?, lease: LeaseId(job.lease_id) });
-    jobs.into_iter().map(held).collect()
+    jobs.into_iter()
+        .map(|job| Ok(HeldJob { job: parse(&job.job_id)?, lease: LeaseId(job.lease_id) }))
+        .collect()
 }
 
 fn new_job(job: v1::NewJob) -> Result<NewJob> {
@@ -69,12 +70,12 @@ fn rate_limit(rate: RateLimit) -> v1::RateLimit {
 }
 
 fn settled(results: Vec<Result<()>>) -> v1::SettleResponse {
-    let settled = |result: Result<()>| {
+    let results = results.into_iter().map(|result| {
         let Err(error) = result else { return v1::Settled { success: true, ..v1::Settled::default() } };
         let Failure { reason, detail, .. } = error.into();
         v1::Settled { success: false, reason, detail }
-    };
-    v1::SettleResponse { results: results.into_iter().map(settled).collect() }
+    });
+    v1::SettleResponse { results: results.collect() }
 }
 
 fn queue(server: &Server, name: &QueueName, status: &QueueStatus) -> v1::Queue {

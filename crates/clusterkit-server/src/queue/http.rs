@@ -258,8 +258,13 @@ fn get_queue(request: &mut HttpRequest) -> Result<GetQueue> {
 }
 
 fn list_jobs(request: &mut HttpRequest, selection: JobSelection) -> Result<ListJobs> {
-    let wrong = || invalid("invalid `cursor`; pass the `next_cursor` of the previous page");
-    let cursor = request.query.cursor.as_ref().map(|text| from_base64(text).ok_or_else(wrong)).transpose()?;
+    let cursor = match &request.query.cursor {
+        Some(text) => Some(
+            from_base64(text)
+                .ok_or_else(|| invalid("invalid `cursor`; pass the `next_cursor` of the previous page"))?,
+        ),
+        None => None,
+    };
     let jobs_max = request.query.limit.unwrap_or(PAGE_LIMIT_DEFAULT);
     Ok(ListJobs { queue: request.name()?, page: PeekRequest { selection, jobs_max, cursor } })
 }
@@ -286,8 +291,10 @@ fn removed(removed: u64, _: &HttpRequest) -> Json<QueueRemoved> {
 }
 
 fn enqueued(jobs: Vec<(JobHandle, bool)>, _: &HttpRequest) -> Result<Json<QueueEnqueued>> {
-    let other = || invalid("the session already used this number for another request; use a new number");
-    Ok(Json(jobs.into_iter().next().ok_or_else(other)?.into()))
+    let job = jobs.into_iter().next().ok_or_else(|| {
+        invalid("the session already used this number for another request; use a new number")
+    })?;
+    Ok(Json(job.into()))
 }
 
 fn popped(popped: Option<(JobHandle, LeasedJob)>, _: &HttpRequest) -> Response {
@@ -297,13 +304,15 @@ fn popped(popped: Option<(JobHandle, LeasedJob)>, _: &HttpRequest) -> Response {
 }
 
 fn settle(jobs: &[QueueHeldJob], action: SettleAction) -> Result<Settle> {
-    let held = |QueueHeldJob { job_id, lease_id }: &QueueHeldJob| {
-        let wrong = |_| {
+    let mut held = Vec::with_capacity(jobs.len());
+    for QueueHeldJob { job_id, lease_id } in jobs {
+        let job = parse(job_id)?;
+        let lease = lease_id.parse().map_err(|_| {
             invalid(format!("invalid `lease_id` \"{lease_id}\"; use the `lease_id` that `lease` returned"))
-        };
-        Ok(HeldJob { job: parse(job_id)?, lease: LeaseId(lease_id.parse().map_err(wrong)?) })
-    };
-    Ok(Settle { jobs: jobs.iter().map(held).collect::<Result<_>>()?, action })
+        })?;
+        held.push(HeldJob { job, lease: LeaseId(lease) });
+    }
+    Ok(Settle { jobs: held, action })
 }
 
 fn nack(request: &mut HttpRequest) -> Result<Settle> {

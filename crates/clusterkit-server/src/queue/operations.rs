@@ -193,11 +193,12 @@ fn settled(
     jobs: impl Iterator<Item = JobHandle>,
     outcomes: Vec<Result<SettleOutcome, ServiceError>>,
 ) -> Vec<Result<()>> {
-    let result = |(job, outcome): (JobHandle, Result<SettleOutcome, ServiceError>)| {
-        let result = outcome.map_err(CallError::from).and_then(check_settled);
-        result.map_err(|error| error.at(Some(job.partition)).explain(&server.ck, None))
-    };
-    jobs.zip(outcomes).map(result).collect()
+    jobs.zip(outcomes)
+        .map(|(job, outcome)| {
+            let result = outcome.map_err(CallError::from).and_then(check_settled);
+            result.map_err(|error| error.at(Some(job.partition)).explain(&server.ck, None))
+        })
+        .collect()
 }
 
 fn check_settled(outcome: SettleOutcome) -> Result<()> {

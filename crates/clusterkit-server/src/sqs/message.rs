@@ -69,7 +69,8 @@ pub(super) fn to_headers(attributes: &MessageAttributes) -> Result<Headers> {
             attributes.len()
         )));
     }
-    let header = |(name, value): (&String, &AttributeValue)| {
+    let mut headers = Vec::new();
+    for (name, value) in attributes {
         if !is_attribute_name(name) {
             let rule = format!("use 1 to {NAME_BYTES_MAX} ASCII letters, digits, `.`, `-` and `_`");
             return Err(invalid(format!("invalid name of the message attribute {name:.80}; {rule}")));
@@ -80,18 +81,20 @@ pub(super) fn to_headers(attributes: &MessageAttributes) -> Result<Headers> {
         }
         let name =
             if value.data_type == "String" { name.clone() } else { format!("{name}:{}", value.data_type) };
-        Ok((name, value.text().to_owned()))
-    };
-    attributes.iter().map(header).collect()
+        headers.push((name, value.text().to_owned()));
+    }
+    Ok(headers)
 }
 
 /// Returns the headers that are valid message attributes.
 pub(super) fn from_headers(headers: &Headers) -> MessageAttributes {
-    let attribute = |(header, text): &(String, String)| {
-        let (name, data_type) = header.split_once(':').unwrap_or((header, "String"));
-        Some((name.to_owned(), AttributeValue::new(data_type, text)?)).filter(|_| is_attribute_name(name))
-    };
-    headers.iter().filter_map(attribute).collect()
+    headers
+        .iter()
+        .filter_map(|(header, text)| {
+            let (name, data_type) = header.split_once(':').unwrap_or((header, "String"));
+            Some((name.to_owned(), AttributeValue::new(data_type, text)?)).filter(|_| is_attribute_name(name))
+        })
+        .collect()
 }
 
 pub(super) fn header<'a>(headers: &'a Headers, name: &str) -> Option<&'a str> {

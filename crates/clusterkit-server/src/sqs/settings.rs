@@ -128,8 +128,11 @@ pub(super) async fn check(queue: &Queue<'_>, attributes: QueueAttributes) -> Res
             (_, Some(number), _) => number.parse(&value)?.to_string(),
             (_, _, Some((_, values))) => {
                 let known = values.iter().find(|known| known.eq_ignore_ascii_case(&value));
-                let rule = || format!("invalid {name}; use {}", values.join(" or "));
-                (*known.ok_or_else(|| ErrorKind::InvalidAttributeValue.with(rule()))?).to_owned()
+                let Some(&known) = known else {
+                    let rule = format!("invalid {name}; use {}", values.join(" or "));
+                    return Err(ErrorKind::InvalidAttributeValue.with(rule));
+                };
+                known.to_owned()
             }
             // Tools send these to state what a standard queue does anyway.
             ("KmsMasterKeyId" | "Policy" | "RedriveAllowPolicy", ..) if value.is_empty() => continue,

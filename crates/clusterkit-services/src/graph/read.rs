@@ -314,10 +314,10 @@ impl Reader<'_> {
             if bytes > RETURNED_BYTES_MAX && !each.is_empty() {
                 break;
             }
-            let holds = |filter: &Filter| {
+            let matches_filter = |filter: &Filter| {
                 Block::read_named(cid, &block).is_some_and(|block| filter.holds(block.properties()))
             };
-            if !filter.is_none_or(holds) {
+            if !filter.is_none_or(matches_filter) {
                 each.push(ElementLookup::Other);
                 continue;
             }

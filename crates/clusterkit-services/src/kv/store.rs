@@ -403,8 +403,8 @@ impl KvStore {
                 self.query(partition, &KvQuery::Scan(part), options).await?;
             places.push(position);
             let KvQueryResult::Page { entries: more, cursor: rest } = found else { return Err(UNEXPECTED) };
-            let bytes = |entry: &ScanEntry| entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len);
-            let bytes: usize = more.iter().map(bytes).sum();
+            let bytes: usize =
+                more.iter().map(|entry| entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len)).sum();
             bytes_left = bytes_left.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             entries.extend(more);
             if rest.is_some() {

@@ -220,12 +220,12 @@ impl QueueStore {
         };
         let groups = spread(jobs, lanes, turn, options.session);
         let options = &RequestOptions { session: None, ..options.across(lanes) };
-        let put = async |lane, jobs| {
+        let enqueue_in_lane = async |lane, jobs| {
             let (partition, lanes) = (self.lane(queue, lane)?, (lane == 0).then_some(lanes));
             let command = QueueCommand::Enqueue { queue: queue.clone(), jobs, lanes };
             enqueued(partition, self.run(partition, &command, options).await?)
         };
-        let results = send_grouped(groups, PARTITIONS_AT_ONCE_MAX, put).await;
+        let results = send_grouped(groups, PARTITIONS_AT_ONCE_MAX, enqueue_in_lane).await;
         let may_have_jobs = |result: &Result<_>| {
             matches!(result, Ok(_) | Err(ServiceError::Write(WriteError::OutcomeUnknown)))
         };
@@ -344,10 +344,11 @@ impl QueueStore {
         }
         let deadline = options.deadline.min(LANE_TIMEOUT);
         let options = &RequestOptions { deadline, ..options.across(lanes) };
-        let probe = |lane| self.is_ready_in(queue, lane, options);
         let usable: Vec<_> = self.usable_lanes(queue, 0, lanes).collect();
         let mut failure = (usable.len() < lanes as usize).then(|| QueryError::Unavailable.into());
-        let mut probes = stream::iter(usable).map(probe).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let mut probes = stream::iter(usable)
+            .map(|lane| self.is_ready_in(queue, lane, options))
+            .buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         let mut has_response = false;
         while let Some(found) = probes.next().await {
             match found {

@@ -108,8 +108,11 @@ pub(super) fn expire(at: Option<v1::Expiry>) -> Result<Change> {
 }
 
 pub(super) fn writes(writes: Vec<v1::Write>) -> Result<Vec<kv::Write>> {
-    let each = |(position, one)| write(one).map_err(|error| error.within(format_args!("write {position}")));
-    writes.into_iter().enumerate().map(each).collect()
+    writes
+        .into_iter()
+        .enumerate()
+        .map(|(position, one)| write(one).map_err(|error| error.within(format_args!("write {position}"))))
+        .collect()
 }
 
 fn write(write: v1::Write) -> Result<kv::Write> {

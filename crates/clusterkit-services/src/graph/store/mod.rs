@@ -181,10 +181,10 @@ impl GraphStore {
         options: &RequestOptions,
     ) -> Result<Vec<GraphPartitionResult>> {
         let until = self.data.now() + options.deadline;
-        let send = async |partition| {
+        self.in_all_partitions(async |partition| {
             Ok(self.read(partition, query, &options.until(until, &self.data)?).await?.value)
-        };
-        self.in_all_partitions(send).await
+        })
+        .await
     }
 
     async fn get(
@@ -259,8 +259,9 @@ impl GraphStore {
         let mut partitions: Vec<_> = (0..layout.partition_count).map(PartitionId).collect();
         let is_down = options.down_partitions(&self.data);
         partitions.sort_by_key(|partition| is_down(*partition));
-        let send = |partition| async move { self.read(partition, query, &within(1)?).await };
-        let mut responses = stream::iter(partitions).map(send).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let mut responses = stream::iter(partitions)
+            .map(|partition| async move { self.read(partition, query, &within(1)?).await })
+            .buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         let mut failure = None;
         while let Some(found) = responses.next().await {
             match found.and_then(|seen| only(seen.value)) {
@@ -304,13 +305,10 @@ impl GraphStore {
                 *indexes.entry(index).or_default() += u32::from(is_built);
             }
         }
-        let state = |(PropertyIndex { label, property }, partitions_made)| GraphIndexState {
-            label,
-            property,
-            partitions_made,
-            made: partitions_made as usize == partitions,
-        };
-        Ok(indexes.into_iter().map(state).collect())
+        let states = indexes.into_iter().map(|(PropertyIndex { label, property }, partitions_made)| {
+            GraphIndexState { label, property, partitions_made, made: partitions_made as usize == partitions }
+        });
+        Ok(states.collect())
     }
 
     /// Compares the outgoing with the incoming edges of a namespace. They are the same once all messages

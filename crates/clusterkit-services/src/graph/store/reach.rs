@@ -119,8 +119,10 @@ impl QueryExecution<'_> {
                 break;
             }
             let through = self.nodes_of(next.into_iter().collect(), walk.nodes.as_ref()).await?;
-            let is_passed = |(id, each)| matches!(each, ElementLookup::Block(_)).then_some(id);
-            reached = through.into_iter().filter_map(is_passed).collect();
+            reached = through
+                .into_iter()
+                .filter_map(|(id, each)| matches!(each, ElementLookup::Block(_)).then_some(id))
+                .collect();
         }
         self.trace(&to, &mut reached_by).await
     }

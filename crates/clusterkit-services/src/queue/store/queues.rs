@@ -342,8 +342,9 @@ impl QueueStore {
     /// Fails if a partition doesn't respond in time ([`ServiceError::Query`]).
     pub async fn queues(&self, options: &RequestOptions) -> Result<BTreeMap<QueueName, QueueStatus>> {
         let count = self.data.partition_count().ok_or(QueryError::NoPartition)?;
-        let of = |partition| self.queues_of(PartitionId(partition), options);
-        let mut found = stream::iter(0..count).map(of).buffer_unordered(PARTITIONS_AT_ONCE_MAX);
+        let mut found = stream::iter(0..count)
+            .map(|partition| self.queues_of(PartitionId(partition), options))
+            .buffer_unordered(PARTITIONS_AT_ONCE_MAX);
         let (mut queues, mut lanes) = (BTreeMap::new(), Vec::new());
         while let Some(some) = found.next().await {
             let (partition, some) = some?;
