@@ -189,8 +189,8 @@ pub enum InvalidBytes {
 /// Returns true if a name has 1 to `bytes_max` bytes: ASCII letters, digits and `others`.
 #[must_use]
 pub fn is_name(name: &str, bytes_max: usize, others: &[u8]) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || others.contains(&byte);
-    (1..=bytes_max).contains(&name.len()) && name.bytes().all(is_allowed)
+    (1..=bytes_max).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || others.contains(&byte))
 }
 
 /// Implements the shared traits of names and ids: text that `new` checks.

@@ -57,9 +57,12 @@ impl Admin {
     ///
     /// [`Error::InvalidArgument`] if the URL, the token or the certificates are invalid.
     pub fn with_options(url: &str, options: &Options) -> Result<Self, Error> {
-        let invalid =
-            || Error::invalid(format!("invalid node URL {url:?}; use a URL as in http://127.0.0.1:8080"));
-        let addr = authority(url).ok_or_else(invalid)?.to_string();
+        let Some(authority) = authority(url) else {
+            return Err(Error::invalid(format!(
+                "invalid node URL {url:?}; use a URL as in http://127.0.0.1:8080"
+            )));
+        };
+        let addr = authority.to_string();
         Ok(Self {
             http: Http::new(&[url.to_owned()], options, ADMIN_CONNECT_TIMEOUT)?,
             addr,

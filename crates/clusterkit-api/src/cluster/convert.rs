@@ -21,16 +21,16 @@ impl From<&topology::Cluster> for Cluster {
 impl From<&topology::Cluster> for HashConfig {
     fn from(cluster: &topology::Cluster) -> Self {
         let (hash, partition_count) = (cluster.config.key_hash, cluster.config.partition_count);
-        let sample = |key: &str| HashSample {
+        let samples = SAMPLE_KEYS.map(|key| HashSample {
             key: key.to_owned(),
             partition: hash.partition_of(key.as_bytes(), partition_count).0,
-        };
+        });
         Self {
             algorithm: hash.as_str().to_owned(),
             partition_count,
             slot_count: (hash == KeyHash::Crc16Slots).then_some(SLOT_COUNT),
             key_tags: true,
-            samples: SAMPLE_KEYS.map(sample).into(),
+            samples: samples.into(),
         }
     }
 }
@@ -79,12 +79,15 @@ impl Partition {
     /// Describes the partition `record` of `topology`.
     #[must_use]
     pub fn new(topology: &topology::Topology, record: &topology::Partition) -> Self {
-        let replica = |replica: &topology::ReplicaPlacement| Replica {
+        let replicas = record.replicas.iter().map(|replica| Replica {
             node: replica.node.to_string(),
             uid: replica.uid.0,
             lapses: replica.out_of_sync_count,
-        };
-        let movement = |movement| Movement::new(movement, record.hook_awaited_by_move());
+        });
+        let movement = record
+            .replica_move
+            .as_ref()
+            .map(|movement| Movement::new(movement, record.hook_awaited_by_move()));
         Self {
             id: record.id.0,
             name: record.id.to_string(),
@@ -92,11 +95,11 @@ impl Partition {
             epoch: record.epoch.0,
             origin: record.origin.as_str().to_owned(),
             leader: record.leader.as_ref().map(ToString::to_string),
-            replicas: record.replicas.iter().map(replica).collect(),
+            replicas: replicas.collect(),
             in_sync: record.in_sync.iter().map(ToString::to_string).collect(),
             min_in_sync: record.min_in_sync,
             transfer: record.transfer_target.as_ref().map(ToString::to_string),
-            movement: record.replica_move.as_ref().map(movement),
+            movement,
             overrun: record.overrun.as_ref().map(Hook::from),
             health: topology.partition_health(record).as_str().to_owned(),
         }
@@ -107,16 +110,16 @@ impl Health {
     /// Describes the health of the cluster with this topology. All interfaces show the same sentence.
     #[must_use]
     pub fn new(health: &topology::Health, topology: &topology::Topology) -> Self {
-        let reason = |reason: &topology::HealthReason| Reason {
+        let reasons = health.reasons.iter().map(|reason| Reason {
             code: reason.code().to_owned(),
             severity: reason.severity().as_str().to_owned(),
             message: reason.to_string(),
-        };
+        });
         let members = topology.nodes.values().filter(|node| node.status() != topology::NodeStatus::Left);
         Self {
             state: health.state.as_str().to_owned(),
             sentence: sentence(health, members.count(), topology.partitions.len()),
-            reasons: health.reasons.iter().map(reason).collect(),
+            reasons: reasons.collect(),
         }
     }
 }

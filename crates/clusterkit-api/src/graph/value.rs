@@ -168,8 +168,8 @@ impl PropertyValue {
                 Self::Array(values.into())
             }
             Ipld::Map(values) => {
-                let value = |(name, value): (String, Ipld)| Some((name, Self::of_ipld(value)?));
-                Self::Map(values.into_iter().map(value).collect::<Option<_>>()?)
+                let entries = values.into_iter().map(|(name, value)| Some((name, Self::of_ipld(value)?)));
+                Self::Map(entries.collect::<Option<_>>()?)
             }
         })
     }
@@ -233,8 +233,10 @@ impl<'de> Visitor<'de> for OfJson {
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<PropertyValue, E> {
-        let wrong = |_| E::custom(format!("integer {number} is too large; use at most {}", i64::MAX));
-        number.try_into().map(PropertyValue::Int).map_err(wrong)
+        number
+            .try_into()
+            .map(PropertyValue::Int)
+            .map_err(|_| E::custom(format!("integer {number} is too large; use at most {}", i64::MAX)))
     }
 
     fn visit_f64<E>(self, number: f64) -> Result<PropertyValue, E> {

@@ -136,12 +136,12 @@ impl Kv {
         if let [part] = parts.as_slice() {
             return vec![self.put(&part.key, part.value.clone()).await];
         }
-        let put = |part: &Part| KvOperation::new(KvOperationKind::Put, &part.key).value(&part.value);
+        let puts =
+            parts.iter().map(|part| KvOperation::new(KvOperationKind::Put, &part.key).value(&part.value));
         let target = Target::key(&parts[0].key);
         let call =
             self.scope.call(Method::POST, self.write_query(None).after(BATCH), CallKind::Write, target);
-        let version = |result: KvResult| result.written.version.map(Version);
-        let versions = self.batch(call, parts.iter().map(put).collect(), version).await;
+        let versions = self.batch(call, puts.collect(), |result| result.written.version.map(Version)).await;
         versions.unwrap_or_else(|error| vec![Err(error); parts.len()])
     }
 
@@ -159,11 +159,11 @@ impl Kv {
         if results.len() != count {
             return Err(Error::protocol(ProtocolFault::ResultCount, &reply.request_id));
         }
-        let parse = |mut result: KvResult| match result.error.take() {
+        let parsed = results.into_iter().map(|mut result| match result.error.take() {
             Some(error) => Err(refused(error, &reply.request_id)),
             None => parse(result).ok_or_else(|| reply.malformed()),
-        };
-        Ok(results.into_iter().map(parse).collect())
+        });
+        Ok(parsed.collect())
     }
 
     /// Returns the group of a read. Keys with the same leader are read together, linearizably. With

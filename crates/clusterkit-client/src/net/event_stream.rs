@@ -138,8 +138,10 @@ impl Shared {
         self.nodes.responded(addr);
         if response.status() == StatusCode::OK {
             let mut stream = EventStream::new(response.into_body());
-            let empty = || AttemptError::Lost(BoxError::from("the stream is empty").into());
-            let first = stream.next().await.ok_or_else(empty)?;
+            let first = stream
+                .next()
+                .await
+                .ok_or_else(|| AttemptError::Lost(BoxError::from("the stream is empty").into()))?;
             return Ok(Ok((stream, first)));
         }
         let fault = ProtocolFault::Status(response.status().as_u16());

@@ -187,11 +187,13 @@ pub(super) fn addresses(seeds: &[String]) -> Result<Vec<String>, Error> {
         return Err(Error::invalid("no seeds; pass the public address of at least one node"));
     }
     let detail = "invalid seed; use the public address of a node with its port, as in 10.0.0.1:8080";
-    let address = |seed: &String| {
-        let authority = authority(seed).filter(|authority| authority.port().is_some());
-        authority.map(|authority| authority.to_string()).ok_or_else(|| Error::invalid(detail))
-    };
-    seeds.iter().map(address).collect()
+    seeds
+        .iter()
+        .map(|seed| {
+            let authority = authority(seed).filter(|authority| authority.port().is_some());
+            authority.map(|authority| authority.to_string()).ok_or_else(|| Error::invalid(detail))
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -63,8 +63,9 @@ impl Nodes {
 
     /// Removes the state of addresses that aren't in `addrs`, unless they have requests in progress.
     pub(super) fn keep(&self, addrs: &[String]) {
-        let is_busy = |node: &Node| node.permits.available_permits() < self.requests_max;
-        self.nodes.lock().retain(|addr, node| addrs.contains(addr) || is_busy(node));
+        self.nodes.lock().retain(|addr, node| {
+            addrs.contains(addr) || node.permits.available_permits() < self.requests_max
+        });
     }
 
     fn with<T>(&self, addr: &str, act: impl FnOnce(&mut Node) -> T) -> T {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use clusterkit_api::cluster::{HashConfig, HashSample, Node, Partition, Topology};
+use clusterkit_api::cluster::{HashConfig, Node, Topology};
 use clusterkit_core::hash::KeyHash;
 use clusterkit_core::id::PartitionId;
 
@@ -53,11 +53,11 @@ impl Routes {
         let nodes = topology.nodes.iter();
         let is_dead = |node: &&Node| matches!(node.status.as_str(), "dead" | "stopped");
         let is_member = |node: &&Node| node.status != "left" && !node.public_addr.is_empty();
-        let route = |partition: Partition| Route {
+        let routes = topology.partitions.into_iter().map(|partition| Route {
             epoch: partition.epoch,
             leader: partition.leader,
             holders: partition.replicas.into_iter().map(|replica| replica.node).collect(),
-        };
+        });
         let mut dead: BTreeSet<_> =
             nodes.clone().filter(is_dead).map(|node| node.public_addr.clone()).collect();
         // A new node may have taken over the address of a dead one.
@@ -70,7 +70,7 @@ impl Routes {
             hash: supported_hash(&hash),
             dead,
             nodes: nodes.filter(is_member).map(|node| (node.id.clone(), node.public_addr.clone())).collect(),
-            partitions: topology.partitions.into_iter().map(route).collect(),
+            partitions: routes.collect(),
         })
     }
 
@@ -111,13 +111,16 @@ impl Routes {
 fn supported_hash(config: &HashConfig) -> Option<(KeyHash, u32)> {
     let hash: KeyHash = config.algorithm.parse().ok()?;
     let count = Some(config.partition_count).filter(|count| *count > 0)?;
-    let holds = |sample: &HashSample| hash.partition_of(sample.key.as_bytes(), count).0 == sample.partition;
-    config.samples.iter().all(holds).then_some((hash, count))
+    config
+        .samples
+        .iter()
+        .all(|sample| hash.partition_of(sample.key.as_bytes(), count).0 == sample.partition)
+        .then_some((hash, count))
 }
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_api::cluster::{Cluster, Replica};
+    use clusterkit_api::cluster::{Cluster, HashSample, Partition, Replica};
 
     use super::*;
 

@@ -7,7 +7,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusterkit_api::OperationError;
 use clusterkit_api::codec::millis;
 use clusterkit_api::queue::json::{
     QueueAckJobs, QueueEnqueued, QueueEnqueuedJobs, QueueExtend, QueueHeldJob, QueueLease, QueueLeased,
@@ -160,10 +159,11 @@ impl Queue {
         if results.len() != jobs.len() {
             return Err(Error::protocol(ProtocolFault::ResultCount, &reply.request_id));
         }
-        let refused = |error: OperationError| {
+        let outcomes = results.into_iter().map(|settled| {
+            let Some(error) = settled.error else { return Ok(()) };
             Err(refusal(StatusCode::CONFLICT, operation_problem(error, &reply.request_id), None, false))
-        };
-        Ok(results.into_iter().map(|settled| settled.error.map_or(Ok(()), refused)).collect())
+        });
+        Ok(outcomes.collect())
     }
 
     /// Reports that a job has failed. The job is retried after `delay`; without `delay`, after a delay that
