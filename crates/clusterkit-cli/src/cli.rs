@@ -10,7 +10,6 @@ mod remote;
 
 use std::path::PathBuf;
 
-use clap::builder::PossibleValue;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -506,11 +505,11 @@ fn not_blank(text: &str) -> Result<String, &'static str> {
 fn values<T: ValueEnum>(option: &str) -> String {
     let values: Vec<_> = T::value_variants().iter().filter_map(ValueEnum::to_possible_value).collect();
     let width = values.iter().map(|value| value.get_name().len()).max().unwrap_or_default();
-    let row = |value: &PossibleValue| {
+    let rows = values.iter().map(|value| {
         let meaning = value.get_help().map(ToString::to_string).unwrap_or_default();
         format!("\n  {:<width$}  {meaning}", value.get_name())
-    };
-    format!("Values of {option}:{}", values.iter().map(row).collect::<String>())
+    });
+    format!("Values of {option}:{}", rows.collect::<String>())
 }
 
 /// Returns the name of a value of an option. Requests have the same names.

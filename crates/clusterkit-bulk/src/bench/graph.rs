@@ -85,15 +85,16 @@ impl Load {
             Op::CreateNode => {
                 // The group is counted before its nodes exist, since reads start only after this part.
                 let group = self.groups.fetch_add(1, Ordering::Relaxed);
-                let node = |place: u64| GraphOperation::CreateNode {
-                    id: self.id(group, place),
-                    properties: Properties::from_iter([
-                        ("name".to_owned(), format!("node {group}.{place}").into()),
-                        // Integer properties are signed, so the number must fit into 63 bits.
-                        ("number".to_owned(), PropertyValue::Int((mixed(group ^ place) >> 1) as i64)),
-                    ]),
-                };
-                let nodes: Vec<_> = (0..self.batch).map(node).collect();
+                let nodes: Vec<_> = (0..self.batch)
+                    .map(|place| GraphOperation::CreateNode {
+                        id: self.id(group, place),
+                        properties: Properties::from_iter([
+                            ("name".to_owned(), format!("node {group}.{place}").into()),
+                            // Integer properties are signed, so the number must fit into 63 bits.
+                            ("number".to_owned(), PropertyValue::Int((mixed(group ^ place) >> 1) as i64)),
+                        ]),
+                    })
+                    .collect();
                 Ok(self.graph.execute(&nodes).await?.len() as u32)
             }
             Op::CreateEdge => {

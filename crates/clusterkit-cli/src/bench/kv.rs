@@ -114,6 +114,7 @@ async fn remove(load: &Load) -> Result {
             }
         }
     };
-    let left = |_| Failure::KeysLeft { namespace: NAMESPACE, prefix: prefix.clone() };
-    tokio::time::timeout(REMOVAL_TIMEOUT, removed).await.map_err(left)
+    tokio::time::timeout(REMOVAL_TIMEOUT, removed)
+        .await
+        .map_err(|_| Failure::KeysLeft { namespace: NAMESPACE, prefix: prefix.clone() })
 }

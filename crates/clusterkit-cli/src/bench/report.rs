@@ -20,12 +20,12 @@ pub(super) fn print(reports: &[Report], output: Output) -> Result {
         Output::Json => reports.iter().map(Report::json).collect::<Vec<_>>().join("\n"),
         Output::Table => {
             let has_jobs = reports.iter().any(|report| report.jobs.is_some());
-            let share = |report: &Report| {
+            let shares = reports.iter().filter_map(|report| {
                 let percent = report.share_of_plain? * 100.0;
                 Some(format!("{}: {percent:.0} % of the throughput without TLS and tokens\n", report.op))
-            };
+            });
             let table = columns(if has_jobs { HEAD_OF_JOBS } else { HEAD }, reports.iter().map(report_row));
-            table + &reports.iter().filter_map(share).collect::<String>()
+            table + &shares.collect::<String>()
         }
     })?;
     if let Some(denial) = reports.iter().find_map(|report| report.denial.clone()) {

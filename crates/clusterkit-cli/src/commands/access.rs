@@ -4,8 +4,7 @@ use axum::http::Method;
 use bytes::Bytes;
 use clusterkit::security::JoinToken;
 use clusterkit_api::access::{
-    CertificateAuthority, NewToken, RoleList, RolePermissions, TokenInfo, TokenKind, TokenList, UserList,
-    UserRoles,
+    CertificateAuthority, NewToken, RoleList, RolePermissions, TokenKind, TokenList, UserList, UserRoles,
 };
 use clusterkit_api::cluster::{Changed, Topology};
 use clusterkit_api::text::escaped;
@@ -26,11 +25,11 @@ const SEEDS_MAX: usize = 3;
 pub(crate) async fn role(Sent { command, to }: Sent<cli::Role, Remote>) -> Result {
     match command {
         cli::Role::List => {
-            let text = |list: &RoleList| {
+            show(&to, Method::GET, "/v1/roles", EMPTY, |list: &RoleList| {
                 let rows = list.items.iter().map(|role| [role.name.clone(), role.permissions.join(" ")]);
                 table::columns(["ROLE", "PERMISSIONS"], rows)
-            };
-            show(&to, Method::GET, "/v1/roles", EMPTY, text).await
+            })
+            .await
         }
         cli::Role::Set { name, allow } => {
             let permissions = allow.iter().map(ToString::to_string).collect();
@@ -43,11 +42,11 @@ pub(crate) async fn role(Sent { command, to }: Sent<cli::Role, Remote>) -> Resul
 pub(crate) async fn user(Sent { command, to }: Sent<cli::User, Remote>) -> Result {
     match command {
         cli::User::List => {
-            let text = |list: &UserList| {
+            show(&to, Method::GET, "/v1/users", EMPTY, |list: &UserList| {
                 let rows = list.items.iter().map(|user| [user.name.clone(), user.roles.join(" ")]);
                 table::columns(["USER", "ROLES"], rows)
-            };
-            show(&to, Method::GET, "/v1/users", EMPTY, text).await
+            })
+            .await
         }
         cli::User::Set { name, role } => {
             change(&to, "user", &name, Method::PUT, body(&UserRoles { roles: role }), "set").await
@@ -126,15 +125,15 @@ fn join_command(token: &str, topology: &Topology) -> String {
 }
 
 fn tokens_text(list: &TokenList) -> String {
-    let row = |token: &TokenInfo| {
+    let rows = list.items.iter().map(|token| {
         let purpose = match token.kind {
             TokenKind::User => format!("user {}", token.user.as_deref().unwrap_or_default()),
             TokenKind::Join => "join".to_owned(),
             TokenKind::JoinOnce => "join, single use".to_owned(),
         };
         table::row([&token.id, &purpose, &token.created_at, &table::or_dash(token.expires_at.as_ref())])
-    };
-    table::columns(["ID", "FOR", "CREATED", "EXPIRES"], list.items.iter().map(row))
+    });
+    table::columns(["ID", "FOR", "CREATED", "EXPIRES"], rows)
 }
 
 /// Changes the role, user or token with a name. `done` describes the result.

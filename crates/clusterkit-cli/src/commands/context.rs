@@ -42,12 +42,14 @@ pub(crate) fn run(command: cli::Context) -> Result {
         cli::Context::List(format) => {
             let all = Contexts::load()?;
             let is_current = |name| all.current.as_ref() == Some(name);
-            let item = |(name, context): (_, &Context)| json!({ "name": name, "url": context.url, "current": is_current(name) });
-            let row = |(name, context): (_, &Context)| {
+            let rows = all.contexts.iter().map(|(name, context)| {
                 table::row([&if is_current(name) { "*" } else { "" }, name, &context.url])
-            };
-            let items: Vec<_> = all.contexts.iter().map(item).collect();
-            let text = table::columns(["CURRENT", "NAME", "URL"], all.contexts.iter().map(row));
+            });
+            let mut items = Vec::new();
+            for (name, context) in &all.contexts {
+                items.push(json!({ "name": name, "url": context.url, "current": is_current(name) }));
+            }
+            let text = table::columns(["CURRENT", "NAME", "URL"], rows);
             return print(format.output(), &json!({ "items": items }), |_| text);
         }
         cli::Context::Add { name, url, ca, token_file } => {
@@ -138,8 +140,8 @@ impl Endpoint {
 impl Context {
     /// Replaces the CA and the token, if new ones are given.
     fn with(self, ca: Option<&Path>, token: Option<String>) -> Result<Self> {
-        let read = |file: &Path| fs::read_to_string(file).map_err(Failure::file("read", file));
-        Ok(Self { url: self.url, ca: ca.map(read).transpose()?.or(self.ca), token: token.or(self.token) })
+        let ca = ca.map(|file| fs::read_to_string(file).map_err(Failure::file("read", file))).transpose()?;
+        Ok(Self { url: self.url, ca: ca.or(self.ca), token: token.or(self.token) })
     }
 
     /// Returns the certificates that nodes are verified with. A founding token contains one.

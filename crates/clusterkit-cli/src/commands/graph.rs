@@ -34,23 +34,33 @@ pub(crate) async fn run(Sent { command, to }: Sent<Graph>) -> Result {
     let to = &to;
     match command {
         Graph::Create { properties, id } => {
-            let text = |made: &ChangedElement| format!("{} is created, cid {}", made.id, made.cid);
-            show(to, Method::POST, "/v1/graph/nodes", body(&NewGraphNode { id, properties }), text).await
+            let node = NewGraphNode { id, properties };
+            show(to, Method::POST, "/v1/graph/nodes", body(&node), |made: &ChangedElement| {
+                format!("{} is created, cid {}", made.id, made.cid)
+            })
+            .await
         }
         Graph::Link { from, label, node, properties } => {
             let ends = format!("from {from} to {node}");
             let edge = NewGraphEdge { id: None, label, from, to: node, properties };
-            let text = |made: &ChangedElement| format!("edge {} goes {ends}", made.id);
-            show(to, Method::POST, "/v1/graph/edges", body(&edge), text).await
+            show(to, Method::POST, "/v1/graph/edges", body(&edge), |made: &ChangedElement| {
+                format!("edge {} goes {ends}", made.id)
+            })
+            .await
         }
         Graph::Get(options) => get(&options, to).await,
         Graph::Set { id, properties, edge } => {
-            let text = |changed: &ChangedElement| format!("{} is changed, cid {}", changed.id, changed.cid);
-            show(to, Method::PUT, &address(&id, edge), body(&GraphProperties { properties }), text).await
+            let properties = GraphProperties { properties };
+            show(to, Method::PUT, &address(&id, edge), body(&properties), |changed: &ChangedElement| {
+                format!("{} is changed, cid {}", changed.id, changed.cid)
+            })
+            .await
         }
         Graph::Delete(OneElement { id, edge }) => {
-            let text = |gone: &ChangedElement| format!("{} is removed", gone.id);
-            show(to, Method::DELETE, &address(&id, edge), EMPTY, text).await
+            show(to, Method::DELETE, &address(&id, edge), EMPTY, |gone: &ChangedElement| {
+                format!("{} is removed", gone.id)
+            })
+            .await
         }
         Graph::Walk { id, depth, edges } => {
             let walk =
@@ -80,13 +90,16 @@ fn address(id: &ElementId, is_edge: bool) -> String {
 async fn get(OneElement { id, edge }: &OneElement, to: &KvRemote) -> Result {
     let path = address(id, *edge);
     if *edge {
-        let text = |Edge { id, cid, label, from, to, properties }: &Edge| {
+        return show(to, Method::GET, &path, EMPTY, |edge: &Edge| {
+            let Edge { id, cid, label, from, to, properties } = edge;
             described(&[("id", id), ("cid", cid), ("label", label), ("from", from), ("to", to)], properties)
-        };
-        return show(to, Method::GET, &path, EMPTY, text).await;
+        })
+        .await;
     }
-    let text = |node: &Node| described(&[("id", &node.id), ("cid", &node.cid)], &node.properties);
-    show(to, Method::GET, &path, EMPTY, text).await
+    show(to, Method::GET, &path, EMPTY, |node: &Node| {
+        described(&[("id", &node.id), ("cid", &node.cid)], &node.properties)
+    })
+    .await
 }
 
 fn described(own: &[(&str, &dyn Display)], properties: &Properties) -> String {
@@ -174,20 +187,22 @@ async fn query(query: Option<String>, explain: bool, to: &KvRemote) -> Result {
 async fn index(command: GraphIndex, to: &KvRemote) -> Result {
     let (OneIndex { property, label }, path, sentence) = match command {
         GraphIndex::List => {
-            let text = |found: &GraphIndexes| {
+            return show(to, Method::GET, "/v1/graph/indexes", EMPTY, |found: &GraphIndexes| {
                 let rows = found.indexes.iter().map(|index| {
                     let state = if index.made { "ready" } else { "building" };
                     row([&index.label.as_deref().unwrap_or("nodes"), &index.property, &state])
                 });
                 table::columns(["OF", "PROPERTY", "STATE"], rows)
-            };
-            return show(to, Method::GET, "/v1/graph/indexes", EMPTY, text).await;
+            })
+            .await;
         }
         GraphIndex::Create(options) => (options, "/v1/graph/indexes", "is being built"),
         GraphIndex::Delete(options) => (options, "/v1/graph/indexes/delete", "is deleted"),
     };
-    let text = |index: &PropertyIndex| format!("the index of {} {sentence}", index.property);
-    show(to, Method::POST, path, body(&PropertyIndex { label, property }), text).await
+    show(to, Method::POST, path, body(&PropertyIndex { label, property }), |index: &PropertyIndex| {
+        format!("the index of {} {sentence}", index.property)
+    })
+    .await
 }
 
 async fn stats(to: &KvRemote) -> Result {

@@ -93,11 +93,13 @@ impl Ledger {
     /// Returns the longest wait of an acknowledged write since `from`, for each of the partitions that had
     /// one.
     pub(super) fn waits(&self, partitions: impl IntoIterator<Item = u32>, from: Instant) -> Vec<Duration> {
-        let longest = |partition: u32| {
-            let later = self.acks.iter().filter(|ack| ack.partition == partition && ack.at > from);
-            later.map(|ack| ack.at - ack.due.max(from)).max()
-        };
-        partitions.into_iter().filter_map(longest).collect()
+        partitions
+            .into_iter()
+            .filter_map(|partition| {
+                let later = self.acks.iter().filter(|ack| ack.partition == partition && ack.at > from);
+                later.map(|ack| ack.at - ack.due.max(from)).max()
+            })
+            .collect()
     }
 
     /// Reads all keys, and compares them with the recorded writes. A write with an even number has set a new key, the others

@@ -129,8 +129,8 @@ fn arguments(plan: &NodePlan, options: &ClusterOptions) -> Vec<String> {
 /// since they are probably set in the shell, too, and the node must ignore them.
 fn by_hand(program: &Path, arguments: &[String]) -> String {
     let names = environment::names();
-    let is_set = |name: &&String| std::env::var_os(name).is_some();
-    let unset: Vec<_> = names.iter().filter(is_set).flat_map(|name| ["-u", name]).collect();
+    let unset: Vec<_> =
+        names.iter().filter(|name| std::env::var_os(name).is_some()).flat_map(|name| ["-u", name]).collect();
     let program = program.to_string_lossy();
     let env = (!unset.is_empty()).then_some("env");
     let words = env.into_iter().chain(unset).chain([&*program]);

@@ -22,9 +22,11 @@ pub(crate) async fn run(Sidecar { socket, in_memory, node }: Sidecar) -> Result 
     }
     let (Prepared { builder, listeners, http_local, format, hangups }, mut stop_requests) =
         prepare(&config, &parent).await?;
-    let unusable =
-        |source| Failure::Listen { option: "--socket", addr: socket.display().to_string(), source };
-    let sidecar = clusterkit_server::Sidecar::listen(&socket).map_err(unusable)?;
+    let sidecar = clusterkit_server::Sidecar::listen(&socket).map_err(|source| Failure::Listen {
+        option: "--socket",
+        addr: socket.display().to_string(),
+        source,
+    })?;
     tracing::info!(socket = %socket.display(), "waiting for the program to attach");
     tokio::select! {
         () = sidecar.attached() => {}

@@ -93,9 +93,9 @@ pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
         let read = value_name(&options.freshness.read);
         let read =
             if options.freshness.read == ReadMode::Linearizable { vec![] } else { vec!["--read", &read] };
-        let at =
+        let resume_command =
             |words: &[&str]| command("export", &options.prefix.to_string(), &[words, &read].concat(), to);
-        resumable(failure, |failure| sink.resume(at).filter(|_| !failure.is_invalid_argument()))
+        resumable(failure, |failure| sink.resume(resume_command).filter(|_| !failure.is_invalid_argument()))
     })?;
     match sink.file {
         Some(_) => progress.report()?,

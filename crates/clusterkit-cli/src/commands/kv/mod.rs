@@ -10,7 +10,7 @@ mod watch;
 use std::io::{self, Write};
 
 use axum::http::{HeaderMap, HeaderName, Method, Request, header};
-use clusterkit_api::kv::json::{KvDeleted, KvEntry, KvPage, KvTtl, KvWritten};
+use clusterkit_api::kv::json::{KvDeleted, KvPage, KvTtl, KvWritten};
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
 use clusterkit_api::text::{Query, counted, from_base64, key_path, text_or_base64, to_base64};
 use serde_json::{Value, json};
@@ -30,11 +30,12 @@ pub(crate) async fn run(Sent { command, to }: Sent<Kv>) -> Result {
         Kv::Del { key: Some(key), if_version, .. } => delete(&key, if_version, to).await,
         Kv::Del { key: None, prefix, all, .. } => {
             let query = Query::new().bytes("prefix", prefix.unwrap_or_default().as_bytes());
-            let text = |gone: &KvDeleted| format!("{} removed", counted(gone.deleted, "key"));
             let path = query.flag("all", all).after("/v1/kv");
             let deleted =
                 Target::new(to)?.long_request(Method::DELETE, &path, EMPTY, "removing keys").await?;
-            print(to.remote.output(), &deleted, text)
+            print(to.remote.output(), &deleted, |gone: &KvDeleted| {
+                format!("{} removed", counted(gone.deleted, "key"))
+            })
         }
         Kv::Scan { prefix, limit, cursor, values } => {
             let query = Query::new().bytes("prefix", prefix.as_bytes()).set("limit", limit);
@@ -180,15 +181,15 @@ pub(super) fn shown(value_base64: &str) -> String {
 }
 
 fn rows(page: &KvPage, has_values: bool) -> String {
-    let cells = |entry: &KvEntry| {
+    let rows = page.items.iter().map(|entry| {
         let key = name(entry.key.as_deref(), entry.key_base64.as_deref());
         let expires = or_dash(entry.expires_at.as_deref());
         let value = entry.value_base64.as_deref().map(shown).unwrap_or_default();
         row([&key, &entry.version, &entry.value_bytes, &expires, &value])
-    };
+    });
     let value_head = if has_values { "VALUE" } else { "" };
     let head = ["KEY", "VERSION", "BYTES", "EXPIRES", value_head];
-    table::columns(head, page.items.iter().map(cells)) + &table::more(page.next_cursor.as_ref())
+    table::columns(head, rows) + &table::more(page.next_cursor.as_ref())
 }
 
 #[cfg(test)]

@@ -111,8 +111,11 @@ impl PartialFile {
     }
 
     fn write(&mut self, lines: &[u8]) -> Result {
-        let wrong = |source| Failure::File { verb: "write", file: beside(&self.file, ".part"), source };
-        self.part.write_all(lines).map_err(wrong)
+        self.part.write_all(lines).map_err(|source| Failure::File {
+            verb: "write",
+            file: beside(&self.file, ".part"),
+            source,
+        })
     }
 }
 

@@ -32,8 +32,10 @@ pub(crate) async fn run(Sent { command, to }: Sent<cli::Queue>) -> Result {
     let to = &to;
     match command {
         cli::Queue::List => {
-            let text = |queues: &Queues| table::columns(HEAD, queues.items.iter().map(cells));
-            show(to, Method::GET, "/v1/queues", EMPTY, text).await
+            show(to, Method::GET, "/v1/queues", EMPTY, |queues: &Queues| {
+                table::columns(HEAD, queues.items.iter().map(cells))
+            })
+            .await
         }
         cli::Queue::Stats(QueueOnly { queue }) => {
             show(to, Method::GET, &path(&queue, ""), EMPTY, properties).await
@@ -62,12 +64,16 @@ pub(crate) async fn run(Sent { command, to }: Sent<cli::Queue>) -> Result {
         cli::Queue::Peek(options) => page(options, false, to).await,
         cli::Queue::Dlq(command) => dlq(command, to).await,
         cli::Queue::Purge(ConfirmedQueue { queue, yes: _ }) => {
-            let text = |done: &QueueRemoved| format!("{} removed", jobs(done.removed));
-            show(to, Method::POST, &path(&queue, "/purge"), EMPTY, text).await
+            show(to, Method::POST, &path(&queue, "/purge"), EMPTY, |done: &QueueRemoved| {
+                format!("{} removed", jobs(done.removed))
+            })
+            .await
         }
         cli::Queue::Delete(ConfirmedQueue { queue, yes: _ }) => {
-            let text = |done: &QueueRemoved| format!("{queue} is removed with {}", jobs(done.removed));
-            show(to, Method::DELETE, &path(&queue, ""), EMPTY, text).await
+            show(to, Method::DELETE, &path(&queue, ""), EMPTY, |done: &QueueRemoved| {
+                format!("{queue} is removed with {}", jobs(done.removed))
+            })
+            .await
         }
         cli::Queue::Move { queue, node } => move_queue(&queue, &node, to).await,
         cli::Queue::Export { queue, dead, freshness } => transfer::export(&queue, dead, freshness, to).await,
@@ -174,10 +180,11 @@ async fn enqueue(options: Enqueue, to: &KvRemote) -> Result {
         idempotency_key: options.key,
         group: options.group,
     };
-    let text = |QueueEnqueued { job_id, duplicate }: &QueueEnqueued| {
+    show(to, Method::POST, &path(&options.queue, "/enqueue"), body(&job), |enqueued: &QueueEnqueued| {
+        let QueueEnqueued { job_id, duplicate } = enqueued;
         format!("{job_id} {}", if *duplicate { "was already added" } else { "is added to the queue" })
-    };
-    show(to, Method::POST, &path(&options.queue, "/enqueue"), body(&job), text).await
+    })
+    .await
 }
 
 /// Formats a payload for display, in one line.
@@ -262,18 +269,20 @@ async fn dlq(command: Dlq, to: &KvRemote) -> Result {
     match command {
         Dlq::List(options) => page(options, true, to).await,
         Dlq::Replay(Dead { queue, jobs }) => {
-            let text = |done: &QueueReplayed| format!("{} requeued", jobs_are(done.replayed));
             let dead = body(&QueueDead { max_jobs: jobs });
             let path = path(&queue, "/dlq/replay");
             let done = Target::new(to)?.long_request(Method::POST, &path, dead, "requeuing jobs").await?;
-            print(to.remote.output(), &done, text)
+            print(to.remote.output(), &done, |done: &QueueReplayed| {
+                format!("{} requeued", jobs_are(done.replayed))
+            })
         }
         Dlq::Purge(Dead { queue, jobs }) => {
-            let text = |done: &QueueRemoved| format!("{} removed", jobs_are(done.removed));
             let dead = body(&QueueDead { max_jobs: jobs });
             let path = path(&queue, "/dlq/purge");
             let done = Target::new(to)?.long_request(Method::POST, &path, dead, "removing jobs").await?;
-            print(to.remote.output(), &done, text)
+            print(to.remote.output(), &done, |done: &QueueRemoved| {
+                format!("{} removed", jobs_are(done.removed))
+            })
         }
     }
 }

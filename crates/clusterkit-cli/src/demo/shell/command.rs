@@ -83,8 +83,10 @@ pub(super) fn parse(line: &str, count: usize) -> Result<Command, InvalidCommand>
         ["kill", text] => Change::Kill(node(text)?),
         ["partition", words @ ..] if !words.is_empty() => {
             let text = words.join(" ");
-            let group = |group: &str| group.split(',').map(str::trim).map(node).collect();
-            let groups: Vec<Vec<usize>> = text.split('|').map(group).collect::<Result<_, _>>()?;
+            let groups: Vec<Vec<usize>> = text
+                .split('|')
+                .map(|group| group.split(',').map(str::trim).map(node).collect())
+                .collect::<Result<_, _>>()?;
             let named = groups.concat();
             let has_repeats = named.iter().enumerate().any(|(at, node)| named[..at].contains(node));
             if has_repeats || groups[0].len() == count {
