@@ -128,8 +128,8 @@ impl Simulation {
     fn check_graphs(&mut self) -> Result<(), String> {
         let end = self.cluster.elapsed() + ANSWER_TIME_MAX;
         for (node, edge, is_expected) in self.graphs.expected() {
-            let names = (node.clone(), edge);
-            let looking = move |found: Node| graph::look(found.graph, names.clone());
+            let node_id = node.clone();
+            let looking = move |found: Node| graph::look(found.graph, node_id.clone(), edge.clone());
             let mut found = self.learn(end, looking.clone())?;
             if is_expected.is_none() && found.0 != found.1 {
                 // A request that had timed out may have taken effect between the two reads, but only once.

@@ -189,7 +189,8 @@ async fn carry_out(graph: GraphStore, ask: Request) -> Response {
 /// Returns whether a graph node and its edge exist.
 pub(crate) async fn look(
     graph: GraphStore,
-    (node, edge): (ElementId, ElementId),
+    node: ElementId,
+    edge: ElementId,
 ) -> Result<(bool, bool), ServiceError> {
     let options = RequestOptions::default();
     let node = graph.node(&node, &options).await?.value.is_some();

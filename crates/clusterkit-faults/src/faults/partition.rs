@@ -111,7 +111,7 @@ fn until_apart(network: &str) -> Result<(), Failure> {
 }
 
 /// Adds or deletes a rule of the router that drops packets.
-fn rule(change: &str, (from, to): (usize, usize)) -> Result<(), Failure> {
+fn rule(change: &str, from: usize, to: usize) -> Result<(), Failure> {
     let (from, to) = (address(from, false), address(to, false));
     run(&format!("ip rule {change} from {from} to {to} blackhole")).map(drop)
 }
@@ -174,9 +174,9 @@ impl Fault for Partition {
         self.shape = Some(shape);
         let cuts = cuts(shape, stage);
         stage.story.tell(format!("{}: packets dropped between {cuts:?}", shape.name()));
-        for cut in cuts {
-            rule("add", cut)?;
-            self.cuts.push(cut);
+        for (from, to) in cuts {
+            rule("add", from, to)?;
+            self.cuts.push((from, to));
         }
         if self.struck.is_multiple_of(STRIKES_PER_LONG_ONE) {
             thread::sleep(FAILOVER_MAX);
@@ -186,7 +186,7 @@ impl Fault for Partition {
 
     fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
         stage.story.tell("all nodes are connected");
-        self.cuts.drain(..).try_for_each(|cut| rule("del", cut))
+        self.cuts.drain(..).try_for_each(|(from, to)| rule("del", from, to))
     }
 
     /// If both sides have more than one node, two of a partition's three replicas may be on the smaller

@@ -309,8 +309,8 @@ impl World {
             effects.push((effect, machine.digest));
         }
         let end = machine.applied;
-        for (offset, effect) in (first..).zip(effects) {
-            self.check_effect(node, key.partition, offset, effect);
+        for (offset, (effect, digest)) in (first..).zip(effects) {
+            self.check_effect(node, key.partition, offset, effect, digest);
         }
         Some(end)
     }

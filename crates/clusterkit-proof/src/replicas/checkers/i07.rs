@@ -62,7 +62,8 @@ impl World {
         node: usize,
         partition: PartitionId,
         offset: u64,
-        (effect, digest): (Effect, u64),
+        effect: Effect,
+        digest: u64,
     ) {
         if offset >= self.ghosts[partition.index()].end() {
             self.catch_up_with_commit(node, partition);
