@@ -9,15 +9,15 @@ use crate::queue::limits::PAYLOAD_DEPTH_MAX;
 
 /// Returns why a JSON text is not portable.
 pub(crate) fn check(json: &str) -> serde_json::Result<()> {
-    Levels(PAYLOAD_DEPTH_MAX).deserialize(&mut serde_json::Deserializer::from_str(json))
+    DepthLimit(PAYLOAD_DEPTH_MAX).deserialize(&mut serde_json::Deserializer::from_str(json))
 }
 
 /// Reads and drops a value with at most this many levels of arrays and objects. `serde_json` checks the strings and
 /// numbers, which it wouldn't do for `IgnoredAny`.
 #[derive(Clone, Copy)]
-struct Levels(usize);
+struct DepthLimit(usize);
 
-impl Levels {
+impl DepthLimit {
     fn inner<E: Error>(self) -> Result<Self, E> {
         self.0.checked_sub(1).map(Self).ok_or_else(|| {
             E::custom(format_args!("more than {PAYLOAD_DEPTH_MAX} levels of arrays and objects"))
@@ -25,7 +25,7 @@ impl Levels {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Levels {
+impl<'de> DeserializeSeed<'de> for DepthLimit {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -33,7 +33,7 @@ impl<'de> DeserializeSeed<'de> for Levels {
     }
 }
 
-impl<'de> Visitor<'de> for Levels {
+impl<'de> Visitor<'de> for DepthLimit {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

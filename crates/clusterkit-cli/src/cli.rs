@@ -109,13 +109,13 @@ Example:
     Ready(Endpoint),
     /// Show nodes, drain them and remove them from the cluster
     #[command(subcommand)]
-    Node(Sent<Node, Remote>),
+    Node(RemoteCommand<Node, Remote>),
     /// Show partitions, move them, and find the partition of a key
     #[command(subcommand)]
-    Partition(Sent<Partition, Remote>),
+    Partition(RemoteCommand<Partition, Remote>),
     /// Show partitions whose data is on missing disks, and accept the loss
     #[command(subcommand)]
-    DataLoss(Sent<DataLoss, Remote>),
+    DataLoss(RemoteCommand<DataLoss, Remote>),
     /// Make a new cluster from one surviving node after the majority of the nodes is lost for good
     #[command(after_help = "\
 Stop all nodes of the cluster first, then run this command on the machine of the surviving node. Without --yes it only shows \
@@ -128,25 +128,25 @@ Examples:
     Recover(Recover),
     /// Read, write, watch, export and import keys
     #[command(subcommand)]
-    Kv(Sent<Kv>),
+    Kv(RemoteCommand<Kv>),
     /// Create, read and query the nodes and edges of a graph
     #[command(subcommand)]
-    Graph(Sent<Graph>),
+    Graph(RemoteCommand<Graph>),
     /// Add jobs to work queues, process them, and manage queues
     #[command(subcommand)]
-    Queue(Sent<Queue>),
+    Queue(RemoteCommand<Queue>),
     /// Define which permissions users can have
     #[command(subcommand)]
-    Role(Sent<Role, Remote>),
+    Role(RemoteCommand<Role, Remote>),
     /// Create users, and give them roles
     #[command(subcommand)]
-    User(Sent<User, Remote>),
+    User(RemoteCommand<User, Remote>),
     /// Create and revoke the tokens of users and of joining nodes
     #[command(subcommand)]
-    Token(Sent<Token, Remote>),
+    Token(RemoteCommand<Token, Remote>),
     /// Show and replace the certificate authority of the cluster
     #[command(subcommand)]
-    Ca(Sent<Ca, Remote>),
+    Ca(RemoteCommand<Ca, Remote>),
     /// Save the addresses and credentials of clusters, and switch between them
     #[command(subcommand)]
     Context(Context),

@@ -7,7 +7,7 @@ use clusterkit::net::{DirectionFaults, LinkFaults};
 
 /// The directions in which a node is disconnected from all others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cut {
+pub(crate) enum BlockedDirections {
     /// No messages in either direction.
     Both,
     /// The node receives no messages, but the others receive its messages.
@@ -16,7 +16,7 @@ pub(crate) enum Cut {
     Mute,
 }
 
-impl Cut {
+impl BlockedDirections {
     /// Returns the faults that `node` applies to its link to `other` while `victim` is disconnected.
     pub(crate) fn between(self, victim: usize, node: usize, other: usize) -> LinkFaults {
         let is_cut =
@@ -42,22 +42,22 @@ mod tests {
 
     #[test]
     fn both_ends_of_a_link_apply_the_fault() {
-        let check = |cut: Cut, node, other, expect: (bool, bool)| {
+        let check = |cut: BlockedDirections, node, other, expect: (bool, bool)| {
             let faults = cut.between(1, node, other);
             assert_eq!((faults.sending.is_cut, faults.receiving.is_cut), expect, "{cut:?} {node} {other}");
         };
-        check(Cut::Both, 1, 2, (true, true));
-        check(Cut::Both, 2, 1, (true, true));
-        check(Cut::Deaf, 1, 2, (false, true));
-        check(Cut::Deaf, 2, 1, (true, false));
-        check(Cut::Mute, 1, 2, (true, false));
-        check(Cut::Mute, 2, 1, (false, true));
-        check(Cut::Both, 2, 3, (false, false));
+        check(BlockedDirections::Both, 1, 2, (true, true));
+        check(BlockedDirections::Both, 2, 1, (true, true));
+        check(BlockedDirections::Deaf, 1, 2, (false, true));
+        check(BlockedDirections::Deaf, 2, 1, (true, false));
+        check(BlockedDirections::Mute, 1, 2, (true, false));
+        check(BlockedDirections::Mute, 2, 1, (false, true));
+        check(BlockedDirections::Both, 2, 3, (false, false));
     }
 
     #[test]
     fn a_line_can_be_parsed_again() {
-        let links = BTreeMap::from([("127.0.0.1:7000".to_owned(), Cut::Deaf.between(1, 1, 2))]);
+        let links = BTreeMap::from([("127.0.0.1:7000".to_owned(), BlockedDirections::Deaf.between(1, 1, 2))]);
         let line = line(&links);
         assert_eq!((line.lines().count(), read(line.as_bytes())), (1, Some(links)));
         assert_eq!(read(b"\n"), None);

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::commands::status::has_controller;
 use crate::dev::child::{ClusterOptions, NodeProcess};
-use crate::dev::layout::{ANY_PORT, Home, NodePlan, plan};
+use crate::dev::layout::{ANY_PORT, ClusterDir, NodePlan, plan};
 use crate::failure::{EXIT_FAILED, Failure, Result};
 use crate::faults;
 use crate::terminal::Signals;
@@ -54,7 +54,7 @@ pub(crate) struct LocalCluster {
     /// The public URLs of all nodes, which change when nodes are added.
     pub(crate) urls: watch::Sender<Vec<String>>,
     // Must be the last field: the directory is deleted after all processes have ended.
-    pub(crate) home: Home,
+    pub(crate) home: ClusterDir,
 }
 
 impl LocalCluster {
@@ -63,7 +63,7 @@ impl LocalCluster {
     pub(crate) async fn start(options: &ClusterOptions) -> Result<Self> {
         let mut starts = 1;
         loop {
-            let mut cluster = Self::spawn(Home::open(None)?, ANY_PORT, options.clone())?;
+            let mut cluster = Self::spawn(ClusterDir::open(None)?, ANY_PORT, options.clone())?;
             match cluster.until_whole().await {
                 Err(failure) if failure.is_port_conflict() && starts < STARTS_MAX => starts += 1,
                 outcome => return outcome.map(|()| cluster),
@@ -72,7 +72,7 @@ impl LocalCluster {
     }
 
     /// Starts the processes of a cluster.
-    pub(crate) fn spawn(home: Home, first: &str, mut options: ClusterOptions) -> Result<Self> {
+    pub(crate) fn spawn(home: ClusterDir, first: &str, mut options: ClusterOptions) -> Result<Self> {
         let plans = plan(&home.path, options.count, first)?;
         options.seeds = plans.iter().map(|plan| plan.node_addr.clone()).collect();
         let urls = watch::Sender::new(plans.iter().map(NodePlan::url).collect());

@@ -44,10 +44,10 @@ pub(crate) fn print_to_reader(text: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// Writes `text` and a line break to standard error, in place of a [`Meter`]. Unlike `eprintln!`, it doesn't panic if nobody
+/// Writes `text` and a line break to standard error, in place of a [`StderrProgress`]. Unlike `eprintln!`, it doesn't panic if nobody
 /// can read them.
 pub(crate) fn note(text: &str) {
-    Meter::default().show("");
+    StderrProgress::default().show("");
     drop(writeln!(io::stderr(), "{text}"));
 }
 
@@ -69,11 +69,11 @@ impl Signals {
 /// A progress line on standard output that is updated in place. When it is dropped, the line ends, so that further
 /// output starts on a new one.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct StdoutProgress {
     shown: String,
 }
 
-impl Progress {
+impl StdoutProgress {
     /// Replaces the line on a terminal. Otherwise, prints a new line if the text has changed.
     pub(crate) fn show(&mut self, line: &str) -> io::Result<()> {
         if line == self.shown {
@@ -89,7 +89,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for StdoutProgress {
     fn drop(&mut self) {
         if is_terminal() && !self.shown.is_empty() {
             drop(print(""));
@@ -100,11 +100,11 @@ impl Drop for Progress {
 /// A progress line on standard error that is updated in place, and removed when this value is dropped. It is
 /// only shown on terminals, and write errors are ignored.
 #[derive(Debug, Default)]
-pub(crate) struct Meter {
+pub(crate) struct StderrProgress {
     is_shown: bool,
 }
 
-impl Meter {
+impl StderrProgress {
     pub(crate) fn show(&mut self, line: &str) {
         let mut out = io::stderr().lock();
         if out.is_terminal() {
@@ -114,7 +114,7 @@ impl Meter {
     }
 }
 
-impl Drop for Meter {
+impl Drop for StderrProgress {
     fn drop(&mut self) {
         if self.is_shown {
             self.show("");

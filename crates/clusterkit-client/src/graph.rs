@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::error::Error;
-use crate::net::{Call, CallKind, Target};
+use crate::net::{Call, CallKind, CallTarget};
 use crate::options::Read;
 use crate::scope::Scope;
 
@@ -50,7 +50,7 @@ impl Graph {
     /// - [`Error::InvalidArgument`]: an operation is invalid, or the ids are in several partitions.
     pub async fn execute(&self, operations: &[GraphOperation]) -> Result<Vec<ChangedElement>, Error> {
         let Some(first) = operations.first() else { return Ok(Vec::new()) };
-        let target = Target::key(first.id().as_str().as_bytes());
+        let target = CallTarget::key(first.id().as_str().as_bytes());
         let call = self.call(Method::POST, "/v1/graph/operations", CallKind::Write, target);
         let call = call.json(&Execute { operations: operations.to_vec() });
         Ok(self.scope.json::<GraphExecuted>(&call).await?.changed)
@@ -83,7 +83,7 @@ impl Graph {
     /// mistake, and [`Error::TooLarge`] if the query or its result is too large.
     pub async fn query(&self, query: &Value) -> Result<GraphResults, Error> {
         let kind = CallKind::Read(Read::Linearizable);
-        self.scope.json(&self.call(Method::POST, "/v1/graph/query", kind, Target::Any).json(query)).await
+        self.scope.json(&self.call(Method::POST, "/v1/graph/query", kind, CallTarget::Any).json(query)).await
     }
 
     /// Compares the outgoing with the incoming edges of a namespace, to detect inconsistencies. Reads all
@@ -94,17 +94,17 @@ impl Graph {
     /// See [`Graph`].
     pub async fn check(&self) -> Result<GraphCheck, Error> {
         let kind = CallKind::Read(Read::Linearizable);
-        self.scope.json(&self.call(Method::GET, "/v1/graph/check", kind, Target::Any)).await
+        self.scope.json(&self.call(Method::GET, "/v1/graph/check", kind, CallTarget::Any)).await
     }
 
     async fn element<T: DeserializeOwned>(&self, kind: &str, id: &str) -> Result<Option<T>, Error> {
         let path = format!("/v1/graph/{kind}/{}", escaped(id));
-        let target = Target::key(id.as_bytes());
+        let target = CallTarget::key(id.as_bytes());
         let call = self.call(Method::GET, &path, CallKind::Read(Read::Linearizable), target);
         self.scope.run(&call).await?.unless_missing().map(|reply| reply.json()).transpose()
     }
 
-    fn call(&self, method: Method, path: &str, kind: CallKind, target: Target) -> Call {
+    fn call(&self, method: Method, path: &str, kind: CallKind, target: CallTarget) -> Call {
         self.scope.call(method, self.scope.query().after(path), kind, target)
     }
 }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::net::{Call, CallKind, Reply, Target};
+use crate::net::{Call, CallKind, CallTarget, Reply};
 
 /// The namespace of a service, and the deadline of calls.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ impl Scope {
     }
 
     /// Returns a call with the deadline of this scope. `path` must include the [`query`](Self::query).
-    pub(crate) fn call(&self, method: Method, path: String, kind: CallKind, target: Target) -> Call {
+    pub(crate) fn call(&self, method: Method, path: String, kind: CallKind, target: CallTarget) -> Call {
         Call::new(method, path, kind, target, self.deadline)
     }
 

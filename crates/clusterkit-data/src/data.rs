@@ -46,9 +46,9 @@ use crate::router::Router;
 use crate::sessions::NodeSessions;
 use crate::shards::{self, Inbox, Shards};
 use crate::shared::{Shared, Storage};
-use crate::snapshots::{Incoming, SendPermits};
+use crate::snapshots::{IncomingSnapshots, SendPermits};
 use crate::storage::{
-    self, NodeStorage, OpenError, Running, StateOptions, StorageError, log_headroom, state_headroom,
+    self, NodeStorage, OpenError, RunningStorage, StateOptions, StorageError, log_headroom, state_headroom,
     urgent_log_headroom,
 };
 use crate::watch::{Watch, WatchPosition};
@@ -230,7 +230,7 @@ impl Data {
             reporter: OnceLock::new(),
             events: EventHub::default(),
             relays: RemoteEvents::default(),
-            incoming: Incoming::default(),
+            incoming: IncomingSnapshots::default(),
             copy_limiter: RateLimiter::new(options.copy_rate.max(COPY_RATE_MIN)),
             copy_permits: SendPermits::new(),
             salvage_permit: Semaphore::new(1),
@@ -353,7 +353,7 @@ impl Data {
             tracing::warn!(target: "clusterkit::data", ?uids, "found damaged replicas of unknown partitions; they are copied again if they are placed on this node; check the disk");
         }
         let workers = opened.storage.workers(&self.shared.machine, sessions, self.shared.shards.event_sink());
-        let running = Running::start(workers, io).map_err(OpenError::Threads)?;
+        let running = RunningStorage::start(workers, io).map_err(OpenError::Threads)?;
         self.shared.storage.get_or_init(|| Storage::new(running));
         let damaged = opened.recovered.iter().filter(|(_, recovered)| recovered.is_damaged());
         let damaged = damaged.map(|(key, _)| (key.partition, key.uid)).collect();

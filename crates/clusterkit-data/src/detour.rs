@@ -25,13 +25,13 @@ use crate::limits::{PROBE_EVERY, SILENCE_MAX};
 pub(crate) struct Detours {
     /// Links to nodes of the topology that were ever in doubt.
     links: Mutex<BTreeMap<NodeId, Link>>,
-    outdated: watch::Sender<Outdated>,
+    outdated: watch::Sender<OutdatedPartitions>,
     /// The topology that a shard adopted last. Locked while `outdated` changes.
     adopted: Mutex<Option<Arc<Topology>>>,
 }
 
 /// Partitions that have a newer epoch than this node's topology contains.
-pub(crate) type Outdated = BTreeMap<PartitionId, NewerEpoch>;
+pub(crate) type OutdatedPartitions = BTreeMap<PartitionId, NewerEpoch>;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NewerEpoch {
@@ -136,7 +136,7 @@ impl Detours {
 
     /// Returns a receiver that is notified when the record of a partition becomes outdated, and when it no
     /// longer is.
-    pub(crate) fn watch_outdated(&self) -> watch::Receiver<Outdated> {
+    pub(crate) fn watch_outdated(&self) -> watch::Receiver<OutdatedPartitions> {
         self.outdated.subscribe()
     }
 }

@@ -147,11 +147,11 @@ pub(crate) const USER_PREFIX: u8 = b'u';
 /// Read access to the state of a replica.
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    source: Source<'a>,
+    source: StateSource<'a>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Source<'a> {
+enum StateSource<'a> {
     /// A state to which nothing was ever applied.
     Nothing,
     /// A state as it was at one moment.
@@ -163,12 +163,12 @@ impl<'a> View<'a> {
     /// Creates a view of a replica in a store, for tests of a state machine.
     #[must_use]
     pub fn new(store: &'a dyn StateStore, replica: ReplicaKey) -> Self {
-        Self { source: Source::Store(store, replica) }
+        Self { source: StateSource::Store(store, replica) }
     }
 
     /// Creates a view of a state at one moment, or of an empty state if `state` is `None`.
     pub(crate) fn of(state: Option<&'a dyn StateView>) -> Self {
-        Self { source: state.map_or(Source::Nothing, Source::Pinned) }
+        Self { source: state.map_or(StateSource::Nothing, StateSource::Pinned) }
     }
 
     /// Returns the value of a key.
@@ -179,9 +179,9 @@ impl<'a> View<'a> {
     pub fn get(&self, key: &(impl AsRef<[u8]> + ?Sized)) -> Result<Option<Bytes>, StateError> {
         let key = prefixed(key.as_ref());
         match self.source {
-            Source::Nothing => Ok(None),
-            Source::Pinned(state) => state.get(&key),
-            Source::Store(store, replica) => store.get(replica, &key),
+            StateSource::Nothing => Ok(None),
+            StateSource::Pinned(state) => state.get(&key),
+            StateSource::Store(store, replica) => store.get(replica, &key),
         }
     }
 
@@ -202,9 +202,9 @@ impl<'a> View<'a> {
         };
         let inner = Query { start: as_slice(&start), end: as_slice(&end), ..query.clone() };
         let mut found = match self.source {
-            Source::Nothing => RangeResult { entries: Vec::new(), is_complete: true },
-            Source::Pinned(state) => state.range(&inner)?,
-            Source::Store(store, replica) => store.range(replica, &inner)?,
+            StateSource::Nothing => RangeResult { entries: Vec::new(), is_complete: true },
+            StateSource::Pinned(state) => state.range(&inner)?,
+            StateSource::Store(store, replica) => store.range(replica, &inner)?,
         };
         for (key, _) in &mut found.entries {
             *key = key.slice(1..);
@@ -222,13 +222,13 @@ pub struct Transaction<'a> {
     changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Size of the changes by the previous commands, in bytes.
     bytes: usize,
-    effect: Effect,
+    effect: CommandEffect,
     events: Vec<Bytes>,
 }
 
 /// Effect of the command that is being applied.
 #[derive(Debug, Default)]
-struct Effect {
+struct CommandEffect {
     /// Previous value in `changes` of each key that the command changed, in the order of the changes.
     before: Vec<(Bytes, Option<Option<Bytes>>)>,
     bytes: usize,
@@ -236,7 +236,7 @@ struct Effect {
     excess: Option<LimitExceeded>,
 }
 
-impl Effect {
+impl CommandEffect {
     fn note(&mut self, key: &Bytes, value_bytes: usize) {
         // The store's key has a prefix of one byte.
         self.bytes += 1 + key.len() + value_bytes;
@@ -255,7 +255,13 @@ impl<'a> Transaction<'a> {
     /// Creates a transaction without changes, for tests of a state machine.
     #[must_use]
     pub fn new(view: View<'a>) -> Self {
-        Self { view, changes: BTreeMap::new(), bytes: 0, effect: Effect::default(), events: Vec::new() }
+        Self {
+            view,
+            changes: BTreeMap::new(),
+            bytes: 0,
+            effect: CommandEffect::default(),
+            events: Vec::new(),
+        }
     }
 
     /// Returns the value of a key, with the changes of this transaction.

@@ -37,15 +37,15 @@ pub(crate) struct RemoteEvents {
     /// Events that were received from other nodes.
     pub(crate) events: EventHub,
     /// Partitions that are watched through other nodes.
-    watched: watch::Sender<BTreeMap<PartitionId, Watched>>,
-    /// Source of `Watched::number`.
+    watched: watch::Sender<BTreeMap<PartitionId, WatchedPartition>>,
+    /// Source of `WatchedPartition::number`.
     number: AtomicU64,
     /// For each node that requests events from this one: ends its latest request.
     requests: Mutex<BTreeMap<NodeId, CancellationToken>>,
 }
 
 #[derive(Debug, Default)]
-struct Watched {
+struct WatchedPartition {
     /// Number of watches.
     count: usize,
     /// Changes each time the partition is watched again after a pause. A request from before the pause starts
@@ -253,7 +253,7 @@ struct Relay {
     node: ClusterKit,
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedRequest>>,
     /// For each node with open requests: the newest request, and the number of requests.
-    open: BTreeMap<NodeId, Newest>,
+    open: BTreeMap<NodeId, NewestRequest>,
     /// Nodes that couldn't provide the events of a partition, and until when they aren't asked again.
     avoided: BTreeMap<(PartitionId, NodeId), Instant>,
     /// The node that each partition is followed on. The relay keeps a node until that node fails: returning to
@@ -262,11 +262,11 @@ struct Relay {
     number: u64,
 }
 
-/// Partitions, each with its `Watched::number`.
+/// Partitions, each with its `WatchedPartition::number`.
 type Partitions = BTreeSet<(PartitionId, u64)>;
 
 #[derive(Default)]
-struct Newest {
+struct NewestRequest {
     number: u64,
     partitions: Partitions,
     count: usize,
@@ -320,7 +320,7 @@ impl Relay {
         self.number += 1;
         let number = self.number;
         let newest = self.open.entry(source.clone()).or_default();
-        *newest = Newest { number, partitions: partitions.clone(), count: newest.count + 1 };
+        *newest = NewestRequest { number, partitions: partitions.clone(), count: newest.count + 1 };
         let (node, events) = (self.node.clone(), &self.shared.relays.events);
         let mut cursors: Vec<_> =
             partitions.iter().map(|(partition, _)| (*partition, events.position(*partition))).collect();

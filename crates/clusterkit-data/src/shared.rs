@@ -25,8 +25,8 @@ use crate::monitoring::Reporter;
 use crate::relay::RemoteEvents;
 use crate::sessions::NodeSessions;
 use crate::shards::Shards;
-use crate::snapshots::{Incoming, SendPermits};
-use crate::storage::{Running, StorageError, StorageHandles};
+use crate::snapshots::{IncomingSnapshots, SendPermits};
+use crate::storage::{RunningStorage, StorageError, StorageHandles};
 
 /// State that is shared by the engine, the request handlers and the hooks.
 pub(crate) struct Shared {
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     pub(crate) reporter: OnceLock<Reporter>,
     pub(crate) events: EventHub,
     pub(crate) relays: RemoteEvents,
-    pub(crate) incoming: Incoming,
+    pub(crate) incoming: IncomingSnapshots,
     /// Limits the rate at which snapshots are sent.
     pub(crate) copy_limiter: RateLimiter,
     pub(crate) copy_permits: SendPermits,
@@ -63,13 +63,13 @@ pub(crate) struct Shared {
 /// The storage of a node.
 pub(crate) struct Storage {
     /// `None` once the storage is closed.
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<RunningStorage>>,
     /// Cancelled once the directory is unlocked and can be opened again.
     closed: CancellationToken,
 }
 
 impl Storage {
-    pub(crate) fn new(running: Running) -> Self {
+    pub(crate) fn new(running: RunningStorage) -> Self {
         let closed = running.closed.clone();
         Self { running: Mutex::new(Some(running)), closed }
     }

@@ -243,7 +243,7 @@ async fn try_salvage(
 ///
 /// Invariant: at most [`SNAPSHOTS_MAX`] plus [`SNAPSHOTS_URGENT_MAX`], and one per replica.
 #[derive(Default)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshots {
     state: Mutex<IncomingState>,
 }
 
@@ -252,10 +252,10 @@ struct IncomingState {
     /// True once the storage is closing. Nothing more may be opened in it.
     is_closed: bool,
     transfer_last: u64,
-    receiving: BTreeMap<ReplicaKey, Receiving>,
+    receiving: BTreeMap<ReplicaKey, IncomingSnapshot>,
 }
 
-struct Receiving {
+struct IncomingSnapshot {
     from: NodeId,
     transfer: u64,
     header: SnapshotHeader,
@@ -271,7 +271,7 @@ struct StoredChunks {
     count: u64,
 }
 
-impl Incoming {
+impl IncomingSnapshots {
     fn transfer_next(&self) -> u64 {
         let mut state = self.state.lock();
         state.transfer_last += 1;
@@ -290,7 +290,7 @@ impl Incoming {
     /// Abandons snapshots that are outdated, or have received no chunk for too long. Their data takes up disk space,
     /// and they keep other snapshots from being received.
     pub(crate) fn abandon_stale(&self, now: Instant, is_outdated: impl Fn(&SnapshotHeader) -> bool) {
-        let is_stale = |_: &ReplicaKey, receiving: &mut Receiving| {
+        let is_stale = |_: &ReplicaKey, receiving: &mut IncomingSnapshot| {
             now.since(receiving.received_at) >= SNAPSHOT_IDLE_MAX || is_outdated(&receiving.header)
         };
         let stale: Vec<_> = self.state.lock().receiving.extract_if(.., is_stale).collect();
@@ -353,7 +353,7 @@ impl Incoming {
         let Some(snapshots) = shared.storage_handles().map(|storage| storage.snapshots) else { return false };
         let opened = shared.io.run(0, move || snapshots.begin_install(key)).await;
         let Ok(receiver) = opened else { return false };
-        let receiving = Receiving {
+        let receiving = IncomingSnapshot {
             from,
             transfer,
             header,
@@ -410,7 +410,7 @@ impl Incoming {
     }
 
     async fn end(&self, shared: &Arc<Shared>, from: &NodeId, transfer: u64) -> bool {
-        let Some(Receiving { header, digest, chunks, .. }) = self.remove(from, transfer) else {
+        let Some(IncomingSnapshot { header, digest, chunks, .. }) = self.remove(from, transfer) else {
             return false;
         };
         let stored = chunks.lock().await.take();
@@ -418,7 +418,12 @@ impl Incoming {
     }
 
     /// Returns `None` if the transfer was abandoned or replaced.
-    fn update<T>(&self, from: &NodeId, transfer: u64, change: impl FnOnce(&mut Receiving) -> T) -> Option<T> {
+    fn update<T>(
+        &self,
+        from: &NodeId,
+        transfer: u64,
+        change: impl FnOnce(&mut IncomingSnapshot) -> T,
+    ) -> Option<T> {
         self.state
             .lock()
             .receiving
@@ -427,7 +432,7 @@ impl Incoming {
             .map(change)
     }
 
-    fn remove(&self, from: &NodeId, transfer: u64) -> Option<Receiving> {
+    fn remove(&self, from: &NodeId, transfer: u64) -> Option<IncomingSnapshot> {
         let removed = self
             .state
             .lock()
@@ -438,7 +443,7 @@ impl Incoming {
     }
 }
 
-impl Receiving {
+impl IncomingSnapshot {
     fn is_transfer(&self, from: &NodeId, transfer: u64) -> bool {
         self.from == *from && self.transfer == transfer
     }

@@ -32,7 +32,7 @@ pub struct Watch {
     partition: PartitionId,
     /// Position of the next command. `None` if the watch begins now.
     next: Option<WatchPosition>,
-    source: Source,
+    source: EventSource,
     filter: Option<Filter>,
 }
 
@@ -90,7 +90,7 @@ impl From<u64> for WatchPosition {
 }
 
 /// Source of the events, with a receiver that is notified of new ones.
-enum Source {
+enum EventSource {
     Own(watch::Receiver<()>),
     Others { changed: watch::Receiver<()>, _followed: FollowGuard },
 }
@@ -130,7 +130,7 @@ type Events = Vec<(u64, Bytes)>;
 
 impl Watch {
     pub(crate) fn new(shared: Arc<Shared>, partition: PartitionId, next: Option<WatchPosition>) -> Self {
-        let source = Source::Own(shared.events.watch(partition));
+        let source = EventSource::Own(shared.events.watch(partition));
         Self { shared, partition, next, source, filter: None }
     }
 
@@ -233,7 +233,7 @@ impl Watch {
         let skips =
             |filter: &&Filter| self.next.is_some_and(|next| self.hub().skip(self.partition, next, filter));
         let skipping = self.filter.as_ref().filter(skips);
-        let (Source::Own(changed) | Source::Others { changed, .. }) = &mut self.source;
+        let (EventSource::Own(changed) | EventSource::Others { changed, .. }) = &mut self.source;
         let moved =
             topology.wait_for(|topology| relay::is_own(topology, self.partition, node.node_id()) != is_own);
         tokio::select! {
@@ -258,24 +258,24 @@ impl Watch {
     /// Selects the source of the events, and marks its notifications as seen.
     fn listen(&mut self, is_own: bool) {
         match (&mut self.source, is_own) {
-            (Source::Own(changed), true) | (Source::Others { changed, .. }, false) => {
+            (EventSource::Own(changed), true) | (EventSource::Others { changed, .. }, false) => {
                 changed.mark_unchanged();
             }
-            (Source::Others { .. }, true) => {
-                self.source = Source::Own(self.shared.events.watch(self.partition));
+            (EventSource::Others { .. }, true) => {
+                self.source = EventSource::Own(self.shared.events.watch(self.partition));
             }
-            (Source::Own(_), false) => {
+            (EventSource::Own(_), false) => {
                 let changed = self.shared.relays.events.watch(self.partition);
                 let _followed = FollowGuard::begin(&self.shared, self.partition);
-                self.source = Source::Others { changed, _followed };
+                self.source = EventSource::Others { changed, _followed };
             }
         }
     }
 
     fn hub(&self) -> &EventHub {
         match &self.source {
-            Source::Own(_) => &self.shared.events,
-            Source::Others { .. } => &self.shared.relays.events,
+            EventSource::Own(_) => &self.shared.events,
+            EventSource::Others { .. } => &self.shared.relays.events,
         }
     }
 

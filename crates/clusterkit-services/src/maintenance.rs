@@ -50,7 +50,7 @@ pub(crate) struct MaintenanceTask {
 /// was read. The log's clock may differ from the wall clock, so the deadline is stored as an instant of the
 /// local clock.
 #[derive(Debug, Clone, Copy)]
-struct Due {
+struct NextDeadline {
     applied: u64,
     at: Option<Instant>,
 }
@@ -79,7 +79,7 @@ impl MaintenanceTask {
     /// changed, so idle partitions cost nothing.
     pub(crate) async fn run(self, data: &Data) {
         // The value is `None` until the partition was queried for the first time.
-        let mut known: BTreeMap<PartitionId, Option<Due>> = BTreeMap::new();
+        let mut known: BTreeMap<PartitionId, Option<NextDeadline>> = BTreeMap::new();
         let mut full_round_at: Option<Instant> = None;
         let mut seen = None;
         let mut backlog = Backlog::default();
@@ -103,8 +103,9 @@ impl MaintenanceTask {
                     known.entry(partition).or_default();
                 }
             }
-            let has_changed = |partition, due: &Due| data.applied_offset(partition) != Some(due.applied);
-            let is_wanted = |(partition, due): &(&PartitionId, &Option<Due>)| match due {
+            let has_changed =
+                |partition, due: &NextDeadline| data.applied_offset(partition) != Some(due.applied);
+            let is_wanted = |(partition, due): &(&PartitionId, &Option<NextDeadline>)| match due {
                 None => true,
                 Some(due) if due.at.is_some_and(|at| at <= now) => true,
                 Some(due) => (due.at.is_some() || is_full_round) && has_changed(**partition, due),
@@ -144,7 +145,7 @@ impl MaintenanceTask {
 
     /// Reads the next deadline of a partition, and sends one command if work is due. Also returns whether more is due.
     /// Returns `None` if the partition isn't writable or the query fails.
-    async fn visit(&self, data: &Data, partition: PartitionId) -> Option<(PartitionId, Due, bool)> {
+    async fn visit(&self, data: &Data, partition: PartitionId) -> Option<(PartitionId, NextDeadline, bool)> {
         if !data.is_writable(partition) {
             return None;
         }
@@ -155,7 +156,7 @@ impl MaintenanceTask {
         let has_more = left == Some(Duration::ZERO) && self.run_command(data, partition).await;
         // The log's clock may run faster than real time to catch up with the wall clock.
         let at = left.map(|left| data.now() + left * 9 / 10);
-        Some((partition, Due { applied: result.applied, at }, has_more))
+        Some((partition, NextDeadline { applied: result.applied, at }, has_more))
     }
 
     /// Returns true if the command has succeeded and more is due.

@@ -95,19 +95,19 @@ pub fn edge_block(
 }
 
 fn write<const N: usize>(id: &ElementId, properties: &Properties, more: [(&str, &str); N]) -> Bytes {
-    let parts = more.into_iter().map(|(name, text)| (name, Part::Text(text)));
-    let own = [("id", Part::Text(id.as_str())), ("properties", Part::Properties(properties))];
-    let parts: BTreeMap<&str, Part<'_>> = parts.chain(own).collect();
+    let parts = more.into_iter().map(|(name, text)| (name, BlockField::Text(text)));
+    let own = [("id", BlockField::Text(id.as_str())), ("properties", BlockField::Properties(properties))];
+    let parts: BTreeMap<&str, BlockField<'_>> = parts.chain(own).collect();
     serde_ipld_dagcbor::to_vec(&parts).expect("encoding to memory doesn't fail").into()
 }
 
 /// A value in the map of a block.
-enum Part<'a> {
+enum BlockField<'a> {
     Text(&'a str),
     Properties(&'a Properties),
 }
 
-impl Serialize for Part<'_> {
+impl Serialize for BlockField<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Text(text) => serializer.serialize_str(text),

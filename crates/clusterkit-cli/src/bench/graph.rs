@@ -10,7 +10,7 @@ use super::{NAMESPACE, WARM_UP, cluster, finish, part};
 use crate::cli::BenchGraph;
 use crate::failure::{Failure, Result};
 use crate::local_cluster::unless_interrupted;
-use crate::terminal::Meter;
+use crate::terminal::StderrProgress;
 
 /// Runs the benchmark, and prints the results.
 pub(super) async fn measure(options: &BenchGraph) -> Result {
@@ -18,7 +18,7 @@ pub(super) async fn measure(options: &BenchGraph) -> Result {
     let graph = client.graph().namespace(NAMESPACE).map_err(Failure::Load)?;
     let load = Arc::new(Load::new(graph, options.batch));
     let remove = async {
-        let mut meter = Meter::default();
+        let mut meter = StderrProgress::default();
         meter.show("removing the nodes");
         load.remove().await.map_err(Failure::Load)
     };

@@ -13,7 +13,7 @@ use super::{NAMESPACE, WARM_UP, cluster, finish, part};
 use crate::cli::{AckMode, BenchKv, ReadMode, TlsMode};
 use crate::failure::{Failure, Result};
 use crate::local_cluster::unless_interrupted;
-use crate::terminal::Meter;
+use crate::terminal::StderrProgress;
 
 /// Default duration of each part, in seconds.
 const SECONDS_DEFAULT: u64 = 5;
@@ -72,7 +72,7 @@ fn load(options: &BenchKv, client: &Client) -> Result<Arc<Load>> {
 
 /// Returns the reports of each load. Several loads take turns.
 async fn parts<const N: usize>(options: &BenchKv, loads: [&Arc<Load>; N]) -> Result<[Vec<Report>; N]> {
-    let mut meter = Meter::default();
+    let mut meter = StderrProgress::default();
     meter.show("writing the keys");
     for load in loads {
         load.put_keys().await.map_err(Failure::Load)?;
@@ -103,7 +103,7 @@ async fn parts<const N: usize>(options: &BenchKv, loads: [&Arc<Load>; N]) -> Res
 /// Removes all keys of the benchmark, and repeats that until none is found. A single request can be too short
 /// for many keys, and delayed writes of an interrupted load can create keys after the first request.
 async fn remove(load: &Load) -> Result {
-    let (mut meter, prefix) = (Meter::default(), load.prefix());
+    let (mut meter, prefix) = (StderrProgress::default(), load.prefix());
     meter.show("removing the keys");
     let removed = async {
         loop {

@@ -16,7 +16,7 @@ use crate::commands::context;
 use crate::dev::child::ClusterOptions;
 use crate::failure::{Failure, Result};
 use crate::local_cluster::{LocalCluster, unless_interrupted};
-use crate::terminal::Meter;
+use crate::terminal::StderrProgress;
 
 /// Namespace of the data of all benchmarks.
 const NAMESPACE: &str = "bench";
@@ -45,7 +45,7 @@ async fn measure_all(&BenchAll { ref target, seconds, format }: &BenchAll) -> Re
 
 /// Returns a part of a benchmark that shows its progress.
 fn part(target: &BenchTarget, bounds: Bounds) -> Part {
-    let mut meter = Meter::default();
+    let mut meter = StderrProgress::default();
     Part { clients: target.clients, bounds, show: Box::new(move |line| meter.show(line)) }
 }
 
@@ -73,7 +73,7 @@ async fn cluster(
 ) -> Result<(Option<LocalCluster>, Client)> {
     let (fleet, seeds, credentials) = match target.nodes {
         Some(count) => {
-            let mut meter = Meter::default();
+            let mut meter = StderrProgress::default();
             meter.show("starting the cluster");
             let partitions = target.partitions;
             let options = ClusterOptions { count, partitions, founding, ..ClusterOptions::default() };

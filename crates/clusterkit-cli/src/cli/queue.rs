@@ -268,14 +268,14 @@ pub(crate) enum Dlq {
     List(Peek),
     /// Move jobs from the dead-letter queue back to the queue, with all their retries
     #[command(after_help = "Example:\n  clusterkit queue dlq replay emails --jobs 10")]
-    Replay(Dead),
+    Replay(DeadJobs),
     /// Remove jobs from the dead-letter queue
     #[command(after_help = "Example:\n  clusterkit queue dlq purge emails")]
-    Purge(Dead),
+    Purge(DeadJobs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Dead {
+pub(crate) struct DeadJobs {
     /// Name of the queue
     pub(crate) queue: QueueName,
     /// Maximum number of jobs, lane by lane and oldest first [default: all jobs]

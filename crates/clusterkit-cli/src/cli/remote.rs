@@ -55,12 +55,12 @@ pub(crate) struct KvRemote {
 /// A command of the group `C`, and the node that it sends its requests to. Each command of the group has the options `T`
 /// after its own.
 #[derive(Debug)]
-pub(crate) struct Sent<C, T = KvRemote> {
+pub(crate) struct RemoteCommand<C, T = KvRemote> {
     pub(crate) command: C,
     pub(crate) to: T,
 }
 
-impl<C: Subcommand, T: Args> FromArgMatches for Sent<C, T> {
+impl<C: Subcommand, T: Args> FromArgMatches for RemoteCommand<C, T> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut innermost = matches;
         while let Some((_, below)) = innermost.subcommand() {
@@ -75,7 +75,7 @@ impl<C: Subcommand, T: Args> FromArgMatches for Sent<C, T> {
     }
 }
 
-impl<C: Subcommand, T: Args> Subcommand for Sent<C, T> {
+impl<C: Subcommand, T: Args> Subcommand for RemoteCommand<C, T> {
     fn augment_subcommands(group: Command) -> Command {
         C::augment_subcommands(group).mut_subcommands(with_options::<T>)
     }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{EMPTY, admin, body, context, print, table};
-use crate::cli::{self, Remote, Sent};
+use crate::cli::{self, Remote, RemoteCommand};
 use crate::config::environment::JOIN_TOKEN;
 use crate::config::port_of;
 use crate::failure::{Failure, Result};
@@ -22,7 +22,7 @@ use crate::terminal::{note, typed};
 /// Maximum number of seeds in the command for a joining node.
 const SEEDS_MAX: usize = 3;
 
-pub(crate) async fn role(Sent { command, to }: Sent<cli::Role, Remote>) -> Result {
+pub(crate) async fn role(RemoteCommand { command, to }: RemoteCommand<cli::Role, Remote>) -> Result {
     match command {
         cli::Role::List => {
             show(&to, Method::GET, "/v1/roles", EMPTY, |list: &RoleList| {
@@ -39,7 +39,7 @@ pub(crate) async fn role(Sent { command, to }: Sent<cli::Role, Remote>) -> Resul
     }
 }
 
-pub(crate) async fn user(Sent { command, to }: Sent<cli::User, Remote>) -> Result {
+pub(crate) async fn user(RemoteCommand { command, to }: RemoteCommand<cli::User, Remote>) -> Result {
     match command {
         cli::User::List => {
             show(&to, Method::GET, "/v1/users", EMPTY, |list: &UserList| {
@@ -55,7 +55,7 @@ pub(crate) async fn user(Sent { command, to }: Sent<cli::User, Remote>) -> Resul
     }
 }
 
-pub(crate) async fn token(Sent { command, to }: Sent<cli::Token, Remote>) -> Result {
+pub(crate) async fn token(RemoteCommand { command, to }: RemoteCommand<cli::Token, Remote>) -> Result {
     match command {
         cli::Token::List => show(&to, Method::GET, "/v1/tokens", EMPTY, tokens_text).await,
         cli::Token::Create(options) => create_token(options, &to).await,
@@ -63,7 +63,7 @@ pub(crate) async fn token(Sent { command, to }: Sent<cli::Token, Remote>) -> Res
     }
 }
 
-pub(crate) async fn ca(Sent { command, to }: Sent<cli::Ca, Remote>) -> Result {
+pub(crate) async fn ca(RemoteCommand { command, to }: RemoteCommand<cli::Ca, Remote>) -> Result {
     let text = |authority: &CertificateAuthority| authority.certificate.clone();
     match command {
         cli::Ca::Show => show(&to, Method::GET, "/v1/ca", EMPTY, text).await,

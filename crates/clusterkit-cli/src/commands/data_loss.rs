@@ -6,10 +6,10 @@ use clusterkit_api::cluster::{Changed, DataLoss, MissingCopy};
 use clusterkit_api::text::counted;
 
 use super::{admin, print, status, table};
-use crate::cli::{self, Remote, Sent};
+use crate::cli::{self, Remote, RemoteCommand};
 use crate::failure::Result;
 
-pub(crate) async fn run(Sent { command, to }: Sent<cli::DataLoss, Remote>) -> Result {
+pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<cli::DataLoss, Remote>) -> Result {
     match command {
         cli::DataLoss::List => {
             let admin = admin(&to.endpoint)?;

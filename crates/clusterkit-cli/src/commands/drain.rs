@@ -13,7 +13,7 @@ use super::node::print_change;
 use super::{print, table};
 use crate::cli::{Drain, Output};
 use crate::failure::{EXIT_FAILED, EXIT_INTERRUPTED, Failure, Result, is_unreachable};
-use crate::terminal::{self, Progress};
+use crate::terminal::{self, StdoutProgress};
 
 /// Time between two status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -91,7 +91,7 @@ fn result(node: &str, has_left: bool, waits_for: Option<&str>) -> String {
 /// Waits until the node has left, the drain was cancelled, or the node cannot leave. Returns whether the node has
 /// left, and the reason why it cannot leave or why its process cannot end yet.
 async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool, Option<String>)> {
-    let (mut progress, begun) = (Progress::default(), Instant::now());
+    let (mut progress, begun) = (StdoutProgress::default(), Instant::now());
     // The process of the drained node ends when the node has left, so another node has to report that. Requests
     // go to the first node, and to the next one if there is no response.
     let (mut witnesses, mut heard) = (VecDeque::from([admin]), begun);

@@ -20,7 +20,7 @@ use super::failover::KnownNodes;
 use super::table::{self, row};
 use super::transfer::{LineReader, LineWriter, import_lines};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
-use crate::cli::{Freshness, Graph, GraphIndex, KvRemote, OneElement, OneIndex, Sent, value_name};
+use crate::cli::{Freshness, Graph, GraphIndex, KvRemote, OneElement, OneIndex, RemoteCommand, value_name};
 use crate::failure::{Failure, Result};
 
 /// Number of lines that an import reads before it sends them.
@@ -30,7 +30,7 @@ const LINE: &str = "a node or edge from an export";
 /// Sample data: a few people, and the cities where they live.
 const SAMPLE: &str = include_str!("graph/sample.ndjson");
 
-pub(crate) async fn run(Sent { command, to }: Sent<Graph>) -> Result {
+pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<Graph>) -> Result {
     let to = &to;
     match command {
         Graph::Create { properties, id } => {

@@ -31,7 +31,7 @@ use serde_json::json;
 
 use crate::cli::{Endpoint, Format, KvRemote, Output};
 use crate::failure::{Failure, Result};
-use crate::terminal::{self, Meter};
+use crate::terminal::{self, StderrProgress};
 
 /// Timeout of a request whose duration depends on the amount of data. The node limits the request, or each of its steps.
 const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -119,7 +119,7 @@ impl Target {
 
     /// Shows progress until the node has stopped responding to liveness probes. Returns the error of the last probe.
     async fn probe_until_silent(&self, activity: &str) -> Box<FailedAttempts> {
-        let (mut meter, begun) = (Meter::default(), Instant::now());
+        let (mut meter, begun) = (StderrProgress::default(), Instant::now());
         let (mut heard_at, mut missed) = (begun, 0);
         let is_silent = |attempt: &FailedAttempt| {
             matches!(attempt.cause, AttemptError::TimedOut | AttemptError::Unreachable(_))

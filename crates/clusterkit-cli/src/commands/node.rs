@@ -6,14 +6,14 @@ use clusterkit_api::cluster::{Changed, Node, StopCheck};
 use clusterkit_client::{Admin, Error};
 
 use super::{admin, drain, print, status, table};
-use crate::cli::{self, NodeName, Output, Remote, Sent};
+use crate::cli::{self, NodeName, Output, Remote, RemoteCommand};
 use crate::config::Span;
 use crate::failure::{EXIT_FAILED, Failure, Result, is_unreachable};
 
 /// Time between two requests of `stop-check --wait`.
 const STOP_CHECK_PAUSE: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(Sent { command, to }: &Sent<cli::Node, Remote>) -> Result {
+pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node, Remote>) -> Result {
     let (admin, output) = (admin(&to.endpoint)?, to.output());
     match command {
         cli::Node::List => {

@@ -7,10 +7,10 @@ use clusterkit_api::text::counted;
 
 use super::table::{self, or_dash, row};
 use super::{admin, print, status};
-use crate::cli::{self, KeyText, Remote, Sent};
+use crate::cli::{self, KeyText, Remote, RemoteCommand};
 use crate::failure::Result;
 
-pub(crate) async fn run(Sent { command, to }: &Sent<cli::Partition, Remote>) -> Result {
+pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Partition, Remote>) -> Result {
     let (admin, output) = (admin(&to.endpoint)?, to.output());
     match command {
         cli::Partition::List => print(output, &admin.topology().await?.partitions, |found| rows(found)),

@@ -81,7 +81,7 @@ fn wait_for_quit(ended: &CancellationToken) -> io::Result<()> {
 
 /// Updates the screen. Returns only if the terminal fails.
 async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, snapshot: Snapshot) -> io::Error {
-    let mut source = Source::new(first, snapshot);
+    let mut source = SnapshotSource::new(first, snapshot);
     loop {
         let stale = source.is_stale.then(|| source.snapshot.at.elapsed());
         if let Err(error) = screen.draw(|frame| draw(frame, &source.snapshot, stale)) {
@@ -93,7 +93,7 @@ async fn refresh(mut screen: ratatui::DefaultTerminal, first: Admin, snapshot: S
 }
 
 /// The latest snapshot, and the node that it is from.
-struct Source {
+struct SnapshotSource {
     /// The node that the user gave. It may be a load balancer, which the status doesn't list.
     first: Admin,
     current: Admin,
@@ -106,7 +106,7 @@ struct Source {
     attempts: usize,
 }
 
-impl Source {
+impl SnapshotSource {
     fn new(first: Admin, snapshot: Snapshot) -> Self {
         let known = snapshot.status.clone();
         Self { current: first.clone(), first, snapshot, known, is_stale: false, attempts: 0 }
@@ -273,7 +273,7 @@ mod tests {
         own.nodes.push(NodeStatus { public_addr, ..NodeStatus::default() });
         let first = fake_node(own).await;
         let snapshot = fetch(&first).await.expect("a snapshot");
-        let mut source = Source { is_stale, ..Source::new(first, snapshot) };
+        let mut source = SnapshotSource { is_stale, ..SnapshotSource::new(first, snapshot) };
         source.update().await;
         assert!(source.known.cluster.is_some(), "a starting node doesn't replace the known members");
         source.snapshot.status.node

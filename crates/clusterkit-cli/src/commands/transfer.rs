@@ -14,7 +14,7 @@ use tokio::signal::ctrl_c;
 use super::print;
 use crate::cli::Output;
 use crate::failure::{EXIT_INTERRUPTED, Failure, Result};
-use crate::terminal::{Meter, note};
+use crate::terminal::{StderrProgress, note};
 
 /// Size of the lines at which a batch of an import is full, in bytes. The last line may exceed it.
 const BATCH_BYTES_MAX: usize = 2 << 20;
@@ -47,7 +47,7 @@ pub(super) fn write_export(lines: &[u8]) -> Result {
 
 /// Writes an export to standard output, and shows the number of lines on standard error.
 pub(super) struct LineWriter {
-    meter: Meter,
+    meter: StderrProgress,
     noun: &'static str,
     count: usize,
 }
@@ -55,7 +55,7 @@ pub(super) struct LineWriter {
 impl LineWriter {
     /// `noun` describes a line, as in `job`.
     pub(super) fn new(noun: &'static str) -> Self {
-        Self { meter: Meter::default(), noun, count: 0 }
+        Self { meter: StderrProgress::default(), noun, count: 0 }
     }
 
     /// Writes the lines of a page.
@@ -192,7 +192,7 @@ pub(super) async fn import_lines<T>(
     already: &str,
     output: Output,
 ) -> Result {
-    let (mut meter, mut imported, mut known) = (Meter::default(), 0, 0);
+    let (mut meter, mut imported, mut known) = (StderrProgress::default(), 0, 0);
     loop {
         let lines = input.batch(lines_max, parse).await?;
         if lines.is_empty() {

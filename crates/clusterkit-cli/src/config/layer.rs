@@ -6,7 +6,7 @@ use clap::Args;
 use clusterkit::{KeyHash, Strategy};
 use serde::Deserialize;
 
-use super::value::{self, Cluster, LogFormat, Pair, Role, Size, Span};
+use super::value::{self, ByteSize, Cluster, LogFormat, MetadataEntry, Role, Span};
 
 /// The settings of one source. In a file, the keys are the names of the fields. In the environment, the names
 /// are in capitals after `CK_`. On the command line, they have dashes. A setting that is missing in one
@@ -46,19 +46,19 @@ pub(crate) struct Layer {
     pub(crate) data_dir: Option<PathBuf>,
     /// Size of the memory cache that all partitions share [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
-    pub(crate) cache_size: Option<Size>,
+    pub(crate) cache_size: Option<ByteSize>,
     /// Memory for the requests and responses of all clients, at least 192MiB; one client gets at most half [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
-    pub(crate) request_memory: Option<Size>,
+    pub(crate) request_memory: Option<ByteSize>,
     /// Number of tasks that share the partitions of this node: 1, 2, 4, 8 or 16 [default: half of the cores]
     #[arg(long, value_name = "N")]
     pub(crate) shards: Option<usize>,
     /// Free disk space below which writes that add data are refused [default: 192MiB]
     #[arg(long, value_name = "SIZE")]
-    pub(crate) disk_reserve: Option<Size>,
+    pub(crate) disk_reserve: Option<ByteSize>,
     /// Size of each file of the log, 8MiB to 64MiB; an empty node has three such files [default: 64MiB]
     #[arg(long, value_name = "SIZE")]
-    pub(crate) segment_size: Option<Size>,
+    pub(crate) segment_size: Option<ByteSize>,
     /// Name of the cluster; nodes with another cluster name cannot join [default: clusterkit-cluster]
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster_name: Option<String>,
@@ -108,7 +108,7 @@ pub(crate) struct Layer {
     /// Metadata entry that is displayed with the node; can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = value::pair)]
     #[serde(default, deserialize_with = "value::pairs_of_map")]
-    pub(crate) metadata: Vec<Pair>,
+    pub(crate) metadata: Vec<MetadataEntry>,
     /// Interval between heartbeats [default: 200ms]
     #[arg(long, value_name = "TIME")]
     pub(crate) heartbeat: Option<Span>,
@@ -123,7 +123,7 @@ pub(crate) struct Layer {
     pub(crate) rebalance_delay: Option<Span>,
     /// Maximum rate at which this node sends full copies of partitions, per second [default: 64MiB]
     #[arg(long, value_name = "SIZE")]
-    pub(crate) copy_rate: Option<Size>,
+    pub(crate) copy_rate: Option<ByteSize>,
     /// Maximum time to find and join the cluster before the start fails [default: 2m]
     #[arg(long, value_name = "TIME")]
     pub(crate) join_timeout: Option<Span>,

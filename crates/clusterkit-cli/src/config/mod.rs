@@ -21,7 +21,7 @@ use clusterkit_data::{COPY_RATE_MIN, SHARDS_MAX};
 pub(crate) use self::file::{parse_toml, parse_yaml};
 pub(crate) use self::layer::Layer;
 pub(crate) use self::security::{read_secret, security, text_of_variable};
-pub(crate) use self::value::{Cluster, LogFormat, Role, Size, Span, port_of};
+pub(crate) use self::value::{ByteSize, Cluster, LogFormat, Role, Span, port_of};
 
 /// Default listen address for clients, reachable only from this machine.
 pub(crate) const HTTP_ADDR_DEFAULT: &str = "127.0.0.1:8080";
@@ -123,14 +123,14 @@ fn check(settings: &Layer) -> Result<(), ConfigError> {
             return Err(ConfigError::Address { option, addr: addr.clone() });
         }
     }
-    if settings.segment_size.is_some_and(|Size(bytes)| !SEGMENT_BYTES.contains(&bytes.get())) {
+    if settings.segment_size.is_some_and(|ByteSize(bytes)| !SEGMENT_BYTES.contains(&bytes.get())) {
         return Err(ConfigError::SegmentSize);
     }
     for (option, size, bytes_min) in [
         ("--copy-rate", settings.copy_rate, COPY_RATE_MIN),
         ("--request-memory", settings.request_memory, REQUEST_MEMORY_BYTES_MIN as u64),
     ] {
-        if size.is_some_and(|Size(bytes)| bytes.get() < bytes_min) {
+        if size.is_some_and(|ByteSize(bytes)| bytes.get() < bytes_min) {
             return Err(ConfigError::TooSmall { option, bytes_min });
         }
     }

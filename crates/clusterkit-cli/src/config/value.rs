@@ -34,16 +34,16 @@ impl fmt::Display for Span {
 /// A size above zero with its unit, as in `512KiB`, `64MiB` or `1GiB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Size(pub(crate) NonZeroU64);
+pub(crate) struct ByteSize(pub(crate) NonZeroU64);
 
-impl Size {
+impl ByteSize {
     /// Returns the size in bytes, or the largest possible `usize` if it is too large for one.
     pub(crate) fn in_memory(self) -> usize {
         usize::try_from(self.0.get()).unwrap_or(usize::MAX)
     }
 }
 
-impl FromStr for Size {
+impl FromStr for ByteSize {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, &'static str> {
@@ -87,7 +87,7 @@ macro_rules! deserialize_as_parsed {
         }
     )+};
 }
-deserialize_as_parsed!(Span, Size, Cluster);
+deserialize_as_parsed!(Span, ByteSize, Cluster);
 
 /// Role of the node in the control plane. A learner receives the log, but never votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
@@ -115,17 +115,19 @@ pub(super) fn switch(text: &str) -> Result<bool, &'static str> {
 }
 
 /// One entry of metadata.
-pub(crate) type Pair = (String, String);
+pub(crate) type MetadataEntry = (String, String);
 
 /// Parses a metadata entry, `key=value`.
-pub(crate) fn pair(text: &str) -> Result<Pair, &'static str> {
+pub(crate) fn pair(text: &str) -> Result<MetadataEntry, &'static str> {
     let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
     let (key, value) = pair.ok_or("metadata must be key=value, as in rack=r12")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
 /// Deserializes metadata, which is a map in files.
-pub(super) fn pairs_of_map<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Pair>, D::Error> {
+pub(super) fn pairs_of_map<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<MetadataEntry>, D::Error> {
     Ok(BTreeMap::deserialize(deserializer)?.into_iter().collect())
 }
 
@@ -185,7 +187,7 @@ mod tests {
     #[test]
     fn sizes_need_a_unit_and_are_not_zero() {
         let check = |text: &str, bytes: Option<u64>| {
-            assert_eq!(text.parse::<Size>().ok().map(|Size(size)| size.get()), bytes, "{text}");
+            assert_eq!(text.parse::<ByteSize>().ok().map(|ByteSize(size)| size.get()), bytes, "{text}");
         };
         check("512KiB", Some(512 << 10));
         check("64MiB", Some(64 << 20));

@@ -30,7 +30,7 @@ const DONE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The deliveries of the jobs with the same number. There should be only one such job.
 #[derive(Debug, Default)]
-struct Seen {
+struct JobDeliveries {
     ids: BTreeSet<JobHandle>,
     /// The end of each lease, by lease id.
     leases: BTreeMap<u64, SystemTime>,
@@ -40,7 +40,7 @@ struct Seen {
     is_maybe_done: bool,
 }
 
-impl Seen {
+impl JobDeliveries {
     /// Returns whether the job was delivered after it was done, or while another lease was valid. All times
     /// come from the clock of the partition's log, which does not depend on the leader.
     fn is_wrong(&self) -> bool {
@@ -57,7 +57,7 @@ impl Seen {
 pub(super) struct Workers {
     queues: Vec<Queue>,
     /// The deliveries that the workers have seen, by the number of the job.
-    seen: Arc<Mutex<BTreeMap<u32, Seen>>>,
+    seen: Arc<Mutex<BTreeMap<u32, JobDeliveries>>>,
     tasks: JoinSet<()>,
     stop: CancellationToken,
 }
@@ -88,7 +88,7 @@ impl Workers {
         let (seen, mut verdict) = (self.seen.lock(), Verdict::default());
         for ((_, number), outcome) in &ledger.writes {
             if verdict.count(*outcome) {
-                let is_done = |seen: &Seen| seen.done.is_some() || seen.is_maybe_done;
+                let is_done = |seen: &JobDeliveries| seen.done.is_some() || seen.is_maybe_done;
                 verdict.lost += u64::from(!seen.get(number).is_some_and(is_done));
             }
         }
@@ -114,7 +114,7 @@ async fn until_empty(queues: &[Queue]) {
 }
 
 /// Leases jobs and acknowledges them, except some at their first delivery, as if the worker had crashed.
-async fn work(queue: Queue, seen: Arc<Mutex<BTreeMap<u32, Seen>>>, stop: CancellationToken) {
+async fn work(queue: Queue, seen: Arc<Mutex<BTreeMap<u32, JobDeliveries>>>, stop: CancellationToken) {
     let options = LeaseOptions::default().jobs_max(JOBS_AT_ONCE).visibility(VISIBILITY);
     while !stop.is_cancelled() {
         match queue.ready(WAIT).await {
@@ -158,7 +158,7 @@ mod tests {
         let at = |millis| SystemTime::UNIX_EPOCH + VISIBILITY + Duration::from_millis(millis);
         let check = |leases: &[(u64, u64)], done, expect: bool| {
             let leases = leases.iter().map(|(lease, millis)| (*lease, at(*millis))).collect();
-            let seen = Seen { leases, done, ..Seen::default() };
+            let seen = JobDeliveries { leases, done, ..JobDeliveries::default() };
             assert_eq!(seen.is_wrong(), expect, "{seen:?}");
         };
         check(&[(1, 0)], None, false);

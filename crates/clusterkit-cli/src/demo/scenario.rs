@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::load::HOT;
 use crate::dev::NODES_DEFAULT;
 use crate::failure::{Failure, Result};
-use crate::faults::Cut;
+use crate::faults::BlockedDirections;
 use crate::local_cluster::{LocalCluster, count_led};
 
 /// Minimum number of nodes if one is drained: one more than the default number of replicas.
@@ -29,7 +29,8 @@ const TOKEN_OVERLAP: Duration = Duration::from_secs(2);
 /// Duration for which a node is disconnected: longer than the timeout of a silent connection.
 const CUT_OFF: Duration = Duration::from_secs(6);
 /// The kinds of network partition, used in turn by the trials.
-const CUTS: [Cut; 3] = [Cut::Both, Cut::Deaf, Cut::Mute];
+const CUTS: [BlockedDirections; 3] =
+    [BlockedDirections::Both, BlockedDirections::Deaf, BlockedDirections::Mute];
 
 /// A fault or a planned change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -5,11 +5,11 @@ use std::time::Duration;
 use clusterkit_api::cluster::Topology;
 use clusterkit_api::text::counted;
 
-use super::layout::{Home, NodePlan};
+use super::layout::{ClusterDir, NodePlan};
 use crate::local_cluster::count_led;
 
 /// The topology after the cluster has formed, and the times until then.
-pub(super) struct Formed {
+pub(super) struct FormedCluster {
     pub(super) topology: Topology,
     pub(super) joined: Duration,
     pub(super) led: Duration,
@@ -19,7 +19,7 @@ pub(super) struct Formed {
 type NodeWithPid<'a> = (&'a NodePlan, Option<u32>);
 
 /// Returns the message about a cluster that has formed. `nodes` must not be empty.
-pub(super) fn addresses(home: &Home, nodes: &[NodeWithPid<'_>], formed: &Formed) -> String {
+pub(super) fn addresses(home: &ClusterDir, nodes: &[NodeWithPid<'_>], formed: &FormedCluster) -> String {
     let (first, _) = nodes[0];
     let (url, authority, data) = (first.url(), &first.public_addr, home.path.display());
     let fate = if home.temporary.is_some() { "removed at exit; keep it with --data DIR" } else { "kept" };
@@ -95,14 +95,14 @@ mod tests {
     }
 
     fn banner(nodes: &[NodePlan]) -> String {
-        let home = Home { path: PathBuf::from("data"), temporary: None };
+        let home = ClusterDir { path: PathBuf::from("data"), temporary: None };
         let leader = |index: usize| Some(nodes[index % nodes.len()].id.clone());
         let partition = |index| Partition { leader: leader(index), ..Partition::default() };
         let partitions = (0..64).map(partition).collect();
         let topology = Topology { partitions, replication_factor: Some(3), ..Topology::default() };
         let (joined, led) = (Duration::from_millis(640), Duration::from_millis(90));
         let nodes: Vec<_> = nodes.iter().map(|node| (node, Some(42))).collect();
-        addresses(&home, &nodes, &Formed { topology, joined, led }) + &next_steps(&nodes)
+        addresses(&home, &nodes, &FormedCluster { topology, joined, led }) + &next_steps(&nodes)
     }
 
     #[test]

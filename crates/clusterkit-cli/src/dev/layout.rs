@@ -19,13 +19,13 @@ const NODE_PREFIX: &str = "node-";
 
 /// The directory of the whole cluster.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub(crate) struct ClusterDir {
     pub(crate) path: PathBuf,
     /// Deletes the directory at the end. `None` if the directory is kept, and may have the data of an earlier run.
     pub(super) temporary: Option<TempDir>,
 }
 
-impl Home {
+impl ClusterDir {
     pub(crate) fn open(kept: Option<&Path>) -> Result<Self> {
         if let Some(path) = kept {
             let made = fs::create_dir_all(path).and_then(|()| path.canonicalize());
@@ -126,12 +126,12 @@ mod tests {
 
     use super::*;
 
-    fn holding(names: &[&str]) -> (TempDir, Home) {
+    fn holding(names: &[&str]) -> (TempDir, ClusterDir) {
         let dir = tempfile::tempdir().expect("a directory");
         for name in names {
             fs::create_dir(dir.path().join(name)).expect("made");
         }
-        let home = Home::open(Some(dir.path())).expect("usable");
+        let home = ClusterDir::open(Some(dir.path())).expect("usable");
         (dir, home)
     }
 

@@ -12,9 +12,9 @@ use clusterkit_api::text::counted;
 use clusterkit_client::{Admin, Error};
 use tokio::signal::unix::SignalKind;
 
-use self::banner::Formed;
+use self::banner::FormedCluster;
 use self::child::ClusterOptions;
-use self::layout::{ANY_PORT, FIRST_PUBLIC, Home};
+use self::layout::{ANY_PORT, ClusterDir, FIRST_PUBLIC};
 use crate::cli::Dev;
 use crate::commands::get_request;
 use crate::failure::{Failure, Result};
@@ -36,7 +36,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn run(options: &Dev) -> Result {
     let (mut signals, data) = (stop_signals()?, options.data.as_deref());
     // The nodes are counted before the first attempt, since a failed attempt may leave directories behind.
-    let count = Home::open(data)?.prepare(options.nodes)?;
+    let count = ClusterDir::open(data)?.prepare(options.nodes)?;
     let options = ClusterOptions { count, partitions: options.partitions, ..ClusterOptions::default() };
     let Some(cluster) = start(data, FIRST_PUBLIC, &options, &mut signals).await? else { return Ok(()) };
     terminal::print(&banner::next_steps(&cluster.pids()))?;
@@ -61,7 +61,7 @@ pub(crate) async fn start(
     let mut starts = 1;
     loop {
         let begun = Instant::now();
-        let mut cluster = LocalCluster::spawn(Home::open(data)?, first, options.clone())?;
+        let mut cluster = LocalCluster::spawn(ClusterDir::open(data)?, first, options.clone())?;
         let urls = cluster.urls();
         let formed = tokio::select! {
             formed = wait_until_formed(&urls, begun) => formed.map(Some),
@@ -105,7 +105,7 @@ async fn supervise(mut cluster: LocalCluster, signals: &mut Signals) -> Result {
     cluster.kill_all().await
 }
 
-async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<Formed> {
+async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<FormedCluster> {
     let admins: Vec<_> = urls.iter().map(|url| Admin::new(url)).collect::<Result<_, _>>()?;
     let mut joined = None;
     loop {
@@ -117,7 +117,7 @@ async fn wait_until_formed(urls: &[String], begun: Instant) -> Result<Formed> {
         }
         match (response, joined) {
             (Ok(topology), Some(joined)) if is_whole(&topology) => {
-                return Ok(Formed { topology, joined, led: begun.elapsed().saturating_sub(joined) });
+                return Ok(FormedCluster { topology, joined, led: begun.elapsed().saturating_sub(joined) });
             }
             (response, _) if begun.elapsed() > FORM_TIMEOUT => return Err(not_formed(response)),
             _ => tokio::time::sleep(POLL_INTERVAL).await,

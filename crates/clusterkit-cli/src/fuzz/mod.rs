@@ -20,7 +20,7 @@ use clusterkit_storage::state_store::{MemoryStore, ReplicaKey, StateStore};
 use clusterkit_wire::frame::Frame;
 use clusterkit_wire::hello::{Hello, Refused, TrafficClass, Welcome};
 
-use crate::config::{self, Size, Span};
+use crate::config::{self, ByteSize, Span};
 
 type Target = fn(&[u8]);
 
@@ -111,7 +111,7 @@ fn text(input: &[u8]) {
         parse::<JobId>,
         parse::<JoinToken>,
         parse::<Permission>,
-        parse::<Size>,
+        parse::<ByteSize>,
         parse::<Span>,
         parse::<Token>,
     ];

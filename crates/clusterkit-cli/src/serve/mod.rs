@@ -22,9 +22,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::parent::Parent;
 use self::stop::StopRequests;
-use self::summary::Started;
+use self::summary::StartedNode;
 use crate::cli::Serve;
-use crate::config::{self, Cluster, Config, LOG_LEVEL_DEFAULT, Layer, LogFormat, Role, Size, Span};
+use crate::config::{self, ByteSize, Cluster, Config, LOG_LEVEL_DEFAULT, Layer, LogFormat, Role, Span};
 use crate::failure::{Failure, Result};
 use crate::terminal;
 
@@ -48,7 +48,7 @@ fn config_of(options: Serve) -> Result<Config> {
 }
 
 /// The resources that every node needs before it starts.
-struct Prepared {
+struct NodeResources {
     builder: Builder,
     /// The public ports.
     listeners: Vec<TcpListener>,
@@ -59,7 +59,7 @@ struct Prepared {
 }
 
 /// Reads the join token, starts the log, and opens the public ports.
-async fn prepare(config: &Config, parent: &Parent) -> Result<(Prepared, StopRequests)> {
+async fn prepare(config: &Config, parent: &Parent) -> Result<(NodeResources, StopRequests)> {
     let settings = &config.settings;
     let security = config::security(settings)?;
     let format = start_logging(settings)?;
@@ -78,7 +78,7 @@ async fn prepare(config: &Config, parent: &Parent) -> Result<(Prepared, StopRequ
         Some(security) => builder.security(security),
         None => builder.insecure(),
     };
-    Ok((Prepared { builder, listeners, http_local, format, hangups }, stop_requests))
+    Ok((NodeResources { builder, listeners, http_local, format, hangups }, stop_requests))
 }
 
 /// Returns the format of the log: the configured one, or text on a terminal and JSON otherwise.
@@ -94,12 +94,12 @@ fn start_logging(settings: &Layer) -> Result<LogFormat> {
     Ok(format)
 }
 
-async fn serve(config: &Config, prepared: Prepared, stop_requests: &mut StopRequests) -> Result {
+async fn serve(config: &Config, prepared: NodeResources, stop_requests: &mut StopRequests) -> Result {
     let (begun, settings) = (Instant::now(), &config.settings);
-    let Prepared { builder, listeners, http_local, format, hangups } = prepared;
-    let bytes = |Size(bytes): Size| bytes.get();
+    let NodeResources { builder, listeners, http_local, format, hangups } = prepared;
+    let bytes = |ByteSize(bytes): ByteSize| bytes.get();
     let options = Options::new(PARTITIONS_DIR);
-    let options = option(options, settings.cache_size.map(Size::in_memory), Options::cache_bytes);
+    let options = option(options, settings.cache_size.map(ByteSize::in_memory), Options::cache_bytes);
     let options = option(options, settings.shards, Options::shards);
     let options = option(options, settings.copy_rate.map(bytes), Options::copy_rate);
     let options = option(options, settings.disk_reserve.map(bytes), Options::disk_reserve);
@@ -108,7 +108,7 @@ async fn serve(config: &Config, prepared: Prepared, stop_requests: &mut StopRequ
     let node = stores.attach(builder).launch().await?;
     let (app, background) = stores.run(&node);
     let data = stores.data();
-    let started = Started { config, node: &node, http_local: &http_local, format };
+    let started = StartedNode { config, node: &node, http_local: &http_local, format };
     started.announce()?;
     let hurry = CancellationToken::new();
     // A node that cannot serve data anymore doesn't wait for load balancers.
@@ -134,7 +134,7 @@ async fn serve(config: &Config, prepared: Prepared, stop_requests: &mut StopRequ
 }
 
 /// Joins the cluster, and waits until the node has stopped, failed, or left the cluster.
-async fn until_ended(started: &Started<'_>, begun: Instant) -> Result {
+async fn until_ended(started: &StartedNode<'_>, begun: Instant) -> Result {
     // The boot of the machine must not wait for a majority of the cluster, nor for a drained node.
     systemd::notify(NotifyState::Ready);
     let life = async {
@@ -222,7 +222,8 @@ fn builder(config: &Config, public_addr: &str) -> Builder {
         builder = builder.metadata(key, value);
     }
     builder = option(builder, settings.advertise.as_deref(), Builder::advertise);
-    builder = option(builder, settings.request_memory.map(Size::in_memory), Builder::request_memory_bytes);
+    builder =
+        option(builder, settings.request_memory.map(ByteSize::in_memory), Builder::request_memory_bytes);
     builder = option(builder, settings.zone.as_deref(), Builder::zone);
     builder = option(builder, settings.cluster_id.map(|Cluster(id)| id), Builder::cluster_id);
     builder = option(builder, config.expect, Builder::expect);
@@ -247,7 +248,7 @@ fn option<B, T>(builder: B, value: Option<T>, set: fn(B, T) -> B) -> B {
 /// notice that the node is not ready, unless `hurry` completes earlier. Then closes the ports, and waits for open requests,
 /// at most [`REQUESTS_TIMEOUT`]. The node continues to stop when this function returns.
 async fn serve_clients(
-    &Started { node, config, .. }: &Started<'_>,
+    &StartedNode { node, config, .. }: &StartedNode<'_>,
     app: Router,
     listeners: Vec<TcpListener>,
     hurry: impl Future,

@@ -5,8 +5,8 @@ use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::parent::Parent;
-use super::summary::Started;
-use super::{Prepared, config_of, handle_stop_requests, prepare, serve_clients, stop, until_ended};
+use super::summary::StartedNode;
+use super::{NodeResources, config_of, handle_stop_requests, prepare, serve_clients, stop, until_ended};
 use crate::cli::Sidecar;
 use crate::failure::{Failure, Result};
 
@@ -20,7 +20,7 @@ pub(crate) async fn run(Sidecar { socket, in_memory, node }: Sidecar) -> Result 
     if config.settings.cluster_name.is_none() {
         CLUSTER_NAME_DEFAULT.clone_into(&mut config.cluster_name);
     }
-    let (Prepared { builder, listeners, http_local, format, hangups }, mut stop_requests) =
+    let (NodeResources { builder, listeners, http_local, format, hangups }, mut stop_requests) =
         prepare(&config, &parent).await?;
     let sidecar = clusterkit_server::Sidecar::listen(&socket).map_err(|source| Failure::Listen {
         option: "--socket",
@@ -37,7 +37,7 @@ pub(crate) async fn run(Sidecar { socket, in_memory, node }: Sidecar) -> Result 
     let builder = if in_memory { builder.in_memory() } else { builder };
     let node = &sidecar.attach(builder).launch().await?;
     let app = sidecar.run(node);
-    let started = Started { config: &config, node, http_local: &http_local, format };
+    let started = StartedNode { config: &config, node, http_local: &http_local, format };
     started.announce()?;
     let hurry = CancellationToken::new();
     let clients = serve_clients(&started, app, listeners, hurry.cancelled());

@@ -11,14 +11,14 @@ use crate::terminal;
 
 /// The data for the messages.
 #[derive(Debug, Clone)]
-pub(super) struct Started<'a> {
+pub(super) struct StartedNode<'a> {
     pub(super) config: &'a Config,
     pub(super) node: &'a ClusterKit,
     pub(super) http_local: &'a str,
     pub(super) format: LogFormat,
 }
 
-impl Started<'_> {
+impl StartedNode<'_> {
     /// Prints the settings of the node, before it joins its cluster.
     pub(super) fn announce(&self) -> io::Result<()> {
         if self.format == LogFormat::Text {

@@ -13,7 +13,7 @@ use super::write::checked_value;
 use super::{Entry, Kv, Version, checked_key};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_OPS_MAX, BATCH_REQUESTS_MAX};
-use crate::net::{Call, CallKind, Target, operation_problem, refusal};
+use crate::net::{Call, CallKind, CallTarget, operation_problem, refusal};
 use crate::options::Read;
 use crate::wire::found_entry;
 
@@ -22,7 +22,7 @@ const BATCH: &str = "/v1/kv/batch";
 
 /// A key and, for a write, its value.
 #[derive(Debug, Clone)]
-struct Part {
+struct BatchItem {
     key: Bytes,
     value: Bytes,
 }
@@ -39,7 +39,7 @@ impl Kv {
     ) -> Vec<Result<Option<Entry>, Error>> {
         let part = |key: K| {
             let key = Bytes::copy_from_slice(checked_key(key.as_ref())?);
-            Ok(Part { key, value: Bytes::new() })
+            Ok(BatchItem { key, value: Bytes::new() })
         };
         let parts = keys.into_iter().map(part).collect();
         self.each(parts, |kv, part| kv.read_group_key(&part.key), Self::get_group).await
@@ -59,7 +59,7 @@ impl Kv {
     ) -> Vec<Result<Version, Error>> {
         let part = |(key, value): (K, V)| {
             let key = Bytes::copy_from_slice(checked_key(key.as_ref())?);
-            Ok(Part { key, value: checked_value(value.into())? })
+            Ok(BatchItem { key, value: checked_value(value.into())? })
         };
         let parts = pairs.into_iter().map(part).collect();
         self.each(parts, |kv, part| kv.write_group_key(&part.key), Self::put_group).await
@@ -69,16 +69,16 @@ impl Kv {
     /// the order of `parts`.
     async fn each<T, F>(
         &self,
-        parts: Vec<Result<Part, Error>>,
-        group_key: impl Fn(&Self, &Part) -> GroupKey,
-        act: impl Fn(Self, Vec<Part>) -> F,
+        parts: Vec<Result<BatchItem, Error>>,
+        group_key: impl Fn(&Self, &BatchItem) -> GroupKey,
+        act: impl Fn(Self, Vec<BatchItem>) -> F,
     ) -> Vec<Result<T, Error>>
     where
         T: Send + 'static,
         F: Future<Output = Vec<Result<T, Error>>> + Send + 'static,
     {
         let mut results: BTreeMap<usize, Result<T, Error>> = BTreeMap::new();
-        let mut grouped: BTreeMap<GroupKey, Vec<(usize, Part)>> = BTreeMap::new();
+        let mut grouped: BTreeMap<GroupKey, Vec<(usize, BatchItem)>> = BTreeMap::new();
         for (at, part) in parts.into_iter().enumerate() {
             match part {
                 Ok(part) => grouped.entry(group_key(self, &part)).or_default().push((at, part)),
@@ -102,13 +102,13 @@ impl Kv {
         results.into_values().collect()
     }
 
-    async fn get_group(self, parts: Vec<Part>) -> Vec<Result<Option<Entry>, Error>> {
+    async fn get_group(self, parts: Vec<BatchItem>) -> Vec<Result<Option<Entry>, Error>> {
         if parts.iter().all(|part| part.key == parts[0].key) {
             return vec![self.get(&parts[0].key).await; parts.len()];
         }
         let target = match self.read_group_key(&parts[0].key) {
-            GroupKey::Node(addr) => Target::Node(addr),
-            _ => Target::Any,
+            GroupKey::Node(addr) => CallTarget::Node(addr),
+            _ => CallTarget::Any,
         };
         let operations = parts.iter().map(|part| KvOperation::new(KvOperationKind::Get, &part.key)).collect();
         let kind = CallKind::Read(Read::Linearizable);
@@ -132,13 +132,13 @@ impl Kv {
         entries
     }
 
-    async fn put_group(self, parts: Vec<Part>) -> Vec<Result<Version, Error>> {
+    async fn put_group(self, parts: Vec<BatchItem>) -> Vec<Result<Version, Error>> {
         if let [part] = parts.as_slice() {
             return vec![self.put(&part.key, part.value.clone()).await];
         }
         let puts =
             parts.iter().map(|part| KvOperation::new(KvOperationKind::Put, &part.key).value(&part.value));
-        let target = Target::key(&parts[0].key);
+        let target = CallTarget::key(&parts[0].key);
         let call =
             self.scope.call(Method::POST, self.write_query(None).after(BATCH), CallKind::Write, target);
         let versions = self.batch(call, puts.collect(), |result| result.written.version.map(Version)).await;
@@ -195,8 +195,8 @@ enum GroupKey {
 }
 
 /// Splits the parts of one destination into groups that fit into a request.
-fn groups(parts: Vec<(usize, Part)>) -> Vec<Vec<(usize, Part)>> {
-    let mut groups: Vec<Vec<(usize, Part)>> = Vec::new();
+fn groups(parts: Vec<(usize, BatchItem)>) -> Vec<Vec<(usize, BatchItem)>> {
+    let mut groups: Vec<Vec<(usize, BatchItem)>> = Vec::new();
     let mut bytes = 0;
     for (at, part) in parts {
         let part_bytes = part.key.len() + part.value.len();
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn groups_are_limited_by_number_and_size() {
         let check = |sizes: &[usize], expect: &[usize]| {
-            let part = |size: &usize| Part { key: "k".into(), value: vec![0; size - 1].into() };
+            let part = |size: &usize| BatchItem { key: "k".into(), value: vec![0; size - 1].into() };
             let parts = sizes.iter().map(part).enumerate().collect();
             let found: Vec<_> = groups(parts).iter().map(Vec::len).collect();
             assert_eq!(found, expect);

@@ -16,7 +16,7 @@ use hyper::Method;
 use crate::client::Client;
 use crate::error::Error;
 use crate::limits::KEY_BYTES_MAX;
-use crate::net::{Call, CallKind, Target};
+use crate::net::{Call, CallKind, CallTarget};
 use crate::options::{Ack, Read};
 use crate::scope::Scope;
 use crate::token::Token;
@@ -152,7 +152,7 @@ impl Kv {
     fn read_call(&self, method: Method, key: &[u8], noun: &str) -> Result<Call, Error> {
         let path = key_path(checked_key(key)?) + noun;
         let kind = CallKind::Read(self.read.clone());
-        Ok(self.scope.call(method, self.scope.query().after(&path), kind, Target::key(key)))
+        Ok(self.scope.call(method, self.scope.query().after(&path), kind, CallTarget::key(key)))
     }
 
     /// Executes a write and returns one field of its result.

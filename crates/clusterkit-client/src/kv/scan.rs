@@ -9,7 +9,7 @@ use hyper::Method;
 use super::{Kv, Version};
 use crate::error::Error;
 use crate::limits::{KEY_BYTES_MAX, PAGE_ENTRIES_MAX};
-use crate::net::{CallKind, Target};
+use crate::net::{CallKind, CallTarget};
 use crate::wire::scan_entry;
 
 /// An entry of a [`Scan`].
@@ -74,7 +74,7 @@ impl Scan {
         let query = self.kv.scope.query().bytes("prefix", &self.prefix).set("limit", self.limit);
         let query = query.option("cursor", self.cursor.as_ref()).flag("values", self.with_values);
         let kind = CallKind::Read(self.kv.read.clone());
-        let call = self.kv.scope.call(Method::GET, query.after("/v1/kv"), kind, Target::Any);
+        let call = self.kv.scope.call(Method::GET, query.after("/v1/kv"), kind, CallTarget::Any);
         let reply = self.kv.scope.run(&call).await?.done()?;
         let page: KvPage = reply.json()?;
         self.kv.scope.client.shared.note_places(&page.places);
@@ -111,7 +111,7 @@ impl Kv {
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         let prefix = checked_prefix(prefix.as_ref())?;
         let query = self.write_query(None).bytes("prefix", &prefix).flag("all", prefix.is_empty());
-        let call = self.scope.call(Method::DELETE, query.after("/v1/kv"), CallKind::Sweep, Target::Any);
+        let call = self.scope.call(Method::DELETE, query.after("/v1/kv"), CallKind::Sweep, CallTarget::Any);
         let KvDeleted { deleted, places } = self.scope.run(&call).await?.done()?.json()?;
         self.scope.client.shared.note_places(&places);
         Ok(deleted)

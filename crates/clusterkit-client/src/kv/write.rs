@@ -12,7 +12,7 @@ use hyper::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use super::{Kv, Version, checked_key};
 use crate::error::Error;
 use crate::limits::VALUE_BYTES_MAX;
-use crate::net::{Call, CallKind, Target};
+use crate::net::{Call, CallKind, CallTarget};
 use crate::options::Ack;
 use crate::wire::optional;
 
@@ -257,7 +257,7 @@ impl Kv {
 
     fn write_call(&self, method: Method, key: &[u8], verb: &str, query: &Query) -> Result<Call, Error> {
         let path = key_path(checked_key(key)?) + verb;
-        Ok(self.scope.call(method, query.after(&path), CallKind::Write, Target::key(key)))
+        Ok(self.scope.call(method, query.after(&path), CallKind::Write, CallTarget::key(key)))
     }
 }
 

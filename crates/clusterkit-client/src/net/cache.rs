@@ -15,7 +15,7 @@ pub(crate) struct Cache {
     seeds: Vec<String>,
     pub(super) routes: watch::Sender<Arc<Routes>>,
     learned: Mutex<BTreeMap<PartitionId, LeaderHint>>,
-    /// Notified to request a newer topology from the follower's task.
+    /// Notified to request a newer topology from the refresher's task.
     pub(super) wanted: Notify,
 }
 
@@ -36,7 +36,7 @@ impl Cache {
         self.routes.borrow().clone()
     }
 
-    /// Replaces the topology if `routes` is newer. Returns true if so. Only the follower calls this, so the
+    /// Replaces the topology if `routes` is newer. Returns true if so. Only the refresher calls this, so the
     /// topology doesn't change in between.
     pub(super) fn adopt(&self, routes: Routes) -> bool {
         let is_newer = routes.supersedes(&self.routes());

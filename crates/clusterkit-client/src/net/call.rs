@@ -20,7 +20,7 @@ pub(crate) struct Call {
     pub(crate) body: Bytes,
     pub(crate) headers: Vec<(HeaderName, String)>,
     pub(crate) kind: CallKind,
-    pub(crate) target: Target,
+    pub(crate) target: CallTarget,
     pub(crate) deadline: Duration,
     /// Additional time for the response, because the node is asked to wait for an event.
     pub(crate) wait: Duration,
@@ -43,7 +43,7 @@ pub(crate) enum CallKind {
 
 /// The nodes that a call can be sent to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum CallTarget {
     /// Any node.
     Any,
     /// The replicas of the partition of this key.
@@ -52,7 +52,7 @@ pub(crate) enum Target {
     Node(String),
 }
 
-impl Target {
+impl CallTarget {
     pub(crate) fn key(key: &[u8]) -> Self {
         Self::Key(Bytes::copy_from_slice(key))
     }
@@ -63,7 +63,7 @@ impl Call {
         method: Method,
         path: String,
         kind: CallKind,
-        target: Target,
+        target: CallTarget,
         deadline: Duration,
     ) -> Self {
         let (body, headers, wait) = (Bytes::new(), Vec::new(), Duration::ZERO);
@@ -85,7 +85,7 @@ impl Call {
     /// deadline. If any replica can respond, the client soon tries another one; this time doubles with each failed node.
     pub(super) fn attempt_timeout(&self, deadline: Instant, failed_nodes: usize) -> Duration {
         let rest = deadline.saturating_duration_since(Instant::now());
-        if self.target == Target::Any || self.kind == CallKind::Sweep {
+        if self.target == CallTarget::Any || self.kind == CallKind::Sweep {
             return rest;
         }
         let longest = match &self.kind {

@@ -4,9 +4,9 @@
 mod cache;
 mod call;
 mod event_stream;
-mod follower;
 mod http;
 mod nodes;
+mod refresher;
 mod reply;
 mod retry_budget;
 mod running_call;
@@ -29,18 +29,18 @@ use crate::options::Options;
 use crate::token::Token;
 
 use cache::Cache;
-use follower::Follower;
 use nodes::Nodes;
+use refresher::TopologyRefresher;
 use retry_budget::SharedRetryBudget;
 use sessions::PartitionSessions;
 
-pub(crate) use call::{Call, CallKind, Target};
+pub(crate) use call::{Call, CallKind, CallTarget};
 pub use event_stream::{EventStream, StreamEvent};
 pub(crate) use http::{Http, authority, collect};
 pub(crate) use reply::{Reply, operation_problem, problem, refusal};
 pub(crate) use running_call::PRODUCT;
 
-/// The state that all clones of a client share. The follower's task has its own references to its parts, and
+/// The state that all clones of a client share. The refresher's task has its own references to its parts, and
 /// is aborted when this is dropped.
 pub(crate) struct Shared {
     pub(crate) options: Options,
@@ -49,7 +49,7 @@ pub(crate) struct Shared {
     nodes: Arc<Nodes>,
     retry_budget: SharedRetryBudget,
     cluster_state: Mutex<ClusterState>,
-    follower: JoinHandle<()>,
+    refresher: JoinHandle<()>,
 }
 
 /// State that has a meaning only in one cluster.
@@ -68,8 +68,8 @@ impl Shared {
         let started = Instant::now();
         let nodes = Arc::new(Nodes::new(options.requests_per_node_max, started));
         let cache = Arc::new(Cache::new(seeds));
-        let mut follower = Follower::new(cache.clone(), http.clone(), nodes.clone());
-        follower.first(options.deadline).await?;
+        let mut refresher = TopologyRefresher::new(cache.clone(), http.clone(), nodes.clone());
+        refresher.first(options.deadline).await?;
         let found = cache.routes().partition_count();
         if let Some(expected) = options.partitions.filter(|expected| *expected as usize != found) {
             let detail =
@@ -83,7 +83,7 @@ impl Shared {
             nodes,
             retry_budget: SharedRetryBudget::new(started),
             cluster_state: Mutex::default(),
-            follower: tokio::spawn(follower.run()),
+            refresher: tokio::spawn(refresher.run()),
         }))
     }
 
@@ -127,6 +127,6 @@ pub(crate) fn new_request_id() -> String {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.follower.abort();
+        self.refresher.abort();
     }
 }

@@ -12,7 +12,7 @@ use hyper::header::{IF_NONE_MATCH, USER_AGENT};
 use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::call::{Call, CallKind, Target};
+use super::call::{Call, CallKind, CallTarget};
 use super::reply::{AttemptOutcome, Reply, classify, foreign_refusal};
 use super::sessions::RequestNumber;
 use super::{Shared, new_request_id, random};
@@ -20,7 +20,7 @@ use crate::error::{AttemptError, Error, FailedAttempts, Problem};
 use crate::limits::{NODE_TIMEOUT_MAX, SLOW_AFTER, SLOW_CHECK_INTERVAL};
 use crate::options::Read;
 use crate::plan::{
-    AttemptResult, Candidates, Choice, NextStep, RetryPolicy, SessionId, SessionRequest, choose,
+    AttemptResult, Candidates, NextStep, NodeChoice, RetryPolicy, SessionId, SessionRequest, choose,
     parse_session, request_text,
 };
 
@@ -63,8 +63,8 @@ impl Shared {
 
     async fn run_unboxed(&self, call: &Call) -> Result<Reply, Error> {
         let partition = match &call.target {
-            Target::Key(key) => self.cache.routes().partition_of(key),
-            Target::Any | Target::Node(_) => None,
+            CallTarget::Key(key) => self.cache.routes().partition_of(key),
+            CallTarget::Any | CallTarget::Node(_) => None,
         };
         let is_repeatable = match call.kind {
             CallKind::Open | CallKind::Read(_) | CallKind::Sweep => true,
@@ -148,7 +148,7 @@ impl Shared {
     }
 
     async fn open_session(&self, call: &Call, deadline: Instant) -> Result<SessionId, Error> {
-        let key: &[u8] = if let Target::Key(key) = &call.target { key } else { b"" };
+        let key: &[u8] = if let CallTarget::Key(key) = &call.target { key } else { b"" };
         let rest = deadline.saturating_duration_since(Instant::now());
         let path = Query::new().bytes("key", key).after("/v1/kv/sessions");
         // The deadline is a little earlier than that of the write, so that the error can state the reason.
@@ -241,7 +241,7 @@ impl RunningCall<'_> {
         let knowledge =
             || (shared.cache.routes().version, partition.and_then(|partition| shared.cache.epoch(partition)));
         let known = knowledge();
-        let Some(Choice { addr, is_direct }) = self.choose() else {
+        let Some(NodeChoice { addr, is_direct }) = self.choose() else {
             self.note("", AttemptError::NoNode);
             shared.cache.wanted.notify_one();
             return Err(AttemptResult::NotDone { retry_after: None });
@@ -280,9 +280,9 @@ impl RunningCall<'_> {
         }
     }
 
-    fn choose(&mut self) -> Option<Choice> {
+    fn choose(&mut self) -> Option<NodeChoice> {
         let mut candidates = self.shared.cache.candidates(self.partition, self.call.needs_leader());
-        if let Target::Node(addr) = &self.call.target {
+        if let CallTarget::Node(addr) = &self.call.target {
             candidates.holders.push(addr.clone());
         }
         candidates.leader = self.leader.take().or(candidates.leader);

@@ -2,7 +2,7 @@
 
 /// The node for the next attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Choice {
+pub(crate) struct NodeChoice {
     pub(crate) addr: String,
     /// True if the node is probably the leader. If it isn't, it should name the leader instead of forwarding
     /// the request.
@@ -31,21 +31,21 @@ pub(crate) fn choose(
     failed: &[String],
     admits: impl Fn(&str) -> bool,
     random: u64,
-) -> Option<Choice> {
+) -> Option<NodeChoice> {
     let is_good = |addr: &str| !failed.iter().any(|failed| failed == addr) && admits(addr);
     pick(candidates, is_good, random)
         .or_else(|| pick(candidates, &admits, random))
         .or_else(|| pick(candidates, |_| true, random))
 }
 
-fn pick(candidates: &Candidates, is_good: impl Fn(&str) -> bool, random: u64) -> Option<Choice> {
+fn pick(candidates: &Candidates, is_good: impl Fn(&str) -> bool, random: u64) -> Option<NodeChoice> {
     if let Some(leader) = candidates.leader.as_ref().filter(|leader| is_good(leader)) {
-        return Some(Choice { addr: leader.clone(), is_direct: true });
+        return Some(NodeChoice { addr: leader.clone(), is_direct: true });
     }
     let any = |from: &[String]| {
         let good: Vec<_> = from.iter().filter(|addr| is_good(addr)).collect();
         let at = random.checked_rem(good.len() as u64)?;
-        Some(Choice { addr: good[at as usize].clone(), is_direct: false })
+        Some(NodeChoice { addr: good[at as usize].clone(), is_direct: false })
     };
     any(&candidates.holders).or_else(|| any(&candidates.others))
 }

@@ -10,7 +10,7 @@ mod sessions;
 
 pub(crate) use breaker::CircuitBreaker;
 pub(crate) use budget::RetryBudget;
-pub(crate) use choice::{Candidates, Choice, choose};
+pub(crate) use choice::{Candidates, NodeChoice, choose};
 pub(crate) use retry_policy::{AttemptResult, NextStep, RetryPolicy, backoff, share};
 pub(crate) use routes::{InvalidTopology, Routes};
 pub(crate) use sessions::{SessionId, SessionRequest, parse_session, request_text};

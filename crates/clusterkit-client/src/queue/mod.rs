@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use crate::client::Client;
 use crate::error::{Error, ProtocolFault};
 use crate::limits::QUEUE_WAIT;
-use crate::net::{Call, CallKind, Target, operation_problem, refusal};
+use crate::net::{Call, CallKind, CallTarget, operation_problem, refusal};
 use crate::options::Read;
 use crate::scope::Scope;
 
@@ -239,7 +239,7 @@ impl Queue {
     }
 
     fn call(&self, method: Method, path: &str, kind: CallKind) -> Call {
-        self.scope.call(method, self.scope.query().after(path), kind, Target::key(self.name.as_bytes()))
+        self.scope.call(method, self.scope.query().after(path), kind, CallTarget::key(self.name.as_bytes()))
     }
 
     async fn post<T: DeserializeOwned>(

@@ -13,27 +13,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Pauses by key. After its end, a pause is remembered for as long again as it lasted, so that the next one
 /// is longer.
 #[derive(Debug)]
-pub(super) struct Pauses<Key> {
-    pauses: BTreeMap<Key, Pause>,
+pub(super) struct BackoffTable<Key> {
+    pauses: BTreeMap<Key, Backoff>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Pause {
+struct Backoff {
     until: Instant,
     length: Duration,
 }
 
-impl<Key> Default for Pauses<Key> {
+impl<Key> Default for BackoffTable<Key> {
     fn default() -> Self {
         Self { pauses: BTreeMap::new() }
     }
 }
 
-impl<Key: Ord> Pauses<Key> {
+impl<Key: Ord> BackoffTable<Key> {
     pub(super) fn begin(&mut self, now: Instant, key: Key) {
         let earlier = self.pauses.get(&key).filter(|pause| pause.is_remembered(now));
         let length = earlier.map_or(PAUSE_MIN, |pause| (pause.length * 2).min(PAUSE_MAX));
-        self.pauses.insert(key, Pause { until: now + length, length });
+        self.pauses.insert(key, Backoff { until: now + length, length });
     }
 
     pub(super) fn holds(&self, now: Instant, key: &Key) -> bool {
@@ -58,7 +58,7 @@ impl<Key: Ord> Pauses<Key> {
     }
 }
 
-impl Pause {
+impl Backoff {
     fn is_remembered(self, now: Instant) -> bool {
         self.until + self.length > now
     }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use core::mem::discriminant;
 use core::time::Duration;
 
-use super::pauses::Pauses;
+use super::pauses::BackoffTable;
 use super::reconcile::{Declined, ReconcileInput};
 use crate::handoff::{Report, ReportKind, Stage};
 use crate::id::{Epoch, NodeId, PartitionId};
@@ -35,14 +35,14 @@ const STALL_GRACE: Duration = Duration::from_secs(2);
 pub(super) struct Reports {
     heard: BTreeMap<(PartitionId, NodeId), Vec<Report>>,
     /// Stages that a node declined. The node is asked for the same stage again only after a pause.
-    pauses: Pauses<(PartitionId, NodeId, Stage)>,
+    pauses: BackoffTable<(PartitionId, NodeId, Stage)>,
     /// Epochs in which the leader makes no progress, each with the time until which its report is valid.
     stalled: BTreeMap<PartitionId, (Epoch, Instant)>,
     /// Partitions that recently waited for a replica, each with the time until which its stalls are ignored.
     stalls_ignored: BTreeMap<PartitionId, Instant>,
     /// Leaders that lost their leadership recently, because they stalled or resigned.
     relieved: BTreeMap<PartitionId, NodeId>,
-    relief_pauses: Pauses<PartitionId>,
+    relief_pauses: BackoffTable<PartitionId>,
 }
 
 impl Reports {

@@ -117,7 +117,7 @@ pub struct ClusterFormation {
     outbox: Outbox,
     formed: Option<ClusterId>,
     /// An existing cluster with the same name, of which another node has reported.
-    existing: Option<Existing>,
+    existing: Option<ExistingCluster>,
     /// True once a member has missed this node. The node then belongs to that cluster, even if the member falls silent.
     is_claimed: bool,
     joined_at: Option<Instant>,
@@ -134,7 +134,7 @@ pub struct ClusterFormation {
 
 /// An existing cluster that this node may join.
 #[derive(Debug)]
-struct Existing {
+struct ExistingCluster {
     cluster: ClusterId,
     /// Member that last reported the cluster.
     member: Candidate,
@@ -342,7 +342,7 @@ impl ClusterFormation {
         }
         let known = self.existing(now).filter(|existing| existing.cluster == cluster);
         let heard_since = known.map_or(now, |existing| existing.heard_since);
-        self.existing = Some(Existing { cluster, member: sender.clone(), heard_since, heard_at: now });
+        self.existing = Some(ExistingCluster { cluster, member: sender.clone(), heard_since, heard_at: now });
         if self.joined_at.is_none_or(|at| now.since(at) >= TICK) {
             self.joined_at = Some(now);
             self.outbox.join = Some((sender.node_addr.clone(), cluster));
@@ -350,7 +350,7 @@ impl ClusterFormation {
     }
 
     /// Returns the cluster to join, if a member has reported it recently or has missed this node.
-    fn existing(&self, now: Instant) -> Option<&Existing> {
+    fn existing(&self, now: Instant) -> Option<&ExistingCluster> {
         self.existing
             .as_ref()
             .filter(|existing| self.is_claimed || now.since(existing.heard_at) <= CANDIDATE_TIMEOUT)
@@ -454,7 +454,7 @@ impl ClusterFormation {
         if !self.is_overdue(now, self.waiting_since) {
             return;
         }
-        if let Some(Existing { cluster, member, heard_since, .. }) = self.existing(now) {
+        if let Some(ExistingCluster { cluster, member, heard_since, .. }) = self.existing(now) {
             if self.is_overdue(now, *heard_since) {
                 let Candidate { node, node_addr: addr, .. } = member.clone();
                 self.report(now, SearchProblem::ClusterUnavailable { cluster: *cluster, node, addr });

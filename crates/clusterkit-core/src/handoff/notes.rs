@@ -7,26 +7,26 @@ use alloc::vec::Vec;
 use super::call::Token;
 use crate::id::{PartitionId, ReplicaUid};
 
-type Entry = (PartitionId, ReplicaUid);
+type ListedReplica = (PartitionId, ReplicaUid);
 
 /// The list, with at most one write in progress.
 #[derive(Debug)]
 pub(super) struct DurableReplicaList {
     /// The list as it should be.
-    pub(super) wanted: BTreeSet<Entry>,
+    pub(super) wanted: BTreeSet<ListedReplica>,
     /// The list as it would be after a crash.
-    pub(super) saved: BTreeSet<Entry>,
-    saving: Option<(Token, BTreeSet<Entry>)>,
+    pub(super) saved: BTreeSet<ListedReplica>,
+    saving: Option<(Token, BTreeSet<ListedReplica>)>,
 }
 
 impl DurableReplicaList {
-    pub(super) fn new(recovered: impl IntoIterator<Item = Entry>) -> Self {
+    pub(super) fn new(recovered: impl IntoIterator<Item = ListedReplica>) -> Self {
         let saved: BTreeSet<_> = recovered.into_iter().collect();
         Self { wanted: saved.clone(), saved, saving: None }
     }
 
     /// Returns the list to write now, or `None` if nothing changed or a write is in progress.
-    pub(super) fn begin(&mut self, token: Token) -> Option<Vec<Entry>> {
+    pub(super) fn begin(&mut self, token: Token) -> Option<Vec<ListedReplica>> {
         if self.saving.is_some() || self.wanted == self.saved {
             return None;
         }
@@ -35,7 +35,7 @@ impl DurableReplicaList {
     }
 
     /// Handles the end of the write with `token`. Returns the entries that have become durable.
-    pub(super) fn end(&mut self, token: Token) -> Vec<Entry> {
+    pub(super) fn end(&mut self, token: Token) -> Vec<ListedReplica> {
         let Some((_, list)) = self.saving.take_if(|(saving, _)| *saving == token) else { return Vec::new() };
         let new = list.difference(&self.saved).copied().collect();
         self.saved = list;

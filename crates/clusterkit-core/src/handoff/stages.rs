@@ -364,7 +364,7 @@ pub(super) struct PendingStage {
     pub(super) refusals: u32,
     /// When the hook is called next. `None` if not before the partition's record has changed.
     pub(super) retry_at: Option<Instant>,
-    pub(super) run: Option<Run>,
+    pub(super) run: Option<RunningHook>,
     /// True if this node can't complete the stage, so that the controller must roll it back.
     pub(super) declined: bool,
     pub(super) reason: Option<String>,
@@ -373,7 +373,7 @@ pub(super) struct PendingStage {
 
 /// A running hook call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Run {
+pub(super) struct RunningHook {
     pub(super) token: Token,
     /// True if the call was asked to end.
     pub(super) cancelled: bool,
@@ -405,7 +405,7 @@ impl PendingStage {
             self.deadline = now + config.deadline_of(self.call.stage());
         }
         self.calls += 1;
-        self.run = Some(Run { token, cancelled: false, abort_at: None });
+        self.run = Some(RunningHook { token, cancelled: false, abort_at: None });
     }
 
     /// Returns true if the controller rolls back a failure of this stage at once, because clients wait for

@@ -22,7 +22,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 
 pub use self::config::{Config, InvalidConfig};
-use self::watch::Watch;
+use self::watch::MonitoredNode;
 use crate::id::{Incarnation, NodeId};
 use crate::time::Instant;
 use crate::topology::Liveness;
@@ -45,7 +45,7 @@ pub struct Detector {
     config: Config,
     /// Latest time that was passed in.
     now: Instant,
-    watched: BTreeMap<NodeId, Watch>,
+    watched: BTreeMap<NodeId, MonitoredNode>,
     /// Nodes whose liveness may have to be reported.
     unreported: BTreeSet<NodeId>,
     /// Nodes that must be probed.
@@ -89,7 +89,8 @@ impl Detector {
         let mut forgotten = core::mem::take(&mut self.watched);
         for member in members {
             let node = member.node.clone();
-            let mut watch = forgotten.remove(&node).unwrap_or_else(|| Watch::new(now, member.clone()));
+            let mut watch =
+                forgotten.remove(&node).unwrap_or_else(|| MonitoredNode::new(now, member.clone()));
             watch.record(now, member);
             if watch.wants_report(self.now, &self.config) {
                 self.unreported.insert(node.clone());
@@ -178,7 +179,7 @@ impl Detector {
             }
         }
         while let Some(node) = self.unprobed.pop_first() {
-            if let Some(token) = self.watched.get(&node).and_then(Watch::probe_token) {
+            if let Some(token) = self.watched.get(&node).and_then(MonitoredNode::probe_token) {
                 return Some(Action::Probe { node, token });
             }
         }
@@ -216,7 +217,7 @@ impl Detector {
     }
 
     /// Applies `change` to the watch of `node`. A changed liveness is reported.
-    fn update(&mut self, now: Instant, node: &NodeId, change: impl FnOnce(&mut Watch)) {
+    fn update(&mut self, now: Instant, node: &NodeId, change: impl FnOnce(&mut MonitoredNode)) {
         self.advance(now);
         let Some(watch) = self.watched.get_mut(node) else { return };
         change(watch);

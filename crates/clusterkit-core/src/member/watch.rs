@@ -13,7 +13,7 @@ use crate::topology::Liveness;
 /// is the value that it last reported (or found recorded), and `member.recorded` is the value in the control
 /// plane's record. Reports make the record follow the decision.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct MonitoredNode {
     member: Member,
     pub(super) verdict: Liveness,
     reported: Liveness,
@@ -36,7 +36,7 @@ struct Probe {
     began_at: Instant,
 }
 
-impl Watch {
+impl MonitoredNode {
     pub(super) fn new(now: Instant, member: Member) -> Self {
         Self {
             verdict: member.recorded,

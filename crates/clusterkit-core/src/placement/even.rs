@@ -8,28 +8,28 @@
 use alloc::vec::Vec;
 use core::iter::successors;
 
-use super::nodes::{Counted, NodeIndex, Nodes, PerNode};
+use super::nodes::{CountedNode, NodeIndex, Nodes, PerNode};
 
 /// Items to distribute. The nodes are the vertices, and a row that may shift an item from one node to
 /// another is an edge.
 pub(super) trait Graph {
     fn nodes(&self) -> &Nodes;
-    fn counted(&self, node: NodeIndex) -> Counted;
+    fn counted(&self, node: NodeIndex) -> CountedNode;
     /// Returns the rows in which `node` has an item to give.
     fn rows_of(&self, node: NodeIndex) -> impl Iterator<Item = usize>;
     /// Returns true if `step` is allowed. `step.row` is in
     /// `rows_of(step.source)`.
-    fn allows(&self, step: Step) -> bool;
+    fn allows(&self, step: PlacementShift) -> bool;
     /// Returns false if no step like `step` to any node in the zone of its target is allowed.
-    fn allows_zone(&self, step: Step) -> bool;
+    fn allows_zone(&self, step: PlacementShift) -> bool;
     /// Ranks steps between the same two nodes. The step with the greatest value is preferred.
-    fn preference(&self, step: Step) -> impl Ord;
-    fn shift(&mut self, step: Step);
+    fn preference(&self, step: PlacementShift) -> impl Ord;
+    fn shift(&mut self, step: PlacementShift);
 }
 
 /// Shift of one item of `row` from `source` to `target`.
 #[derive(Clone, Copy)]
-pub(super) struct Step {
+pub(super) struct PlacementShift {
     pub(super) row: usize,
     pub(super) source: NodeIndex,
     pub(super) target: NodeIndex,
@@ -37,7 +37,7 @@ pub(super) struct Step {
 
 /// Which shifts are considered.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum ShiftScope {
     /// Only direct shifts from a node above its share to a node below its share.
     Direct,
     /// Also chains of shifts, once direct shifts are exhausted. Chains affect nodes that already have their
@@ -48,16 +48,16 @@ pub(super) enum Reach {
 /// Shifts items until no shift, or no chain, brings both of its ends closer to their shares.
 ///
 /// The loop terminates because every shift lowers the sum of `count² / weight` over all nodes.
-pub(super) fn even_out<G: Graph>(graph: &mut G, reach: Reach) {
-    while pass(graph, Reach::Direct) {}
-    if reach == Reach::Chains {
-        while pass(graph, Reach::Chains) {}
+pub(super) fn even_out<G: Graph>(graph: &mut G, reach: ShiftScope) {
+    while pass(graph, ShiftScope::Direct) {}
+    if reach == ShiftScope::Chains {
+        while pass(graph, ShiftScope::Chains) {}
     }
 }
 
 /// Tries to relieve every node once, beginning with the node furthest above its share. Returns true if any
 /// item was shifted.
-fn pass<G: Graph>(graph: &mut G, reach: Reach) -> bool {
+fn pass<G: Graph>(graph: &mut G, reach: ShiftScope) -> bool {
     let mut settled = graph.nodes().per_node(false);
     let mut shifted = false;
     while let Some(source) = next_source(graph, &settled) {
@@ -89,18 +89,23 @@ type SearchResult = Result<Vec<NodeIndex>, Vec<NodeIndex>>;
 ///
 /// A node that was reached without success is in no better position than `source`: `source` can reach
 /// everything that the node can reach, and the node is not further above its share.
-fn relief<G: Graph>(graph: &G, source: NodeIndex, reach: Reach, settled: &PerNode<bool>) -> SearchResult {
+fn relief<G: Graph>(
+    graph: &G,
+    source: NodeIndex,
+    reach: ShiftScope,
+    settled: &PerNode<bool>,
+) -> SearchResult {
     let nodes = graph.nodes();
     let from = graph.counted(source);
     let is_goal = |node| nodes.improves_balance(from, graph.counted(node));
     match reach {
-        Reach::Direct => {
+        ShiftScope::Direct => {
             let goals = nodes.targets().filter(|&node| is_goal(node)).collect();
-            Search::new(nodes, source, goals).path_to(graph, is_goal).map_err(|_| [source].into())
+            ShiftSearch::new(nodes, source, goals).path_to(graph, is_goal).map_err(|_| [source].into())
         }
-        Reach::Chains => {
+        ShiftScope::Chains => {
             let open = nodes.targets().filter(|&node| node != source && !settled[node]).collect();
-            Search::new(nodes, source, open).path_to(graph, is_goal)
+            ShiftSearch::new(nodes, source, open).path_to(graph, is_goal)
         }
     }
 }
@@ -108,11 +113,11 @@ fn relief<G: Graph>(graph: &G, source: NodeIndex, reach: Reach, settled: &PerNod
 /// Shifts one item along each edge of `path`, each from a different row. If a shift makes a later one
 /// impossible, all shifts are undone and the function returns false.
 fn shift_along<G: Graph>(graph: &mut G, path: &[NodeIndex]) -> bool {
-    let mut done: Vec<Step> = Vec::with_capacity(path.len());
+    let mut done: Vec<PlacementShift> = Vec::with_capacity(path.len());
     for edge in path.windows(2) {
         let Some(step) = best_step(graph, edge[0], edge[1], &done) else {
-            for &Step { row, source, target } in done.iter().rev() {
-                graph.shift(Step { row, source: target, target: source });
+            for &PlacementShift { row, source, target } in done.iter().rev() {
+                graph.shift(PlacementShift { row, source: target, target: source });
             }
             return false;
         };
@@ -122,21 +127,26 @@ fn shift_along<G: Graph>(graph: &mut G, path: &[NodeIndex]) -> bool {
     true
 }
 
-fn best_step<G: Graph>(graph: &G, source: NodeIndex, target: NodeIndex, done: &[Step]) -> Option<Step> {
+fn best_step<G: Graph>(
+    graph: &G,
+    source: NodeIndex,
+    target: NodeIndex,
+    done: &[PlacementShift],
+) -> Option<PlacementShift> {
     let unused = |row: &usize| done.iter().all(|step| step.row != *row);
-    let steps = graph.rows_of(source).filter(unused).map(|row| Step { row, source, target });
+    let steps = graph.rows_of(source).filter(unused).map(|row| PlacementShift { row, source, target });
     steps.filter(|&step| graph.allows(step)).max_by_key(|&step| graph.preference(step))
 }
 
 /// Breadth-first search, one level at a time.
-struct Search {
+struct ShiftSearch {
     /// Nodes that have not been reached yet, grouped by zone.
     open: Vec<Vec<NodeIndex>>,
     parents: PerNode<Option<NodeIndex>>,
     reached: Vec<NodeIndex>,
 }
 
-impl Search {
+impl ShiftSearch {
     fn new(nodes: &Nodes, start: NodeIndex, mut open: Vec<NodeIndex>) -> Self {
         open.sort_by_key(|&node| nodes[node].zone);
         let open = open.chunk_by(|&a, &b| nodes[a].zone == nodes[b].zone).map(<[_]>::to_vec).collect();
@@ -179,9 +189,9 @@ impl Search {
     fn visit<G: Graph>(&mut self, graph: &G, row: usize, source: NodeIndex) {
         let Self { open, parents, reached } = self;
         open.retain_mut(|zone| {
-            if graph.allows_zone(Step { row, source, target: zone[0] }) {
-                let visited =
-                    zone.extract_if(.., |target| graph.allows(Step { row, source, target: *target }));
+            if graph.allows_zone(PlacementShift { row, source, target: zone[0] }) {
+                let visited = zone
+                    .extract_if(.., |target| graph.allows(PlacementShift { row, source, target: *target }));
                 for target in visited {
                     parents[target] = Some(source);
                     reached.push(target);

@@ -6,11 +6,11 @@ use core::cmp::Ordering;
 
 use sha2::{Digest, Sha256};
 
-use super::even::{Reach, even_out};
+use super::even::{ShiftScope, even_out};
 use super::leaders::Leaders;
 use super::nodes::{NodeIndex, Nodes};
 use super::solve::solve;
-use super::table::Table;
+use super::table::PlacementTable;
 use super::{PartitionPlacement, PlacementNode, PlacementState, Strategy};
 use crate::hash::big_endian;
 use crate::id::NodeId;
@@ -55,11 +55,11 @@ pub fn first_table(
 
 fn balanced(nodes: &Nodes, partition_count: usize, factor: u32) -> Vec<Vec<NodeIndex>> {
     let rows = alloc::vec![PartitionPlacement::default(); partition_count];
-    let mut table = Table::new(nodes, &rows, factor);
+    let mut table = PlacementTable::new(nodes, &rows, factor);
     solve(&mut table);
     let mut table: Vec<_> = table.rows.into_iter().map(|row| row.copies).collect();
     let mut leaders = Leaders::choose(nodes, &table);
-    even_out(&mut leaders, Reach::Chains);
+    even_out(&mut leaders, ShiftScope::Chains);
     for (index, row) in table.iter_mut().enumerate() {
         row.sort_by_key(|&node| leaders.leader(index) != Some(node));
     }
@@ -96,19 +96,20 @@ fn point(name: &[u8], number: u64) -> u64 {
 /// gives each node exactly its expected share (Thaler and Ravishankar; weights by Schindelhauer and
 /// Schomaker).
 fn rendezvous(nodes: &Nodes, partition: usize, factor: usize) -> Vec<NodeIndex> {
-    let mut times: Vec<_> = nodes.indices().map(|node| Time::new(nodes, partition, node)).collect();
-    times.sort_by(Time::order);
+    let mut times: Vec<_> =
+        nodes.indices().map(|node| RendezvousScore::new(nodes, partition, node)).collect();
+    times.sort_by(RendezvousScore::order);
     times.iter().map(|time| time.node).take(factor).collect()
 }
 
-struct Time {
+struct RendezvousScore {
     node: NodeIndex,
     hash: u64,
     log: u64,
     weight: u64,
 }
 
-impl Time {
+impl RendezvousScore {
     fn new(nodes: &Nodes, partition: usize, node: NodeIndex) -> Self {
         let hash = nodes.score(partition, node);
         Self { node, hash, log: negative_log2(hash), weight: nodes[node].weight.unsigned_abs() }

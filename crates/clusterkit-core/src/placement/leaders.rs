@@ -4,8 +4,8 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::even::{Graph, Step};
-use super::nodes::{Counted, NodeIndex, Nodes, PerNode};
+use super::even::{Graph, PlacementShift};
+use super::nodes::{CountedNode, NodeIndex, Nodes, PerNode};
 use super::table::Row;
 use super::{PartitionPlacement, PlacementState};
 
@@ -103,7 +103,7 @@ impl<'a> Leaders<'a> {
     }
 
     fn furthest_below_share(&self, row: usize) -> Option<NodeIndex> {
-        let score = |counted: Counted| self.nodes.score(row, counted.node);
+        let score = |counted: CountedNode| self.nodes.score(row, counted.node);
         let counted = self.rows[row].electable.iter().map(|&node| self.counted(node));
         let best =
             counted.min_by(|&a, &b| self.nodes.order_of_taking(a, b).then_with(|| score(b).cmp(&score(a))));
@@ -122,30 +122,30 @@ impl Graph for Leaders<'_> {
         self.nodes
     }
 
-    fn counted(&self, node: NodeIndex) -> Counted {
-        Counted::new(node, self.led[node].len(), self.rows.len())
+    fn counted(&self, node: NodeIndex) -> CountedNode {
+        CountedNode::new(node, self.led[node].len(), self.rows.len())
     }
 
     fn rows_of(&self, node: NodeIndex) -> impl Iterator<Item = usize> {
         self.led[node].iter().copied().filter(move |&row| !(self.rows[row].frozen || self.rows[row].pinned))
     }
 
-    fn allows(&self, step: Step) -> bool {
+    fn allows(&self, step: PlacementShift) -> bool {
         let row = &self.rows[step.row];
         row.electable.contains(&step.target) || row.before == Some(step.target)
     }
 
-    fn allows_zone(&self, _: Step) -> bool {
+    fn allows_zone(&self, _: PlacementShift) -> bool {
         true
     }
 
-    fn preference(&self, step: Step) -> impl Ord {
+    fn preference(&self, step: PlacementShift) -> impl Ord {
         let row = &self.rows[step.row];
         let saved = u8::from(row.before != Some(step.source)) + u8::from(row.before == Some(step.target));
         (saved, self.nodes.score(step.row, step.target))
     }
 
-    fn shift(&mut self, step: Step) {
+    fn shift(&mut self, step: PlacementShift) {
         self.set(step.row, Some(step.target));
     }
 }

@@ -112,30 +112,30 @@ impl Nodes {
 
     /// Compares two nodes by how close each is to its share after taking one more item. `Less` means that
     /// `a` should take the item.
-    pub(super) fn order_of_taking(&self, a: Counted, b: Counted) -> Ordering {
+    pub(super) fn order_of_taking(&self, a: CountedNode, b: CountedNode) -> Ordering {
         self.order(a.taking(), b.taking())
     }
 
     /// Compares two nodes by how far each is above its share. `Greater` means that `a` should give an item
     /// away.
-    pub(super) fn order_of_giving(&self, a: Counted, b: Counted) -> Ordering {
+    pub(super) fn order_of_giving(&self, a: CountedNode, b: CountedNode) -> Ordering {
         self.order(a.giving(), b.giving())
     }
 
     /// Returns true if moving one item from `source` to `target` brings both closer to their shares.
-    pub(super) fn improves_balance(&self, source: Counted, target: Counted) -> bool {
+    pub(super) fn improves_balance(&self, source: CountedNode, target: CountedNode) -> bool {
         self.order(source.giving(), target.taking()).is_gt()
     }
 
     /// Compares marginal costs. The first criterion is `marginal / weight`, the change of the sum of
     /// `count² / weight`. Ties are broken by the change of the sum of `(count - share)²`, which keeps
     /// counts that Sainte-Laguë leaves open within one of the exact share.
-    fn order(&self, a: Counted, b: Counted) -> Ordering {
+    fn order(&self, a: CountedNode, b: CountedNode) -> Ordering {
         let (weight_a, weight_b) = (self[a.node].weight, self[b.node].weight);
         if weight_a == weight_b {
             return a.count.cmp(&b.count);
         }
-        let from_share = |node: Counted, weight| node.count * self.weight_total - 2 * node.total * weight;
+        let from_share = |node: CountedNode, weight| node.count * self.weight_total - 2 * node.total * weight;
         let marginal = (a.count * weight_b).cmp(&(b.count * weight_a));
         marginal.then_with(|| from_share(a, weight_a).cmp(&from_share(b, weight_b)))
     }
@@ -151,14 +151,14 @@ impl Index<NodeIndex> for Nodes {
 
 /// Node with the number of items (replicas or leaderships) that it has.
 #[derive(Clone, Copy)]
-pub(super) struct Counted {
+pub(super) struct CountedNode {
     pub(super) node: NodeIndex,
     pub(super) count: i64,
     /// Number of items that all nodes should have together.
     pub(super) total: i64,
 }
 
-impl Counted {
+impl CountedNode {
     pub(super) fn new(node: NodeIndex, count: usize, total: usize) -> Self {
         let signed = |count| i64::try_from(count).expect("the number of replicas fits into i64");
         Self { node, count: signed(count), total: signed(total) }

@@ -2,11 +2,11 @@
 
 use alloc::vec::Vec;
 
-use super::even::{Reach, even_out};
+use super::even::{ShiftScope, even_out};
 use super::leaders::Leaders;
 use super::nodes::{NodeIndex, Nodes};
 use super::solve::solve;
-use super::table::Table;
+use super::table::PlacementTable;
 use super::{PartitionPlacement, PlacementNode, PlacementState};
 use crate::id::{NodeId, PartitionId};
 
@@ -34,7 +34,7 @@ pub fn repair(
     budget: Budget,
 ) -> Plan {
     let nodes = Nodes::new(nodes, rows);
-    let mut table = Table::new(&nodes, rows, replication_factor);
+    let mut table = PlacementTable::new(&nodes, rows, replication_factor);
     let mut leaders = Leaders::new(&nodes, rows, &table.rows);
     leaders.evacuate(budget.leader_moves_max as usize);
     solve(&mut table);
@@ -44,7 +44,7 @@ pub fn repair(
     // While replicas move, the leaders that can be evened out now differ from those in the final table, so chains
     // of changes wait until all replicas are in place.
     let is_busy = !changes.is_empty() || table.rows.iter().any(|row| row.frozen);
-    even_out(&mut leaders, if is_busy { Reach::Direct } else { Reach::Chains });
+    even_out(&mut leaders, if is_busy { ShiftScope::Direct } else { ShiftScope::Chains });
     let id = |node: NodeIndex| nodes[node].id.clone();
     let moves = changes.into_iter().map(|change| PlannedMove {
         partition: partition_id(change.row),
@@ -129,7 +129,7 @@ struct Change {
 
 /// Returns the next step of every row that differs from the solved table, most urgent first: rows with the
 /// fewest replicas, then moves of followers before moves of leaders.
-fn changes(input: &[PartitionPlacement], table: &Table<'_>, leaders: &Leaders<'_>) -> Vec<Change> {
+fn changes(input: &[PartitionPlacement], table: &PlacementTable<'_>, leaders: &Leaders<'_>) -> Vec<Change> {
     let rows = (0..table.rows.len()).filter(|&row| !leaders.is_evacuated(row));
     let mut changes: Vec<_> = rows.filter_map(|row| change(table, row, input[row].blocked)).collect();
     changes.sort_by_key(|change| {
@@ -143,7 +143,7 @@ fn changes(input: &[PartitionPlacement], table: &Table<'_>, leaders: &Leaders<'_
 
 /// Returns the next step of a row. A replica is added before another one is removed, and a replica is only
 /// dropped if none is to be added.
-fn change(table: &Table<'_>, row: usize, is_blocked: bool) -> Option<Change> {
+fn change(table: &PlacementTable<'_>, row: usize, is_blocked: bool) -> Option<Change> {
     let record = &table.rows[row];
     let (coming, going) = (record.coming().count(), record.going().count());
     if coming == 0 && going == 0 {

@@ -4,31 +4,31 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::PlacementState;
-use super::even::{Graph, Reach, Step, even_out};
-use super::nodes::{Counted, NodeIndex, Nodes};
-use super::table::Table;
+use super::even::{Graph, PlacementShift, ShiftScope, even_out};
+use super::nodes::{CountedNode, NodeIndex, Nodes};
+use super::table::PlacementTable;
 
 /// Changes `copies` of every row that isn't frozen, following the goals of this module in order of
 /// priority.
 ///
 /// Evening out first shifts only replicas that have to move anyway. So replicas of leaving nodes go to the
 /// nodes that need them, and no replica moves unnecessarily.
-pub(super) fn solve(table: &mut Table<'_>) {
+pub(super) fn solve(table: &mut PlacementTable<'_>) {
     drop_surplus(table);
     fill_holes(table);
     replace_leaving(table);
     spread_over_zones(table);
-    even_out(&mut Copies { table, moves: Moves::Free }, Reach::Chains);
-    even_out(&mut Copies { table, moves: Moves::All }, Reach::Chains);
+    even_out(&mut Copies { table, moves: Moves::Free }, ShiftScope::Chains);
+    even_out(&mut Copies { table, moves: Moves::All }, ShiftScope::Chains);
 }
 
-fn open_rows(table: &Table<'_>) -> Vec<usize> {
+fn open_rows(table: &PlacementTable<'_>) -> Vec<usize> {
     (0..table.rows.len()).filter(|&row| !table.rows[row].frozen).collect()
 }
 
 /// Drops replicas above the replication factor, as long as enough others are on healthy nodes that stay. A
 /// replica on a node that may be dead is neither dropped nor counted as one of the others.
-fn drop_surplus(table: &mut Table<'_>) {
+fn drop_surplus(table: &mut PlacementTable<'_>) {
     for row in open_rows(table) {
         while let Some(node) = surplus_copy(table, row) {
             table.remove(row, node);
@@ -36,7 +36,7 @@ fn drop_surplus(table: &mut Table<'_>) {
     }
 }
 
-fn surplus_copy(table: &Table<'_>, row: usize) -> Option<NodeIndex> {
+fn surplus_copy(table: &PlacementTable<'_>, row: usize) -> Option<NodeIndex> {
     let copies = &table.rows[row].copies;
     let sound = copies.iter().filter(|&&node| table.state_of(node) == PlacementState::Target).count();
     let spare = copies.iter().copied().filter(|&node| match table.state_of(node) {
@@ -57,7 +57,7 @@ fn surplus_copy(table: &Table<'_>, row: usize) -> Option<NodeIndex> {
 }
 
 /// Adds missing replicas, one per row at a time, beginning with the rows that have the fewest.
-fn fill_holes(table: &mut Table<'_>) {
+fn fill_holes(table: &mut PlacementTable<'_>) {
     let rows = open_rows(table);
     for copies in 0..table.factor {
         for &row in &rows {
@@ -69,7 +69,7 @@ fn fill_holes(table: &mut Table<'_>) {
 }
 
 /// Moves replicas from leaving nodes to other nodes, until each row has enough replicas on nodes that stay.
-fn replace_leaving(table: &mut Table<'_>) {
+fn replace_leaving(table: &mut PlacementTable<'_>) {
     for row in open_rows(table) {
         let (leaving, staying): (Vec<_>, Vec<_>) =
             table.rows[row].copies.iter().partition(|&&node| table.state_of(node) == PlacementState::Leave);
@@ -81,7 +81,7 @@ fn replace_leaving(table: &mut Table<'_>) {
 
 /// Moves replicas that share a zone with another replica of the row to a zone with fewer replicas, if a
 /// node there has room.
-fn spread_over_zones(table: &mut Table<'_>) {
+fn spread_over_zones(table: &mut PlacementTable<'_>) {
     for row in open_rows(table) {
         while crowded_copies(table, row).into_iter().any(|node| {
             let crowd_max = table.crowd(row, node, None) - 1;
@@ -92,7 +92,7 @@ fn spread_over_zones(table: &mut Table<'_>) {
 
 /// Returns the replicas of `row` that share a zone with another one, in the order in which they should
 /// move.
-fn crowded_copies(table: &Table<'_>, row: usize) -> Vec<NodeIndex> {
+fn crowded_copies(table: &PlacementTable<'_>, row: usize) -> Vec<NodeIndex> {
     let crowded = |node: &NodeIndex| {
         table.state_of(*node) == PlacementState::Target && table.crowd(row, *node, None) > 0
     };
@@ -110,7 +110,12 @@ fn crowded_copies(table: &Table<'_>, row: usize) -> Vec<NodeIndex> {
 /// Places a replica of `row` in the least crowded zone, on the node that is furthest below its share: either an
 /// additional replica, or one instead of that on `instead_of`. At most `crowd_max` other replicas of the row may
 /// be in the zone of the node. Returns false if no node can take the replica.
-fn place(table: &mut Table<'_>, row: usize, instead_of: Option<NodeIndex>, crowd_max: usize) -> bool {
+fn place(
+    table: &mut PlacementTable<'_>,
+    row: usize,
+    instead_of: Option<NodeIndex>,
+    crowd_max: usize,
+) -> bool {
     let nodes = table.nodes;
     let candidates = nodes.targets().filter(|&node| table.rows[row].may_take(node));
     let candidates = candidates.map(|node| (table.crowd(row, node, instead_of), table.counted(node)));
@@ -130,7 +135,7 @@ fn place(table: &mut Table<'_>, row: usize, instead_of: Option<NodeIndex>, crowd
 
 /// Replicas of the table, as a [`Graph`] to even out.
 struct Copies<'t, 'n> {
-    table: &'t mut Table<'n>,
+    table: &'t mut PlacementTable<'n>,
     moves: Moves,
 }
 
@@ -145,7 +150,7 @@ enum Moves {
 impl Copies<'_, '_> {
     /// Returns the number of data transfers that `step` saves. A step saves one if it redirects a replica
     /// that moves anyway, and one if it puts a replica back on its original node.
-    fn saved(&self, step: Step) -> u8 {
+    fn saved(&self, step: PlacementShift) -> u8 {
         let before = &self.table.rows[step.row].before;
         u8::from(!before.contains(&step.source)) + u8::from(before.contains(&step.target))
     }
@@ -156,7 +161,7 @@ impl Graph for Copies<'_, '_> {
         self.table.nodes
     }
 
-    fn counted(&self, node: NodeIndex) -> Counted {
+    fn counted(&self, node: NodeIndex) -> CountedNode {
         self.table.counted(node)
     }
 
@@ -164,23 +169,23 @@ impl Graph for Copies<'_, '_> {
         self.table.held[node].iter().copied().filter(|&row| !self.table.rows[row].frozen)
     }
 
-    fn allows(&self, step: Step) -> bool {
+    fn allows(&self, step: PlacementShift) -> bool {
         self.table.rows[step.row].may_take(step.target)
             && (self.moves == Moves::All || self.saved(step) > 0)
             && self.allows_zone(step)
     }
 
-    fn allows_zone(&self, step: Step) -> bool {
+    fn allows_zone(&self, step: PlacementShift) -> bool {
         let crowd = |node| self.table.crowd(step.row, node, Some(step.source));
         crowd(step.target) <= crowd(step.source)
     }
 
-    fn preference(&self, step: Step) -> impl Ord {
+    fn preference(&self, step: PlacementShift) -> impl Ord {
         let follows = self.table.rows[step.row].leader != Some(step.source);
         (self.saved(step), follows, self.table.nodes.score(step.row, step.target))
     }
 
-    fn shift(&mut self, step: Step) {
+    fn shift(&mut self, step: PlacementShift) {
         self.table.shift(step.row, step.source, step.target);
     }
 }

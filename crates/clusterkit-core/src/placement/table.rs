@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::nodes::{Counted, NodeIndex, Nodes, PerNode};
+use super::nodes::{CountedNode, NodeIndex, Nodes, PerNode};
 use super::{PartitionPlacement, PlacementState};
 
 /// All rows, before and after the computation.
@@ -12,7 +12,7 @@ use super::{PartitionPlacement, PlacementState};
 /// - `held[n]` is the set of rows whose `copies` contain `n`;
 /// - no row contains a node twice;
 /// - a frozen row is unchanged.
-pub(super) struct Table<'a> {
+pub(super) struct PlacementTable<'a> {
     pub(super) nodes: &'a Nodes,
     pub(super) rows: Vec<Row>,
     /// Number of replicas that a row should have.
@@ -54,7 +54,7 @@ impl Row {
     }
 }
 
-impl<'a> Table<'a> {
+impl<'a> PlacementTable<'a> {
     pub(super) fn new(nodes: &'a Nodes, rows: &[PartitionPlacement], factor: u32) -> Self {
         let factor = factor.max(1) as usize;
         let rows: Vec<_> = rows.iter().map(|row| indexed(nodes, row)).collect();
@@ -65,8 +65,8 @@ impl<'a> Table<'a> {
         Self { nodes, rows, factor, held }
     }
 
-    pub(super) fn counted(&self, node: NodeIndex) -> Counted {
-        Counted::new(node, self.held[node].len(), self.rows.len() * self.factor)
+    pub(super) fn counted(&self, node: NodeIndex) -> CountedNode {
+        CountedNode::new(node, self.held[node].len(), self.rows.len() * self.factor)
     }
 
     pub(super) fn state_of(&self, node: NodeIndex) -> PlacementState {

@@ -11,7 +11,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use self::in_sync::Proposal;
-use self::progress::Progress;
+use self::progress::FollowerProgress;
 pub(super) use self::read::{Barrier, Reads};
 pub(super) use self::step_down::StepDown;
 use super::action::{Ack, Action, Alarm, FetchToken, ProposeError, RequestId, WriteOutcome};
@@ -36,7 +36,7 @@ use crate::time::Instant;
 pub(super) struct Leader {
     /// End of the log when this replica was elected (LESO).
     epoch_start: u64,
-    pub(super) followers: BTreeMap<NodeId, Progress>,
+    pub(super) followers: BTreeMap<NodeId, FollowerProgress>,
     proposal: Option<Proposal>,
     pub(super) step_down: StepDown,
     /// Time before which the leader must stay inactive (rule L3).
@@ -47,7 +47,7 @@ pub(super) struct Leader {
     publish_until: Instant,
     stamps: LeaderClock,
     /// Writes that wait for a response, by the requested [`Ack`] and in the order of the log.
-    writes: [VecDeque<Pending>; 3],
+    writes: [VecDeque<PendingWrite>; 3],
     /// End of the log after the latest write of a client.
     writes_end: u64,
     /// Sizes of the uncommitted records, in bytes.
@@ -58,7 +58,7 @@ pub(super) struct Leader {
 
 /// Write that waits for a response.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingWrite {
     request: RequestId,
     offset: u64,
 }
@@ -117,7 +117,7 @@ impl Replica {
         });
         for replica in self.record.replicas.iter().filter(|replica| replica.node != *cx.me) {
             let entry = leader.followers.entry(replica.node.clone());
-            entry.or_insert_with(|| Progress::new(cx.now, replica.uid)).uid = replica.uid;
+            entry.or_insert_with(|| FollowerProgress::new(cx.now, replica.uid)).uid = replica.uid;
         }
         self.ask_anew();
     }
@@ -141,7 +141,7 @@ impl Replica {
         self.respond_outcome_unknown(owed.into_iter());
     }
 
-    fn respond_outcome_unknown(&mut self, writes: impl Iterator<Item = Pending>) {
+    fn respond_outcome_unknown(&mut self, writes: impl Iterator<Item = PendingWrite>) {
         self.actions.extend(
             writes.map(|write| Action::Reply { request: write.request, outcome: WriteOutcome::Unknown }),
         );
@@ -170,7 +170,7 @@ impl Replica {
         let offset = self.log.end;
         self.append_own(cx, write.entry);
         if let Role::Leader(leader) = &mut self.role {
-            leader.writes[write.ack as usize].push_back(Pending { request, offset });
+            leader.writes[write.ack as usize].push_back(PendingWrite { request, offset });
             leader.writes_end = self.log.end;
         }
         self.advance(cx);
@@ -288,7 +288,7 @@ impl Replica {
     /// of its node allow (rule W4).
     fn stream(&mut self, cx: &Context<'_>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let room_if_behind = |(node, progress): (&NodeId, &mut Progress)| {
+        let room_if_behind = |(node, progress): (&NodeId, &mut FollowerProgress)| {
             progress.resend_if_due(cx);
             progress.next_start(cx, self.log.end, self.commit, true)?;
             Some((node.clone(), cx.windows.room(cx.config, node, progress.window_used(cx.config))))
@@ -351,12 +351,12 @@ impl Replica {
     }
 
     /// Returns the progress of all followers, if this replica leads.
-    pub(super) fn followers(&self) -> impl Iterator<Item = (&NodeId, &Progress)> {
+    pub(super) fn followers(&self) -> impl Iterator<Item = (&NodeId, &FollowerProgress)> {
         self.leader().into_iter().flat_map(|leader| &leader.followers)
     }
 
     /// Returns the progress of a follower, if this replica leads.
-    pub(super) fn progress(&mut self, follower: &NodeId) -> Option<&mut Progress> {
+    pub(super) fn progress(&mut self, follower: &NodeId) -> Option<&mut FollowerProgress> {
         let Role::Leader(leader) = &mut self.role else { return None };
         leader.followers.get_mut(follower)
     }
@@ -497,7 +497,7 @@ impl Replica {
 }
 
 /// Returns true if a follower is unavailable: it has not attached, makes no progress, or is declared dead.
-fn is_unavailable(cx: &Context<'_>, node: &NodeId, progress: &Progress) -> bool {
+fn is_unavailable(cx: &Context<'_>, node: &NodeId, progress: &FollowerProgress) -> bool {
     !progress.is_attached || progress.lags(cx) || !cx.topology.is_live(node)
 }
 

@@ -28,7 +28,7 @@ const _: () = assert!(HEADER_BYTES + REQUEST_BYTES == RECORD_HEADER_BYTES_MAX);
 
 /// Metadata of a stream in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Note {
+pub(crate) struct StreamMetadata {
     /// Partition that the stream belongs to.
     pub(crate) partition: PartitionId,
     /// Last known commit offset.
@@ -111,7 +111,7 @@ pub(crate) fn decode_outcome(mut bytes: Bytes) -> Result<Result<Bytes, LimitExce
     }
 }
 
-impl Note {
+impl StreamMetadata {
     /// Creates the note of a new replica.
     pub(crate) fn new(partition: PartitionId) -> Self {
         Self { partition, commit: 0, installing: None }
@@ -155,9 +155,9 @@ mod tests {
             assert_eq!(decode_record(encode_record(&record)), Ok(record));
         }
         for installing in [None, Some(u64::MAX)] {
-            let note = Note { partition: PartitionId(u32::MAX), commit: u64::MAX, installing };
+            let note = StreamMetadata { partition: PartitionId(u32::MAX), commit: u64::MAX, installing };
             assert!(versioned(&note).len() <= super::super::limits::NOTE_LENGTH_MAX);
-            assert_eq!(unversioned::<Note>(&versioned(&note)), Ok(note));
+            assert_eq!(unversioned::<StreamMetadata>(&versioned(&note)), Ok(note));
         }
     }
 
@@ -196,7 +196,7 @@ mod tests {
         let head = b"\x01\x03\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0";
         let tail = b"\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0x";
         check(write, &[&head[..], tail].concat());
-        let note = Note { partition: PartitionId(7), commit: 300, installing: Some(2) };
+        let note = StreamMetadata { partition: PartitionId(7), commit: 300, installing: Some(2) };
         assert_eq!(&versioned(&note)[..], b"\x01\x07\xac\x02\x01\x02");
     }
 
@@ -218,8 +218,8 @@ mod tests {
         assert_eq!(changed(0, 2), Err(UnknownFormat), "another version");
         assert_eq!(changed(1, 4), Err(UnknownFormat), "another kind");
         assert_eq!(changed(1, KIND_NO_OP), Err(UnknownFormat), "trailing bytes");
-        assert_eq!(unversioned::<Note>(b""), Err(UnknownFormat));
-        assert_eq!(unversioned::<Note>(b"\x02\x07\0\0"), Err(UnknownFormat));
-        assert_eq!(unversioned::<Note>(b"\x01\x07\0\0\0"), Err(UnknownFormat));
+        assert_eq!(unversioned::<StreamMetadata>(b""), Err(UnknownFormat));
+        assert_eq!(unversioned::<StreamMetadata>(b"\x02\x07\0\0"), Err(UnknownFormat));
+        assert_eq!(unversioned::<StreamMetadata>(b"\x01\x07\0\0\0"), Err(UnknownFormat));
     }
 }

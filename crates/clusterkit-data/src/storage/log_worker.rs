@@ -17,14 +17,14 @@ use clusterkit_storage::shared_log::{
 use clusterkit_storage::state_store::ReplicaKey as StateKey;
 use tracing::{debug, warn};
 
-use super::codec::{Note, decode_record, encode_record, versioned};
+use super::codec::{StreamMetadata, decode_record, encode_record, versioned};
 use super::disk_space::SpaceLevel;
 use super::limits::{
     CHECKPOINT_BYTES, CHECKPOINT_BYTES_SCARCE, COMPACT_BYTES, COMPACT_SEGMENTS, KEPT_SEGMENTS,
     KEPT_SEGMENTS_MIN, RECORDS_KEPT, SPACE_RETRY, TAILS_SEGMENTS_EVICT, TAILS_SEGMENTS_MAX,
 };
 use super::shared::{Shared, state_of};
-use super::snapshot::{InstallFailed, Installation, Installed};
+use super::snapshot::{InstallFailed, Installation, InstalledSnapshot};
 use super::{StorageError, StorageEvent};
 use crate::metrics::LogSize;
 
@@ -55,7 +55,7 @@ pub(crate) enum LogInput {
         bytes_max: usize,
     },
     /// From the maintenance: the installation of a snapshot has succeeded or failed.
-    Installed(Installed),
+    Installed(InstalledSnapshot),
     /// Notes the commit offset of a log with the next checkpoint, but at most the end of the durable log.
     NoteCommit {
         /// Replica of the log.
@@ -120,7 +120,7 @@ pub(crate) struct ReadTask {
 pub(crate) struct LogWorker {
     log: SharedLog,
     shared: Arc<Shared>,
-    written: BTreeMap<ReplicaKey, Note>,
+    written: BTreeMap<ReplicaKey, StreamMetadata>,
     /// Commit offsets that are not noted in the log yet.
     commits: BTreeMap<ReplicaKey, u64>,
     unsynced: Vec<(ReplicaKey, LogChangeId)>,
@@ -163,7 +163,11 @@ pub(super) enum ChangeFailure {
 }
 
 impl LogWorker {
-    pub(super) fn new(log: SharedLog, shared: Arc<Shared>, written: BTreeMap<ReplicaKey, Note>) -> Self {
+    pub(super) fn new(
+        log: SharedLog,
+        shared: Arc<Shared>,
+        written: BTreeMap<ReplicaKey, StreamMetadata>,
+    ) -> Self {
         Self {
             log,
             shared,
@@ -361,13 +365,13 @@ impl LogWorker {
             self.log.create(stream_of(key), 0)?;
             self.half_created = Some(key);
         }
-        self.write_note(key, Note::new(key.partition))?;
+        self.write_note(key, StreamMetadata::new(key.partition))?;
         self.half_created = None;
         self.shared.insert(key);
         Ok(())
     }
 
-    fn write_note(&mut self, key: ReplicaKey, note: Note) -> Result<(), ChangeError> {
+    fn write_note(&mut self, key: ReplicaKey, note: StreamMetadata) -> Result<(), ChangeError> {
         self.log.set_note(stream_of(key), &versioned(&note))?;
         self.written.insert(key, note);
         Ok(())
@@ -378,8 +382,8 @@ impl LogWorker {
     /// this step.
     fn begin_install(&mut self, key: ReplicaKey, op: LogChangeId, end: u64) -> Result<(), ChangeFailure> {
         let received = self.shared.take_received(key, end).ok_or_else(|| damaged(InstallFailed))?;
-        let note = self.written.get(&key).copied().unwrap_or(Note::new(key.partition));
-        if let Err(error) = self.write_note(key, Note { installing: Some(end), ..note }) {
+        let note = self.written.get(&key).copied().unwrap_or(StreamMetadata::new(key.partition));
+        if let Err(error) = self.write_note(key, StreamMetadata { installing: Some(end), ..note }) {
             // The snapshot is needed again when there is room.
             let _ = self.shared.keep_received(key, end, received);
             return Err(error.into());
@@ -389,15 +393,18 @@ impl LogWorker {
         Ok(())
     }
 
-    fn finish_install(&mut self, installed: Installed) -> Result<(), StorageError> {
-        let Installed { key, op, outcome } = installed;
+    fn finish_install(&mut self, installed: InstalledSnapshot) -> Result<(), StorageError> {
+        let InstalledSnapshot { key, op, outcome } = installed;
         // The replica may have been removed in the meantime.
         let Some(waiting) = self.installing.remove(&key) else { return Ok(()) };
         let outcome = match outcome {
             Ok(end) => match self.reset(key, end) {
                 Err(ChangeFailure::NoRoom(cause)) => {
                     self.installing.insert(key, waiting);
-                    self.wait_for_room(LogInput::Installed(Installed { key, op, outcome: Ok(end) }), &*cause);
+                    self.wait_for_room(
+                        LogInput::Installed(InstalledSnapshot { key, op, outcome: Ok(end) }),
+                        &*cause,
+                    );
                     return Ok(());
                 }
                 outcome => outcome,
@@ -415,7 +422,7 @@ impl LogWorker {
     fn reset(&mut self, key: ReplicaKey, end: u64) -> Result<(), ChangeFailure> {
         self.log.reset(stream_of(key), end)?;
         self.commits.remove(&key);
-        self.write_note(key, Note { commit: end, ..Note::new(key.partition) })?;
+        self.write_note(key, StreamMetadata { commit: end, ..StreamMetadata::new(key.partition) })?;
         Ok(())
     }
 
@@ -540,7 +547,7 @@ impl LogWorker {
         if commit <= note.commit {
             return Ok(());
         }
-        match self.write_note(key, Note { commit, ..note }) {
+        match self.write_note(key, StreamMetadata { commit, ..note }) {
             // The note is optional. Changes that need the room more are refused by themselves.
             Err(ChangeError::DiskFull(_) | ChangeError::SegmentsFull | ChangeError::TableFull { .. }) => {
                 Ok(())

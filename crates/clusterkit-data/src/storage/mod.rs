@@ -92,7 +92,7 @@ pub(crate) use self::state_worker::{Batch, StateInput, StateWorker};
 pub(crate) use self::tails::KeptTail;
 #[cfg(test)]
 pub(crate) use self::tails::Tails;
-pub(crate) use self::threads::{Running, StorageHandles};
+pub(crate) use self::threads::{RunningStorage, StorageHandles};
 
 /// Callback that receives the events of the storage. The workers' threads call it, so it must not block. It
 /// may push into the queues of the storage, but must not call the storage in any other way.

@@ -16,7 +16,7 @@ use clusterkit_storage::state_store::{
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::codec::{Note, UnknownFormat, decode_record, unversioned, versioned};
+use super::codec::{StreamMetadata, UnknownFormat, decode_record, unversioned, versioned};
 use super::disk_space::DiskGauge;
 use super::limits::{RECOVERY_BYTES, SET_ASIDE_MAX, STATE_THREADS_MIN};
 use super::log_worker::stream_of;
@@ -62,7 +62,7 @@ pub(crate) enum StateOptions {
 
 /// The opened storage of a node, and the replicas in it.
 #[derive(Debug)]
-pub(crate) struct Opened {
+pub(crate) struct OpenedStorage {
     /// State of each replica that was created here and not removed.
     pub(crate) recovered: BTreeMap<ReplicaKey, RecoveredReplica>,
     /// Damaged replicas whose partition is unknown. If one of them is created again, it is reported as
@@ -79,7 +79,7 @@ pub(crate) struct NodeStorage {
     disk: DiskGauge,
     log: SharedLog,
     store: Arc<dyn StateStore>,
-    notes: BTreeMap<ReplicaKey, Note>,
+    notes: BTreeMap<ReplicaKey, StreamMetadata>,
     damaged: BTreeSet<ReplicaKey>,
     damages: Vec<Damage>,
     lock: DiskLock,
@@ -171,7 +171,11 @@ impl NodeStorage {
     /// # Errors
     ///
     /// See [`OpenError`]. After an error, no replica may be served.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, options: &Options) -> Result<Opened, OpenError> {
+    pub(crate) fn open(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        options: &Options,
+    ) -> Result<OpenedStorage, OpenError> {
         disk.create_dir_all(dir)?;
         let lock = disk.lock(&dir.join(LOCK_NAME)).map_err(OpenError::Lock)?;
         let mut identity = Identity::read(&**disk, dir)?;
@@ -210,7 +214,7 @@ impl NodeStorage {
             damages: Vec::new(),
             lock,
         };
-        let mut opened = Opened { recovered: BTreeMap::new(), unnamed: BTreeSet::new(), storage };
+        let mut opened = OpenedStorage { recovered: BTreeMap::new(), unnamed: BTreeSet::new(), storage };
         opened.recover_all(&options.placed)?;
         Ok(opened)
     }
@@ -297,7 +301,7 @@ fn mark_lost(log: &mut SharedLog, placed: &BTreeMap<PartitionId, ReplicaUid>) ->
         if log.stream(stream).is_none() {
             log.create(stream, 0).map_err(OpenError::LogChange)?;
         }
-        let note = Note { commit: 1, ..Note::new(*partition) };
+        let note = StreamMetadata { commit: 1, ..StreamMetadata::new(*partition) };
         log.set_note(stream, &versioned(&note)).map_err(OpenError::LogChange)?;
     }
     log.sync().map_err(|error| OpenError::LogChange(error.into()))
@@ -330,7 +334,7 @@ fn open_states(
 }
 
 // Recovery of the replicas from the streams of the log and the states.
-impl Opened {
+impl OpenedStorage {
     /// Recovers all replicas. `placed` has the partitions of the replicas, according to the node's own notes.
     fn recover_all(&mut self, placed: &BTreeMap<PartitionId, ReplicaUid>) -> Result<(), OpenError> {
         for status in self.storage.log.streams() {
@@ -349,7 +353,7 @@ impl Opened {
         placed: &BTreeMap<PartitionId, ReplicaUid>,
     ) -> Result<(), OpenError> {
         let uid = ReplicaUid(status.stream.0);
-        let note = match status.note.as_deref().map(unversioned::<Note>) {
+        let note = match status.note.as_deref().map(unversioned::<StreamMetadata>) {
             Some(Ok(note)) => note,
             // The creation of this replica was not durable, and was never reported.
             None if !status.damaged => {
@@ -359,7 +363,7 @@ impl Opened {
             None | Some(Err(UnknownFormat)) => {
                 match placed.iter().find(|(_, placed)| **placed == uid) {
                     Some((&partition, _)) => {
-                        let (key, note) = (ReplicaKey { partition, uid }, Note::new(partition));
+                        let (key, note) = (ReplicaKey { partition, uid }, StreamMetadata::new(partition));
                         self.storage.notes.insert(key, note);
                         self.recovered.insert(key, damaged(&status, note));
                     }
@@ -382,7 +386,7 @@ impl Opened {
     fn recover(
         &mut self,
         key: ReplicaKey,
-        note: Note,
+        note: StreamMetadata,
         status: StreamStatus,
     ) -> Result<RecoveredReplica, OpenError> {
         let applied = match Applied::read(&*self.storage.store, state_of(key)) {
@@ -424,13 +428,13 @@ impl Opened {
     fn end_install(
         &mut self,
         key: ReplicaKey,
-        note: Note,
+        note: StreamMetadata,
         status: StreamStatus,
         applied: u64,
-    ) -> Result<(Note, StreamStatus), OpenError> {
+    ) -> Result<(StreamMetadata, StreamStatus), OpenError> {
         let Some(end) = note.installing else { return Ok((note, status)) };
         let stream = stream_of(key);
-        let mut note = Note { installing: None, ..note };
+        let mut note = StreamMetadata { installing: None, ..note };
         // If a later note or entry is lost, records after the snapshot may have been acknowledged.
         if status.damaged && !status.lacks_only_records {
             return Ok((note, status));
@@ -498,7 +502,7 @@ impl Opened {
     }
 }
 
-fn damaged(status: &StreamStatus, note: Note) -> RecoveredReplica {
+fn damaged(status: &StreamStatus, note: StreamMetadata) -> RecoveredReplica {
     RecoveredReplica {
         log_start: status.records.start,
         log_end: status.records.end,

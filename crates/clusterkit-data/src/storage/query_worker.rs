@@ -27,12 +27,12 @@ pub(crate) struct QueuedQuery {
     /// Current time of the partition's log.
     pub(crate) time: LogTime,
     /// Shows whether the client still waits for the response.
-    pub(crate) is_awaited: Awaited,
+    pub(crate) is_awaited: ClientPresence,
 }
 
 /// Shows whether a client still waits for the response. The value behind it is dropped when the client gives
 /// up.
-pub(crate) type Awaited = Weak<()>;
+pub(crate) type ClientPresence = Weak<()>;
 
 /// Response to a query.
 #[derive(Debug)]

@@ -16,21 +16,21 @@ use super::limits::{STEP_BYTES_MAX, STEP_INPUTS_MAX};
 /// Inputs in order, with their total size in bytes.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
-    waiting: Mutex<Waiting<T>>,
+    waiting: Mutex<QueueState<T>>,
     bytes_of: fn(&T) -> usize,
     /// Wakes the workers that wait for inputs.
     notify: Notify,
 }
 
 #[derive(Debug)]
-struct Waiting<T> {
+struct QueueState<T> {
     /// Inputs with their sizes.
     inputs: VecDeque<(usize, T)>,
     bytes: usize,
     is_closed: bool,
 }
 
-impl<T> Waiting<T> {
+impl<T> QueueState<T> {
     fn push(&mut self, bytes: usize, input: T) {
         self.bytes += bytes;
         self.inputs.push_back((bytes, input));
@@ -40,7 +40,7 @@ impl<T> Waiting<T> {
 impl<T> Queue<T> {
     /// Creates a queue. `bytes_of` returns the size of an input.
     pub(crate) fn new(bytes_of: fn(&T) -> usize) -> Arc<Self> {
-        let waiting = Waiting { inputs: VecDeque::new(), bytes: 0, is_closed: false };
+        let waiting = QueueState { inputs: VecDeque::new(), bytes: 0, is_closed: false };
         Arc::new(Self { waiting: Mutex::new(waiting), bytes_of, notify: Notify::new() })
     }
 
@@ -118,7 +118,7 @@ impl<T> Queue<T> {
         loop {
             // Created before the check, so that no later notification is missed.
             let notified = self.notify.notified();
-            let is_ready = |waiting: &Waiting<T>| waiting.is_closed || !waiting.inputs.is_empty();
+            let is_ready = |waiting: &QueueState<T>| waiting.is_closed || !waiting.inputs.is_empty();
             if is_ready(&self.waiting.lock()) {
                 return;
             }

@@ -16,7 +16,7 @@ use tracing::error;
 use super::disk_space::DiskGauge;
 use super::limits::DAMAGES_MAX;
 use super::rows::{Applied, RowError, read_sessions};
-use super::snapshot::Received;
+use super::snapshot::ReceivedSnapshot;
 use super::tails::Tails;
 use super::{EventSink, StorageError, StorageEvent};
 use crate::metrics::LogMetrics;
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(super) log_metrics: Arc<LogMetrics>,
     pub(super) tails: Arc<Tails>,
     pub(super) disk: Arc<DiskGauge>,
-    table: Mutex<Table>,
+    table: Mutex<ReplicaRegistry>,
     replicas: Striped<ReplicaTable>,
     /// Cancelled once nothing of the storage is open any more and the directory is unlocked.
     pub(super) closed: CancellationToken,
@@ -47,9 +47,9 @@ pub(crate) struct Shared {
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct ReplicaRegistry {
     keys: BTreeMap<ReplicaUid, ReplicaKey>,
-    received: BTreeMap<(ReplicaKey, u64), Received>,
+    received: BTreeMap<(ReplicaKey, u64), ReceivedSnapshot>,
     damages: Vec<Damage>,
 }
 
@@ -61,11 +61,11 @@ struct ReplicaTable {
 }
 
 /// The loaded rows of a state. `None` before the state is first used.
-pub(super) type Slot = Option<Loaded>;
+pub(super) type Slot = Option<LoadedState>;
 
 /// Position and sessions of a state, according to its rows.
 #[derive(Debug)]
-pub(super) struct Loaded {
+pub(super) struct LoadedState {
     pub(super) applied: Applied,
     pub(super) sessions: Sessions,
 }
@@ -81,7 +81,7 @@ impl Shared {
         damages: Vec<Damage>,
     ) -> Self {
         let keys = keys.into_iter().map(|key| (key.uid, key)).collect();
-        let table = Table { keys, damages, ..Table::default() };
+        let table = ReplicaRegistry { keys, damages, ..ReplicaRegistry::default() };
         let replicas = Striped::<ReplicaTable>::default();
         for key in damaged {
             replicas.lock(key.partition).damaged.insert(key);
@@ -226,7 +226,7 @@ impl Shared {
 
     /// Returns the rows of a state whose slot is locked. If they can't be read, reports the damage
     /// and returns `None`.
-    pub(super) fn load<'a>(&self, key: ReplicaKey, slot: &'a mut Slot) -> Option<&'a mut Loaded> {
+    pub(super) fn load<'a>(&self, key: ReplicaKey, slot: &'a mut Slot) -> Option<&'a mut LoadedState> {
         if slot.is_none() {
             match self.read(key) {
                 Ok(loaded) => *slot = Some(loaded),
@@ -236,14 +236,14 @@ impl Shared {
         slot.as_mut()
     }
 
-    fn read(&self, key: ReplicaKey) -> Result<Loaded, RowError> {
+    fn read(&self, key: ReplicaKey) -> Result<LoadedState, RowError> {
         let (store, state) = (&*self.store, state_of(key));
-        Ok(Loaded { applied: Applied::read(store, state)?, sessions: read_sessions(store, state)? })
+        Ok(LoadedState { applied: Applied::read(store, state)?, sessions: read_sessions(store, state)? })
     }
 
     /// Keeps a snapshot that was received completely. Returns false if there already is one with the same
     /// end, because that one may be about to be installed.
-    pub(super) fn keep_received(&self, key: ReplicaKey, end: u64, received: Received) -> bool {
+    pub(super) fn keep_received(&self, key: ReplicaKey, end: u64, received: ReceivedSnapshot) -> bool {
         // A surplus snapshot is dropped after the table is unlocked, because dropping it calls the store.
         let mut table = self.table.lock();
         let Entry::Vacant(slot) = table.received.entry((key, end)) else { return false };
@@ -251,7 +251,7 @@ impl Shared {
         true
     }
 
-    pub(super) fn take_received(&self, key: ReplicaKey, end: u64) -> Option<Received> {
+    pub(super) fn take_received(&self, key: ReplicaKey, end: u64) -> Option<ReceivedSnapshot> {
         self.table.lock().received.remove(&(key, end))
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct Receiver {
 
 /// A snapshot that was received completely, but is not installed yet.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedSnapshot {
     install: Box<dyn Install>,
     digest: Digest,
 }
@@ -144,7 +144,7 @@ impl Receiver {
     #[must_use]
     pub(crate) fn ready(self, digest: Digest) -> bool {
         let Self { install, shared, key } = self;
-        shared.keep_received(key, digest.applied_offset, Received { install, digest })
+        shared.keep_received(key, digest.applied_offset, ReceivedSnapshot { install, digest })
     }
 }
 
@@ -154,12 +154,12 @@ pub(crate) struct Installation {
     pub(super) key: ReplicaKey,
     /// The log change that requires the installation.
     pub(super) op: LogChangeId,
-    pub(super) received: Received,
+    pub(super) received: ReceivedSnapshot,
 }
 
 /// Result of an installation: the end of the new state, which is durable.
 #[derive(Debug)]
-pub(crate) struct Installed {
+pub(crate) struct InstalledSnapshot {
     pub(super) key: ReplicaKey,
     pub(super) op: LogChangeId,
     pub(super) outcome: Result<u64, ChangeFailure>,
@@ -172,12 +172,12 @@ pub(super) struct InstallFailed;
 
 impl Installation {
     /// Replaces the state by the snapshot, while nothing is being applied to the state.
-    pub(super) fn run(self, shared: &Shared) -> Installed {
+    pub(super) fn run(self, shared: &Shared) -> InstalledSnapshot {
         let Self { key, op, received } = self;
         let slot = shared.slot(key);
         let mut slot = slot.lock();
         if shared.is_damaged(key) {
-            return Installed { key, op, outcome: Err(damaged(InstallFailed)) };
+            return InstalledSnapshot { key, op, outcome: Err(damaged(InstallFailed)) };
         }
         *slot = None;
         let end = received.digest.applied_offset;
@@ -190,11 +190,11 @@ impl Installation {
             }
             error => damaged(error),
         });
-        Installed { key, op, outcome }
+        InstalledSnapshot { key, op, outcome }
     }
 }
 
-impl Installed {
+impl InstalledSnapshot {
     /// Checks that a later checkpoint, `durable`, contains the new state.
     pub(super) fn after(mut self, durable: &Replicas) -> Self {
         if self.outcome.as_ref().is_ok_and(|end| durable.offsets.get(&state_of(self.key)) != Some(end)) {

@@ -15,7 +15,7 @@ use super::codec::{UnknownFormat, decode_outcome, encode_outcome};
 use super::limits::{DIRECT_APPLY_BYTES_MAX, PART_BYTES, PART_CHANGES, SPACE_RETRY, STEP_BYTES_MAX};
 use super::memory_view::MemoryView;
 use super::rows::{Applied, session_changes};
-use super::shared::{Loaded, Shared, state_of};
+use super::shared::{LoadedState, Shared, state_of};
 use super::{ApplyResult, StorageError, StorageEvent};
 use crate::error::WriteError;
 use crate::machine::{LogEntry, StateMachine, Transaction, View};
@@ -62,7 +62,7 @@ pub(crate) struct StateWorker {
 }
 
 /// A batch that has records left after its turn.
-enum Unfinished {
+enum UnfinishedBatch {
     Ready(Batch),
     DiskFull(Batch),
 }
@@ -87,13 +87,13 @@ pub(crate) struct Batch {
     first: u64,
     records: Vec<Record>,
     /// Results of the records that are already in the state, but not reported yet.
-    outcome: Outcome,
+    outcome: BatchResults,
     has_had_turn: bool,
 }
 
 impl Batch {
     pub(crate) fn new(key: ReplicaKey, first: u64, records: Vec<Record>) -> Self {
-        Self { key, first, records, outcome: Outcome::default(), has_had_turn: false }
+        Self { key, first, records, outcome: BatchResults::default(), has_had_turn: false }
     }
 
     fn bytes(&self) -> usize {
@@ -106,7 +106,7 @@ impl Batch {
 
     /// Removes the applied records, and returns the event that reports them.
     fn take_applied(&mut self) -> StorageEvent {
-        let (first, Outcome { results, events }) = (self.first, std::mem::take(&mut self.outcome));
+        let (first, BatchResults { results, events }) = (self.first, std::mem::take(&mut self.outcome));
         self.records.drain(..results.len());
         self.first += results.len() as u64;
         self.has_had_turn = true;
@@ -116,21 +116,21 @@ impl Batch {
 
 /// Results of applied records.
 #[derive(Debug, Default)]
-struct Outcome {
+struct BatchResults {
     results: Vec<(u64, ApplyResult)>,
     events: Vec<(u64, Bytes)>,
 }
 
 /// Records that are written to the state together. This may be a part of a batch: the results of records
 /// don't depend on where a part begins.
-struct Part<'a> {
+struct SubBatch<'a> {
     transaction: Transaction<'a>,
     /// Position before the first record of this part.
     before: Applied,
     /// Size of the responses, in bytes.
     response_bytes: usize,
     /// Results of the records. They become valid once the part is written.
-    outcome: Outcome,
+    outcome: BatchResults,
 }
 
 impl StateWorker {
@@ -169,8 +169,8 @@ impl StateWorker {
         for _ in 0..self.waiting.len() {
             match self.waiting.pop_front().and_then(|batch| self.apply(batch)) {
                 None => {}
-                Some(Unfinished::Ready(batch)) => self.waiting.push_back(batch),
-                Some(Unfinished::DiskFull(batch)) => {
+                Some(UnfinishedBatch::Ready(batch)) => self.waiting.push_back(batch),
+                Some(UnfinishedBatch::DiskFull(batch)) => {
                     self.waiting.push_front(batch);
                     self.is_stalled = true;
                     return;
@@ -191,7 +191,7 @@ impl StateWorker {
     }
 
     /// Applies and reports the next part of a batch. Returns `None` if the batch is complete or obsolete.
-    fn apply(&self, mut batch: Batch) -> Option<Unfinished> {
+    fn apply(&self, mut batch: Batch) -> Option<UnfinishedBatch> {
         let key = batch.key;
         let slot = self.shared.slot(key);
         let mut slot = slot.lock();
@@ -208,9 +208,11 @@ impl StateWorker {
         match applied {
             Ok(()) => {
                 self.shared.emit(batch.take_applied());
-                return (!batch.is_complete()).then_some(Unfinished::Ready(batch));
+                return (!batch.is_complete()).then_some(UnfinishedBatch::Ready(batch));
             }
-            Err(ApplyFailure::Apply(StoreError::Full { .. })) => return Some(Unfinished::DiskFull(batch)),
+            Err(ApplyFailure::Apply(StoreError::Full { .. })) => {
+                return Some(UnfinishedBatch::DiskFull(batch));
+            }
             Err(ApplyFailure::Apply(StoreError::State(error))) => self.shared.note_state_error(key, error),
             Err(error) => self.shared.damage(key, &error),
         }
@@ -218,9 +220,9 @@ impl StateWorker {
     }
 
     /// Writes the next part of a batch to the store, and adds its results to the batch.
-    fn apply_part(&self, loaded: &mut Loaded, batch: &mut Batch) -> Result<(), ApplyFailure> {
+    fn apply_part(&self, loaded: &mut LoadedState, batch: &mut Batch) -> Result<(), ApplyFailure> {
         let Batch { key, records, outcome, .. } = batch;
-        let mut part = Part::new(View::new(&*self.shared.store, state_of(*key)), loaded);
+        let mut part = SubBatch::new(View::new(&*self.shared.store, state_of(*key)), loaded);
         for record in &records[outcome.results.len()..] {
             let result = self.apply_record(*key, loaded, record, &mut part)?;
             part.end_record(loaded, record, result);
@@ -229,7 +231,7 @@ impl StateWorker {
             }
         }
         if part.before.end < loaded.applied.end {
-            let (changes, Outcome { results, events }) = part.finish(loaded);
+            let (changes, BatchResults { results, events }) = part.finish(loaded);
             self.shared.store.apply(state_of(*key), &changes, loaded.applied.end)?;
             outcome.results.extend(results);
             outcome.events.extend(events);
@@ -240,9 +242,9 @@ impl StateWorker {
     fn apply_record(
         &self,
         key: ReplicaKey,
-        loaded: &mut Loaded,
+        loaded: &mut LoadedState,
         record: &Record,
-        part: &mut Part<'_>,
+        part: &mut SubBatch<'_>,
     ) -> Result<ApplyResult, ApplyFailure> {
         let offset = loaded.applied.end;
         let decision = loaded.sessions.decide(&self.sessions, offset, record);
@@ -258,8 +260,8 @@ impl StateWorker {
     /// Checks the limits of a command that the state machine has applied, and keeps its response in the session.
     fn end_command(
         &self,
-        loaded: &mut Loaded,
-        part: &mut Part<'_>,
+        loaded: &mut LoadedState,
+        part: &mut SubBatch<'_>,
         request: Option<SessionRequest>,
         response: Bytes,
     ) -> ApplyResult {
@@ -311,7 +313,7 @@ impl StateWorker {
     }
 
     /// Applies the first records of a batch, and returns their results.
-    fn try_records(&self, batch: &Batch) -> Option<Outcome> {
+    fn try_records(&self, batch: &Batch) -> Option<BatchResults> {
         let key = batch.key;
         let slot = self.shared.slot(key);
         let mut slot = slot.try_lock()?;
@@ -323,7 +325,7 @@ impl StateWorker {
         let mut outcome = None;
         let written = self.shared.store.apply_in_memory(state_of(key), &mut |state| {
             let state = MemoryView::new(state);
-            let mut part = Part::new(View::of(Some(&state)), &loaded);
+            let mut part = SubBatch::new(View::of(Some(&state)), &loaded);
             for record in &batch.records {
                 let Some(result) = self.try_record(key, &mut loaded, record, &mut part, &state) else {
                     break;
@@ -348,9 +350,9 @@ impl StateWorker {
     fn try_record(
         &self,
         key: ReplicaKey,
-        loaded: &mut Loaded,
+        loaded: &mut LoadedState,
         record: &Record,
-        part: &mut Part<'_>,
+        part: &mut SubBatch<'_>,
         state: &MemoryView<'_>,
     ) -> Option<ApplyResult> {
         let Operation::Write { request, payload } = &record.entry else { return None };
@@ -368,14 +370,14 @@ impl StateWorker {
     }
 }
 
-impl<'a> Part<'a> {
-    fn new(view: View<'a>, loaded: &Loaded) -> Self {
+impl<'a> SubBatch<'a> {
+    fn new(view: View<'a>, loaded: &LoadedState) -> Self {
         let (transaction, before) = (Transaction::new(view), loaded.applied.clone());
-        Self { transaction, before, response_bytes: 0, outcome: Outcome::default() }
+        Self { transaction, before, response_bytes: 0, outcome: BatchResults::default() }
     }
 
     /// Notes that the next record was applied.
-    fn end_record(&mut self, loaded: &mut Loaded, record: &Record, result: ApplyResult) {
+    fn end_record(&mut self, loaded: &mut LoadedState, record: &Record, result: ApplyResult) {
         let offset = loaded.applied.end;
         self.outcome.results.push((offset, result));
         self.outcome.events.extend(self.transaction.take_events().into_iter().map(|event| (offset, event)));
@@ -385,14 +387,14 @@ impl<'a> Part<'a> {
     }
 
     /// Returns the changes for the store, with the library's own rows, and the results of the records.
-    fn finish(self, loaded: &mut Loaded) -> (Vec<Change>, Outcome) {
+    fn finish(self, loaded: &mut LoadedState) -> (Vec<Change>, BatchResults) {
         let mut changes = self.transaction.into_changes();
         changes.extend(loaded.applied.changes_since(&self.before));
         changes.extend(session_changes(loaded.sessions.take_changes()));
         (changes, self.outcome)
     }
 
-    fn is_full(&self, loaded: &Loaded) -> bool {
+    fn is_full(&self, loaded: &LoadedState) -> bool {
         let count = self.transaction.count() + loaded.sessions.changed_count();
         self.transaction.bytes() + self.response_bytes >= PART_BYTES
             || count.max(self.outcome.results.len()) >= PART_CHANGES

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 /// The log tails that are kept, even if a checkpoint covers them.
 #[derive(Debug, Default)]
-pub(crate) struct Tails(Mutex<Table>);
+pub(crate) struct Tails(Mutex<TailTable>);
 
 #[derive(Debug, Default)]
-struct Table {
+struct TailTable {
     number_last: u64,
     /// First offset of each tail.
     starts: BTreeMap<(ReplicaKey, u64), u64>,

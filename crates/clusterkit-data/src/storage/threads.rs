@@ -45,7 +45,7 @@ pub(crate) struct StorageHandles {
 /// The running storage of a node. When this value is dropped, the workers finish their waiting inputs and
 /// end. Dropping waits for threads, but not for tasks. The directory stays locked until all clones of
 /// [`StorageHandles::snapshots`], and everything that they opened, are dropped as well.
-pub(crate) struct Running {
+pub(crate) struct RunningStorage {
     pub(crate) handles: StorageHandles,
     /// Cancelled once the directory is unlocked.
     pub(crate) closed: CancellationToken,
@@ -63,7 +63,7 @@ struct TaskQueues {
     checkpoints: Arc<Queue<Option<Installation>>>,
 }
 
-impl Running {
+impl RunningStorage {
     /// Starts each worker in a thread, or in a task of the current runtime.
     ///
     /// # Errors
@@ -126,7 +126,7 @@ fn spawn(
     })
 }
 
-impl Drop for Running {
+impl Drop for RunningStorage {
     /// The log worker ends first, because it creates work for the other threads.
     fn drop(&mut self) {
         self.handles.log.close();

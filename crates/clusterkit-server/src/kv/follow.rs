@@ -96,7 +96,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
         filters,
         losses_due: positions.keys().copied().filter(|_| is_lost).collect(),
         positions,
-        unreported: Unreported::default(),
+        unreported: UnreportedProgress::default(),
         reports,
         end: Box::pin(until_end(data.clone(), call.closing.clone())),
         _permit: permit,
@@ -183,14 +183,14 @@ pub(super) struct WatchBatch {
 
 /// Progress since the client last got the complete position.
 #[derive(Debug, Default)]
-struct Unreported {
+struct UnreportedProgress {
     /// Number of changes that the client got.
     changes: usize,
     /// A partition whose position has changed.
     partition: Option<PartitionId>,
 }
 
-impl Unreported {
+impl UnreportedProgress {
     /// Adds `changes` of a partition. Returns true, and starts again, if the complete position is due with them.
     fn add(&mut self, partition: PartitionId, changes: usize, partition_count: usize) -> bool {
         self.changes += changes;
@@ -216,7 +216,7 @@ pub(crate) struct KeyWatch {
     positions: Positions,
     /// The partitions whose first event `lost` hasn't been sent yet. Until then, resuming must repeat these events.
     losses_due: BTreeSet<PartitionId>,
-    unreported: Unreported,
+    unreported: UnreportedProgress,
     reports: Interval,
     end: BoxFuture<'static, ()>,
     _permit: clusterkit::http::Share,
@@ -355,7 +355,7 @@ mod tests {
     #[test]
     fn the_complete_position_is_sent_once_there_are_enough_changes() {
         let check = |partition_count, expect: &[(usize, bool)]| {
-            let mut unreported = Unreported::default();
+            let mut unreported = UnreportedProgress::default();
             for (changes, is_due) in expect {
                 let found = unreported.add(PartitionId(0), *changes, partition_count);
                 assert_eq!(found, *is_due, "{changes} of {expect:?}");

@@ -33,7 +33,7 @@ pub(crate) struct FinishedCall {
 
 /// The requests that ended in one second, on one node or on several.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Second {
+pub(super) struct SecondStats {
     pub(super) reads: u64,
     pub(super) writes: u64,
     /// Requests that failed because of the cluster. A missing key or an invalid request doesn't count.
@@ -42,7 +42,7 @@ pub(super) struct Second {
     write_micros: BTreeMap<u64, u64>,
 }
 
-impl Second {
+impl SecondStats {
     pub(super) fn add(&mut self, other: &Self) {
         self.reads += other.reads;
         self.writes += other.writes;
@@ -65,22 +65,22 @@ impl Second {
 
 /// The measurements of one node. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct CallMetrics(Arc<Mutex<Measured>>);
+pub(crate) struct CallMetrics(Arc<Mutex<CallStats>>);
 
 #[derive(Debug)]
-struct Measured {
+struct CallStats {
     by_operation: BTreeMap<&'static str, u64>,
     by_error: BTreeMap<&'static str, u64>,
     reads: DurationHistogram,
     writes: DurationHistogram,
     /// The latest seconds with requests, in seconds since 1970, in the order in which they began.
-    seconds: VecDeque<(u64, Second)>,
+    seconds: VecDeque<(u64, SecondStats)>,
 }
 
 impl Default for CallMetrics {
     fn default() -> Self {
         let histogram = || DurationHistogram::new(BUCKET_MICROS.map(Duration::from_micros));
-        Self(Arc::new(Mutex::new(Measured {
+        Self(Arc::new(Mutex::new(CallStats {
             by_operation: BTreeMap::new(),
             by_error: BTreeMap::new(),
             reads: histogram(),
@@ -102,7 +102,7 @@ impl CallMetrics {
             if measured.seconds.len() as u64 > SECONDS_KEPT {
                 measured.seconds.pop_front();
             }
-            measured.seconds.push_back((now, Second::default()));
+            measured.seconds.push_back((now, SecondStats::default()));
         }
         let (_, second) = measured.seconds.back_mut().expect("the current second was added");
         second.errors += u64::from(call.error.is_some_and(is_failure_of_cluster));
@@ -119,9 +119,9 @@ impl CallMetrics {
     }
 
     /// Returns the `count` complete seconds before `now`, oldest first.
-    pub(super) fn seconds_before(&self, now: u64, count: u64) -> Vec<Second> {
+    pub(super) fn seconds_before(&self, now: u64, count: u64) -> Vec<SecondStats> {
         let first = now.saturating_sub(count.min(SECONDS_KEPT));
-        let mut seconds: Vec<_> = (first..now).map(|_| Second::default()).collect();
+        let mut seconds: Vec<_> = (first..now).map(|_| SecondStats::default()).collect();
         for (at, second) in self.0.lock().seconds.iter().filter(|(at, _)| (first..now).contains(at)) {
             seconds[(at - first) as usize].add(second);
         }
@@ -206,8 +206,9 @@ mod tests {
         calls.record(12, call("kv.write", 60, Some(code::NOT_ENOUGH_REPLICAS)));
         calls.record(12, call("queue.lease", 20_000, None));
         calls.record(13, call("kv.write", 1, None));
-        let summary =
-            |it: &Second| (it.reads, it.writes, it.errors, it.write_percentile(50), it.write_percentile(99));
+        let summary = |it: &SecondStats| {
+            (it.reads, it.writes, it.errors, it.write_percentile(50), it.write_percentile(99))
+        };
         assert_eq!(
             calls.seconds_before(13, 3).iter().map(summary).collect::<Vec<_>>(),
             [(1, 0, 0, None, None), (0, 0, 0, None, None), (0, 3, 1, Some(1_024), Some(61_440))]

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub(crate) use self::calls::{CallMetrics, FinishedCall, is_failure_of_cluster};
-use self::calls::{SECONDS_KEPT, Second};
+use self::calls::{SECONDS_KEPT, SecondStats};
 use crate::service::Server;
 
 /// Maximum time to wait for another node.
@@ -63,8 +63,8 @@ struct ActivityQuery {
     seconds: Option<u64>,
 }
 
-fn summary(at: u64, second: &Second) -> ActivitySecond {
-    let Second { reads, writes, errors, .. } = *second;
+fn summary(at: u64, second: &SecondStats) -> ActivitySecond {
+    let SecondStats { reads, writes, errors, .. } = *second;
     let (write_p50_us, write_p99_us) = (second.write_percentile(50), second.write_percentile(99));
     ActivitySecond { at, reads, writes, errors, write_p50_us, write_p99_us }
 }
@@ -79,12 +79,12 @@ async fn activity(
         return Err(Problem::new(code::INVALID_VALUE, detail));
     }
     let now = unix_seconds();
-    let mut sums = vec![Second::default(); count as usize];
+    let mut sums = vec![SecondStats::default(); count as usize];
     let mut nodes = Vec::new();
     for (node, report) in
         server.data.reports(Bytes::copy_from_slice(&count.to_be_bytes()), NODE_TIMEOUT).await
     {
-        let seconds: Vec<Second> = serde_json::from_slice(&report).unwrap_or_default();
+        let seconds: Vec<SecondStats> = serde_json::from_slice(&report).unwrap_or_default();
         sums.iter_mut().zip(&seconds).for_each(|(sum, second)| sum.add(second));
         let latest = seconds.last().map(|second| summary(now.saturating_sub(1), second));
         nodes.extend(latest.map(|latest| NodeActivity { node: node.to_string(), latest }));

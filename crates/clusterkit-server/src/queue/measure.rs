@@ -22,10 +22,10 @@ use super::limits::{MEASURE_INTERVAL, MEASURED_QUEUES_MAX};
 
 /// The counts of queues as last read, and counts since the node started.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct QueueMeasures(Arc<Mutex<Found>>);
+pub(crate) struct QueueMeasures(Arc<Mutex<QueueSamples>>);
 
 #[derive(Debug, Default)]
-struct Found {
+struct QueueSamples {
     /// For each partition the applied offset, and the queues at that offset.
     partitions: BTreeMap<PartitionId, (u64, Vec<(String, QueueStatus)>)>,
     /// Requests that exceeded the rate limit, by queue.
@@ -109,9 +109,9 @@ impl QueueMeasures {
 const LABEL: &str = "queue";
 
 /// The name of a metric, its description, and its value.
-type Family = (&'static str, &'static str, fn(&QueueStatus) -> u64);
+type MetricFamily = (&'static str, &'static str, fn(&QueueStatus) -> u64);
 
-const GAUGES: [Family; 6] = [
+const GAUGES: [MetricFamily; 6] = [
     ("clusterkit_queue_ready_jobs", "Jobs that can be leased, of queues that this node leads.", |status| {
         status.counts.ready
     }),
@@ -134,7 +134,7 @@ const GAUGES: [Family; 6] = [
     }),
 ];
 
-const COUNTERS: [Family; 5] = [
+const COUNTERS: [MetricFamily; 5] = [
     (
         "clusterkit_queue_enqueued_jobs",
         "Jobs that were added since the queue was created, reported by its leader.",

@@ -53,7 +53,7 @@ pub(crate) struct ReadTurns {
 }
 
 /// The permits of a running read.
-type Turn = [OwnedSemaphorePermit; 2];
+type ReadPermits = [OwnedSemaphorePermit; 2];
 
 impl Default for ReadTurns {
     fn default() -> Self {
@@ -63,7 +63,12 @@ impl Default for ReadTurns {
 
 impl ReadTurns {
     /// Waits until a read of up to `bytes` may run. The read counts until the result is dropped.
-    pub(super) async fn enter(&self, client: ClientId, bytes: usize, patience: Duration) -> Result<Turn> {
+    pub(super) async fn enter(
+        &self,
+        client: ClientId,
+        bytes: usize,
+        patience: Duration,
+    ) -> Result<ReadPermits> {
         let bytes = bytes.min(CLIENT_READ_BYTES_MAX) as u32;
         let permits = async {
             let own = self.queue(client).acquire_many_owned(bytes).await.ok()?;

@@ -232,7 +232,7 @@ fn bytes_in_query(query: Option<&str>, name: &str) -> Result<Option<Bytes>> {
 }
 
 /// Handles the requests of a route.
-type Run = Box<dyn Fn(HttpRequest) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
+type RouteHandler = Box<dyn Fn(HttpRequest) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
 
 struct Handler {
     /// Names of the accepted query parameters.
@@ -246,7 +246,7 @@ struct Handler {
     is_conditional: bool,
     /// Maximum size of the body; `None` if the route has no body.
     body_limit: Option<usize>,
-    run: Run,
+    run: RouteHandler,
 }
 
 impl Handler {
@@ -356,7 +356,7 @@ pub(crate) trait Route: Sized {
     fn call<O: Operation, R: IntoResponse + 'static>(self, read: Read<O>, respond: Respond<O, R>) -> Self;
 
     /// Handles requests that aren't one operation each. Any user can send them, so `run` must use [`Caller::call`].
-    fn run(self, run: Run) -> Self;
+    fn run(self, run: RouteHandler) -> Self;
 }
 
 impl Route for Endpoint<Server> {
@@ -395,7 +395,7 @@ impl Route for Endpoint<Server> {
         }))
     }
 
-    fn run(self, run: Run) -> Self {
+    fn run(self, run: RouteHandler) -> Self {
         let name = |segment: &'static str| segment.strip_prefix('{')?.strip_suffix('}');
         let mut segments = self.path().split('/').enumerate();
         let segment = segments.find_map(|(index, segment)| Some((index, name(segment)?)));

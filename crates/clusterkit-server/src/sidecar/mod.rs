@@ -15,7 +15,7 @@ use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerServiceServer
 use tokio::net::UnixListener;
 
 use self::program::Program;
-use self::service::{MESSAGE_BYTES_MAX, Owner};
+use self::service::{MESSAGE_BYTES_MAX, OwnerApi};
 
 /// Interval between two pings of the program.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl Sidecar {
     /// Creates a Unix socket that only this user can use, and serves it in a task. Fails if the socket is in use.
     pub fn listen(socket: &Path) -> io::Result<Self> {
         let (program, node) = (Arc::new(Program::default()), Arc::new(OnceLock::new()));
-        tokio::spawn(serve_program(bind(socket)?, Owner::new(program.clone(), node.clone())));
+        tokio::spawn(serve_program(bind(socket)?, OwnerApi::new(program.clone(), node.clone())));
         Ok(Self { program, node })
     }
 
@@ -78,7 +78,7 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-async fn serve_program(listener: UnixListener, owner: Owner) {
+async fn serve_program(listener: UnixListener, owner: OwnerApi) {
     let connections = futures_util::stream::unfold(listener, async |listener| {
         loop {
             match listener.accept().await {

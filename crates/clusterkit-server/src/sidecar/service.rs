@@ -33,14 +33,14 @@ const REPORT_GRACE: Duration = Duration::from_secs(1);
 /// Maximum duration of a request to another program, which may be the copy of a partition.
 const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct Owner {
+pub(super) struct OwnerApi {
     program: Arc<Program>,
     /// Set shortly after the program has attached.
     node: Arc<OnceLock<ClusterKit>>,
     write_count: AtomicU64,
 }
 
-impl Owner {
+impl OwnerApi {
     pub(super) fn new(program: Arc<Program>, node: Arc<OnceLock<ClusterKit>>) -> Self {
         Self { program, node, write_count: AtomicU64::new(0) }
     }
@@ -62,7 +62,7 @@ impl Owner {
 }
 
 #[tonic::async_trait]
-impl OwnerService for Owner {
+impl OwnerService for OwnerApi {
     type AttachStream = BoxStream<'static, Result<Call, Status>>;
 
     async fn attach(&self, request: Request<Streaming<CallReply>>) -> GrpcResult<Self::AttachStream> {
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     /// Starts a node whose program gives this reply to all writes.
-    async fn start(home: &Path, id: &str, seed: Option<String>, outcome: Outcome) -> Owner {
+    async fn start(home: &Path, id: &str, seed: Option<String>, outcome: Outcome) -> OwnerApi {
         let program = Arc::new(Program::default());
         let (mut calls, replying) = (program.attach().unwrap(), program.clone());
         tokio::spawn(async move {
@@ -195,7 +195,7 @@ mod tests {
         let builder = ClusterKit::builder(id, "127.0.0.1:1").listen("127.0.0.1:0").data_dir(home.join(id));
         let builder = builder.insecure().partitions(1).replication_factor(2).messages(program.clone());
         let builder = if seed.is_some() { builder.seeds(seed) } else { builder.expect(1) };
-        Owner::new(program.clone(), Arc::new(builder.handler(program).start().await.unwrap().into()))
+        OwnerApi::new(program.clone(), Arc::new(builder.handler(program).start().await.unwrap().into()))
     }
 
     #[test]

@@ -19,12 +19,12 @@ type Results<T> = Vec<Result<T>>;
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Batch<T> {
     #[serde(default = "Vec::new")]
-    entries: Vec<Entry<T>>,
+    entries: Vec<BatchEntry<T>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry<T> {
+struct BatchEntry<T> {
     id: String,
     #[serde(flatten)]
     parameters: T,

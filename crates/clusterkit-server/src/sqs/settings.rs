@@ -11,20 +11,22 @@ use super::Queue;
 use super::error::{ErrorKind, Result, invalid};
 
 /// A number that a queue has as an attribute, and that some actions accept as a parameter.
-pub(super) struct Number {
+pub(super) struct NumericAttribute {
     pub(super) name: &'static str,
     range: RangeInclusive<u64>,
 }
 
-pub(super) const DELAY: Number = Number { name: "DelaySeconds", range: 0..=900 };
-pub(super) const MESSAGE_BYTES: Number =
-    Number { name: "MaximumMessageSize", range: 1_024..=JOB_BYTES_MAX as u64 };
-pub(super) const RETENTION: Number = Number { name: "MessageRetentionPeriod", range: 60..=1_209_600 };
-pub(super) const VISIBILITY: Number =
-    Number { name: "VisibilityTimeout", range: 0..=VISIBILITY_MAX.as_secs() };
-pub(super) const WAIT: Number = Number { name: "ReceiveMessageWaitTimeSeconds", range: 0..=20 };
-pub(super) const WAIT_PARAMETER: Number = Number { name: "WaitTimeSeconds", ..WAIT };
-const RECEIVES: Number = Number { name: "maxReceiveCount", range: 1..=1_000 };
+pub(super) const DELAY: NumericAttribute = NumericAttribute { name: "DelaySeconds", range: 0..=900 };
+pub(super) const MESSAGE_BYTES: NumericAttribute =
+    NumericAttribute { name: "MaximumMessageSize", range: 1_024..=JOB_BYTES_MAX as u64 };
+pub(super) const RETENTION: NumericAttribute =
+    NumericAttribute { name: "MessageRetentionPeriod", range: 60..=1_209_600 };
+pub(super) const VISIBILITY: NumericAttribute =
+    NumericAttribute { name: "VisibilityTimeout", range: 0..=VISIBILITY_MAX.as_secs() };
+pub(super) const WAIT: NumericAttribute =
+    NumericAttribute { name: "ReceiveMessageWaitTimeSeconds", range: 0..=20 };
+pub(super) const WAIT_PARAMETER: NumericAttribute = NumericAttribute { name: "WaitTimeSeconds", ..WAIT };
+const RECEIVES: NumericAttribute = NumericAttribute { name: "maxReceiveCount", range: 1..=1_000 };
 /// Value of `maxReceiveCount` if a redrive policy has none.
 const RECEIVES_DEFAULT: u64 = 10;
 /// Maximum size of a redrive policy. Parsed JSON can take a hundred times as much memory.
@@ -47,7 +49,7 @@ const FIFO_CHOICES: [(&str, &[&str]); 4] = [
     ("FifoThroughputLimit", &["perQueue", "perMessageGroupId"]),
 ];
 
-impl Number {
+impl NumericAttribute {
     /// Checks a parameter in seconds.
     pub(super) fn seconds(&self, value: i64) -> Result<Duration> {
         let valid = u64::try_from(value).ok().filter(|value| self.range.contains(value));
@@ -75,7 +77,7 @@ pub(super) struct RedrivePolicy {
 }
 
 impl Settings {
-    pub(super) fn seconds(&self, number: &Number) -> Option<Duration> {
+    pub(super) fn seconds(&self, number: &NumericAttribute) -> Option<Duration> {
         self.number(number).map(Duration::from_secs)
     }
 
@@ -95,7 +97,7 @@ impl Settings {
         parse_redrive(self.0.get(REDRIVE)?).ok()
     }
 
-    fn number(&self, number: &Number) -> Option<u64> {
+    fn number(&self, number: &NumericAttribute) -> Option<u64> {
         self.0.get(number.name)?.parse().ok()
     }
 }

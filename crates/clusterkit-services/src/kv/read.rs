@@ -50,7 +50,7 @@ pub(crate) fn query(
 }
 
 /// An entry, with its value unless that is large.
-type Entry = (EntryInfo, Option<Bytes>);
+type InlineEntry = (EntryInfo, Option<Bytes>);
 
 struct Reader<'a> {
     namespace: &'a Namespace,
@@ -121,12 +121,12 @@ impl Reader<'_> {
         Ok((entries, bytes))
     }
 
-    fn entry(&self, key: &[u8]) -> Result<Option<Entry>, StateError> {
+    fn entry(&self, key: &[u8]) -> Result<Option<InlineEntry>, StateError> {
         let row = self.state.get(&row::entry_key(self.namespace, key))?;
         Ok(row.map(row::read_entry).filter(|(entry, _)| !has_expired(entry, self.request)))
     }
 
-    fn with_value(&self, key: &[u8], entry: Option<Entry>) -> Result<Option<StoredValue>, StateError> {
+    fn with_value(&self, key: &[u8], entry: Option<InlineEntry>) -> Result<Option<StoredValue>, StateError> {
         let Some((EntryInfo { version, expires_at, .. }, inline)) = entry else { return Ok(None) };
         Ok(Some(StoredValue { bytes: self.value(key, inline)?, version, expires_at }))
     }

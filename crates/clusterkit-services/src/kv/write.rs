@@ -45,10 +45,10 @@ struct Draft<'a, 'b, 's> {
 struct Slot {
     stored: Option<EntryInfo>,
     /// The entry after the writes so far. It may have expired. `None` if it doesn't exist.
-    entry: Option<Entry>,
+    entry: Option<DraftEntry>,
 }
 
-struct Entry {
+struct DraftEntry {
     /// The value. `None` if it is the stored value and large.
     value: Option<Bytes>,
     version: Version,
@@ -62,7 +62,7 @@ impl<'a> Draft<'a, '_, '_> {
             let loaded = row.map(|row| {
                 let (stored, value) = row::read_entry(row);
                 let value = value.filter(|_| !row::is_large(stored.value_bytes));
-                (stored, Entry { value, version: stored.version, expires_at: stored.expires_at })
+                (stored, DraftEntry { value, version: stored.version, expires_at: stored.expires_at })
             });
             let (stored, entry) = loaded.unzip();
             self.slots.insert(key, Slot { stored, entry });
@@ -135,7 +135,7 @@ impl<'a> Draft<'a, '_, '_> {
     }
 
     fn persist(&mut self, key: &'a Bytes) -> Result<WriteOutcome, Abort> {
-        if let Some(Entry { version, expires_at: None, .. }) = self.live(key) {
+        if let Some(DraftEntry { version, expires_at: None, .. }) = self.live(key) {
             return Ok(WriteOutcome::Persisted { changed: false, version: *version });
         }
         let value = self.value(key)?.ok_or(KvRefusal::NotFound)?;
@@ -158,14 +158,14 @@ impl<'a> Draft<'a, '_, '_> {
         self.written_bytes += key.len() + value.len();
         KvLimit::BatchWrittenBytes.check(self.written_bytes, BATCH_WRITTEN_BYTES_MAX)?;
         let version = self.changes.version;
-        self.slot_mut(key).entry = Some(Entry { value: Some(value), version, expires_at });
+        self.slot_mut(key).entry = Some(DraftEntry { value: Some(value), version, expires_at });
         Ok(())
     }
 
     /// Returns the value after the writes so far.
     fn value(&self, key: &Bytes) -> Result<Option<Bytes>, StateError> {
         match self.live(key) {
-            Some(Entry { value: None, .. }) => {
+            Some(DraftEntry { value: None, .. }) => {
                 let Changes { namespace, state, .. } = self.changes;
                 // Rows of an earlier format have large values in the row of the entry.
                 let inline =
@@ -182,7 +182,7 @@ impl<'a> Draft<'a, '_, '_> {
     }
 
     /// Returns the entry after the writes so far, if it hasn't expired.
-    fn live(&self, key: &Bytes) -> Option<&Entry> {
+    fn live(&self, key: &Bytes) -> Option<&DraftEntry> {
         let entry = self.slots.get(key).expect("all keys were loaded").entry.as_ref();
         entry.filter(|entry| !row::has_expired(entry.expires_at, self.changes.now))
     }
@@ -199,7 +199,7 @@ impl Slot {
         let live = self.stored.filter(|stored| !row::has_expired(stored.expires_at, changes.now));
         match self.entry {
             // Only entries that were written have the version of the command: those of stored entries are lower.
-            Some(Entry { value: Some(value), version, expires_at }) if version == changes.version => {
+            Some(DraftEntry { value: Some(value), version, expires_at }) if version == changes.version => {
                 if self.stored.is_some() && live.is_none() {
                     changes.emit(namespace, key, KvEventKind::Expired);
                 }

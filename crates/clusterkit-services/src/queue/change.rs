@@ -9,7 +9,7 @@ use clusterkit_data::{LogEntry, Transaction};
 use clusterkit_storage::state_store::{RangeResult, StateError};
 
 use super::Abort;
-use super::row::{self, Bucket, Due, Job, KeyRow, Queue};
+use super::row::{self, Bucket, Job, KeyRow, Queue, TimerTarget};
 use crate::rows::first;
 use clusterkit_api::queue::{
     JobCounts, JobId, JobState, JobTotals, QueueEvent, QueueId, QueueName, QueueRefusal, QueueSettings,
@@ -195,7 +195,7 @@ impl Changes<'_, '_> {
             // The key may have expired and belong to a later job.
             if let Some(key_row) = key_row.filter(|key_row| key_row.job == id) {
                 self.state.delete(row);
-                self.state.delete(row::timer(key_row.until, &Due::Key(id.queue, key.clone())));
+                self.state.delete(row::timer(key_row.until, &TimerTarget::Key(id.queue, key.clone())));
             }
         }
         self.remove(id, job)
@@ -286,7 +286,9 @@ pub(super) fn index_key(id: JobId, job: &Job) -> Bytes {
             row::blocked(id, job.group.as_ref().expect("only jobs of a group are blocked"), *since)
         }
         JobState::Dead { at, .. } => row::dead(id, *at),
-        JobState::Delayed { until } | JobState::Leased { until, .. } => row::timer(*until, &Due::Job(id)),
+        JobState::Delayed { until } | JobState::Leased { until, .. } => {
+            row::timer(*until, &TimerTarget::Job(id))
+        }
         JobState::Ready { since } => row::ready(id, job.priority, *since),
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Abort;
 use super::change::{Changes, index_key};
 use super::limits::{DUE_MAX, GARBAGE_QUEUES_MAX, GARBAGE_ROWS_MAX, LOST_LEASES_MAX, RETRIES_UNLIMITED};
-use super::row::{self, Due, Job, KeyRow};
+use super::row::{self, Job, KeyRow, TimerTarget};
 use clusterkit_api::queue::{JobId, JobState, QueueId, QueueResponse};
 
 impl Changes<'_, '_> {
@@ -22,12 +22,12 @@ impl Changes<'_, '_> {
         let count = u32::try_from(found.entries.len()).expect("the number is limited");
         for (timer, _) in found.entries {
             match row::read_timer(&timer) {
-                (_, Due::Job(id)) => match self.job(id)? {
+                (_, TimerTarget::Job(id)) => match self.job(id)? {
                     Some(job) => self.job_due(id, job)?,
                     // The queue was purged or deleted.
                     None => self.state.delete(timer),
                 },
-                (at, Due::Key(queue, key)) => {
+                (at, TimerTarget::Key(queue, key)) => {
                     self.state.delete(timer);
                     let row = row::key(queue, &key);
                     let key_row: Option<KeyRow> = self.state.get(&row)?.map(row::read);
@@ -104,7 +104,7 @@ impl Changes<'_, '_> {
             self.state.delete(index_key(id, &row::read(value)));
         } else if kind == row::KEY {
             let KeyRow { until, .. } = row::read(value);
-            self.state.delete(row::timer(until, &Due::Key(queue, row::read_key(&row))));
+            self.state.delete(row::timer(until, &TimerTarget::Key(queue, row::read_key(&row))));
         }
         self.state.delete(row);
     }

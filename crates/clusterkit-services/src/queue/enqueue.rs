@@ -8,7 +8,7 @@ use clusterkit_storage::state_store::StateError;
 
 use super::change::Changes;
 use super::limits::{KEY_LIFETIME, REQUEST_KEY, REQUEST_KEY_LIFETIME, SHORT_KEY_LIFETIME, SHORT_KEY_PREFIX};
-use super::row::{self, Body, Bucket, Due, Job, KeyRow};
+use super::row::{self, Body, Bucket, Job, KeyRow, TimerTarget};
 use super::{Abort, RateLimit, later};
 use clusterkit_api::codec::millis;
 use clusterkit_api::queue::{
@@ -102,7 +102,7 @@ impl Changes<'_, '_> {
 
     /// Assigns a key to a job. If the key has expired but wasn't removed yet, its old timer is removed.
     fn assign_key(&mut self, key: &Bytes, job: JobId) -> Result<(), StateError> {
-        let (row, due) = (row::key(job.queue, key), Due::Key(job.queue, key.clone()));
+        let (row, due) = (row::key(job.queue, key), TimerTarget::Key(job.queue, key.clone()));
         let before: Option<KeyRow> = self.state.get(&row)?.map(row::read);
         if let Some(before) = before {
             self.state.delete(row::timer(before.until, &due));

@@ -37,7 +37,7 @@ struct QueueLanes {
 
 /// The kinds of requests that use the lanes in turn.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Turn {
+pub(super) enum RoundRobinKind {
     Enqueue,
     Lease,
 }
@@ -65,12 +65,12 @@ impl Lanes {
     }
 
     /// Returns the next lane, in turn.
-    pub(super) fn next(&self, namespace: &Namespace, queue: &QueueName, turn: Turn) -> u32 {
+    pub(super) fn next(&self, namespace: &Namespace, queue: &QueueName, turn: RoundRobinKind) -> u32 {
         let known = self.known.read();
         let Some(lanes) = known.get(&(namespace.clone(), queue.clone())) else { return 0 };
         let counter = match turn {
-            Turn::Enqueue => &lanes.enqueues,
-            Turn::Lease => &lanes.leases,
+            RoundRobinKind::Enqueue => &lanes.enqueues,
+            RoundRobinKind::Lease => &lanes.leases,
         };
         counter.fetch_add(1, Ordering::Relaxed) % lanes.count
     }

@@ -84,7 +84,7 @@ pub(super) struct KeyRow {
 
 /// The subject of a timer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum TimerTarget {
     Job(JobId),
     Key(QueueId, Bytes),
 }
@@ -187,18 +187,19 @@ pub(super) fn ready_of(queue: QueueId, priority: u8) -> Range<Bytes> {
     owned(READY, queue).bytes([PRIORITY_MAX - priority]).all()
 }
 
-pub(super) fn timer(at: LogTime, due: &Due) -> Bytes {
+pub(super) fn timer(at: LogTime, due: &TimerTarget) -> Bytes {
     let row = begin(TIMER).u64(at.0);
     match due {
-        Due::Job(id) => of_job(row.bytes([JOB]).u64(id.queue.0), *id),
-        Due::Key(queue, key) => row.bytes([KEY]).u64(queue.0).bytes(key).into(),
+        TimerTarget::Job(id) => of_job(row.bytes([JOB]).u64(id.queue.0), *id),
+        TimerTarget::Key(queue, key) => row.bytes([KEY]).u64(queue.0).bytes(key).into(),
     }
 }
 
-pub(super) fn read_timer(row: &Bytes) -> (LogTime, Due) {
+pub(super) fn read_timer(row: &Bytes) -> (LogTime, TimerTarget) {
     let mut rest = row.slice(2..);
     let (at, kind, queue) = (LogTime(rest.get_u64()), rest.get_u8(), QueueId(rest.get_u64()));
-    let due = if kind == JOB { Due::Job(read_job_id(queue, row)) } else { Due::Key(queue, rest) };
+    let due =
+        if kind == JOB { TimerTarget::Job(read_job_id(queue, row)) } else { TimerTarget::Key(queue, rest) };
     (at, due)
 }
 

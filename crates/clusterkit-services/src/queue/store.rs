@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
 use futures_util::stream::{self, StreamExt};
 
-use super::lanes::{Lanes, Turn, spread};
+use super::lanes::{Lanes, RoundRobinKind, spread};
 use super::limits::{
     HEAD_START, JOBS_MAX, LANE_TIMEOUT, PARTITIONS_AT_ONCE_MAX, RETURNED_BYTES_MAX, TICK_EVERY,
 };
@@ -126,7 +126,7 @@ impl QueueStore {
     }
 
     /// Returns the usable lane whose turn it is.
-    fn next_lane(&self, namespace: &Namespace, queue: &QueueName, lanes: u32, turn: Turn) -> u32 {
+    fn next_lane(&self, namespace: &Namespace, queue: &QueueName, lanes: u32, turn: RoundRobinKind) -> u32 {
         let due = self.lanes.next(namespace, queue, turn);
         let lane = self.usable_lanes(queue, due, lanes).next().unwrap_or(due);
         // Use up the skipped turns, so that the usable lanes get equal shares.
@@ -216,7 +216,7 @@ impl QueueStore {
             // A repeated request uses the same lane as before.
             Some(request) => u32::try_from(request.sequence % u64::from(lanes))
                 .expect("the remainder is below the number of lanes"),
-            None => self.next_lane(&options.namespace, queue, lanes, Turn::Enqueue),
+            None => self.next_lane(&options.namespace, queue, lanes, RoundRobinKind::Enqueue),
         };
         let groups = spread(jobs, lanes, turn, options.session);
         let options = &RequestOptions { session: None, ..options.across(lanes) };
@@ -267,7 +267,7 @@ impl QueueStore {
         }
         // Empty lanes get no command, but an invalid request is still refused.
         wanted.command(queue, None).check()?;
-        let turn = self.next_lane(&options.namespace, queue, lanes, Turn::Lease);
+        let turn = self.next_lane(&options.namespace, queue, lanes, RoundRobinKind::Lease);
         let options = &options.across(lanes);
         let probe = |lane, timeout: Duration| {
             let options = RequestOptions { deadline: timeout.min(options.deadline), ..for_reads(options) };

@@ -25,7 +25,7 @@ pub struct CompactionProgress {
     pub done: bool,
 }
 
-enum Next {
+enum CompactionStep {
     Examined,
     Record(StreamId, u64, EntryLocation),
     SegmentDone,
@@ -46,8 +46,8 @@ impl SharedLog {
                 break;
             };
             match self.next_in(cursor, &mut examined) {
-                Next::Examined => {}
-                Next::Record(stream, offset, location) => {
+                CompactionStep::Examined => {}
+                CompactionStep::Record(stream, offset, location) => {
                     if !self.make_room_to_move(location)? {
                         progress.done = true;
                         break;
@@ -58,7 +58,7 @@ impl SharedLog {
                         progress.lost_count += 1;
                     }
                 }
-                Next::SegmentDone => self.cursor = None,
+                CompactionStep::SegmentDone => self.cursor = None,
             }
         }
         Ok(progress)
@@ -85,7 +85,7 @@ impl SharedLog {
     }
 
     /// Returns the next record in the cursor's segment, and moves the cursor past it.
-    fn next_in(&mut self, cursor: Cursor, examined: &mut usize) -> Next {
+    fn next_in(&mut self, cursor: Cursor, examined: &mut usize) -> CompactionStep {
         let mut from = cursor.offset;
         for (id, stream) in self.index.streams_from(cursor.stream) {
             from = from.max(stream.start);
@@ -95,13 +95,17 @@ impl SharedLog {
                 let found = location.segment == cursor.segment;
                 if found || *examined >= COMPACT_EXAMINED_MAX {
                     self.cursor = Some(Cursor { stream: id, offset: offset + 1, ..cursor });
-                    return if found { Next::Record(id, offset, *location) } else { Next::Examined };
+                    return if found {
+                        CompactionStep::Record(id, offset, *location)
+                    } else {
+                        CompactionStep::Examined
+                    };
                 }
             }
             *examined += 1;
             from = 0;
         }
-        Next::SegmentDone
+        CompactionStep::SegmentDone
     }
 
     /// Makes room to move a record, and returns false if too little room would be left for changes of

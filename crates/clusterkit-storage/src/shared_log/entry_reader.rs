@@ -20,7 +20,7 @@ const UNREADABLE: u8 = 0xee;
 
 /// A segment that should exist.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct ExpectedSegment {
     pub(super) id: SegmentId,
     /// `None` if the segment's file is missing.
     pub(super) segment: Option<Segment>,
@@ -29,7 +29,7 @@ pub(super) struct Source {
 /// Position of a reader in the entries of all segments. A clone reads on independently.
 #[derive(Clone, Debug)]
 pub(super) struct EntryReader<'a> {
-    sources: &'a [Source],
+    sources: &'a [ExpectedSegment],
     at: usize,
     position: u64,
     /// Number that the next entry must have. Unknown before the first entry.
@@ -49,7 +49,7 @@ pub(super) struct EntryReader<'a> {
 /// Result of one step.
 #[derive(Debug)]
 pub(super) enum ReadStep {
-    End(End),
+    End(LogEnd),
     Entry(FoundEntry),
     Gap(Gap),
 }
@@ -79,7 +79,7 @@ pub(super) struct Gap {
 
 /// The end of the log: no valid entry follows.
 #[derive(Debug)]
-pub(super) struct End {
+pub(super) struct LogEnd {
     pub(super) at: usize,
     pub(super) position: u64,
     pub(super) number: u64,
@@ -97,7 +97,7 @@ enum Read {
 
 impl<'a> EntryReader<'a> {
     /// Creates a reader that starts at the segment with index `at`.
-    pub(super) fn new(sources: &'a [Source], at: usize) -> Self {
+    pub(super) fn new(sources: &'a [ExpectedSegment], at: usize) -> Self {
         EntryReader {
             sources,
             at,
@@ -262,7 +262,7 @@ impl<'a> EntryReader<'a> {
         }
         let missing = self.sealed || jump || self.sources[at].segment.is_none();
         let written = std::mem::take(&mut self.written);
-        Ok(ReadStep::End(End { at, position, number, missing, written }))
+        Ok(ReadStep::End(LogEnd { at, position, number, missing, written }))
     }
 
     /// Searches one segment for a valid entry with at least this number. Lengths of damaged entries can't be

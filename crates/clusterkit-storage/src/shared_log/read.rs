@@ -16,12 +16,12 @@ use crate::limits::READ_BYTES_MAX;
 #[must_use = "nothing is read until this is run"]
 pub struct PendingRead {
     stream: StreamId,
-    runs: Vec<Run>,
+    runs: Vec<ContiguousRecords>,
 }
 
 /// Records that are stored without gaps.
 #[derive(Debug)]
-struct Run {
+struct ContiguousRecords {
     offset: u64,
     locations: Vec<EntryLocation>,
     segment: Segment,
@@ -40,7 +40,7 @@ impl PendingRead {
     }
 }
 
-impl Run {
+impl ContiguousRecords {
     fn read(&self, stream: StreamId, records: &mut Vec<(u64, Bytes)>) -> Result<(), ReadError> {
         let start = self.start();
         let bytes = self.bytes()?;
@@ -116,7 +116,7 @@ impl SharedLog {
 
     /// Like [`SharedLog::begin_read`], for records that are known to exist.
     pub(super) fn plan_read(&self, stream: StreamId, range: Range<u64>, bytes_max: u64) -> PendingRead {
-        let mut runs: Vec<Run> = Vec::new();
+        let mut runs: Vec<ContiguousRecords> = Vec::new();
         let mut left = bytes_max;
         for offset in range.clone() {
             let location = self.index.stream(stream).and_then(|stream| stream.location(offset));
@@ -137,14 +137,14 @@ impl SharedLog {
         PendingRead { stream, runs }
     }
 
-    fn run_of(&self, offset: u64, location: EntryLocation) -> Run {
+    fn run_of(&self, offset: u64, location: EntryLocation) -> ContiguousRecords {
         let segment = self.sealed.get(&location.segment).unwrap_or(&self.active).clone();
         assert_eq!(segment.id, location.segment, "a location must lie in an open segment");
-        Run { offset, locations: vec![location], segment, staged: None }
+        ContiguousRecords { offset, locations: vec![location], segment, staged: None }
     }
 
     /// Returns a copy of a run's bytes if they are not written to the file yet.
-    fn staged_bytes(&self, run: &Run) -> Option<Bytes> {
+    fn staged_bytes(&self, run: &ContiguousRecords) -> Option<Bytes> {
         if !self.is_staged(run.segment.id, run.start()) {
             return None;
         }

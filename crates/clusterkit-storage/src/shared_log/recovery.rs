@@ -10,13 +10,13 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 
 use super::entry::EntryKind;
-use super::entry_reader::{End, EntryReader, ReadStep, Source};
+use super::entry_reader::{EntryReader, ExpectedSegment, LogEnd, ReadStep};
 use super::error::OpenError;
 use super::index::Index;
 use super::replay::{EntryPosition, Replay};
 use super::segment::{Segment, SegmentDir, SegmentId, id_in_name, is_unfinished, write_zeros};
 use super::sync::{MARK_BYTES, mark_in};
-use super::table::Table;
+use super::table::SegmentTable;
 use super::{Options, SharedLog, StreamId};
 use crate::checked::{FileDamage, ReadFileError, read_checked, temporary_path, write_checked};
 use crate::disk::{Disk, DiskError, DiskFile, OpenMode};
@@ -213,9 +213,9 @@ fn expected_segments(
     dir: &SegmentDir,
     segments: &[Segment],
     base_max: SegmentId,
-) -> Result<(SegmentId, Vec<Source>), OpenError> {
-    let source = |segment: &Segment| Source { id: segment.id, segment: Some(segment.clone()) };
-    let all: Vec<Source> = segments.iter().map(source).collect();
+) -> Result<(SegmentId, Vec<ExpectedSegment>), OpenError> {
+    let source = |segment: &Segment| ExpectedSegment { id: segment.id, segment: Some(segment.clone()) };
+    let all: Vec<ExpectedSegment> = segments.iter().map(source).collect();
     let (base_at, table) = newest_table(&all, base_max)?
         .ok_or_else(|| OpenError::SegmentsMissing { dir: dir.root.to_path_buf() })?;
     let base = all[base_at].id;
@@ -226,18 +226,21 @@ fn expected_segments(
         forget_freed(&all, base_at, &mut gone)?;
     }
     let kept = all.into_iter().filter(|source| listed.contains(&source.id) || source.id > base);
-    let lost = gone.into_iter().map(|id| Source { id, segment: None });
-    let mut sources: Vec<Source> = kept.chain(lost).collect();
+    let lost = gone.into_iter().map(|id| ExpectedSegment { id, segment: None });
+    let mut sources: Vec<ExpectedSegment> = kept.chain(lost).collect();
     sources.sort_by_key(|source| source.id);
     Ok((base, sources))
 }
 
 /// Returns the newest table in segments up to `base_max`, and the index of its segment.
-fn newest_table(all: &[Source], base_max: SegmentId) -> Result<Option<(usize, Table)>, OpenError> {
+fn newest_table(
+    all: &[ExpectedSegment],
+    base_max: SegmentId,
+) -> Result<Option<(usize, SegmentTable)>, OpenError> {
     let mut failure = None;
     for at in (0..all.len()).rev().filter(|at| all[*at].id <= base_max) {
         let mut reader = EntryReader::new(all, at);
-        if let Some(table) = reader.table(at)?.and_then(Table::decode) {
+        if let Some(table) = reader.table(at)?.and_then(SegmentTable::decode) {
             return Ok(Some((at, table)));
         }
         failure = failure.or(reader.unreadable_from(at, 0));
@@ -252,7 +255,11 @@ fn unreadable(error: &Arc<DiskError>) -> OpenError {
 
 /// Removes freed segments from `gone`. If any entry says that a segment was freed, the missing file is
 /// expected: the entry was durable before the file was removed.
-fn forget_freed(all: &[Source], base: usize, gone: &mut BTreeSet<SegmentId>) -> Result<(), DiskError> {
+fn forget_freed(
+    all: &[ExpectedSegment],
+    base: usize,
+    gone: &mut BTreeSet<SegmentId>,
+) -> Result<(), DiskError> {
     let mut reader = EntryReader::new(all, base);
     loop {
         match reader.step()? {
@@ -267,7 +274,7 @@ fn forget_freed(all: &[Source], base: usize, gone: &mut BTreeSet<SegmentId>) -> 
 
 /// A log up to the end of its valid entries.
 struct FoundLog {
-    sources: Vec<Source>,
+    sources: Vec<ExpectedSegment>,
     /// Index of the segment in which the log ends, and the position and entry number of its end.
     at: usize,
     position: u64,
@@ -281,7 +288,7 @@ struct FoundLog {
 
 impl FoundLog {
     /// Reads all entries up to the end of the log. Fails if durable entries are missing at the end.
-    fn read(dir: &SegmentDir, sources: Vec<Source>, noted: u64) -> Result<Self, OpenError> {
+    fn read(dir: &SegmentDir, sources: Vec<ExpectedSegment>, noted: u64) -> Result<Self, OpenError> {
         let mut reader = EntryReader::new(&sources, 0);
         let mut replay = Replay { mark: noted, ..Replay::default() };
         let mut ends = BTreeMap::new();
@@ -292,7 +299,7 @@ impl FoundLog {
                     ends.insert(found.at, found.position + found.header.bytes());
                     replay.entry(&sources[found.at], &found);
                 }
-                ReadStep::End(End { at, position, number, missing, written }) => {
+                ReadStep::End(LogEnd { at, position, number, missing, written }) => {
                     break (at, position, number, missing || replay.mark > number, written);
                 }
                 ReadStep::Gap(gap) => {
@@ -456,7 +463,7 @@ fn write_back(file: &dyn DiskFile, start: u64, end: u64) -> Result<(), DiskError
     file.sync_data()
 }
 
-fn damage(dir: &SegmentDir, sources: &[Source], replay: &Replay) -> Option<LogDamage> {
+fn damage(dir: &SegmentDir, sources: &[ExpectedSegment], replay: &Replay) -> Option<LogDamage> {
     let places: Vec<DamagedPlace> = replay
         .holes
         .iter()

@@ -6,11 +6,11 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::entry::{EntryHeader, EntryKind};
-use super::entry_reader::{FoundEntry, Gap, Source};
+use super::entry_reader::{ExpectedSegment, FoundEntry, Gap};
 use super::index::{Index, Row};
 use super::segment::SegmentId;
 use super::stream::{EntryLocation, Stream, StreamId};
-use super::table::Table;
+use super::table::SegmentTable;
 use crate::limits::TRAIL_BYTES;
 
 /// Invariants:
@@ -46,7 +46,7 @@ pub(super) struct EntryPosition {
 
 impl Replay {
     /// Applies the next entry.
-    pub(super) fn entry(&mut self, source: &Source, found: &FoundEntry) {
+    pub(super) fn entry(&mut self, source: &ExpectedSegment, found: &FoundEntry) {
         let header = &found.header;
         self.mark = self.mark.max(header.mark());
         self.remember_position(found);
@@ -66,7 +66,7 @@ impl Replay {
     }
 
     /// Handles a gap before the end of the synced entries.
-    pub(super) fn hole(&mut self, source: &Source, gap: &Gap) {
+    pub(super) fn hole(&mut self, source: &ExpectedSegment, gap: &Gap) {
         self.holes.push((gap.at, gap.position));
         if gap.position == 0 {
             self.segments_without_table.insert(source.id);
@@ -85,8 +85,8 @@ impl Replay {
         }
     }
 
-    fn table(&mut self, source: &Source, found: &FoundEntry) {
-        let Some(table) = Table::decode(found.payload.clone()) else {
+    fn table(&mut self, source: &ExpectedSegment, found: &FoundEntry) {
+        let Some(table) = SegmentTable::decode(found.payload.clone()) else {
             self.segments_without_table.insert(source.id);
             self.holes.push((found.at, found.position));
             self.unattributed_losses.push(found.header.number..found.header.number + 1);

@@ -16,12 +16,12 @@ pub(super) fn prefix_bytes(segments: usize) -> usize {
 
 /// A decoded table.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct SegmentTable {
     pub(super) segments: Vec<SegmentId>,
     pub(super) rows: Vec<Row>,
 }
 
-impl Table {
+impl SegmentTable {
     pub(super) fn encode(segments: &[SegmentId], index: &Index) -> Vec<u8> {
         let mut buffer = Vec::with_capacity(prefix_bytes(segments.len()) + index.table_bytes);
         buffer.put_u32_le(u32::try_from(segments.len()).expect("the number of segments is limited"));
@@ -39,7 +39,7 @@ impl Table {
         while payload.has_remaining() {
             rows.push(Row::decode(&mut payload)?);
         }
-        Some(Table { segments, rows })
+        Some(SegmentTable { segments, rows })
     }
 }
 
@@ -68,11 +68,11 @@ mod tests {
             index.apply(&EntryHeader::new(kind, StreamId(stream), offset, order, payload), place, payload);
         }
         index.break_stream(StreamId(3), 6);
-        let bytes = Table::encode(&[SegmentId(4), SegmentId(6)], &index);
+        let bytes = SegmentTable::encode(&[SegmentId(4), SegmentId(6)], &index);
         assert_eq!(bytes.len(), prefix_bytes(2) + 3 * ROW_BYTES + 4);
         assert_eq!(index.table_bytes, 3 * ROW_BYTES + 4);
 
-        let table = Table::decode(Bytes::from(bytes)).unwrap();
+        let table = SegmentTable::decode(Bytes::from(bytes)).unwrap();
         assert_eq!(table.segments, [SegmentId(4), SegmentId(6)]);
         let decoded: Vec<_> =
             table.rows.iter().map(|row| (row.start, row.end, row.last, row.loss.broken)).collect();
@@ -84,7 +84,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = Table::decode(Bytes::from(bytes));
+            let _ = SegmentTable::decode(Bytes::from(bytes));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::mem;
 use super::entry::{EntryHeader, EntryOrder};
 use super::error::{ChangeError, LogError};
 use super::segment::is_full;
-use super::table::{Table, prefix_bytes};
+use super::table::{SegmentTable, prefix_bytes};
 use super::{EntryKind, EntryLocation, HEADER_BYTES, SegmentId, SharedLog, StreamId};
 use crate::disk::DiskError;
 use crate::limits::{
@@ -108,7 +108,7 @@ impl SharedLog {
     /// Appends the table at the start of the active segment.
     pub(super) fn push_table(&mut self) {
         let ids: Vec<SegmentId> = self.sealed.keys().copied().chain([self.active.id]).collect();
-        let table = Table::encode(&ids, &self.index);
+        let table = SegmentTable::encode(&ids, &self.index);
         self.stage(EntryKind::Table, StreamId(0), 0, &table);
     }
 

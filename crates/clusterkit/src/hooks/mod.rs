@@ -184,11 +184,11 @@ impl HookError {
     /// Creates a refusal of an outdated call: another node holds the partition by now, or the program is
     /// starting or stopping. Treated like any refusal, but not logged as a warning.
     pub fn outdated(reason: impl Into<String>) -> Self {
-        Self::Refuse(Box::new(Outdated(reason.into())))
+        Self::Refuse(Box::new(OutdatedError(reason.into())))
     }
 
     pub(crate) fn is_outdated(&self) -> bool {
-        matches!(self, Self::Refuse(reason) if reason.is::<Outdated>())
+        matches!(self, Self::Refuse(reason) if reason.is::<OutdatedError>())
     }
 
     /// Asks for another call of the hook after `pause`.
@@ -200,7 +200,7 @@ impl HookError {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Outdated(String);
+struct OutdatedError(String);
 
 impl<E: Into<Box<dyn std::error::Error + Send + Sync>>> From<E> for HookError {
     fn from(error: E) -> Self {

@@ -23,7 +23,7 @@ use super::signature::{Signature, access_key};
 use super::{ClientId, Problem, code, memory, read_body};
 use crate::node::{CONTROLLER_TIMEOUT, Shared};
 use crate::security::{
-    Authenticated, CLUSTER_SERVICE, Denied, Directory, Kind, Principal, TokenUser, Verb, hash_token,
+    Authenticated, CLUSTER_SERVICE, Denied, Directory, Principal, PrincipalKind, TokenUser, Verb, hash_token,
     log_denial,
 };
 
@@ -121,7 +121,7 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         log_denial(Principal::default(), &action, problem.code().name());
     })?;
     match (requirement, &principal.0) {
-        (Requirement::Node, Kind::Node(_) | Kind::Trusted)
+        (Requirement::Node, PrincipalKind::Node(_) | PrincipalKind::Trusted)
         | (Requirement::Credential | Requirement::CredentialOrSignature { .. } | Requirement::Nothing, _) => {
         }
         (Requirement::Node, _) => principal.authorize(CLUSTER_SERVICE, "", Verb::Admin, action)?,
@@ -153,7 +153,7 @@ async fn authenticate(
     requirement: Requirement,
     request: &mut Request,
 ) -> Result<(Principal, Option<CancellationToken>), Problem> {
-    let Some(tls) = &shared.tls else { return Ok((Principal(Kind::Trusted), None)) };
+    let Some(tls) = &shared.tls else { return Ok((Principal(PrincipalKind::Trusted), None)) };
     if !connection.is_tls && !connection.is_local {
         let detail =
             "requests from other machines need TLS; use https://, with the CA of `clusterkit ca show`";
@@ -161,7 +161,8 @@ async fn authenticate(
     }
     let is_forwarded = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(name));
     let is_trusted = connection.is_local && tls.options.trusts_local && !is_forwarded;
-    let of_user = |user: Arc<TokenUser>| (Principal(Kind::User(user.clone())), Some(user.revoked.clone()));
+    let of_user =
+        |user: Arc<TokenUser>| (Principal(PrincipalKind::User(user.clone())), Some(user.revoked.clone()));
     if let Requirement::CredentialOrSignature { action_header } = requirement
         && let Some(signature) = Signature::of(request, action_header)
     {
@@ -169,7 +170,7 @@ async fn authenticate(
             Some(tokens) => {
                 Box::pin(verify_signature(shared, &signature, tokens, request)).await.map(of_user)
             }
-            None if is_trusted => Ok((Principal(Kind::Trusted), None)),
+            None if is_trusted => Ok((Principal(PrincipalKind::Trusted), None)),
             None => Err(unknown_access_key()),
         };
     }
@@ -180,9 +181,9 @@ async fn authenticate(
                 "a CA was retired since this connection began; connect again",
             )),
             Some(Authenticated { node, distrusted }) => {
-                Ok((Principal(Kind::Node(node.as_str().into())), Some(distrusted.clone())))
+                Ok((Principal(PrincipalKind::Node(node.as_str().into())), Some(distrusted.clone())))
             }
-            None if is_trusted => Ok((Principal(Kind::Trusted), None)),
+            None if is_trusted => Ok((Principal(PrincipalKind::Trusted), None)),
             None => Err(unauthenticated("the request has no token")),
         };
     };

@@ -11,7 +11,7 @@ use super::stages::{OwnStage, is_like};
 
 /// A partition and the node that answers the request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Subject<'a> {
+pub(super) struct ExplainedPartition<'a> {
     pub(super) topology: &'a Topology,
     pub(super) record: &'a Partition,
     /// The node that answers the request.
@@ -22,7 +22,7 @@ pub(super) struct Subject<'a> {
 
 /// Returns the problems and running changes of the partition, most serious first. Empty if the partition is
 /// healthy and nothing is in progress.
-pub(super) fn explain(subject: &Subject<'_>) -> Vec<String> {
+pub(super) fn explain(subject: &ExplainedPartition<'_>) -> Vec<String> {
     let (topology, record) = (subject.topology, subject.record);
     let mut sentences = Vec::new();
     match topology.partition_health(record) {
@@ -122,7 +122,7 @@ fn why_few_copies(topology: &Topology, record: &Partition) -> String {
 
 /// Describes what the replica move of the partition is waiting for. Returns `None` if no move is in
 /// progress.
-pub(super) fn what_blocks(subject: &Subject<'_>) -> Option<String> {
+pub(super) fn what_blocks(subject: &ExplainedPartition<'_>) -> Option<String> {
     let record = subject.record;
     record.replica_move.as_ref()?;
     let Some(awaited) = record.hook_awaited_by_move() else {
@@ -146,7 +146,7 @@ pub(super) fn what_blocks(subject: &Subject<'_>) -> Option<String> {
 }
 
 /// Returns details about the hook that the move is waiting for, such as a missed deadline.
-fn details(subject: &Subject<'_>, awaited: &AwaitedHook) -> String {
+fn details(subject: &ExplainedPartition<'_>, awaited: &AwaitedHook) -> String {
     let own = subject.own.filter(|own| awaited.node == *subject.me && is_like(own.stage, awaited.stage));
     let own = own.map(|own| &own.attempt);
     let named = subject.record.overrun.as_ref();
@@ -240,12 +240,12 @@ mod tests {
 
     fn check(record: &Partition, expect: &[&str]) {
         let (topology, me) = (topology(), id("a"));
-        assert_eq!(explain(&Subject { topology: &topology, record, me: &me, own: None }), expect);
+        assert_eq!(explain(&ExplainedPartition { topology: &topology, record, me: &me, own: None }), expect);
     }
 
     fn check_blocks(record: &Partition, own: Option<&OwnStage>, expect: &str) {
         let (topology, me) = (topology(), id("a"));
-        let found = what_blocks(&Subject { topology: &topology, record, me: &me, own });
+        let found = what_blocks(&ExplainedPartition { topology: &topology, record, me: &me, own });
         assert_eq!(found.as_deref(), Some(expect).filter(|text| !text.is_empty()));
     }
 
@@ -303,7 +303,8 @@ mod tests {
         check(&late, &[few, "release on b is past its deadline"]);
         let refused = refused(Stage::Activate, "busy");
         let (topology, me) = (topology(), id("a"));
-        let found = explain(&Subject { topology: &topology, record: &late, me: &me, own: Some(&refused) });
+        let found =
+            explain(&ExplainedPartition { topology: &topology, record: &late, me: &me, own: Some(&refused) });
         assert_eq!(found[1..], ["release on b is past its deadline", "activate on a is not done yet: busy"]);
     }
 

@@ -15,10 +15,10 @@ use super::{ClientId, FairShares, Problem, Share, code};
 /// The memory of one request, from its arrival until its response is sent. Handlers find it in the extensions of the
 /// request. Request bodies and responses of a known size are counted without the help of the handler.
 #[derive(Debug, Clone)]
-pub struct RequestMemory(Arc<Mutex<State>>);
+pub struct RequestMemory(Arc<Mutex<RequestMemoryState>>);
 
 #[derive(Debug)]
-struct State {
+struct RequestMemoryState {
     share: Share,
     is_read_only: bool,
     is_refused: bool,
@@ -71,7 +71,8 @@ pub(super) fn begin(
 ) -> Result<RequestMemory, Problem> {
     let share = budget.take(client, REQUEST_BASE_BYTES).ok_or_else(overloaded)?;
     let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD);
-    let memory = RequestMemory(Arc::new(Mutex::new(State { share, is_read_only, is_refused: false })));
+    let memory =
+        RequestMemory(Arc::new(Mutex::new(RequestMemoryState { share, is_read_only, is_refused: false })));
     if request.body().size_hint().upper().is_none_or(|bytes| bytes > REQUEST_BASE_BYTES as u64 / 2) {
         let (body, counter) = (std::mem::take(request.body_mut()), memory.clone());
         let frames = futures_util::StreamExt::map(body.into_data_stream(), move |data| match data {

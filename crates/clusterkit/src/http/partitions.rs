@@ -5,7 +5,7 @@ use axum::extract::State;
 use clusterkit_api::cluster::{Changed, Partition, PartitionDetail, PartitionMove, PartitionPage};
 use clusterkit_core::id::{NodeId, PartitionId};
 
-use super::explain::{Subject, explain, what_blocks};
+use super::explain::{ExplainedPartition, explain, what_blocks};
 use super::nodes::changed;
 use super::page::PageQuery;
 use super::request::{Body, PartitionInPath, find_node, find_partition};
@@ -62,7 +62,7 @@ async fn show(
     let topology = api.ck.topology();
     let record = find_partition(&topology, partition)?;
     let own = OwnStage::of(&api.ck, record.id);
-    let subject = Subject { topology: &topology, record, me: api.ck.node_id(), own: own.as_ref() };
+    let subject = ExplainedPartition { topology: &topology, record, me: api.ck.node_id(), own: own.as_ref() };
     Ok(Json(PartitionDetail {
         record: Partition::new(&topology, record),
         tainted: record.tainted.iter().map(ToString::to_string).collect(),

@@ -6,7 +6,7 @@ use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{AwaitedHook, EpochRecord, TopologyEvent};
 
-use super::explain::Subject;
+use super::explain::ExplainedPartition;
 use super::text::rfc3339;
 use crate::events::ClusterEvent;
 use crate::handle::ClusterKit;
@@ -57,8 +57,8 @@ pub(super) fn is_like(running: Stage, awaited: Stage) -> bool {
 
 /// Returns the hooks that the partition is waiting for: those on live nodes according to its record, and
 /// the one that this node runs.
-pub(super) fn stages(subject: &Subject<'_>) -> Vec<cluster::Stage> {
-    let Subject { topology, record, me, own } = *subject;
+pub(super) fn stages(subject: &ExplainedPartition<'_>) -> Vec<cluster::Stage> {
+    let ExplainedPartition { topology, record, me, own } = *subject;
     let mut awaited = record.awaited_hooks();
     awaited.retain(|awaited| topology.is_live(&awaited.node));
     if let Some(own) = own {

@@ -13,7 +13,7 @@ use super::fence::Fence;
 use super::journal::IncomingCopy;
 use super::limits::ADOPTION_PATIENCE;
 use super::refusal;
-use super::source::Source;
+use super::source::PartitionReader;
 use super::{Inner, acquire_permit};
 use crate::error::Chain;
 use crate::handle::ClusterKit;
@@ -59,7 +59,8 @@ impl MigrationService for MigrationApi {
         let v1::StreamRequest { partition, fence, after, batch_size } = request.into_inner();
         let fence = Fence::from_message(partition, fence)?;
         self.admit(&fence, &fence.source).await?;
-        let source = Source::begin(&self.migration, &self.node, fence, after, batch_size as usize).await;
+        let source =
+            PartitionReader::begin(&self.migration, &self.node, fence, after, batch_size as usize).await;
         Ok(Response::new(source.messages().boxed()))
     }
 

@@ -20,11 +20,11 @@ pub(crate) struct ConnectionSlots<K: Ord> {
     total_max: usize,
     /// Counts the connections that were evicted or refused.
     shed: Arc<AtomicU64>,
-    table: Mutex<Table<K>>,
+    table: Mutex<ConnectionTable<K>>,
 }
 
 /// Invariants: every client has at least one connection, and `total` is the number of all connections.
-struct Table<K> {
+struct ConnectionTable<K> {
     /// The connections of each client, by their number: the oldest comes first.
     clients: BTreeMap<K, BTreeMap<u64, TrackedConnection>>,
     total: usize,
@@ -48,7 +48,7 @@ pub(crate) struct Slot<K: Ord> {
 
 impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
     pub(crate) fn new(port: &'static str, total_max: usize, shed: Arc<AtomicU64>) -> Arc<Self> {
-        let table = Table { clients: BTreeMap::new(), total: 0, next_number: 0, warned_at: None };
+        let table = ConnectionTable { clients: BTreeMap::new(), total: 0, next_number: 0, warned_at: None };
         Arc::new(Self { port, total_max, shed, table: Mutex::new(table) })
     }
 
@@ -100,7 +100,7 @@ impl<K: Ord> ConnectionSlots<K> {
     }
 }
 
-impl<K: Ord> Table<K> {
+impl<K: Ord> ConnectionTable<K> {
     /// Returns the oldest idle connection of `client`, or else of the largest client that has an idle connection.
     fn oldest_idle(&self, client: Option<&K>) -> Option<(K, u64)>
     where

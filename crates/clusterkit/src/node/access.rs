@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 
 use super::identity::DataDir;
-use super::message::{self, Enrol, EnrolResponse, kind};
+use super::message::{self, EnrolRequest, EnrolResponse, kind};
 use super::notes::StoredRecord;
 use super::shared::{CONTROLLER_TIMEOUT, Shared};
 use crate::coordinator::raft::RaftGroup;
@@ -302,7 +302,8 @@ async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Re
             "the CA has been rotated; create a join token with `clusterkit token create --join`".to_owned()
         );
     };
-    let request = Enrol { token: token.reveal().to_owned(), node: shared.node.clone(), store: shared.store };
+    let request =
+        EnrolRequest { token: token.reveal().to_owned(), node: shared.node.clone(), store: shared.store };
     let (request, mut deadline) = (message::encode(&request), Instant::now() + patience);
     let ask = async |addr: &str| shared.transport().enrol(addr, pin, request.clone(), REQUEST_TIMEOUT).await;
     let mut logged = Vec::new();
@@ -349,7 +350,7 @@ async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Re
 
 impl Shared {
     /// Answers a node that presents a join token.
-    pub(super) async fn enrol(&self, Enrol { token, node, store }: Enrol) -> EnrolResponse {
+    pub(super) async fn enrol(&self, EnrolRequest { token, node, store }: EnrolRequest) -> EnrolResponse {
         let hash = hash_token(token.as_bytes());
         let now = self.settings.clock.wall().0;
         let principal = format!("node {node} (token {hash})");

@@ -60,7 +60,7 @@ pub(crate) async fn find(
     let recovered = data_dir.identity().vote.clone();
     let forming = ClusterFormation::new(config, recovered, shared.store.0, shared.now());
     let (responses, mut outcomes) = mpsc::channel(GREETINGS_MAX);
-    let mut search = Search {
+    let mut search = FormationTask {
         shared,
         data_dir,
         forming,
@@ -91,7 +91,7 @@ pub(crate) async fn find(
     }
 }
 
-struct Search<'a> {
+struct FormationTask<'a> {
     shared: &'a Arc<Shared>,
     data_dir: &'a mut DataDir,
     forming: ClusterFormation,
@@ -105,7 +105,7 @@ struct Search<'a> {
     found: Option<Membership>,
 }
 
-impl Search<'_> {
+impl FormationTask<'_> {
     /// Carries out the actions of the state machine, and publishes this node's current greeting.
     fn act(&mut self) -> Result<(), StartError> {
         while let Some(action) = self.forming.poll_action() {

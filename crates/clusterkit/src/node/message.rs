@@ -181,14 +181,14 @@ pub enum JoinRefusal {
 
 /// Request of a node without a certificate for the CA of the cluster.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Enrol {
+pub(crate) struct EnrolRequest {
     /// The text of a join token.
     pub(crate) token: String,
     pub(crate) node: NodeId,
     pub(crate) store: StoreId,
 }
 
-/// Response to [`Enrol`].
+/// Response to [`EnrolRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum EnrolResponse {
     /// The token is valid.
@@ -317,7 +317,16 @@ pub fn decode_for_fuzzing(bytes: &[u8]) {
     macro_rules! decode_as {
         ($($body:ty),+) => { $(let _ = decode::<$body>(bytes);)+ };
     }
-    decode_as!(Greeting, Join, JoinResponse, Enrol, EnrolResponse, Heartbeat, HeartbeatResponse, Propose);
+    decode_as!(
+        Greeting,
+        Join,
+        JoinResponse,
+        EnrolRequest,
+        EnrolResponse,
+        Heartbeat,
+        HeartbeatResponse,
+        Propose
+    );
     decode_as!(ProposeResponse, AdoptionRequest, CopyNotice, Vec<Report>, Vec<Command>, Access);
     raft::decode_for_fuzzing(bytes);
     let _ = (security::node_of(&bytes.into(), ""), security::key_pin(bytes));

@@ -30,7 +30,7 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 const GREETINGS_MAX: usize = 256;
 
 /// Address that was greeted, and the greeting in response. `None` if there was no response.
-type Greeted = (String, Option<Greeting>);
+type GreetingResult = (String, Option<Greeting>);
 
 /// Runs until the node stops. `known` has the contents of `notes`. `inbox` receives
 /// the greetings of other nodes.
@@ -53,7 +53,7 @@ pub(super) async fn run(
     let founders = membership.founders.into_iter().filter(|founder| founder.node != shared.node);
     let (responses, outcomes) = mpsc::channel(GREETINGS_MAX);
     let members = founders.clone().chain(known.members.clone()).map(|member| (member.store, member));
-    let mut search = Search {
+    let mut search = MemberSearchTask {
         core,
         cluster: membership.cluster,
         notes,
@@ -70,7 +70,7 @@ pub(super) async fn run(
     }
 }
 
-struct Search {
+struct MemberSearchTask {
     shared: Arc<Shared>,
     core: MemberSearch,
     cluster: ClusterId,
@@ -82,11 +82,11 @@ struct Search {
     founders: Vec<Candidate>,
     /// Other members with their latest addresses.
     members: BTreeMap<StoreId, Candidate>,
-    responses: mpsc::Sender<Greeted>,
-    outcomes: mpsc::Receiver<Greeted>,
+    responses: mpsc::Sender<GreetingResult>,
+    outcomes: mpsc::Receiver<GreetingResult>,
 }
 
-impl Search {
+impl MemberSearchTask {
     /// Runs the search. Returns only if the node must not continue.
     async fn run(&mut self, mut inbox: mpsc::Receiver<Greeting>) -> Result<(), StartError> {
         let clock = Arc::clone(&self.shared.settings.clock);

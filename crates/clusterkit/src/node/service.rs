@@ -10,11 +10,11 @@ use clusterkit_core::forming::Greeting;
 use clusterkit_core::topology::{MembershipStage, Partition};
 use tokio::sync::oneshot;
 
-use super::controller::{ControllerInput, Support};
+use super::controller::{ControllerInput, LeaseGrant};
 use super::message::code::{MALFORMED, NO_HANDLER, NOT_READY, REFUSED};
 use super::message::{self, AdoptionRequest, CopyNotice, Heartbeat, HeartbeatResponse, RunStatus, kind};
 use super::shared::Shared;
-use crate::coordinator::raft::View;
+use crate::coordinator::raft::ControlView;
 use crate::error::reason_of;
 use crate::handle::ClusterKit;
 use crate::messages::{AnyHandler, Message};
@@ -117,7 +117,7 @@ async fn heartbeat(shared: &Shared, beat: Heartbeat) -> ServiceResult {
     to_controller(shared, ControllerInput::Heartbeat { beat, reply })?;
     let response = tokio::time::timeout(shared.patience(), response).await;
     // Without a controller, or if it is too busy, nothing is promised.
-    let Support { given: support, version } = response.ok().and_then(Result::ok).unwrap_or_default();
+    let LeaseGrant { given: support, version } = response.ok().and_then(Result::ok).unwrap_or_default();
     Ok(message::encode(&HeartbeatResponse { in_charge, run_status, support, version }))
 }
 
@@ -158,7 +158,7 @@ fn copy_counts(shared: &Shared, peer: &Peer, notice: CopyNotice) -> bool {
 /// A drained node has left only when the Raft group no longer needs its vote. If it stopped earlier, the
 /// remaining voters might be without a majority in the middle of a membership change. After that, `Left` is
 /// final until the node registers again, so the node may even trust its own outdated view.
-pub(super) fn run_status(view: &View, beat: &Heartbeat) -> RunStatus {
+pub(super) fn run_status(view: &ControlView, beat: &Heartbeat) -> RunStatus {
     match view.state.topology.node(&beat.node) {
         None => RunStatus::Removed,
         Some(known) if known.incarnation > beat.incarnation => RunStatus::Replaced,

@@ -63,7 +63,7 @@ pub(super) struct Credentials {
 
 /// The identity in the certificate of a node.
 #[derive(Debug, Clone)]
-pub(super) struct Subject {
+pub(super) struct CertificateSubject {
     pub(super) node: String,
     /// See [`node_uri_prefix`].
     pub(super) uri: String,
@@ -107,7 +107,7 @@ pub(crate) fn create_authority(
 /// Issues a certificate with a new key, signed by the last of `authorities`. The chain leads to each of them.
 pub(super) fn issue(
     authorities: &[Authority],
-    subject: &Subject,
+    subject: &CertificateSubject,
     now: WallTime,
     lifetime: Duration,
 ) -> Result<Credentials, CertificateError> {
@@ -180,7 +180,8 @@ mod tests {
     fn authorities_and_nodes_have_p256_keys() {
         let now = SystemClock.wall();
         let authority = create_authority(None, now).unwrap();
-        let subject = Subject { node: "a".into(), uri: node_uri_prefix("demo") + "a", hosts: Vec::new() };
+        let subject =
+            CertificateSubject { node: "a".into(), uri: node_uri_prefix("demo") + "a", hosts: Vec::new() };
         let node = issue(std::slice::from_ref(&authority), &subject, now, AUTHORITY_LIFETIME).unwrap();
         for key in [authority.key.0.as_slice(), node.key.secret_der()] {
             assert_eq!(KeyPair::try_from(key).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);

@@ -29,7 +29,7 @@ pub(crate) use self::directory::Directory;
 pub(crate) use self::principal::log_denial;
 pub use self::principal::{AUDIT_LOG, Denied, Principal};
 #[cfg(feature = "http")]
-pub(crate) use self::principal::{Kind, TokenUser};
+pub(crate) use self::principal::{PrincipalKind, TokenUser};
 #[cfg(any(feature = "http-client", feature = "grpc"))]
 pub(crate) use self::tls::NodeNet;
 pub(crate) use self::tls::{Authenticated, TLS_FIRST_BYTE, Tls};

@@ -19,11 +19,11 @@ const DENIALS_PER_SECOND_MAX: u64 = 20;
 ///
 /// The default is an anonymous sender without any permission.
 #[derive(Debug, Clone, Default)]
-pub struct Principal(pub(crate) Kind);
+pub struct Principal(pub(crate) PrincipalKind);
 
 #[derive(Debug, Clone, Default)]
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "requests arrive at the public port"))]
-pub(crate) enum Kind {
+pub(crate) enum PrincipalKind {
     #[default]
     Stranger,
     /// A process on the same machine, or anyone if the node is insecure.
@@ -88,8 +88,8 @@ impl Principal {
             permission.verb() >= Verb::Write && permission.service() != CLUSTER_SERVICE
         };
         match &self.0 {
-            Kind::Trusted => Ok(()),
-            Kind::User(user) if user.permissions.iter().any(allows_writes) => Ok(()),
+            PrincipalKind::Trusted => Ok(()),
+            PrincipalKind::User(user) if user.permissions.iter().any(allows_writes) => Ok(()),
             _ => Err(self.deny("to write".to_owned(), action)),
         }
     }
@@ -98,21 +98,23 @@ impl Principal {
     /// ids that other users could guess. `None` if the principal isn't a user.
     #[must_use]
     pub fn signature(&self, bytes: &[u8]) -> Option<u64> {
-        let Kind::User(user) = &self.0 else { return None };
+        let PrincipalKind::User(user) = &self.0 else { return None };
         hmac::sign(&user.key, bytes).as_ref().first_chunk().copied().map(u64::from_le_bytes)
     }
 
     #[cfg(feature = "http")]
     pub(crate) fn token(&self) -> Option<TokenHash> {
-        if let Kind::User(user) = &self.0 { Some(user.token) } else { None }
+        if let PrincipalKind::User(user) = &self.0 { Some(user.token) } else { None }
     }
 
     fn has_permission(&self, service: &str, namespace: &str, verb: Verb) -> bool {
         match &self.0 {
-            Kind::Stranger => false,
-            Kind::Trusted => true,
-            Kind::Node(_) => (service, verb) == (CLUSTER_SERVICE, Verb::Read),
-            Kind::User(user) => user.permissions.iter().any(|it| it.allows(service, namespace, verb)),
+            PrincipalKind::Stranger => false,
+            PrincipalKind::Trusted => true,
+            PrincipalKind::Node(_) => (service, verb) == (CLUSTER_SERVICE, Verb::Read),
+            PrincipalKind::User(user) => {
+                user.permissions.iter().any(|it| it.allows(service, namespace, verb))
+            }
         }
     }
 
@@ -125,10 +127,10 @@ impl Principal {
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Kind::Stranger => f.write_str("a stranger"),
-            Kind::Trusted => f.write_str("a trusted connection"),
-            Kind::Node(node) => write!(f, "node {node}"),
-            Kind::User(user) => write!(f, "user {} (token {})", user.name, user.token),
+            PrincipalKind::Stranger => f.write_str("a stranger"),
+            PrincipalKind::Trusted => f.write_str("a trusted connection"),
+            PrincipalKind::Node(node) => write!(f, "node {node}"),
+            PrincipalKind::User(user) => write!(f, "user {} (token {})", user.name, user.token),
         }
     }
 }

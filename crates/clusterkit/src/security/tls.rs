@@ -21,8 +21,8 @@ use rustls::{ClientConfig, CommonState, ConfigBuilder, RootCertStore, ServerConf
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::sync::CancellationToken;
 
-use super::certificates::{CertificateError, Credentials, Subject, issue, node_uri_prefix};
-use super::verifier::{KeyPin, NodeVerifier, Trust, expiry, node_of, server_defect, without_time};
+use super::certificates::{CertificateError, CertificateSubject, Credentials, issue, node_uri_prefix};
+use super::verifier::{KeyPin, NodeVerifier, TrustAnchors, expiry, node_of, server_defect, without_time};
 use super::{CertificateFiles, Security};
 use crate::net::{Clock, Connection};
 
@@ -49,11 +49,11 @@ pub(crate) struct Tls {
     uri_prefix: String,
     provider: Arc<CryptoProvider>,
     time: Arc<NodeTime>,
-    current: Mutex<Current>,
+    current: Mutex<TlsConfigs>,
 }
 
 #[derive(Debug, Default)]
-struct Current {
+struct TlsConfigs {
     node: Option<Arc<NodeConfig>>,
     public: Option<Arc<ServerConfig>>,
     /// Content of the operator's files for each port when they were last used. The certificate comes first.
@@ -121,7 +121,7 @@ impl Tls {
         if self.options.node_files.is_some() || authorities.is_empty() {
             return Ok(());
         }
-        let subject = Subject { node: self.node.clone(), uri: self.uri(), hosts };
+        let subject = CertificateSubject { node: self.node.clone(), uri: self.uri(), hosts };
         let credentials =
             issue(authorities, &subject, self.time.0.wall(), self.options.certificate_lifetime)?;
         let trusted = authorities.iter().filter(|authority| !authority.is_retired);
@@ -215,7 +215,8 @@ impl Tls {
     /// Performs the handshake without a certificate, with a node of the CA whose key has the hash `pin`.
     pub(crate) async fn connect_pinned(&self, connection: Connection, pin: KeyPin) -> io::Result<Connection> {
         // The CA is that of one cluster. If the cluster has another name, the later error says so.
-        let config = self.client_builder(Trust::Pinned(pin), String::new()).map_err(io::Error::other)?;
+        let config =
+            self.client_builder(TrustAnchors::Pinned(pin), String::new()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(config.with_no_client_auth()));
         Ok(encrypted(connector.connect(server_name(), connection).await?.into()))
     }
@@ -265,7 +266,7 @@ impl Tls {
     fn use_for_node(&self, credentials: Credentials, roots: Vec<CertificateDer<'static>>) -> Result<()> {
         let store = root_store(&roots)?;
         let (chain, key) = (&credentials.chain, &credentials.key);
-        let client = self.client_builder(Trust::Roots(Arc::clone(&store)), self.uri_prefix.clone())?;
+        let client = self.client_builder(TrustAnchors::Roots(Arc::clone(&store)), self.uri_prefix.clone())?;
         let mut client = client.with_client_auth_cert(chain.clone(), key.clone_key())?;
         // A resumed session would skip the check of the certificate.
         client.resumption = Resumption::disabled();
@@ -312,7 +313,7 @@ impl Tls {
 
     fn client_builder(
         &self,
-        trust: Trust,
+        trust: TrustAnchors,
         uri_prefix: String,
     ) -> Result<ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>> {
         let algorithms = self.provider.signature_verification_algorithms;

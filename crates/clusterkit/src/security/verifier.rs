@@ -18,7 +18,7 @@ pub(crate) type KeyPin = [u8; 32];
 
 /// The CAs that may have signed a certificate.
 #[derive(Debug)]
-pub(super) enum Trust {
+pub(super) enum TrustAnchors {
     Roots(Arc<RootCertStore>),
     /// The CA in the presented chain that has this key.
     Pinned(KeyPin),
@@ -26,7 +26,7 @@ pub(super) enum Trust {
 
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
-    pub(super) trust: Trust,
+    pub(super) trust: TrustAnchors,
     /// Start of the URIs of this cluster's nodes. Empty to accept a node of any cluster name.
     pub(super) uri_prefix: String,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
@@ -43,8 +43,8 @@ impl ServerCertVerifier for NodeVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let mut pinned = RootCertStore::empty();
         let roots = match &self.trust {
-            Trust::Roots(roots) => roots,
-            Trust::Pinned(pin) => {
+            TrustAnchors::Roots(roots) => roots,
+            TrustAnchors::Pinned(pin) => {
                 let authority = intermediates.iter().find(|candidate| key_pin(candidate) == Some(*pin));
                 pinned.add(authority.ok_or(CertificateError::UnknownIssuer)?.clone())?;
                 &pinned

@@ -42,9 +42,9 @@ pub(super) fn permits(body: &Bytes) -> u32 {
 /// Decides exactly once whether a call is sent: either the link claims it for sending, or the caller claims
 /// it back and nothing is sent.
 #[derive(Default)]
-pub(super) struct Claim(AtomicBool);
+pub(super) struct SendClaim(AtomicBool);
 
-impl Claim {
+impl SendClaim {
     /// Returns true if this caller is the first to claim.
     pub(super) fn win(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
@@ -54,7 +54,7 @@ impl Claim {
 /// A call in the queue of a link. If it is dropped before it was sent, the caller retries with another link.
 pub(super) struct Call {
     pub(super) message: OutgoingMessage,
-    pub(super) claim: Arc<Claim>,
+    pub(super) claim: Arc<SendClaim>,
     /// `None` for one-way messages.
     pub(super) answer: Option<AwaitedResponse>,
     /// Permits for the bytes of a one-way message in the link's queue.

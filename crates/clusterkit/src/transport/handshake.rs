@@ -205,9 +205,9 @@ fn protocols_known() -> Refusal {
 }
 
 /// Protocol version, hello and permit of an accepted connection.
-type Accepted = (u16, Hello, OwnedSemaphorePermit);
+type AcceptedHandshake = (u16, Hello, OwnedSemaphorePermit);
 
-fn check_hello(shared: &Shared, own: &Identity, hello: Hello) -> Result<Accepted, Refusal> {
+fn check_hello(shared: &Shared, own: &Identity, hello: Hello) -> Result<AcceptedHandshake, Refusal> {
     let protocol = common_protocol(&PROTOCOLS, &hello.protocols()).ok_or_else(protocols_known)?;
     let theirs = &hello.identity;
     if let Some(reason) = other_cluster(own, theirs.cluster) {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::call::{Call, Claim, OutgoingMessage, PendingCalls, permits};
+use super::call::{Call, OutgoingMessage, PendingCalls, SendClaim, permits};
 use super::handshake::{DialError, DialResult, EstablishedConnection, dial, differ};
 use super::limits::{
     BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN, DISTRUST_GRACE,
@@ -91,7 +91,7 @@ impl LinkHandle {
     /// Sends a request and waits for its response. Returns `None` if nothing was sent, and the link has
     /// ended. Then retry with a new link.
     pub(super) async fn call(&self, message: OutgoingMessage, deadline: Instant) -> Option<CallResult> {
-        let claim = Arc::new(Claim::default());
+        let claim = Arc::new(SendClaim::default());
         match timeout_at(deadline, self.exchange(message, claim.clone())).await {
             Ok(Some(result)) => Some(result),
             Ok(None) if claim.win() => None,
@@ -102,7 +102,7 @@ impl LinkHandle {
     }
 
     /// Queues the call and waits for its result. Returns `None` if the link or the connection ended before.
-    async fn exchange(&self, message: OutgoingMessage, claim: Arc<Claim>) -> Option<CallResult> {
+    async fn exchange(&self, message: OutgoingMessage, claim: Arc<SendClaim>) -> Option<CallResult> {
         let (answer, answered) = oneshot::channel();
         let bytes = permits(&message.body).max(self.request_bytes_min);
         let share = self.window.clone().acquire_many_owned(bytes).await.ok()?;

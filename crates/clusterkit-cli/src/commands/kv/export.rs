@@ -11,8 +11,8 @@ use clusterkit_client::Admin;
 use super::super::Target;
 use super::super::failover::KnownNodes;
 use super::super::transfer::{unless_ctrl_c, write_export};
-use super::partial::{PartialFile, Subject};
-use super::progress::{Plan, Progress, Steps};
+use super::partial::{ExportScope, PartialFile};
+use super::progress::{Plan, Steps, TransferProgress};
 use super::resume::{command, resumable};
 use crate::cli::{KvExport, KvRemote, ReadMode, value_name};
 use crate::failure::Result;
@@ -38,7 +38,7 @@ impl Sink {
         let Some(file) = options.file.as_ref().filter(|file| file.as_os_str() != "-") else {
             return Ok(Self { cursor: options.cursor.clone(), ..Self::default() });
         };
-        let subject = Subject { cluster, ns: to.ns.clone(), prefix: options.prefix.to_string() };
+        let subject = ExportScope { cluster, ns: to.ns.clone(), prefix: options.prefix.to_string() };
         let file = PartialFile::open(file, subject, options.resume)?;
         Ok(Self { cursor: file.cursor().map(str::to_owned), file: Some(file), ..Self::default() })
     }
@@ -87,7 +87,7 @@ pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
     let mut sink = Sink::open(options, to, status.and_then(|status| Some(status.cluster?.id)))?;
     let done = partitions_done(sink.cursor.as_deref());
     let plan = Plan { verb: "exported", steps: Steps::Partitions, done, total };
-    let mut progress = Progress::new(plan, to.remote.output());
+    let mut progress = TransferProgress::new(plan, to.remote.output());
     let outcome = unless_ctrl_c(write(&target, options, &mut sink, &mut progress)).await;
     outcome.map_err(|failure| {
         let read = value_name(&options.freshness.read);
@@ -110,7 +110,12 @@ fn partitions_done(cursor: Option<&str>) -> u64 {
 }
 
 /// Writes all pages. While a page is written, the next one is requested.
-async fn write(target: &Target, options: &KvExport, sink: &mut Sink, progress: &mut Progress) -> Result {
+async fn write(
+    target: &Target,
+    options: &KvExport,
+    sink: &mut Sink,
+    progress: &mut TransferProgress,
+) -> Result {
     let query = Query::new().bytes("prefix", options.prefix.as_bytes()).set("limit", PAGE_KEYS);
     let query = query.flag("values", true).set("read", value_name(&options.freshness.read));
     let request = |admin: &Admin, cursor: Option<&str>| {

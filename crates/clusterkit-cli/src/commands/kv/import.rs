@@ -10,7 +10,7 @@ use super::super::Target;
 use super::super::failover::KnownNodes;
 use super::super::transfer::{LineReader, unless_ctrl_c};
 use super::name;
-use super::progress::{Plan, Progress, Steps};
+use super::progress::{Plan, Steps, TransferProgress};
 use super::resume::{command, resumable};
 use crate::cli::KvRemote;
 use crate::failure::{Failure, Result};
@@ -23,7 +23,7 @@ pub(super) async fn import(file: &Path, offset: u64, to: &KvRemote) -> Result {
     let (path, mut nodes) = (target.path("/v1/kv/batch"), KnownNodes::new(target.admin));
     let (mut input, total) = LineReader::open(file, "a valid line of an export").await?;
     let plan = Plan { verb: "imported", steps: Steps::Bytes, done: offset, total };
-    let mut progress = Progress::new(plan, to.remote.output());
+    let mut progress = TransferProgress::new(plan, to.remote.output());
     // All keys before this offset are set, now or by an earlier run.
     let mut done = 0;
     let importing = async {

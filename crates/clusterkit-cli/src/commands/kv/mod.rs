@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 
 use super::table::{self, or_dash, row};
 use super::{EMPTY, Target, argument_or_input, get_request, print, show};
-use crate::cli::{Freshness, KeyText, Kv, KvPut, KvRemote, Output, Sent, is_visible, value_name};
+use crate::cli::{Freshness, KeyText, Kv, KvPut, KvRemote, Output, RemoteCommand, is_visible, value_name};
 use crate::config::Span;
 use crate::failure::{Failure, Result};
 use crate::terminal;
 
-pub(crate) async fn run(Sent { command, to }: Sent<Kv>) -> Result {
+pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<Kv>) -> Result {
     let to = &to;
     match command {
         Kv::Get { key, freshness } => get(&key, freshness, to).await,

@@ -36,7 +36,7 @@ pub(super) struct Plan {
 /// Shows a progress bar on a terminal, and otherwise a line from time to time. Shows nothing if the output is
 /// JSON.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct TransferProgress {
     plan: Plan,
     keys: u64,
     bar: ProgressBar,
@@ -46,7 +46,7 @@ pub(super) struct Progress {
     line_at: Instant,
 }
 
-impl Progress {
+impl TransferProgress {
     pub(super) fn new(plan: Plan, output: Output) -> Self {
         let is_wanted = output == Output::Table;
         // A target that is not a terminal is hidden, too.

@@ -37,12 +37,12 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command, Sent, URL_DEFAULT};
+    use crate::cli::{Cli, Command, RemoteCommand, URL_DEFAULT};
 
     fn to(args: &[&str]) -> KvRemote {
         let cli = Cli::parse_from(["clusterkit", "kv", "scan"].iter().chain(args));
         match cli.command {
-            Command::Kv(Sent { to, .. }) => to,
+            Command::Kv(RemoteCommand { to, .. }) => to,
             other => panic!("{other:?}"),
         }
     }

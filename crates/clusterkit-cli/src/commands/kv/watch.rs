@@ -127,12 +127,13 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command, Kv, Sent};
+    use crate::cli::{Cli, Command, Kv, RemoteCommand};
 
     #[test]
     fn the_command_that_continues_a_watch_keeps_its_partition() {
         let typed = ["clusterkit", "kv", "watch", "--prefix=a", "--partition=7", "--after", "7:1:1"];
-        let Command::Kv(Sent { command: Kv::Watch(options), to }) = Cli::parse_from(typed).command else {
+        let Command::Kv(RemoteCommand { command: Kv::Watch(options), to }) = Cli::parse_from(typed).command
+        else {
             panic!("a watch")
         };
         let watch = Watch::new(&options, &to).expect("a URL");

@@ -21,14 +21,16 @@ use super::kv::{readable, shown, write_value};
 use super::partition::move_text;
 use super::table::{self, or_dash, row};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
-use crate::cli::{self, ConfirmedQueue, Dead, Dlq, Enqueue, HeldJob, KvRemote, Lease, Peek, QueueOnly, Sent};
+use crate::cli::{
+    self, ConfirmedQueue, DeadJobs, Dlq, Enqueue, HeldJob, KvRemote, Lease, Peek, QueueOnly, RemoteCommand,
+};
 use crate::config::Span;
 use crate::failure::{EXIT_FAILED, Failure, Result};
 
 /// Maximum time that a single request waits for jobs. Must be less than the timeout of a request.
 const WAIT_AT_ONCE: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(Sent { command, to }: Sent<cli::Queue>) -> Result {
+pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<cli::Queue>) -> Result {
     let to = &to;
     match command {
         cli::Queue::List => {
@@ -268,7 +270,7 @@ async fn dlq(command: Dlq, to: &KvRemote) -> Result {
     let jobs_are = |count: u64| format!("{} {}", jobs(count), if count == 1 { "is" } else { "are" });
     match command {
         Dlq::List(options) => page(options, true, to).await,
-        Dlq::Replay(Dead { queue, jobs }) => {
+        Dlq::Replay(DeadJobs { queue, jobs }) => {
             let dead = body(&QueueDead { max_jobs: jobs });
             let path = path(&queue, "/dlq/replay");
             let done = Target::new(to)?.long_request(Method::POST, &path, dead, "requeuing jobs").await?;
@@ -276,7 +278,7 @@ async fn dlq(command: Dlq, to: &KvRemote) -> Result {
                 format!("{} requeued", jobs_are(done.replayed))
             })
         }
-        Dlq::Purge(Dead { queue, jobs }) => {
+        Dlq::Purge(DeadJobs { queue, jobs }) => {
             let dead = body(&QueueDead { max_jobs: jobs });
             let path = path(&queue, "/dlq/purge");
             let done = Target::new(to)?.long_request(Method::POST, &path, dead, "removing jobs").await?;

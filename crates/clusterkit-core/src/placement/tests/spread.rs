@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::super::nodes::{NodeIndex, Nodes, PerNode};
-use super::super::table::Table;
+use super::super::table::PlacementTable;
 use super::super::{PartitionPlacement, PlacementNode, PlacementState};
 use crate::id::NodeId;
 
@@ -23,7 +23,7 @@ pub(super) fn spread(
     replication_factor: u32,
 ) -> ReplicaDistribution {
     let nodes = Nodes::new(nodes, rows);
-    let table = Table::new(&nodes, rows, replication_factor);
+    let table = PlacementTable::new(&nodes, rows, replication_factor);
     let mut leaders = nodes.per_node(0_u32);
     table.rows.iter().filter_map(|row| row.leader).for_each(|node| leaders[node] += 1);
     let fair = Fair::new(&nodes, rows.len(), table.factor);

@@ -6,7 +6,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use super::super::action::{Action, ControlPlaneRequest};
 use super::super::mistake::Mistake;
 use super::super::{Context, Replica, Role};
-use super::{Leader, Progress};
+use super::{FollowerProgress, Leader};
 use crate::control::InSyncProposal;
 use crate::id::{Incarnation, NodeId};
 use crate::time::Instant;
@@ -69,8 +69,9 @@ impl Replica {
         if added.is_empty() && !record.in_sync.iter().any(lags) {
             return None;
         }
-        let is_heard =
-            |node: &&NodeId| *node == cx.me || leader.followers.get(*node).is_some_and(Progress::is_heard);
+        let is_heard = |node: &&NodeId| {
+            *node == cx.me || leader.followers.get(*node).is_some_and(FollowerProgress::is_heard)
+        };
         let (well, others): (BTreeSet<_>, BTreeSet<_>) =
             record.in_sync.iter().partition(|node| leader.is_well(cx, node));
         let mut in_sync: BTreeSet<NodeId> = well.into_iter().chain(added.keys()).cloned().collect();
@@ -96,7 +97,7 @@ impl Replica {
     /// R4).
     fn ready(&self, cx: &Context<'_>, leader: &Leader) -> BTreeMap<NodeId, Incarnation> {
         let is_needed = self.lacks_members(cx, leader);
-        let is_ready = |(node, progress): &(&NodeId, &Progress)| {
+        let is_ready = |(node, progress): &(&NodeId, &FollowerProgress)| {
             !self.record.is_electable(node)
                 && cx.topology.is_live_run(node, progress.incarnation)
                 && progress.has_kept_up(cx, is_needed)

@@ -17,7 +17,7 @@ use crate::time::{Instant, backoff};
 /// - `matched <= sent`, and `in_flight` covers the records between them;
 /// - the log below `matched` is durable on the follower and equal to the leader's log.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct FollowerProgress {
     pub(crate) uid: ReplicaUid,
     /// Incarnation of the run that attached. 0 before the first one attached.
     pub(crate) incarnation: Incarnation,
@@ -65,7 +65,7 @@ struct Snapshot {
     taken: Option<u64>,
 }
 
-impl Progress {
+impl FollowerProgress {
     pub(super) fn new(now: Instant, uid: ReplicaUid) -> Self {
         Self { uid, lag_target: 1, lag_since: now, level_at: now, ..Self::default() }
     }

@@ -21,11 +21,11 @@ use crate::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct Barrier {
     round: u64,
-    open: Option<Open>,
+    open: Option<OpenBarrier>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenBarrier {
     offset: u64,
     missing: BTreeSet<NodeId>,
     members: usize,
@@ -334,7 +334,8 @@ impl Replica {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.barrier.round += 1;
         let round = leader.barrier.round;
-        leader.barrier.open = Some(Open { offset, missing, members, opened_at: cx.now, sent_at: cx.now });
+        leader.barrier.open =
+            Some(OpenBarrier { offset, missing, members, opened_at: cx.now, sent_at: cx.now });
         self.reads.set_all(PendingRead::waits, Stage::Asked(round));
         self.send_barrier(cx);
         self.complete_barrier(cx);
@@ -379,7 +380,7 @@ impl Replica {
     fn complete_barrier(&mut self, cx: &Context<'_>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let round = leader.barrier.round;
-        let is_complete = |open: &mut Open| {
+        let is_complete = |open: &mut OpenBarrier| {
             let has_majority = open.missing.len() < open.members.div_ceil(2);
             open.missing.is_empty() || has_majority && cx.makes(Mistake::BarrierToMajority)
         };

@@ -26,7 +26,7 @@ use clusterkit_storage::state_store::{Digest, StateError};
 use clusterkit_storage::{shared_log, state_store};
 
 use super::limits::STATE_THREADS_MIN;
-use super::open::{Opened, Workers};
+use super::open::{OpenedStorage, Workers};
 use super::queue::worker_of;
 use super::shared::{Shared, state_of};
 use super::*;
@@ -97,11 +97,11 @@ pub(super) fn sessions() -> SessionConfig {
     SessionConfig { sessions_max: 3, responses_max: 2, responses_bytes_max: 64, ..SessionConfig::default() }
 }
 
-pub(super) fn open(disk: &SimDisk) -> Result<Opened, OpenError> {
+pub(super) fn open(disk: &SimDisk) -> Result<OpenedStorage, OpenError> {
     open_with(disk, &options())
 }
 
-pub(super) fn open_with(disk: &SimDisk, options: &Options) -> Result<Opened, OpenError> {
+pub(super) fn open_with(disk: &SimDisk, options: &Options) -> Result<OpenedStorage, OpenError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     NodeStorage::open(&disk, Path::new(DIR), options)
 }

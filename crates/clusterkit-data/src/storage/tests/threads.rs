@@ -49,16 +49,20 @@ impl StateMachine for Slow {
     }
 }
 
-fn start(disk: &SimDisk, machine: impl StateMachine) -> (Running, Events<StorageEvent>) {
+fn start(disk: &SimDisk, machine: impl StateMachine) -> (RunningStorage, Events<StorageEvent>) {
     start_in(disk, machine, &IoMode::Threads)
 }
 
-fn start_in(disk: &SimDisk, machine: impl StateMachine, io: &IoMode) -> (Running, Events<StorageEvent>) {
+fn start_in(
+    disk: &SimDisk,
+    machine: impl StateMachine,
+    io: &IoMode,
+) -> (RunningStorage, Events<StorageEvent>) {
     let (sender, events) = sync_channel(1_000);
     let tell: EventSink = Arc::new(move |event| drop(sender.try_send(event)));
     let machine: Arc<dyn StateMachine> = Arc::new(machine);
     let workers = open(disk).unwrap().storage.workers(&machine, &sessions(), tell);
-    (Running::start(workers, io).unwrap(), events)
+    (RunningStorage::start(workers, io).unwrap(), events)
 }
 
 fn next(events: &Events<StorageEvent>) -> StorageEvent {

@@ -56,7 +56,7 @@ pub(super) struct WriteBuffer {
 /// A moment at which the buffer of a replica had no value for a key. The value in the database stays the same until
 /// the next change of the database begins.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
+pub(super) struct BufferMiss {
     buffer: u64,
     change_count: u64,
 }
@@ -64,7 +64,7 @@ pub(super) struct Moment {
 pub(super) type ReplicaBuffers = BTreeMap<ReplicaKey, ReplicaBuffer>;
 
 /// A key with its value, or `None` if the entry was deleted.
-pub(super) type Entry = (Bytes, Option<Bytes>);
+pub(super) type BufferedEntry = (Bytes, Option<Bytes>);
 
 /// Changes of one replica.
 #[derive(Debug)]
@@ -121,26 +121,26 @@ impl WriteBuffer {
         }
     }
 
-    pub(super) fn now(&self, buffer: &ReplicaBuffer) -> Moment {
-        Moment { buffer: buffer.number, change_count: self.change_count.load(Memory::Relaxed) }
+    pub(super) fn now(&self, buffer: &ReplicaBuffer) -> BufferMiss {
+        BufferMiss { buffer: buffer.number, change_count: self.change_count.load(Memory::Relaxed) }
     }
 
     /// Returns the value that the database had at a moment, or `None` if the cache doesn't have it. The caller has to
     /// look into the buffer first.
-    pub(super) fn cached(&self, moment: Moment, key: &[u8]) -> Option<Option<Bytes>> {
+    pub(super) fn cached(&self, moment: BufferMiss, key: &[u8]) -> Option<Option<Bytes>> {
         let _unchanged = self.unchanged_since(moment)?;
         self.cache.get(moment.buffer, key)
     }
 
     /// Keeps a value in the cache that was read from the database as it was at a moment or later.
-    pub(super) fn keep_read(&self, moment: Moment, key: &[u8], value: Option<&Bytes>) {
+    pub(super) fn keep_read(&self, moment: BufferMiss, key: &[u8], value: Option<&Bytes>) {
         if let Some(_unchanged) = self.unchanged_since(moment) {
             self.cache.insert(moment.buffer, key, value.cloned());
         }
     }
 
     /// Returns a guard if no change of the database has begun since a moment. None begins while the guard exists.
-    fn unchanged_since(&self, moment: Moment) -> Option<RwLockReadGuard<'_, ReplicaBuffers>> {
+    fn unchanged_since(&self, moment: BufferMiss) -> Option<RwLockReadGuard<'_, ReplicaBuffers>> {
         // A replica is replaced or dropped under this lock, which takes a transaction.
         let guard = self.replicas.try_read()?;
         (self.change_count.load(Memory::Relaxed) == moment.change_count).then_some(guard)
@@ -302,7 +302,7 @@ impl ChangeTable {
 
     /// Returns the changes in a range, in its order, with the values that they had at an offset. Copies them in
     /// chunks, so that writes don't wait for the reader.
-    fn range<'a>(&'a self, query: &Query<'_>, offset: u64) -> impl Iterator<Item = Entry> + use<'a> {
+    fn range<'a>(&'a self, query: &Query<'_>, offset: u64) -> impl Iterator<Item = BufferedEntry> + use<'a> {
         let order = query.order;
         let own = |bound: Bound<&[u8]>| bound.map(Bytes::copy_from_slice);
         let (mut start, mut end) = (own(query.start), own(query.end));
@@ -426,7 +426,7 @@ impl BufferView {
     }
 
     /// Returns the changes in a range, in its order.
-    pub(super) fn range<E>(&self, query: &Query<'_>) -> impl Iterator<Item = Result<Entry, E>> {
+    pub(super) fn range<E>(&self, query: &Query<'_>) -> impl Iterator<Item = Result<BufferedEntry, E>> {
         let latest = self.latest.range(query, self.applied);
         let flushing = self.flushing.as_ref().map(|table| table.range(query, self.applied));
         overlay(latest.map(Ok), flushing.into_iter().flatten().map(Ok), query.order)
@@ -441,10 +441,10 @@ impl Drop for BufferView {
 
 /// Merges two sequences of entries that are in this order. Of a key in both, only the newer entry is returned.
 pub(super) fn overlay<E>(
-    newer: impl Iterator<Item = Result<Entry, E>>,
-    older: impl Iterator<Item = Result<Entry, E>>,
+    newer: impl Iterator<Item = Result<BufferedEntry, E>>,
+    older: impl Iterator<Item = Result<BufferedEntry, E>>,
     order: Order,
-) -> impl Iterator<Item = Result<Entry, E>> {
+) -> impl Iterator<Item = Result<BufferedEntry, E>> {
     let (mut newer, mut older) = (newer.peekable(), older.peekable());
     iter::from_fn(move || {
         let next = match (newer.peek(), older.peek()) {
@@ -474,7 +474,7 @@ mod tests {
         buffer
     }
 
-    fn now(buffer: &WriteBuffer) -> Moment {
+    fn now(buffer: &WriteBuffer) -> BufferMiss {
         buffer.now(&buffer.read()[&ONE])
     }
 

@@ -174,7 +174,7 @@ struct GateState {
 pub(super) struct SnapshotPass(Arc<SnapshotGate>);
 
 /// While this guard exists, there are no snapshots, and new ones wait.
-struct Closed<'a>(&'a SnapshotGate);
+struct SnapshotBarrier<'a>(&'a SnapshotGate);
 
 impl SnapshotGate {
     /// Returns a pass for a snapshot. Waits while the file is being compacted.
@@ -185,10 +185,10 @@ impl SnapshotGate {
         SnapshotPass(Arc::clone(self))
     }
 
-    fn close(&self, timeout: Duration) -> Option<Closed<'_>> {
+    fn close(&self, timeout: Duration) -> Option<SnapshotBarrier<'_>> {
         let mut state = self.state.lock();
         state.is_closed = true;
-        let closed = Closed(self);
+        let closed = SnapshotBarrier(self);
         self.changed.wait_while_for(&mut state, |state| state.views > 0, timeout);
         let is_free = state.views == 0;
         drop(state);
@@ -203,7 +203,7 @@ impl Drop for SnapshotPass {
     }
 }
 
-impl Drop for Closed<'_> {
+impl Drop for SnapshotBarrier<'_> {
     fn drop(&mut self) {
         self.0.state.lock().is_closed = false;
         self.0.changed.notify_all();

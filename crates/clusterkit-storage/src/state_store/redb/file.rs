@@ -14,7 +14,9 @@ use ::redb::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::buffer::{ChangeTable, Entry, Moment, ReplicaBuffer, ReplicaBuffers, WriteBuffer, overlay};
+use super::buffer::{
+    BufferMiss, BufferedEntry, ChangeTable, ReplicaBuffer, ReplicaBuffers, WriteBuffer, overlay,
+};
 use super::cache::ReadCache;
 use super::compact::{ReclaimableSpace, SnapshotGate};
 use super::error::EngineError;
@@ -260,7 +262,7 @@ impl StateFile {
     pub(super) fn read_through(
         &self,
         replica: ReplicaKey,
-        moment: Moment,
+        moment: BufferMiss,
         key: &[u8],
         read: impl FnOnce() -> Result<Option<Bytes>, StateError>,
     ) -> Result<Option<Bytes>, StateError> {
@@ -301,9 +303,9 @@ impl StateFile {
 
     /// Returns a consistent view of the database, and the replica's row in it. It needs a pass of the
     /// [gate](Self::gate) as long as it exists.
-    pub(super) fn stored_view(&self, replica: ReplicaKey) -> Result<(View, Option<Row>), StateError> {
+    pub(super) fn stored_view(&self, replica: ReplicaKey) -> Result<(FileView, Option<Row>), StateError> {
         let found = self.run(|database| {
-            let view = View::begin(database)?;
+            let view = FileView::begin(database)?;
             let row = view.row(replica)?;
             Ok((view, row))
         });
@@ -531,8 +533,8 @@ impl StateFile {
         })
     }
 
-    fn read<T>(&self, step: impl FnOnce(&View) -> Result<T, EngineError>) -> Result<T, StateError> {
-        self.run(|database| step(&View::begin(database)?))
+    fn read<T>(&self, step: impl FnOnce(&FileView) -> Result<T, EngineError>) -> Result<T, StateError> {
+        self.run(|database| step(&FileView::begin(database)?))
     }
 
     /// Runs a step in the database, or in an existing view of it.
@@ -719,9 +721,9 @@ impl Writer<'_, '_> {
 
 /// A consistent view of everything in a file.
 #[derive(Debug)]
-pub(super) struct View(Option<ReadTransaction>);
+pub(super) struct FileView(Option<ReadTransaction>);
 
-impl Drop for View {
+impl Drop for FileView {
     fn drop(&mut self) {
         let transaction = self.0.take();
         // If dropping the transaction panics, the file is already out of service.
@@ -729,9 +731,9 @@ impl Drop for View {
     }
 }
 
-impl View {
+impl FileView {
     fn begin(database: &Database) -> Result<Self, EngineError> {
-        Ok(View(Some(database.begin_read()?)))
+        Ok(FileView(Some(database.begin_read()?)))
     }
 
     fn table<K: ::redb::Key + 'static, V: ::redb::Value + 'static>(
@@ -763,7 +765,7 @@ impl View {
         &self,
         replica: ReplicaKey,
         generation: Option<Generation>,
-        changes: impl Iterator<Item = Result<Entry, EngineError>>,
+        changes: impl Iterator<Item = Result<BufferedEntry, EngineError>>,
         query: &Query<'_>,
         collector: &mut EntryCollector,
     ) -> Result<(), EngineError> {
@@ -785,7 +787,7 @@ impl View {
         replica: ReplicaKey,
         generation: Generation,
         query: &Query<'_>,
-    ) -> Result<impl Iterator<Item = Result<Entry, EngineError>> + use<>, EngineError> {
+    ) -> Result<impl Iterator<Item = Result<BufferedEntry, EngineError>> + use<>, EngineError> {
         let (start, end) = full_bounds(generation, query);
         let mut range = self.table(ENTRIES)?.range::<&[u8]>((as_slices(&start), as_slices(&end)))?;
         let order = query.order;

@@ -40,7 +40,7 @@ use self::file::{ScanCursor, StateFile};
 use self::install::FileInstall;
 use self::manifest::Manifest;
 use self::pages::{Identity, PageCheck, Pages};
-use self::space::{Unwritten, cost_bytes};
+use self::space::{CheckpointBytes, cost_bytes};
 use self::view::ReplicaView;
 use super::{
     Change, Damage, DamageKind, Digest, DiskPressure, DiskUse, Install, OpenError, PrepareChanges, Query,
@@ -131,7 +131,7 @@ struct Inner {
     /// A file is replaced only while `manifest` is locked.
     files: Vec<RwLock<Arc<StateFile>>>,
     health: Arc<Health>,
-    unwritten: Unwritten,
+    unwritten: CheckpointBytes,
     manifest: Mutex<Manifest>,
     scrub: Mutex<ScrubCursor>,
 }
@@ -172,7 +172,7 @@ impl RedbStore {
             file_cache_bytes: cache_bytes,
             files,
             health,
-            unwritten: Unwritten::default(),
+            unwritten: CheckpointBytes::default(),
             manifest: Mutex::new(manifest),
             scrub: Mutex::default(),
         };

@@ -90,17 +90,17 @@ pub(super) struct Pages {
     is_ordered: AtomicBool,
     /// Locked while the file is changed, so that a sync covers all earlier writes.
     writing: Mutex<()>,
-    state: RwLock<State>,
+    state: RwLock<PagesState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct PagesState {
     length: u64,
     physical_length: u64,
     synced: u32,
     epoch: u32,
     first_page: Box<[u8; PAGE_BYTES]>,
-    entries: Vec<Entry>,
+    entries: Vec<PageChecksum>,
     /// Number of entries that belong to written pages.
     written_count: u64,
     verified: Vec<AtomicU64>,
@@ -108,7 +108,7 @@ struct State {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Entry {
+struct PageChecksum {
     crc: u32,
     epoch: u32,
 }
@@ -148,7 +148,7 @@ impl Pages {
         file.set_length(0)?;
         file.set_length(HEADERS_BYTES)?;
         let header = Header { synced: 0, length: 0, first_page: Box::new([0; PAGE_BYTES]) };
-        Ok(Self::new(file, path, identity, health, State::of(header, HEADERS_BYTES)))
+        Ok(Self::new(file, path, identity, health, PagesState::of(header, HEADERS_BYTES)))
     }
 
     /// Opens an existing file that was synced before, and makes its newest header slot durable.
@@ -170,7 +170,7 @@ impl Pages {
         // The bytes are the same, so a torn write is harmless.
         file.write_at(header::slot_offset(header.synced), &header.encode(identity))?;
         file.sync_data()?;
-        let mut state = State::of(header, file.length()?);
+        let mut state = PagesState::of(header, file.length()?);
         state.load_entries(&*file)?;
         Ok(Self::new(file, path, identity, health, state))
     }
@@ -180,7 +180,7 @@ impl Pages {
         path: &Path,
         identity: Identity,
         health: Arc<Health>,
-        state: State,
+        state: PagesState,
     ) -> Self {
         Pages {
             file,
@@ -202,7 +202,7 @@ impl Pages {
 
     #[cfg(test)]
     pub(super) fn is_written(&self, page: u64) -> bool {
-        self.state.read().entry(page) != Entry::default()
+        self.state.read().entry(page) != PageChecksum::default()
     }
 
     pub(super) fn page_count(&self) -> u64 {
@@ -314,7 +314,7 @@ impl Pages {
     }
 
     /// Reads whole pages of one group and verifies each.
-    fn fill_pages(&self, state: &State, first: u64, out: &mut [u8]) -> io::Result<()> {
+    fn fill_pages(&self, state: &PagesState, first: u64, out: &mut [u8]) -> io::Result<()> {
         let filled = self.file.read_at(physical(first), out).map_err(|error| self.unreadable(error))?;
         for (page, contents) in (first..).zip(out.chunks_exact(PAGE_BYTES)) {
             let is_read = (page - first + 1) * PAGE_BYTES as u64 <= filled as u64;
@@ -338,7 +338,7 @@ impl Pages {
                 self.put_pages(&mut state, piece.page, bytes)?;
             } else {
                 let mut page = [0; PAGE_BYTES];
-                if state.entry(piece.page) != Entry::default() {
+                if state.entry(piece.page) != PageChecksum::default() {
                     self.fill_pages(&state, piece.page, &mut page)?;
                 }
                 page[piece.within..piece.within + piece.bytes].copy_from_slice(bytes);
@@ -349,17 +349,19 @@ impl Pages {
     }
 
     /// Writes whole pages of one group.
-    fn put_pages(&self, state: &mut State, first: u64, bytes: &[u8]) -> io::Result<()> {
+    fn put_pages(&self, state: &mut PagesState, first: u64, bytes: &[u8]) -> io::Result<()> {
         let end = (first + (bytes.len() / PAGE_BYTES) as u64) * PAGE_BYTES as u64;
         if end > state.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.file.write_at(physical(first), bytes).map_err(|error| self.poison(error))?;
         for (page, contents) in (first..).zip(bytes.chunks_exact(PAGE_BYTES)) {
-            let entry =
-                Entry { crc: checksum(self.identity, page, state.epoch, contents), epoch: state.epoch };
+            let entry = PageChecksum {
+                crc: checksum(self.identity, page, state.epoch, contents),
+                epoch: state.epoch,
+            };
             let before = mem::replace(&mut state.entries[page as usize], entry);
-            state.written_count += u64::from(before == Entry::default());
+            state.written_count += u64::from(before == PageChecksum::default());
             state.set_verified(page);
         }
         state.changed.insert(first / GROUP_PAGES);
@@ -422,9 +424,9 @@ impl Pages {
     }
 }
 
-impl State {
+impl PagesState {
     fn of(header: Header, physical_length: u64) -> Self {
-        let mut state = State {
+        let mut state = PagesState {
             length: 0,
             physical_length,
             synced: header.synced,
@@ -448,8 +450,8 @@ impl State {
             let mut block = [0; PAGE_BYTES];
             file.read_at(HEADERS_BYTES + group * GROUP_BYTES, &mut block)?;
             for (entry, bytes) in entries.iter_mut().zip(block.chunks_exact(ENTRY_BYTES)) {
-                let found = Entry::decode(bytes);
-                *entry = if found.epoch <= self.synced { found } else { Entry::default() };
+                let found = PageChecksum::decode(bytes);
+                *entry = if found.epoch <= self.synced { found } else { PageChecksum::default() };
             }
         }
         self.written_count = written_count(&self.entries);
@@ -465,7 +467,7 @@ impl State {
             self.clear_verified(page as u64);
         }
         self.written_count -= written_count(self.entries.get(pages..).unwrap_or_default());
-        self.entries.resize(pages, Entry::default());
+        self.entries.resize(pages, PageChecksum::default());
         self.verified.resize_with(pages.div_ceil(64), AtomicU64::default);
         let groups = (pages as u64).div_ceil(GROUP_PAGES);
         self.changed.retain(|group| *group < groups);
@@ -490,12 +492,12 @@ impl State {
         block
     }
 
-    fn entry(&self, page: u64) -> Entry {
+    fn entry(&self, page: u64) -> PageChecksum {
         self.entries.get(page as usize).copied().unwrap_or_default()
     }
 
     fn matches(&self, identity: Identity, page: u64, contents: &[u8]) -> bool {
-        let Entry { crc, epoch } = self.entry(page);
+        let PageChecksum { crc, epoch } = self.entry(page);
         epoch != 0 && crc == checksum(identity, page, epoch, contents)
     }
 
@@ -513,10 +515,10 @@ impl State {
     }
 }
 
-impl Entry {
+impl PageChecksum {
     fn decode(bytes: &[u8]) -> Self {
         let word = u64::from_le_bytes(bytes.try_into().expect("a chunk has the size of an entry"));
-        Entry { crc: word as u32, epoch: (word >> 32) as u32 }
+        PageChecksum { crc: word as u32, epoch: (word >> 32) as u32 }
     }
 
     fn encode(self, bytes: &mut [u8]) {
@@ -525,8 +527,8 @@ impl Entry {
     }
 }
 
-fn written_count(entries: &[Entry]) -> u64 {
-    entries.iter().filter(|entry| **entry != Entry::default()).count() as u64
+fn written_count(entries: &[PageChecksum]) -> u64 {
+    entries.iter().filter(|entry| **entry != PageChecksum::default()).count() as u64
 }
 
 fn checksum(identity: Identity, page: u64, epoch: u32, contents: &[u8]) -> u32 {
@@ -561,20 +563,20 @@ impl Drop for OrderedSyncs<'_> {
 
 /// Part of a byte range: either within one page, or whole pages of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Piece {
+struct PageSpan {
     page: u64,
     within: usize,
     at: usize,
     bytes: usize,
 }
 
-impl Piece {
+impl PageSpan {
     fn is_whole(self) -> bool {
         self.within == 0 && self.bytes.is_multiple_of(PAGE_BYTES)
     }
 }
 
-fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = Piece> {
+fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = PageSpan> {
     let mut at = 0;
     std::iter::from_fn(move || {
         let left = bytes - at;
@@ -585,7 +587,7 @@ fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = Piece> {
             (1.., 0, 1..) => whole * PAGE_BYTES,
             _ => left.min(PAGE_BYTES - within),
         };
-        let piece = Piece { page, within, at, bytes };
+        let piece = PageSpan { page, within, at, bytes };
         at += bytes;
         (left > 0).then_some(piece)
     })

@@ -16,7 +16,7 @@ const FIXED_PAGES: u64 = 16;
 
 /// Maximum number of bytes that the next checkpoint has to write.
 #[derive(Debug, Default)]
-pub(super) struct Unwritten {
+pub(super) struct CheckpointBytes {
     /// Bytes of writes in progress.
     admitted: AtomicU64,
     /// Bytes of writes that completed since the last checkpoint began.
@@ -25,21 +25,21 @@ pub(super) struct Unwritten {
 
 /// An admitted write. It counts as completed when this guard is dropped, whether it succeeded or not.
 #[derive(Debug)]
-pub(super) struct Admitted<'a> {
-    unwritten: &'a Unwritten,
+pub(super) struct WritePermit<'a> {
+    unwritten: &'a CheckpointBytes,
     cost_bytes: u64,
     /// True if there is no room for a flush of full buffers. Then write each change at once.
     pub(super) is_room_short: bool,
 }
 
-impl Unwritten {
+impl CheckpointBytes {
     fn bytes(&self) -> u64 {
         self.admitted.load(Ordering::Acquire).saturating_add(self.done.load(Ordering::Acquire))
     }
 
-    pub(super) fn admit(&self, cost_bytes: u64) -> Admitted<'_> {
+    pub(super) fn admit(&self, cost_bytes: u64) -> WritePermit<'_> {
         self.admitted.fetch_add(cost_bytes, Ordering::AcqRel);
-        Admitted { unwritten: self, cost_bytes, is_room_short: false }
+        WritePermit { unwritten: self, cost_bytes, is_room_short: false }
     }
 
     /// Returns the bytes that a checkpoint which starts now is certain to write.
@@ -52,7 +52,7 @@ impl Unwritten {
     }
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for WritePermit<'_> {
     fn drop(&mut self) {
         // Count the write twice for a moment, rather than not at all.
         self.unwritten.done.fetch_add(self.cost_bytes, Ordering::AcqRel);
@@ -68,7 +68,7 @@ pub(super) fn cost_bytes(entries: usize, bytes: usize) -> u64 {
 
 impl Inner {
     /// Admits a write if there is room for it, after an early checkpoint if necessary.
-    pub(super) fn admit(&self, cost_bytes: u64) -> Result<Admitted<'_>, WriteError> {
+    pub(super) fn admit(&self, cost_bytes: u64) -> Result<WritePermit<'_>, WriteError> {
         self.health.check()?;
         if self.is_ample(self.free_bytes()?, cost_bytes) {
             return Ok(self.unwritten.admit(cost_bytes));

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::buffer::{BufferView, Moment};
+use super::buffer::{BufferMiss, BufferView};
 use super::compact::SnapshotPass;
-use super::file::{StateFile, View, with_location};
+use super::file::{FileView, StateFile, with_location};
 use super::record::Generation;
 use crate::state_store::{EntryCollector, Query, RangeResult, ReplicaKey, Snapshot, StateError, StateView};
 
@@ -16,8 +16,8 @@ pub(super) struct ReplicaView {
     file: Arc<StateFile>,
     replica: ReplicaKey,
     changes: BufferView,
-    moment: Moment,
-    stored: View,
+    moment: BufferMiss,
+    stored: FileView,
     /// `None` if the database doesn't have the replica yet.
     generation: Option<Generation>,
     /// For a snapshot: the size of the file when the snapshot was taken, in bytes.

@@ -24,10 +24,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::log_store::{self, Stored};
+use super::log_store::{self, StoredEntry};
 use super::log_worker::{LogFailure, LogWorker};
 use super::state_machine::{replay, snapshot_of_one};
-use super::types::{Entry, LogId, Vote};
+use super::types::{LogId, RaftEntry, Vote};
 use crate::error::{DataDirError, DirResult};
 
 /// Target of the log lines about the files.
@@ -61,7 +61,7 @@ pub(super) struct Recovered {
     pub(super) note: LogNote,
     pub(super) snapshot: Option<Bytes>,
     /// Log entries that aren't purged.
-    pub(super) entries: BTreeMap<u64, Stored>,
+    pub(super) entries: BTreeMap<u64, StoredEntry>,
 }
 
 /// The note of the log's stream.
@@ -210,7 +210,7 @@ fn create_stream(log: &mut SharedLog, store: StoreId) -> Result<(), ChangeError>
 }
 
 /// Reads all entries. The snapshot policy limits their number.
-fn entries(log: &SharedLog, dir: &Path) -> DirResult<BTreeMap<u64, Stored>> {
+fn entries(log: &SharedLog, dir: &Path) -> DirResult<BTreeMap<u64, StoredEntry>> {
     let mut entries = BTreeMap::new();
     let mut unread = log.stream(STREAM).map_or(0..0, |stream| stream.records);
     while !unread.is_empty() {
@@ -218,8 +218,8 @@ fn entries(log: &SharedLog, dir: &Path) -> DirResult<BTreeMap<u64, Stored>> {
             log.read(STREAM, unread.clone(), READ_BYTES).map_err(|source| read_error(dir, source))?;
         unread.start += records.len() as u64;
         for (index, bytes) in records {
-            let entry: Entry = decode(dir, &bytes)?;
-            entries.insert(index, Stored { entry, bytes: bytes.len() });
+            let entry: RaftEntry = decode(dir, &bytes)?;
+            entries.insert(index, StoredEntry { entry, bytes: bytes.len() });
         }
     }
     Ok(entries)
@@ -278,7 +278,7 @@ mod tests {
     }
 
     fn append(files: &mut RaftFiles, term: u64, indexes: std::ops::Range<u64>) {
-        let entry = |index| Entry { log_id: log_id(term, index), payload: EntryPayload::Blank };
+        let entry = |index| RaftEntry { log_id: log_id(term, index), payload: EntryPayload::Blank };
         let records: Vec<_> = indexes.clone().map(|index| log_store::encode(&entry(index))).collect();
         files.log.append(STREAM, indexes.start, &records).unwrap();
         files.log.sync().unwrap();

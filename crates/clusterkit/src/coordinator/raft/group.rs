@@ -60,7 +60,7 @@ pub(crate) struct RaftGroup {
     /// Last term in which this node has asked another voter to become the leader.
     transfer_term: Arc<AtomicU64>,
     /// The applied state. Only the latest one is kept.
-    pub(crate) views: watch::Receiver<Arc<View>>,
+    pub(crate) views: watch::Receiver<Arc<ControlView>>,
     quorum: Arc<QuorumAge>,
     heartbeats: watch::Sender<()>,
     worker: LogWorkerHandle,
@@ -68,14 +68,14 @@ pub(crate) struct RaftGroup {
 
 /// Control state at one log index, with the members of the group at that index.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct View {
+pub(crate) struct ControlView {
     pub(crate) state: ControlState,
     pub(crate) voters: BTreeSet<StoreId>,
     /// Address of each member, from the group's membership entries.
     pub(crate) members: BTreeMap<StoreId, String>,
 }
 
-impl View {
+impl ControlView {
     pub(super) fn new(state: ControlState, membership: &Membership<u64, RaftNode>) -> Self {
         Self {
             state,
@@ -106,7 +106,7 @@ impl RaftGroup {
         let (worker, recovered) = files.into_worker(Some(lock));
         let worker = LogWorkerHandle::start(worker, &shared.settings.io);
         let worker = worker.map_err(|source| ControlPlaneError::Thread { source })?;
-        let (sender, views) = watch::channel(Arc::new(View::default()));
+        let (sender, views) = watch::channel(Arc::new(ControlView::default()));
         let config = Arc::new(raft_config(cluster_name).validate().expect("valid configuration constants"));
         let forced_term = Arc::new(AtomicU64::new(0));
         let quorum_check = Arc::new(QuorumCheck::default());
@@ -185,7 +185,7 @@ impl RaftGroup {
     }
 
     /// Returns the latest applied state.
-    pub(crate) fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<ControlView> {
         Arc::clone(&self.views.borrow())
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::config::APPEND_BYTES_MAX;
 use super::files::{self, LogNote, Recovered, STREAM};
 use super::log_worker::LogWorkerHandle;
-use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::types::{LogId, RaftEntry, TypeConfig, Vote};
 
 /// Format version of entries and notes.
 const RECORD_VERSION: u8 = 1;
@@ -33,14 +33,14 @@ pub(crate) struct LogStore {
 
 #[derive(Debug)]
 struct Cache {
-    entries: BTreeMap<u64, Stored>,
+    entries: BTreeMap<u64, StoredEntry>,
     note: LogNote,
 }
 
 /// A log entry and its size on disk, in bytes. Its size in a message is about the same.
 #[derive(Debug)]
-pub(super) struct Stored {
-    pub(super) entry: Entry,
+pub(super) struct StoredEntry {
+    pub(super) entry: RaftEntry,
     pub(super) bytes: usize,
 }
 
@@ -53,7 +53,7 @@ impl LogStore {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<RaftEntry>>
     where
         RB: RangeBounds<u64> + Clone + std::fmt::Debug + Send,
     {
@@ -62,7 +62,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     /// Returns as many entries as fit into one append message. Always includes the first one, because
     /// otherwise an oversized entry would block all later ones.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for (_, stored) in self.cache.lock().entries.range(start..end) {
             bytes += stored.bytes;
@@ -108,7 +108,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + Send,
+        I: IntoIterator<Item = RaftEntry> + Send,
         I::IntoIter: Send,
     {
         let entries: Vec<_> = entries.into_iter().collect();
@@ -119,7 +119,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let records: Vec<_> = entries.iter().map(encode).collect();
         let stored = entries.into_iter().zip(&records).map(|(entry, record)| {
             let index = entry.log_id.index;
-            (index, Stored { entry, bytes: record.len() })
+            (index, StoredEntry { entry, bytes: record.len() })
         });
         self.cache.lock().entries.extend(stored);
         let append = move |log: &mut SharedLog| log.append(STREAM, first, &records);
@@ -172,12 +172,12 @@ mod tests {
     use super::*;
 
     /// Returns an entry of at least this size.
-    fn entry(index: u64, bytes: usize) -> Entry {
+    fn entry(index: u64, bytes: usize) -> RaftEntry {
         let node = NodeId::new(&"n".repeat(60)).unwrap();
         let change = LivenessChange { node, incarnation: Incarnation(1), liveness: Liveness::Dead };
         let batch = CommandBatch::new(&[Command::SetLiveness { changes: vec![change; bytes / 60] }]);
         let log_id = LogId::new_term_index(1, index);
-        Entry { log_id, payload: EntryPayload::Normal(batch.unwrap()) }
+        RaftEntry { log_id, payload: EntryPayload::Normal(batch.unwrap()) }
     }
 
     async fn log_of(sizes: &[usize]) -> LogStore {
@@ -239,7 +239,7 @@ mod tests {
         let voters: BTreeSet<_> = members.keys().copied().collect();
         let membership = Membership::new(vec![voters.clone(), voters], members).unwrap();
         let log_id = LogId::new_term_index(u64::MAX, u64::MAX);
-        let entry = Entry { log_id, payload: EntryPayload::Membership(membership) };
+        let entry = RaftEntry { log_id, payload: EntryPayload::Membership(membership) };
         assert!(encode(&entry).len() < ENTRY_BYTES_MAX, "twice the maximum number of members fits");
     }
 }

@@ -15,6 +15,6 @@ mod types;
 
 pub(crate) use self::config::ELECTION_TIMEOUT_MAX;
 pub(crate) use self::files::RaftFiles;
-pub(crate) use self::group::{Leadership, ProposeError, ProposeResult, RaftGroup, View};
+pub(crate) use self::group::{ControlView, Leadership, ProposeError, ProposeResult, RaftGroup};
 pub(crate) use self::network::AddressBook;
 pub(crate) use self::state_machine::decode_for_fuzzing;

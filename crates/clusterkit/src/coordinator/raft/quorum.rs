@@ -24,27 +24,27 @@ pub(super) struct QuorumAge {
     /// Needed to read Raft's clock. Outside the runtime, that clock shows the system time, which differs in
     /// tests with virtual time.
     runtime: Handle,
-    moments: Mutex<Moments>,
+    moments: Mutex<ClockReferences>,
 }
 
 /// Two reference moments, so that the older one can follow the measured times, no matter how often the age
 /// is read.
 #[derive(Debug)]
-struct Moments {
+struct ClockReferences {
     /// Reference moment. Not later than the last measured time.
-    before: Moment,
+    before: ClockReading,
     /// Replaces `before` once a later time is measured.
-    after: Moment,
+    after: ClockReading,
 }
 
 /// One moment, read on both clocks.
 #[derive(Debug, Clone, Copy)]
-struct Moment {
+struct ClockReading {
     node: Instant,
     raft: TokioInstant,
 }
 
-impl Moment {
+impl ClockReading {
     fn now(clock: &dyn Clock, runtime: &Handle) -> Self {
         let _within = runtime.enter();
         // Read in this order, so that the age is too large rather than too small if the machine is
@@ -62,18 +62,18 @@ impl QuorumAge {
     /// Panics outside a tokio runtime.
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
         let runtime = Handle::current();
-        let start = Moment::now(&*clock, &runtime);
-        Self { clock, runtime, moments: Mutex::new(Moments { before: start, after: start }) }
+        let start = ClockReading::now(&*clock, &runtime);
+        Self { clock, runtime, moments: Mutex::new(ClockReferences { before: start, after: start }) }
     }
 
     /// Returns how long ago `acked` was. For a short time after a suspension the result can be too large,
     /// but never too small. Returns `None` for times before [`new`](Self::new).
     pub(super) fn of(&self, acked: TokioInstant) -> Option<Duration> {
-        let now = Moment::now(&*self.clock, &self.runtime);
+        let now = ClockReading::now(&*self.clock, &self.runtime);
         let mut moments = self.moments.lock();
         // Not `<=`: the same time on Raft's clock can be from before a suspension.
         if moments.after.raft < acked {
-            *moments = Moments { before: moments.after, after: now };
+            *moments = ClockReferences { before: moments.after, after: now };
         }
         let before = moments.before;
         (before.raft <= acked).then(|| now.node.since(before.node + (acked - before.raft)))

@@ -39,12 +39,12 @@ type Metrics = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 #[derive(Default)]
 pub(super) struct QuorumCheck {
     metrics: OnceLock<Metrics>,
-    unanswered: Mutex<Option<Unanswered>>,
+    unanswered: Mutex<Option<QuorumSilence>>,
 }
 
 /// How long a majority hasn't answered any new message.
 #[derive(Debug, Clone, Copy)]
-struct Unanswered {
+struct QuorumSilence {
     term: u64,
     /// Send time of the last message that a majority has answered.
     last_acked: Option<TokioInstant>,
@@ -86,7 +86,7 @@ impl QuorumCheck {
         let mut unanswered = self.unanswered.lock();
         let before = unanswered.filter(|before| before.term == term && before.last_acked == last_acked);
         let time = before.map_or(Duration::ZERO, |it| it.time + (now - it.asked_at).min(HEARTBEAT_TIMEOUT));
-        *unanswered = Some(Unanswered { term, last_acked, time, asked_at: now });
+        *unanswered = Some(QuorumSilence { term, last_acked, time, asked_at: now });
         time
     }
 }

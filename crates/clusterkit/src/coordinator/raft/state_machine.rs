@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::group::View;
+use super::group::ControlView;
 use super::log_worker::LogWorkerHandle;
-use super::types::{Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use super::types::{LogId, RaftEntry, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use crate::error::DataDirError;
 use crate::events::EventLog;
 use crate::node::message;
@@ -37,7 +37,7 @@ type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Bytes>;
 ///   applied batch.
 pub(crate) struct StateMachine {
     applied: SnapshotRecord,
-    views: watch::Sender<Arc<View>>,
+    views: watch::Sender<Arc<ControlView>>,
     events: Arc<EventLog>,
     worker: LogWorkerHandle,
     /// The last entry of the last installed snapshot. Locked while any snapshot is saved.
@@ -66,7 +66,7 @@ impl StateMachine {
     pub(super) fn open(
         worker: LogWorkerHandle,
         snapshot: Option<&[u8]>,
-        views: watch::Sender<Arc<View>>,
+        views: watch::Sender<Arc<ControlView>>,
         events: Arc<EventLog>,
     ) -> Result<Self, SnapshotError> {
         let applied = snapshot.map(decode_snapshot).transpose()?.unwrap_or_default();
@@ -82,7 +82,7 @@ impl StateMachine {
     fn publish(&self) {
         let SnapshotRecord { state, membership, .. } = &self.applied;
         self.events.record(&self.views.borrow().state.topology, &state.topology);
-        self.views.send_replace(Arc::new(View::new(state.clone(), membership.membership())));
+        self.views.send_replace(Arc::new(ControlView::new(state.clone(), membership.membership())));
     }
 }
 
@@ -174,7 +174,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 /// the last entry.
 pub(super) fn replay<'a>(
     snapshot: Option<&[u8]>,
-    entries: impl IntoIterator<Item = &'a Entry>,
+    entries: impl IntoIterator<Item = &'a RaftEntry>,
 ) -> Result<(ControlState, Option<LogId>), SnapshotError> {
     let record = snapshot.map(decode_snapshot).transpose()?.unwrap_or_default();
     let (mut state, mut last) = (record.state, record.last_applied);
@@ -209,7 +209,7 @@ fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
 
 /// Decodes `bytes` as a snapshot, as a log entry, and as the Raft messages that carry them.
 pub(crate) fn decode_for_fuzzing(bytes: &[u8]) {
-    drop((decode_snapshot(bytes), super::log_store::decode::<Entry>(bytes)));
+    drop((decode_snapshot(bytes), super::log_store::decode::<RaftEntry>(bytes)));
     drop(message::decode::<(StoreId, super::types::AppendRequest)>(bytes));
     drop(message::decode::<(StoreId, (Vote, SnapshotMeta, Bytes))>(bytes));
 }
@@ -247,7 +247,7 @@ mod tests {
 
     fn open(disk: &SimDisk, snapshot: Option<&[u8]>) -> Result<StateMachine, SnapshotError> {
         let (worker, _) = LogWorkerHandle::on_disk(disk);
-        let (views, _) = watch::channel(Arc::new(View::default()));
+        let (views, _) = watch::channel(Arc::new(ControlView::default()));
         StateMachine::open(worker, snapshot, views, Arc::new(EventLog::new(Arc::new(SystemClock))))
     }
 

@@ -16,11 +16,11 @@ use crate::http::limits::{
 /// Changes several times per request. The task that closes silent connections polls it: waking the task at
 /// each change would cost more than everything else here.
 #[derive(Debug, Clone)]
-pub(super) struct Activity(Arc<Mutex<State>>);
+pub(super) struct Activity(Arc<Mutex<ConnectionState>>);
 
 /// State of a connection.
 #[derive(Debug)]
-struct State {
+struct ConnectionState {
     /// The requests in progress, by number. A request whose response waits for the client has a deadline.
     requests: BTreeMap<u64, Option<Instant>>,
     next_number: u64,
@@ -34,7 +34,7 @@ struct State {
 impl Activity {
     pub(super) fn new() -> Self {
         let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(ConnectionState {
             requests: BTreeMap::new(),
             next_number: 0,
             deadline,

@@ -171,7 +171,7 @@ impl Port {
         };
         let distrusted = client.node.as_ref().map(|node| node.distrusted.clone()).unwrap_or_default();
         let io = TokioIo::new(ClientStream::new(stream, activity.clone()));
-        let mut builder = Builder::new(Tracked(self.tracker.clone()));
+        let mut builder = Builder::new(TrackedExecutor(self.tracker.clone()));
         // `Activity` enforces the timeouts, for both protocols in the same way.
         builder.http1().header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX);
         builder
@@ -235,9 +235,9 @@ fn note(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>, peer: Socke
 
 /// Spawns the tasks of HTTP/2 requests on the tracker, so that shutdown waits for them.
 #[derive(Clone)]
-struct Tracked(TaskTracker);
+struct TrackedExecutor(TaskTracker);
 
-impl<F> Executor<F> for Tracked
+impl<F> Executor<F> for TrackedExecutor
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,

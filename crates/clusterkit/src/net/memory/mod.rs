@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use self::pipe::{PipeReader, PipeWriter};
-use self::state::{Backlog, End, Ends, PipeId, Released, State};
+use self::state::{Backlog, DeferredWakeups, NetworkState, PipeEnd, PipeEnds, PipeId};
 use super::{BoxFuture, Connection, Listener, Net, is_loopback};
 
 /// Maximum number of connections per address that wait to be accepted.
@@ -90,7 +90,7 @@ impl MemNet {
 
     /// Lifts all blocks. Delays remain.
     pub fn heal(&self) {
-        self.shared.change(State::unblock_all);
+        self.shared.change(NetworkState::unblock_all);
     }
 
     /// Sets the latency of data from `from` to `to`.
@@ -121,15 +121,15 @@ fn pairs<'a>(group: &'a [&'a str], other: &'a [&'a str]) -> impl Iterator<Item =
 
 #[derive(Default)]
 struct Shared {
-    state: Mutex<State>,
+    state: Mutex<NetworkState>,
     /// Notifies connecting hosts of changed faults.
     changes: watch::Sender<()>,
 }
 
 impl Shared {
     /// Runs `work` with the locked state, then wakes and drops what it released.
-    fn with<R>(&self, work: impl FnOnce(&mut State) -> R) -> R {
-        let (result, Released { wakers, backlogs }) = {
+    fn with<R>(&self, work: impl FnOnce(&mut NetworkState) -> R) -> R {
+        let (result, DeferredWakeups { wakers, backlogs }) = {
             let mut state = self.state.lock();
             (work(&mut state), std::mem::take(&mut state.released))
         };
@@ -139,7 +139,7 @@ impl Shared {
     }
 
     /// Changes the faults and wakes all waiting readers and writers, so that they check the new state.
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn change(&self, change: impl FnOnce(&mut NetworkState)) {
         self.with(|state| {
             change(state);
             state.wake_all();
@@ -173,10 +173,10 @@ impl MemHost {
     fn join(&self, host: &str, port: u16) -> io::Result<(Connection, Connection)> {
         let (inbound, outbound, port_local) = self.shared.with(|state| {
             state.check_alive(&self.name, self.generation)?;
-            let ours = End { host: self.name.clone(), generation: self.generation };
-            let theirs = End { host: host.into(), generation: state.generation(host) };
-            let inbound = state.open(Ends { source: theirs.clone(), target: ours.clone() });
-            let outbound = state.open(Ends { source: ours, target: theirs });
+            let ours = PipeEnd { host: self.name.clone(), generation: self.generation };
+            let theirs = PipeEnd { host: host.into(), generation: state.generation(host) };
+            let inbound = state.open(PipeEnds { source: theirs.clone(), target: ours.clone() });
+            let outbound = state.open(PipeEnds { source: ours, target: theirs });
             io::Result::Ok((inbound, outbound, state.port(&self.name)))
         })?;
         let local = format!("{}:{port_local}", self.name);

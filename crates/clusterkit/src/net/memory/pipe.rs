@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 use super::Shared;
-use super::state::{Arrival, PipeId};
+use super::state::{PipeId, PipeRead};
 
 pub(super) struct PipeReader {
     pub(super) shared: Arc<Shared>,
@@ -23,7 +23,7 @@ impl AsyncRead for PipeReader {
         let this = self.get_mut();
         loop {
             let polled = this.shared.with(|state| state.poll_read(this.id, cx, into))?;
-            let Poll::Ready(Arrival::At(due)) = polled else {
+            let Poll::Ready(PipeRead::At(due)) = polled else {
                 return polled.map(|_| Ok(()));
             };
             let mut timer = Box::pin(tokio::time::sleep_until(due));

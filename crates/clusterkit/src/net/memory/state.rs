@@ -35,25 +35,25 @@ type Generation = u64;
 /// * Nothing is woken or dropped under the lock if its code could access this state again. It is collected in
 ///   `released` until the lock is free.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct NetworkState {
     hosts: BTreeMap<Arc<str>, Host>,
     links: BTreeMap<Arc<str>, BTreeMap<Arc<str>, LinkFaults>>,
     listeners: BTreeMap<(Arc<str>, u16), Backlog>,
     pipes: BTreeMap<PipeId, Pipe>,
     pipe_next: u64,
-    pub(super) released: Released,
+    pub(super) released: DeferredWakeups,
     /// The current time of a stepped network.
     pub(super) stepped: Option<Instant>,
 }
 
 /// Wakers and backlogs that have to be woken or dropped after the lock was released.
 #[derive(Default)]
-pub(super) struct Released {
+pub(super) struct DeferredWakeups {
     pub(super) wakers: Vec<Waker>,
     pub(super) backlogs: Vec<Backlog>,
 }
 
-impl State {
+impl NetworkState {
     pub(super) fn step(&mut self, time: Duration) {
         let Some(before) = self.stepped else { return };
         let now = before + time;
@@ -155,7 +155,7 @@ impl State {
         self.released.wakers.extend(self.pipes.values_mut().flat_map(Pipe::take_wakers));
     }
 
-    pub(super) fn open(&mut self, ends: Ends) -> PipeId {
+    pub(super) fn open(&mut self, ends: PipeEnds) -> PipeId {
         let id = PipeId(self.pipe_next);
         self.pipe_next += 1;
         self.pipes.insert(id, Pipe { ends, ..Pipe::default() });
@@ -167,7 +167,7 @@ impl State {
         id: PipeId,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<Arrival>> {
+    ) -> Poll<io::Result<PipeRead>> {
         let ends = &self.pipe(id).ends;
         let blocked = self.is_blocked(&ends.source.host, &ends.target.host);
         let sees_reset = self.is_dead(&ends.target) || !blocked;
@@ -182,7 +182,7 @@ impl State {
             return Poll::Pending;
         }
         let polled = pipe.poll_read(cx, buffer, now);
-        if matches!(polled, Poll::Ready(Arrival::Now)) {
+        if matches!(polled, Poll::Ready(PipeRead::Now)) {
             self.released.wakers.extend(pipe.writer.take());
         }
         polled.map(Ok)
@@ -242,7 +242,7 @@ impl State {
         }
     }
 
-    fn is_dead(&self, end: &End) -> bool {
+    fn is_dead(&self, end: &PipeEnd) -> bool {
         self.generation(&end.host) != end.generation
     }
 
@@ -269,12 +269,12 @@ pub(super) struct PipeId(u64);
 
 /// The writing and the reading end of a pipe.
 #[derive(Default)]
-pub(super) struct Ends {
-    pub(super) source: End,
-    pub(super) target: End,
+pub(super) struct PipeEnds {
+    pub(super) source: PipeEnd,
+    pub(super) target: PipeEnd,
 }
 
-impl Ends {
+impl PipeEnds {
     fn includes(&self, host: &str) -> bool {
         &*self.source.host == host || &*self.target.host == host
     }
@@ -282,13 +282,13 @@ impl Ends {
 
 /// A host that holds an end of a pipe, with its generation at that time.
 #[derive(Clone, Default)]
-pub(super) struct End {
+pub(super) struct PipeEnd {
     pub(super) host: Arc<str>,
     pub(super) generation: Generation,
 }
 
 /// Result of a read.
-pub(super) enum Arrival {
+pub(super) enum PipeRead {
     /// Bytes, or the end of the stream.
     Now,
     /// Nothing yet. The next bytes arrive at this time.
@@ -298,7 +298,7 @@ pub(super) enum Arrival {
 /// Bytes in transit, oldest first, each with its time of arrival.
 #[derive(Default)]
 struct Pipe {
-    ends: Ends,
+    ends: PipeEnds,
     chunks: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     end: Option<Instant>,
@@ -315,16 +315,16 @@ impl Pipe {
         self.chunks.front().map(|(due, _)| *due).or(self.end)
     }
 
-    fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>, now: Instant) -> Poll<Arrival> {
+    fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>, now: Instant) -> Poll<PipeRead> {
         match self.due() {
             None => {
                 self.reader = Some(cx.waker().clone());
                 Poll::Pending
             }
-            Some(due) if due > now => Poll::Ready(Arrival::At(due)),
+            Some(due) if due > now => Poll::Ready(PipeRead::At(due)),
             Some(_) => {
                 self.take_into(buffer);
-                Poll::Ready(Arrival::Now)
+                Poll::Ready(PipeRead::Now)
             }
         }
     }

@@ -8,7 +8,7 @@ use openraft::storage::RaftLogStorage as _;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tokio::sync::watch;
 
-use super::super::group::View;
+use super::super::group::ControlView;
 use super::super::log_store::LogStore;
 use super::super::log_worker::LogWorkerHandle;
 use super::super::state_machine::StateMachine;
@@ -22,7 +22,7 @@ struct EmptyStorage;
 impl StoreBuilder<TypeConfig, LogStore, StateMachine> for EmptyStorage {
     async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError<TypeConfig>> {
         let (worker, recovered) = LogWorkerHandle::on_disk(&SimDisk::new());
-        let (views, _) = watch::channel(Arc::new(View::default()));
+        let (views, _) = watch::channel(Arc::new(ControlView::default()));
         let events = Arc::new(EventLog::new(Arc::new(SystemClock)));
         let machine = StateMachine::open(worker.clone(), None, views, events).expect("no snapshot exists");
         Ok(((), LogStore::new(worker, recovered), machine))

@@ -17,12 +17,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use super::super::group::View;
+use super::super::group::ControlView;
 use super::super::log_worker::LogWorkerHandle;
 use super::super::state_machine::StateMachine;
 use super::super::types::{
-    AppendResponse, CommandBatch, Entry, LogId, RaftNode, SnapshotMeta, StoredMembership, TypeConfig, Vote,
-    VoteMessage,
+    AppendResponse, CommandBatch, LogId, RaftEntry, RaftNode, SnapshotMeta, StoredMembership, TypeConfig,
+    Vote, VoteMessage,
 };
 use crate::events::EventLog;
 use crate::golden;
@@ -78,7 +78,7 @@ fn raft_message_encoding_is_stable() {
         EntryPayload::Normal(CommandBatch::new(&[drain]).expect("one command fits into an entry")),
         EntryPayload::Membership(membership()),
     ];
-    let entries = (4..).zip(payloads).map(|(index, payload)| Entry { log_id: log_id(index), payload });
+    let entries = (4..).zip(payloads).map(|(index, payload)| RaftEntry { log_id: log_id(index), payload });
     let append = AppendEntriesRequest::<TypeConfig> {
         vote,
         prev_log_id: Some(log_id(3)),
@@ -114,7 +114,7 @@ async fn snapshot_encoding_is_stable() {
     let written = versioned::encode(2, &(Some(log_id(6)), stored(), &state));
     // Version 1 lacks the five fields of an empty `Access`.
     let first = [&[1], &written[1..written.len() - 5]].concat();
-    let (views, seen) = watch::channel(Arc::new(View::default()));
+    let (views, seen) = watch::channel(Arc::new(ControlView::default()));
     let clock = Arc::new(TokioClock::new(WallTime(0)));
     let events = Arc::new(EventLog::new(clock));
     let mut machine =

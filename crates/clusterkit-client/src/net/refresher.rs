@@ -1,4 +1,4 @@
-//! The background task that follows the topology.
+//! The background task that keeps the cached topology up to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::limits::{
 };
 use crate::plan::{InvalidTopology, Routes, backoff, share};
 
-pub(super) struct Follower {
+pub(super) struct TopologyRefresher {
     cache: Arc<Cache>,
     http: Http,
     nodes: Arc<Nodes>,
@@ -44,7 +44,7 @@ enum PollError {
     Denied(Error),
 }
 
-impl Follower {
+impl TopologyRefresher {
     pub(super) fn new(cache: Arc<Cache>, http: Http, nodes: Arc<Nodes>) -> Self {
         Self { cache, http, nodes, addr: None, failures: 0, foreign: Mutex::default() }
     }
