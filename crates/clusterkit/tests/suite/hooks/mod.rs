@@ -80,6 +80,20 @@ async fn the_first_leader_is_prepared_and_activated_before_it_has_a_lease() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_node_knows_whether_it_leads_follows_or_has_no_replica() {
+    let (cluster, _) = start(3, 2).await;
+    let leader = led(&cluster).await;
+    let roles = |number| {
+        let protocol = cluster.node(number).protocol();
+        (protocol.is_leader(P), protocol.is_follower(P), protocol.is_responsible(&node(number), b"key"))
+    };
+    assert_eq!(roles(leader), (true, false, true));
+    let mut others: Vec<_> = (1..=3).filter(|number| *number != leader).map(roles).collect();
+    others.sort_unstable();
+    assert_eq!(others, [(false, false, false), (false, true, true)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_drained_leader_seals_before_another_activates_and_releases_at_the_end() {
     let (mut cluster, recorders) = start(4, 3).await;
     let source = led(&cluster).await;
