@@ -102,7 +102,7 @@ impl PositionRequest {
 }
 
 /// Partitions in a request to one node, each with the version of its record.
-pub(super) type RequestedPositions = BTreeMap<PartitionId, PartitionVersion>;
+pub(super) type PositionRequests = BTreeMap<PartitionId, PartitionVersion>;
 
 impl Elections {
     /// Returns the requests to send now, for each node.
@@ -111,8 +111,8 @@ impl Elections {
         now: Instant,
         topology: &Topology,
         patience: Duration,
-    ) -> BTreeMap<NodeId, RequestedPositions> {
-        let mut position_requests: BTreeMap<_, RequestedPositions> = BTreeMap::new();
+    ) -> BTreeMap<NodeId, PositionRequests> {
+        let mut position_requests: BTreeMap<_, PositionRequests> = BTreeMap::new();
         let mut earlier = core::mem::take(&mut self.asked);
         for record in &topology.partitions {
             let electors = replicas_to_ask(topology, record);
@@ -141,7 +141,7 @@ impl Elections {
         &mut self,
         node: &NodeId,
         incarnation: Incarnation,
-        asked: &RequestedPositions,
+        asked: &PositionRequests,
         positions: &BTreeMap<PartitionId, Option<Position>>,
     ) -> bool {
         let mut decided = false;

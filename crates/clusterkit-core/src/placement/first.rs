@@ -96,10 +96,10 @@ fn point(name: &[u8], number: u64) -> u64 {
 /// gives each node exactly its expected share (Thaler and Ravishankar; weights by Schindelhauer and
 /// Schomaker).
 fn rendezvous(nodes: &Nodes, partition: usize, factor: usize) -> Vec<NodeIndex> {
-    let mut times: Vec<_> =
+    let mut scores: Vec<_> =
         nodes.indices().map(|node| RendezvousScore::new(nodes, partition, node)).collect();
-    times.sort_by(RendezvousScore::order);
-    times.iter().map(|time| time.node).take(factor).collect()
+    scores.sort_by(RendezvousScore::order);
+    scores.iter().map(|score| score.node).take(factor).collect()
 }
 
 struct RendezvousScore {

@@ -47,7 +47,7 @@ pub(super) struct Leader {
     publish_until: Instant,
     stamps: LeaderClock,
     /// Writes that wait for a response, by the requested [`Ack`] and in the order of the log.
-    writes: [VecDeque<PendingWrite>; 3],
+    writes: [VecDeque<UnansweredWrite>; 3],
     /// End of the log after the latest write of a client.
     writes_end: u64,
     /// Sizes of the uncommitted records, in bytes.
@@ -58,7 +58,7 @@ pub(super) struct Leader {
 
 /// Write that waits for a response.
 #[derive(Debug)]
-pub(super) struct PendingWrite {
+pub(super) struct UnansweredWrite {
     request: RequestId,
     offset: u64,
 }
@@ -141,7 +141,7 @@ impl Replica {
         self.respond_outcome_unknown(owed.into_iter());
     }
 
-    fn respond_outcome_unknown(&mut self, writes: impl Iterator<Item = PendingWrite>) {
+    fn respond_outcome_unknown(&mut self, writes: impl Iterator<Item = UnansweredWrite>) {
         self.actions.extend(
             writes.map(|write| Action::Reply { request: write.request, outcome: WriteOutcome::Unknown }),
         );
@@ -170,7 +170,7 @@ impl Replica {
         let offset = self.log.end;
         self.append_own(cx, write.entry);
         if let Role::Leader(leader) = &mut self.role {
-            leader.writes[write.ack as usize].push_back(PendingWrite { request, offset });
+            leader.writes[write.ack as usize].push_back(UnansweredWrite { request, offset });
             leader.writes_end = self.log.end;
         }
         self.advance(cx);

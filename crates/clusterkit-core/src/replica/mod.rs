@@ -58,7 +58,7 @@ pub use self::config::{Config, PAYLOAD_BYTES_MAX, READS_MAX, SUPPORT_MAX, WRITES
 use self::follower::Follower;
 pub use self::host::{RecoveredReplica, ReplicaStatus, Replicas, RoleStatus};
 pub use self::leader::Write;
-use self::leader::{Leader, Peer, PendingWrite, Reads};
+use self::leader::{Leader, Peer, Reads, UnansweredWrite};
 use self::log::Log;
 pub use self::log::LogChangeId;
 use self::log_clock::follower_time;
@@ -135,7 +135,7 @@ struct Replica {
     /// The published lease. It may have expired.
     read_lease: Option<ReadLease>,
     /// Writes that this node committed while it led, and that still have to be applied and answered.
-    committed_unanswered: VecDeque<PendingWrite>,
+    committed_unanswered: VecDeque<UnansweredWrite>,
     actions: VecDeque<Action>,
 }
 

@@ -13,7 +13,7 @@ use crate::request::{Result, ServiceError, grouped, send_grouped, split};
 
 /// The partition of a key. Partitions that are down sort last, so that their queries don't use up the time of the others.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct KeyPartition {
+pub(super) struct ReadTarget {
     pub(super) is_down: bool,
     pub(super) partition: Option<PartitionId>,
 }
@@ -22,14 +22,14 @@ pub(super) struct KeyPartition {
 /// keys, but at least one. After a value exceeds [`GATHERED_BYTES_MAX`], no more keys are read, because their
 /// values wouldn't fit, either.
 pub(super) async fn read_all<F>(
-    keys: Vec<(KeyPartition, Bytes)>,
+    keys: Vec<(ReadTarget, Bytes)>,
     read: impl Fn(PartitionId, Vec<Bytes>) -> F,
 ) -> Vec<Result<Reply<Option<StoredValue>>>>
 where
     F: Future<Output = Result<Reply<Vec<Option<StoredValue>>>>>,
 {
     let bytes = AtomicUsize::new(0);
-    let read_part = async |KeyPartition { partition, .. }, keys: Vec<Bytes>| {
+    let read_part = async |ReadTarget { partition, .. }, keys: Vec<Bytes>| {
         let partition = partition.ok_or(QueryError::NoPartition)?;
         let mut found = Vec::new();
         while found.len() < keys.len() {
@@ -81,7 +81,7 @@ mod tests {
     ) -> (Vec<usize>, String) {
         let queries = RefCell::new(Vec::new());
         let keys = partitions.iter().map(|partition| {
-            (KeyPartition { is_down: false, partition: partition.map(PartitionId) }, Bytes::new())
+            (ReadTarget { is_down: false, partition: partition.map(PartitionId) }, Bytes::new())
         });
         let read = |partition, keys: Vec<Bytes>| {
             queries.borrow_mut().push(keys.len());

@@ -15,7 +15,7 @@ use super::limits::{
     KEYS_MAX, QUERIES_AT_ONCE_MAX, REMOVALS_AT_ONCE_MAX, REMOVED_ENTRIES_FIRST, REMOVED_ENTRIES_MAX,
     SWEEP_EVERY, VALUE_BYTES_MAX,
 };
-use super::multi_read::{KeyPartition, read_all};
+use super::multi_read::{ReadTarget, read_all};
 use super::{
     EntryInfo, KvCommand, KvQuery, KvQueryResult, KvRefusal, KvResponse, KvStats, Scan, ScanCursor,
     ScanEntry, StoredValue, Write, WriteOutcome,
@@ -291,7 +291,7 @@ impl KvStore {
     ) -> Option<Vec<Result<Reply<Option<StoredValue>>>>> {
         let (until, (too_large, registration)) =
             (self.data.now() + options.deadline, AbortHandle::new_pair());
-        let read = async |KeyPartition { partition, .. }, own: Vec<Bytes>| {
+        let read = async |ReadTarget { partition, .. }, own: Vec<Bytes>| {
             let partition = partition.ok_or(QueryError::NoPartition)?;
             let options = options.until(until, &self.data)?;
             let bytes_max = bytes_max / keys.len() * own.len();
@@ -306,10 +306,10 @@ impl KvStore {
         values.ok().filter(|_| !too_large.is_aborted())
     }
 
-    fn targets(&self, keys: &[Bytes], options: &RequestOptions) -> Vec<(KeyPartition, Bytes)> {
+    fn targets(&self, keys: &[Bytes], options: &RequestOptions) -> Vec<(ReadTarget, Bytes)> {
         let is_down = options.down_partitions(&self.data);
         let target =
-            |partition: Option<_>| KeyPartition { is_down: partition.is_some_and(&is_down), partition };
+            |partition: Option<_>| ReadTarget { is_down: partition.is_some_and(&is_down), partition };
         keys.iter().map(|key| (target(self.partition(key).ok()), key.clone())).collect()
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct Gate {
     pub(crate) replicas: Replicas,
     /// See [`Leases::has_own_protocol`](super::Leases::has_own_protocol).
     pub(super) has_own_protocol: bool,
-    state: Mutex<GateState>,
+    state: Mutex<LeaseGateState>,
     /// Notified when leases of the last epoch end.
     pub(super) ended: Notify,
     /// Notified when the last outstanding permit was dropped, and when the version of the oldest one changed.
@@ -41,7 +41,7 @@ pub(crate) struct Gate {
 }
 
 #[derive(Debug, Default)]
-struct GateState {
+struct LeaseGateState {
     /// Why no write may begin. `None` while the gate is open. During a handover, which keeps the epoch, writes in
     /// progress may finish; with any other reason, the gate is closed.
     refusal: Option<LeaseLost>,
@@ -80,7 +80,10 @@ impl Gate {
             support,
             replicas: Replicas::new(partition, topology),
             has_own_protocol: false,
-            state: Mutex::new(GateState { refusal: Some(LeaseLost::NotLeader), ..GateState::default() }),
+            state: Mutex::new(LeaseGateState {
+                refusal: Some(LeaseLost::NotLeader),
+                ..LeaseGateState::default()
+            }),
             ended: Notify::new(),
             permits_changed: Notify::new(),
         }
@@ -129,7 +132,7 @@ impl Gate {
         self.ended.notify_waiters();
     }
 
-    fn set_version(&self, state: &mut GateState, version: PartitionVersion) {
+    fn set_version(&self, state: &mut LeaseGateState, version: PartitionVersion) {
         assert!(version >= state.version, "{}: version {version} after {}", self.partition, state.version);
         state.version = version;
     }
@@ -184,7 +187,7 @@ impl Gate {
         self.settled(|state| state.out.is_empty()).await;
     }
 
-    async fn settled(&self, is_settled: impl Fn(&GateState) -> bool) {
+    async fn settled(&self, is_settled: impl Fn(&LeaseGateState) -> bool) {
         loop {
             // Created before the check, so that a change after the check is not missed.
             let change = self.permits_changed.notified();
@@ -271,7 +274,7 @@ impl Gate {
     }
 }
 
-impl GateState {
+impl LeaseGateState {
     fn check_begin(&self, epoch: Epoch) -> Result<(), LeaseLost> {
         self.check_end(epoch)?;
         self.refusal.clone().map_or(Ok(()), Err)

@@ -16,7 +16,7 @@ use super::error::CopyError;
 use super::fence::Fence;
 use super::journal::IncomingCopy;
 use super::limits::{ATTEMPT_PAUSE, ATTEMPTS_MAX, MESSAGE_BYTES_MAX};
-use super::source::PartitionReader;
+use super::source::MigrationSource;
 use super::store::{Entry, Size};
 use super::verifier::{StreamError, StreamVerifier};
 use super::{Inner, Migration};
@@ -142,7 +142,7 @@ impl Migration {
     ) -> Result<v1::MigrationResponse, CopyError> {
         let partition = fence.partition.0;
         let first = v1::KeyValue { partition, fence: Some(fence.to_message()), ..v1::KeyValue::default() };
-        let source = PartitionReader::begin(&self.0, node, fence.clone(), after, 0).await;
+        let source = MigrationSource::begin(&self.0, node, fence.clone(), after, 0).await;
         // If the source fails, the stream ends without its final message.
         let failure = Arc::new(OnceLock::<Status>::new());
         let noted = Arc::clone(&failure);

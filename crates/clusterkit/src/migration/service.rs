@@ -13,7 +13,7 @@ use super::fence::Fence;
 use super::journal::IncomingCopy;
 use super::limits::ADOPTION_PATIENCE;
 use super::refusal;
-use super::source::PartitionReader;
+use super::source::MigrationSource;
 use super::{Inner, acquire_permit};
 use crate::error::Chain;
 use crate::handle::ClusterKit;
@@ -60,7 +60,7 @@ impl MigrationService for MigrationApi {
         let fence = Fence::from_message(partition, fence)?;
         self.admit(&fence, &fence.source).await?;
         let source =
-            PartitionReader::begin(&self.migration, &self.node, fence, after, batch_size as usize).await;
+            MigrationSource::begin(&self.migration, &self.node, fence, after, batch_size as usize).await;
         Ok(Response::new(source.messages().boxed()))
     }
 

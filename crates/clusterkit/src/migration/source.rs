@@ -17,7 +17,7 @@ use crate::handle::ClusterKit;
 
 /// Reads a partition in batches. The next batch is read after the previous one was sent and when the rate
 /// limit allows it.
-pub(super) struct PartitionReader {
+pub(super) struct MigrationSource {
     migration: Arc<Inner>,
     node: ClusterKit,
     fence: Fence,
@@ -35,7 +35,7 @@ pub(super) struct PartitionReader {
     _permit: OwnedSemaphorePermit,
 }
 
-impl PartitionReader {
+impl MigrationSource {
     /// Waits until another copy may start. A `batch_size` of 0 means the largest batches that the rate
     /// allows.
     pub(super) async fn begin(

@@ -42,7 +42,7 @@ const RESULTS_MAX: usize = 1_024;
 /// Messages for the controller.
 #[derive(Debug)]
 pub(crate) enum ControllerInput {
-    Heartbeat { beat: Heartbeat, reply: oneshot::Sender<LeaseGrant> },
+    Heartbeat { beat: Heartbeat, reply: oneshot::Sender<SupportGrant> },
     Stopping(Heartbeat),
     Stopped(Heartbeat),
     Reports(Vec<Report>),
@@ -52,7 +52,7 @@ pub(crate) enum ControllerInput {
 
 /// Support that the controller grants in response to a heartbeat.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct LeaseGrant {
+pub(crate) struct SupportGrant {
     /// How long no other node is made leader of the partitions that the node leads. `None` if nothing is
     /// promised.
     pub(crate) given: Option<Duration>,
@@ -61,11 +61,11 @@ pub(crate) struct LeaseGrant {
 }
 
 /// Partitions whose positions are requested, with the version of their records.
-type RequestedPositions = BTreeMap<PartitionId, PartitionVersion>;
+type PositionRequests = BTreeMap<PartitionId, PartitionVersion>;
 
 /// Result of work that the controller started.
 enum ControllerTaskResult {
-    Positions { node: NodeId, asked: RequestedPositions, reported: Positions },
+    Positions { node: NodeId, asked: PositionRequests, reported: Positions },
     Probe { node: NodeId, token: ProbeToken, outcome: ProbeOutcome },
     Proposal { token: u64, written: bool },
     VoterStep,
@@ -312,7 +312,7 @@ impl ControllerTerm<'_> {
                 // `None` is less than any duration.
                 let given = for_node.min(self.shared.support_given());
                 // An error means that the sender no longer waits.
-                reply.send(LeaseGrant { given, version: controller.version() }).ok();
+                reply.send(SupportGrant { given, version: controller.version() }).ok();
             }
             ControllerInput::Stopping(beat) => controller.handle_stopping(now, &beat.node, beat.incarnation),
             ControllerInput::Stopped(beat) => controller.handle_stopped(now, &beat.node, beat.incarnation),
@@ -373,7 +373,7 @@ impl ControllerTerm<'_> {
     }
 
     /// Asks a node for the log positions of its replicas. Doesn't wait for nodes that don't answer in time.
-    fn ask_positions(&self, node: NodeId, partitions: RequestedPositions) {
+    fn ask_positions(&self, node: NodeId, partitions: PositionRequests) {
         let (shared, results) = (Arc::clone(self.shared), self.results.clone());
         let target = self.raft.view().state.topology.node(&node).map(Target::from);
         let timeout = self.shared.settings.controller.position_timeout;

@@ -10,7 +10,7 @@ use clusterkit_core::forming::Greeting;
 use clusterkit_core::topology::{MembershipStage, Partition};
 use tokio::sync::oneshot;
 
-use super::controller::{ControllerInput, LeaseGrant};
+use super::controller::{ControllerInput, SupportGrant};
 use super::message::code::{MALFORMED, NO_HANDLER, NOT_READY, REFUSED};
 use super::message::{self, AdoptionRequest, CopyNotice, Heartbeat, HeartbeatResponse, RunStatus, kind};
 use super::shared::Shared;
@@ -117,7 +117,7 @@ async fn heartbeat(shared: &Shared, beat: Heartbeat) -> ServiceResult {
     to_controller(shared, ControllerInput::Heartbeat { beat, reply })?;
     let response = tokio::time::timeout(shared.patience(), response).await;
     // Without a controller, or if it is too busy, nothing is promised.
-    let LeaseGrant { given: support, version } = response.ok().and_then(Result::ok).unwrap_or_default();
+    let SupportGrant { given: support, version } = response.ok().and_then(Result::ok).unwrap_or_default();
     Ok(message::encode(&HeartbeatResponse { in_charge, run_status, support, version }))
 }
 

@@ -59,7 +59,7 @@ pub(super) struct StageRunner {
     pub(super) stages: HookScheduler,
     summary: OnceCell<Summary>,
     notes: ReplicaNotes,
-    calls: BTreeMap<Token, RunningHook>,
+    calls: BTreeMap<Token, HookTask>,
     topology: Arc<Topology>,
     stopping: Option<oneshot::Sender<()>>,
 }
@@ -72,7 +72,7 @@ struct Summary {
 }
 
 /// A running hook.
-struct RunningHook {
+struct HookTask {
     cancelled: CancellationToken,
     latest_progress: Arc<Mutex<Option<Progress>>>,
     task: AbortHandle,
@@ -317,7 +317,7 @@ impl StageRunner {
         let (stage, partition) = (call.stage(), call.partition());
         debug!(target: LOG, %partition, %stage, "calling hook");
         let hook = self.shared.tracker.spawn(call_hook(context, call));
-        self.calls.insert(token, RunningHook { cancelled, latest_progress, task: hook.abort_handle() });
+        self.calls.insert(token, HookTask { cancelled, latest_progress, task: hook.abort_handle() });
         self.spawn(async move {
             let answer = hook.await;
             let is_outdated = matches!(&answer, Ok(Err(error)) if error.is_outdated());

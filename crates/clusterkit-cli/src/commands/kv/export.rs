@@ -11,7 +11,7 @@ use clusterkit_client::Admin;
 use super::super::Target;
 use super::super::failover::KnownNodes;
 use super::super::transfer::{unless_ctrl_c, write_export};
-use super::partial::{ExportScope, PartialFile};
+use super::partial::{ExportSubject, PartialFile};
 use super::progress::{Plan, Steps, TransferProgress};
 use super::resume::{command, resumable};
 use crate::cli::{KvExport, KvRemote, ReadMode, value_name};
@@ -38,7 +38,7 @@ impl Sink {
         let Some(file) = options.file.as_ref().filter(|file| file.as_os_str() != "-") else {
             return Ok(Self { cursor: options.cursor.clone(), ..Self::default() });
         };
-        let subject = ExportScope { cluster, ns: to.ns.clone(), prefix: options.prefix.to_string() };
+        let subject = ExportSubject { cluster, ns: to.ns.clone(), prefix: options.prefix.to_string() };
         let file = PartialFile::open(file, subject, options.resume)?;
         Ok(Self { cursor: file.cursor().map(str::to_owned), file: Some(file), ..Self::default() })
     }

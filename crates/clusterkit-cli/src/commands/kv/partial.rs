@@ -12,14 +12,14 @@ use crate::failure::{Failure, Result};
 
 /// The cluster, namespace and prefix of an export. Only an export with the same subject can continue it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ExportScope {
+pub(super) struct ExportSubject {
     /// The id of the cluster. `None` if the status of the node can't be read, or doesn't have it.
     pub(super) cluster: Option<String>,
     pub(super) ns: Option<String>,
     pub(super) prefix: String,
 }
 
-impl ExportScope {
+impl ExportSubject {
     fn differs_from(&self, other: &Self) -> bool {
         self.ns != other.ns
             || self.prefix != other.prefix
@@ -30,7 +30,7 @@ impl ExportScope {
 /// The progress of an incomplete file: the number of valid bytes, and the cursor of the next page.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct ExportState {
-    subject: ExportScope,
+    subject: ExportSubject,
     bytes: u64,
     cursor: Option<String>,
 }
@@ -49,7 +49,7 @@ pub(super) struct PartialFile {
 
 impl PartialFile {
     /// Starts a new export. With `resume`, continues an interrupted export instead, if there is one.
-    pub(super) fn open(file: &Path, subject: ExportScope, resume: bool) -> Result<Self> {
+    pub(super) fn open(file: &Path, subject: ExportSubject, resume: bool) -> Result<Self> {
         let path = beside(file, ".part");
         let wrong = Failure::file("write", &path);
         // The complete export replaces the file, so other users get no more permissions than they have now.
@@ -156,8 +156,8 @@ fn remove_state(file: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn subject(prefix: &str) -> ExportScope {
-        ExportScope { cluster: None, ns: None, prefix: prefix.to_owned() }
+    fn subject(prefix: &str) -> ExportSubject {
+        ExportSubject { cluster: None, ns: None, prefix: prefix.to_owned() }
     }
 
     fn names(dir: &Path) -> Vec<String> {
