@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit::{Builder, ClusterKit, NodeId, Partition, PartitionId, StartError};
+use clusterkit::messages::{Message, MessageHandler};
+use clusterkit::{BoxError, Builder, ClusterKit, NodeId, Partition, PartitionId, StartError};
 use clusterkit_data::{
     Ack, COPY_RATE_MIN, Data, LogEntry, Options, QueryError, QueryRequest, ReadConsistency, ReadOptions,
     SessionRequest, StateMachine, Transaction, View, WriteError, WriteOptions,
@@ -704,14 +705,22 @@ async fn the_replicas_stop_if_the_node_cannot_be_launched() {
 
 #[tokio::test]
 async fn callbacks_of_the_program_are_not_replaced_silently() {
+    struct Echo;
+    impl MessageHandler for Echo {
+        async fn handle_request(&self, request: Message) -> Result<Bytes, BoxError> {
+            Ok(request.body)
+        }
+    }
     let check = async |configure: fn(Builder) -> Builder, expect: &str| {
         let (dir, data) = (TempDir::new().unwrap(), Data::new(data_options(), Lists));
         let builder = ClusterKit::builder("node", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(dir.path());
         let error = within(data.start(configure(builder))).await.unwrap_err();
-        assert!(error.to_string().starts_with(&format!("{expect} is set twice")), "{error}");
+        let error = error.to_string();
+        assert!(error.starts_with(expect) && error.contains(" is set twice"), "{error}");
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     };
     check(|builder| builder.on_partition_change(async |_, _, _, _| Ok(())), "the partition handler").await;
+    check(|builder| builder.messages(Arc::new(Echo)), "the message handler").await;
     check(|builder| builder.open_storage(|_, _| Ok([].into())), "open_storage").await;
 }
 

@@ -388,7 +388,9 @@ impl Builder {
     /// [`InvalidSettings::SetTwice`].
     pub fn handler(mut self, handler: Arc<impl PartitionHandler>) -> Self {
         self.settings.handler = handler;
-        self.settings.callbacks_set.push("the partition handler");
+        self.settings
+            .callbacks_set
+            .push("the partition handler (handler, partition_hooks or on_partition_change)");
         self
     }
 

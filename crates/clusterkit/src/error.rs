@@ -144,7 +144,7 @@ pub enum StartError {
     Stopped,
     /// The storage of the partitions failed, and the program or `clusterkit-data` reported this with
     /// [`Protocol::fail`](crate::Protocol::fail). The source says whether a restart can help.
-    #[error("the node has stopped because its storage failed: {}", Chain(&**source))]
+    #[error("the node has stopped because its storage failed: {:#}", Chain(&**source))]
     Storage {
         /// The reported failure.
         source: Arc<dyn Error + Send + Sync>,
@@ -558,15 +558,16 @@ pub enum ChangeError {
 /// An error of the program. Every error type converts to it with `?`.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Displays an error followed by all of its sources, in one line.
+/// Displays an error followed by all of its sources, in one line. `{:#}` labels each source, for errors that end with advice.
 pub(crate) struct Chain<'a, E: ?Sized>(pub(crate) &'a E);
 
 impl<E: Error + ?Sized> fmt::Display for Chain<'_, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)?;
+        let separator = if f.alternate() { "; cause: " } else { ": " };
         let mut source = self.0.source();
         while let Some(cause) = source {
-            write!(f, ": {cause}")?;
+            write!(f, "{separator}{cause}")?;
             source = cause.source();
         }
         Ok(())

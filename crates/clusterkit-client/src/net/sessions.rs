@@ -133,6 +133,14 @@ mod tests {
     }
 
     #[test]
+    fn a_failure_to_open_a_session_does_not_block_the_next_write() {
+        let sessions = Arc::new(PartitionSessions::default());
+        sessions.claim(async || Err(Error::invalid("refused"))).now_or_never().unwrap().unwrap_err();
+        let next = sessions.claim(async || Ok(parse_session("1.10").unwrap()));
+        assert_eq!(request_text(next.now_or_never().unwrap().unwrap().request), "1.10.1");
+    }
+
+    #[test]
     fn a_released_number_goes_to_the_write_that_has_waited() {
         let pool = Arc::new(PartitionSessions::default());
         let claim = |offset: usize| {

@@ -69,7 +69,7 @@ impl Protocol<'_> {
 
     /// Stops the node like [`abort`](Self::abort), because the storage of the program has failed.
     /// [`ClusterKit::stopped`] then returns [`StartError::Storage`] with `source`, unless the node had already
-    /// failed, left its cluster or stopped.
+    /// failed, left its cluster or stopped. The node doesn't log `source`.
     pub async fn fail(self, source: Arc<dyn Error + Send + Sync>) {
         self.ck.shared.storage_failure.get_or_init(|| StartError::Storage { source });
         self.abort().await;
