@@ -375,7 +375,7 @@ pub enum DataDirError {
     },
     /// The node of this data directory never was a member of a cluster. Pass the data directory of a former
     /// member.
-    #[error("{} is not the data directory of a member of a cluster; check the path", dir.display())]
+    #[error("{} is not the data directory of a member of a cluster; use the data directory that the node was started with", dir.display())]
     NoMember {
         /// The data directory.
         dir: PathBuf,

@@ -507,7 +507,7 @@ pub enum Rejected {
         node: NodeId,
     },
     /// The cluster has no partition with this number.
-    #[error("{partition} does not exist; use a number below the partition count")]
+    #[error("{partition} does not exist; use a number that `clusterkit partition list` shows")]
     UnknownPartition {
         /// Number of the unknown partition.
         partition: PartitionId,

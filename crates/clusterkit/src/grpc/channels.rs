@@ -17,7 +17,7 @@ use crate::net::Net;
 #[non_exhaustive]
 pub enum ChannelError {
     /// The topology has no such node.
-    #[error("there is no node {node} in the cluster; check the topology")]
+    #[error("there is no node {node} in the cluster; use a node from `ClusterKit::nodes`")]
     UnknownNode {
         /// Requested node.
         node: NodeId,

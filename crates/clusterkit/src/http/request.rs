@@ -259,7 +259,10 @@ impl<S: Sync + Send> FromRequestParts<S> for NodeInPath {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
         let name = text_in_path(parts, state).await?;
         NodeId::new(&name).map(Self).map_err(|_| {
-            Problem::new(code::UNKNOWN_NODE, format!("there is no node \"{name}\"; check the id"))
+            Problem::new(
+                code::UNKNOWN_NODE,
+                format!("there is no node \"{name}\"; use an id from the list of nodes"),
+            )
         })
     }
 }
@@ -309,7 +312,7 @@ pub(super) fn unknown_node(topology: &Topology, node: &NodeId) -> Problem {
     }
     let meant = nearest(node.as_str(), topology.nodes.keys().map(NodeId::as_str));
     let hint = meant.map(|meant| format!("; did you mean `{meant}`?"));
-    let hint = hint.unwrap_or_else(|| "; check the id".to_owned());
+    let hint = hint.unwrap_or_else(|| "; use an id from the list of nodes".to_owned());
     Problem::new(code::UNKNOWN_NODE, format!("there is no node \"{node}\"{hint}"))
 }
 

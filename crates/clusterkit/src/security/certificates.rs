@@ -44,7 +44,7 @@ pub(crate) enum CertificateError {
         files.key.display(), files.certificate.display()
     )]
     Key { files: CertificateFiles, source: rustls::Error },
-    #[error("{} has no {what} in PEM format; check the file", file.display())]
+    #[error("{} has no {what} in PEM format; use a file with a -----BEGIN line, and convert DER or encrypted files with openssl", file.display())]
     Pem { file: PathBuf, what: &'static str },
     #[error("the operating system returned no random bytes: {0}; check that getrandom is allowed")]
     Random(#[from] getrandom::Error),

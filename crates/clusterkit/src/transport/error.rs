@@ -64,7 +64,9 @@ pub enum NotSent {
     #[error("this node is not a member of its cluster yet; retry when it has joined")]
     NotReady,
     /// Another node answers at the receiver's address. Retry when the topology has changed.
-    #[error("another node, {found}, answers at the receiver's address; check the topology")]
+    #[error(
+        "another node, {found}, answers at the receiver's address; give each node its own advertised address"
+    )]
     OtherNode {
         /// The node that answers.
         found: NodeId,
