@@ -158,7 +158,9 @@ impl HttpClient {
         let path = head.uri.path_and_query().filter(|path| head.uri.authority().is_none() && *path != "*");
         let path = path.ok_or("the URI is not a path; pass a path such as /v1/status")?.clone();
         let topology = self.topology.borrow();
-        let node = topology.node(node).ok_or("there is no such node in the cluster; check the topology")?;
+        let node = topology
+            .node(node)
+            .ok_or("there is no such node in the cluster; use a node from `ClusterKit::nodes`")?;
         let uri = Uri::builder().scheme(Scheme::HTTP).authority(node.public_addr.as_str());
         head.uri = uri.path_and_query(path).build()?;
         Ok(Request::from_parts(head, Full::new(body)))
