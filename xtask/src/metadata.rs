@@ -1,4 +1,4 @@
-//! The output of `cargo metadata`: the packages of the workspace and their dependencies.
+//! The output of `cargo metadata` and `cargo tree`: the packages of the workspace and their dependencies.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -33,18 +33,24 @@ impl Metadata {
     }
 
     fn ask(root: &Path, options: &[&str]) -> Result<Self, MetadataError> {
-        let output = cargo()
-            .args(["metadata", "--format-version", "1"])
-            .args(options)
-            .current_dir(root)
-            .output()
-            .map_err(MetadataError::Spawn)?;
-        if !output.status.success() {
-            let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            return Err(MetadataError::Failed { stderr });
-        }
-        serde_json::from_slice(&output.stdout).map_err(MetadataError::Parse)
+        let output = output(root, &[&["metadata", "--format-version", "1"], options].concat())?;
+        serde_json::from_str(&output).map_err(MetadataError::Parse)
     }
+}
+
+/// Returns a line `name version|features` for each package that the default members reach through dependencies of
+/// `kinds`, such as `normal,build`.
+pub fn features(root: &Path, kinds: &str) -> Result<String, MetadataError> {
+    output(root, &["tree", "--color", "never", "--prefix", "none", "--format", "{p}|{f}", "--edges", kinds])
+}
+
+fn output(root: &Path, arguments: &[&str]) -> Result<String, MetadataError> {
+    let output = cargo().args(arguments).current_dir(root).output().map_err(MetadataError::Spawn)?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        return Err(MetadataError::Failed { stderr });
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// A package.
@@ -116,12 +122,12 @@ fn kind_or_normal<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<D
     Option::deserialize(deserializer).map(|kind| kind.unwrap_or(DependencyKind::Normal))
 }
 
-/// `cargo metadata` gave no usable output. Nothing changed; it is safe to retry.
+/// Cargo gave no usable output. Nothing changed; it is safe to retry.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetadataError {
     /// Cargo failed, usually because of an invalid manifest or a missing network.
-    #[error("`cargo metadata` failed: {stderr}")]
+    #[error("cargo could not list the packages: {stderr}")]
     Failed {
         /// Standard error of cargo.
         stderr: String,

@@ -41,6 +41,7 @@ rules! {
     deny_toml_allows_the_same_licences
     dependencies_are_explained
     dist_optimizes_all_packages
+    examples_reuse_the_build_of_the_server
     files_and_functions_are_short
     no_forbidden_words
     no_machine_paths

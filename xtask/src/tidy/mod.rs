@@ -7,6 +7,7 @@
 //! | [`dependency_table`] | ARCHITECTURE.md explains every dependency |
 //! | [`dist_profile`] | the binary for distribution is stripped and has no unoptimized package |
 //! | [`edges`] | crates depend on each other only in one direction |
+//! | [`example_features`] | the examples reuse the crates that were compiled for the server |
 //! | [`licences`] | the licences of all dependencies are compatible with ours |
 //! | [`machine_paths`] | no file contains a path of a developer's machine |
 //! | [`protocol_rules`] | cited protocol rules exist in docs/protocol.md |
@@ -18,6 +19,7 @@ pub mod core_determinism;
 pub mod dependency_table;
 pub mod dist_profile;
 pub mod edges;
+pub mod example_features;
 pub mod licences;
 pub mod machine_paths;
 pub mod protocol_rules;
@@ -28,7 +30,7 @@ pub mod words;
 use std::fmt;
 
 use crate::checkout::Checkout;
-use crate::metadata::{Metadata, MetadataError};
+use crate::metadata::{Metadata, MetadataError, features};
 
 /// A function that checks a rule on a checkout.
 pub type Check = fn(&Checkout) -> Result<Vec<Violation>, MetadataError>;
@@ -46,6 +48,9 @@ pub const RULES: &[(&str, Check)] = &[
         Ok(dependency_table::check(&checkout.members, checkout.text("ARCHITECTURE.md")))
     }),
     ("dist_optimizes_all_packages", |checkout| Ok(dist_profile::check(checkout.text("Cargo.toml")))),
+    ("examples_reuse_the_build_of_the_server", |Checkout { root, .. }| {
+        Ok(example_features::check(&features(root, "normal,build")?, &features(root, "normal,build,dev")?))
+    }),
     ("files_and_functions_are_short", |checkout| Ok(size::check(&checkout.sources))),
     ("no_forbidden_words", |checkout| Ok(words::check(&checkout.sources))),
     ("no_machine_paths", |checkout| Ok(machine_paths::check(&checkout.texts))),

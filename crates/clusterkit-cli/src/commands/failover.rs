@@ -97,7 +97,7 @@ impl KnownNodes {
             result => return result,
         };
         let text = format!("trying again for up to {} s after this error: {failure}", PATIENCE.as_secs());
-        let mut repeating = pin!(self.repeat(send, Some(failure)));
+        let mut repeating = pin!(self.repeat(send, Some(failure), PATIENCE));
         if let Ok(result) = timeout(NOTE_DELAY, &mut repeating).await {
             return result;
         }
@@ -107,15 +107,16 @@ impl KnownNodes {
 
     /// Opens a stream again, beginning with the next node.
     pub(super) async fn reopen(&mut self, request: &Request<Bytes>) -> Result<EventStream> {
-        self.repeat(async |admin| Ok(admin.stream(request.clone()).await?), None).await
+        self.repeat(async |admin| Ok(admin.stream(request.clone()).await?), None, PATIENCE).await
     }
 
-    /// Tries one node after the other, until the request succeeds or fails for good, or [`PATIENCE`] has elapsed. Then
+    /// Tries one node after the other, until the request succeeds or fails for good, or `patience` has elapsed. Then
     /// returns the latest error that a node has sent, or else the earliest error, which may be `reason`.
     async fn repeat<T>(
         &mut self,
         mut send: impl AsyncFnMut(&Admin) -> Result<T>,
         mut reason: Option<Failure>,
+        patience: Duration,
     ) -> Result<T> {
         let begun = Instant::now();
         self.others.push_back(self.current.addr().to_owned());
@@ -123,7 +124,7 @@ impl KnownNodes {
             // A proxy may end every stream at once.
             sleep(PAUSE).await;
             self.current = self.current.at(&addr);
-            let may_retry = begun.elapsed() < PATIENCE;
+            let may_retry = begun.elapsed() < patience;
             let result = match self.current.topology().await.map(|topology| topology.cluster) {
                 // In another cluster, the same positions, cursors and event ids mean something else. Its address is forgotten.
                 Ok(Some(cluster)) if self.is_foreign(&cluster.id) => continue,
@@ -152,7 +153,7 @@ impl KnownNodes {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn the_error_of_a_node_is_reported_instead_of_an_unreachable_address() {
         let mut nodes = KnownNodes::new(Admin::new("127.0.0.1:1").expect("an address"));
         let refused = Failure::ImportRefused {
@@ -162,7 +163,8 @@ mod tests {
             detail: "no leader".into(),
             is_invalid: false,
         };
-        let failure = nodes.repeat(async |_| Ok(()), Some(refused)).await.expect_err("no node responds");
+        let failure =
+            nodes.repeat(async |_| Ok(()), Some(refused), 2 * PAUSE).await.expect_err("no node responds");
         assert!(failure.to_string().ends_with("no leader"), "{failure}");
     }
 }

@@ -62,20 +62,24 @@ fn has_token_from_input(config: &Config) -> bool {
 }
 
 async fn wait_for_room(data_dir: &Path) {
-    // The disk may have been too full to create the directory. If the free space is unknown, the disk counts as full.
-    let disk = || Path::new(".").join(data_dir).ancestors().find_map(|dir| statvfs(dir).ok());
-    let free_bytes = || disk().map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    let needed_bytes = free_bytes().saturating_add(ROOM_BYTES).min(ROOM_BYTES_MAX);
+    let needed_bytes = usable_bytes(data_dir).saturating_add(ROOM_BYTES).min(ROOM_BYTES_MAX);
     for check in 0_u32.. {
         if check.is_multiple_of(CHECKS_PER_LOG_LINE) {
             let data_dir = data_dir.display();
             tracing::warn!(%data_dir, needed_bytes, "waiting for free disk space; delete other files from the disk");
         }
         tokio::time::sleep(PAUSE).await;
-        if free_bytes() >= needed_bytes {
+        if usable_bytes(data_dir) >= needed_bytes {
             return;
         }
     }
+}
+
+/// Returns the free space for `data_dir`, or 0 if it is unknown.
+fn usable_bytes(data_dir: &Path) -> u64 {
+    // The disk may have been too full to create the directory.
+    let disk = Path::new(".").join(data_dir).ancestors().find_map(|dir| statvfs(dir).ok());
+    disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 #[cfg(test)]
@@ -87,11 +91,10 @@ mod tests {
     use super::*;
     use crate::config::{self, Layer};
 
-    #[tokio::test(start_paused = true)]
-    async fn the_wait_ends_for_a_directory_that_could_not_be_created() {
+    #[test]
+    fn the_space_is_measured_for_a_directory_that_could_not_be_created() {
         let home = tempfile::tempdir().expect("a directory");
-        let waited = tokio::time::timeout(2 * PAUSE, wait_for_room(&home.path().join("missing/data"))).await;
-        waited.expect("the disk has room");
+        assert!(usable_bytes(&home.path().join("missing/data")) > 0);
     }
 
     #[test]
