@@ -10,6 +10,7 @@ use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
 use clusterkit_api::queue::limits::JOB_BYTES_MAX;
 use clusterkit_bulk::transfer::InvalidLine;
 use clusterkit_client::{AttemptError, Error, FailedAttempt};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_data::StorageError;
 use clusterkit_server::logging::InvalidLevel;
 
@@ -185,7 +186,7 @@ pub(crate) enum Failure {
     #[error("{0}")]
     Start(#[from] StartError),
     /// The disk of the partitions failed. Acknowledged writes are still on the disk and on other nodes.
-    #[error("the node has stopped because its storage failed: {}", with_causes(&**.0))]
+    #[error("the node has stopped because its storage failed: {:#}", ErrorChain(&**.0))]
     Storage(Arc<StorageError>),
     /// A second signal or the time limit ended an orderly stop early.
     #[error(
@@ -296,12 +297,14 @@ impl Failure {
             Self::Storage(error) => &**error,
             _ => return false,
         };
-        let is_full = |error: &io::Error| {
-            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-        };
         let mut causes = std::iter::successors(Some(cause), |error| error.source());
-        causes.any(|error| error.downcast_ref().is_some_and(is_full))
+        causes.any(|error| error.downcast_ref().is_some_and(is_out_of_space))
     }
+}
+
+/// Returns whether a disk or a quota is out of bytes or inodes.
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Returns whether there was no valid response.
@@ -378,12 +381,6 @@ pub(crate) fn reason(cause: &AttemptError) -> String {
         Some(error) => error.to_string(),
         None => cause.to_string(),
     }
-}
-
-/// Formats an error with all its causes. The last cause has the details, such as the missing disk space.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join("; cause: ")
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Transfers snapshots between nodes, or between two replicas of one node, in chunks.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use clusterkit::messages::{Lane, MessageError};
 use clusterkit::{BoxError, ClusterKit};
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::replica::{ReplicaKey, SnapshotHeader};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 use clusterkit_storage::state_store::{Digest, StateError};
@@ -35,8 +35,7 @@ pub(crate) async fn send(
     let _permit = shared.copy_permits.acquire(node, key.partition, to).await?;
     let sent = try_send(shared, node, key, to).await;
     if let Err(error) = &sent {
-        let error = error.as_ref() as &(dyn Error + 'static);
-        tracing::info!(target: "clusterkit::data", partition = %key.partition, %to, error, "a snapshot could not be sent; the leader retries while the follower needs it; if this repeats, see the logs of both nodes");
+        tracing::info!(target: "clusterkit::data", partition = %key.partition, %to, error = %ErrorChain(&**error), "a snapshot could not be sent; the leader retries while the follower needs it; if this repeats, see the logs of both nodes");
     }
     sent.ok()
 }
@@ -193,7 +192,7 @@ pub(crate) async fn salvage(shared: Arc<Shared>, from: ReplicaKey, empty: Snapsh
         match try_salvage(&shared, from, empty.clone()).await {
             Ok(header) => break header.unwrap_or(empty),
             Err(error) => {
-                tracing::error!(target: "clusterkit::data", %partition, %error, "could not copy the state of a replaced replica; trying again; if this repeats, check the disk and its free space");
+                tracing::error!(target: "clusterkit::data", %partition, error = %ErrorChain(&*error), "could not copy the state of a replaced replica; trying again; if this repeats, check the disk and its free space");
             }
         }
         shared.sleep(SALVAGE_PAUSE).await;
@@ -396,7 +395,7 @@ impl IncomingSnapshots {
         match shared.io.run(0, move || stored.receiver.push(&entries).map(|()| stored.receiver)).await {
             Ok(receiver) => *chunks = Some(StoredChunks { receiver, count: number + 1 }),
             Err(error) => {
-                tracing::warn!(target: "clusterkit::data", %from, error = &error as &dyn Error, "could not store an incoming snapshot; the leader sends it again; if this repeats, check the disk and its free space");
+                tracing::warn!(target: "clusterkit::data", %from, error = %ErrorChain(&error), "could not store an incoming snapshot; the leader sends it again; if this repeats, check the disk and its free space");
                 self.remove(from, transfer);
                 return false;
             }

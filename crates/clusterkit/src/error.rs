@@ -10,6 +10,7 @@ use std::sync::Arc;
 use clusterkit_core::control::{InvalidState, Rejected};
 use clusterkit_core::forming::{SearchProblem, Unreachable};
 use clusterkit_core::id::{ClusterId, InvalidNodeId, NodeId, StoreId};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::checked::{ReadFileError, WriteFileError};
 use clusterkit_storage::disk::{DiskError, LockError};
 use clusterkit_storage::shared_log::{self, OpenError, ReadError};
@@ -89,7 +90,7 @@ pub enum StartError {
     },
     /// The function passed to [`Builder::open_storage`](crate::Builder::open_storage) could not open the
     /// program's storage. The source says whether a restart can help.
-    #[error("cannot open the storage in the data directory: {}", Chain(&**source))]
+    #[error("cannot open the storage in the data directory: {}", ErrorChain(&**source))]
     OpenStorage {
         /// The error that the function returned.
         source: Arc<dyn Error + Send + Sync>,
@@ -144,7 +145,7 @@ pub enum StartError {
     Stopped,
     /// The storage of the partitions failed, and the program or `clusterkit-data` reported this with
     /// [`Protocol::fail`](crate::Protocol::fail). The source says whether a restart can help.
-    #[error("the node has stopped because its storage failed: {:#}", Chain(&**source))]
+    #[error("the node has stopped because its storage failed: {:#}", ErrorChain(&**source))]
     Storage {
         /// The reported failure.
         source: Arc<dyn Error + Send + Sync>,
@@ -239,7 +240,7 @@ pub enum ControlPlaneError {
         source: Box<dyn Error + Send + Sync>,
     },
     /// The files of the control plane can no longer be read or written.
-    #[error("{}; check the disk and its free space, then restart the node", Chain(source))]
+    #[error("{}; check the disk and its free space, then restart the node", ErrorChain(source))]
     Log {
         /// The first failure; nothing was written after it.
         source: Arc<io::Error>,
@@ -329,7 +330,7 @@ pub enum InvalidSettings {
 #[non_exhaustive]
 pub enum DataDirError {
     /// A file is damaged. A restart does not help. Keep a copy of the file for analysis.
-    #[error("{}; {START_EMPTY}", Chain(source))]
+    #[error("{}; {START_EMPTY}", ErrorChain(source))]
     Damaged {
         /// The damaged file.
         file: PathBuf,
@@ -341,7 +342,7 @@ pub enum DataDirError {
     /// is fixed.
     #[error(
         "cannot use the data directory {}: {}; check the path, its permissions, the disk and its free space",
-        dir.display(), Chain(source)
+        dir.display(), ErrorChain(source)
     )]
     Disk {
         /// The data directory.
@@ -389,7 +390,7 @@ pub enum DataDirError {
         version: u16,
     },
     /// The control-plane log is damaged. As with [`Damaged`](Self::Damaged), keep a copy for analysis.
-    #[error("the control-plane log in {} is damaged: {}; {START_EMPTY}", dir.display(), Chain(source))]
+    #[error("the control-plane log in {} is damaged: {}; {START_EMPTY}", dir.display(), ErrorChain(source))]
     LogDamaged {
         /// The directory of the control-plane log.
         dir: PathBuf,
@@ -407,7 +408,7 @@ pub enum DataDirError {
     /// again once the cause is fixed.
     #[error(
         "cannot change the control-plane log in {}: {}; check the disk, its free space and permissions, then retry",
-        dir.display(), Chain(source)
+        dir.display(), ErrorChain(source)
     )]
     LogChange {
         /// The directory of the control-plane log.
@@ -417,7 +418,7 @@ pub enum DataDirError {
     },
     /// The control-plane log was opened, but could not be read. As with [`Damaged`](Self::Damaged), keep a
     /// copy for analysis.
-    #[error("the control-plane log in {} cannot be read: {}; {START_EMPTY}", dir.display(), Chain(source))]
+    #[error("the control-plane log in {} cannot be read: {}; {START_EMPTY}", dir.display(), ErrorChain(source))]
     LogUnreadable {
         /// The directory of the control-plane log.
         dir: PathBuf,
@@ -458,7 +459,7 @@ pub enum DataDirError {
     },
     /// A file can be read, but its contents are inconsistent, which is a bug in the release that wrote it. As
     /// with [`Damaged`](Self::Damaged), keep a copy for analysis.
-    #[error("{} has inconsistent contents: {}; {START_EMPTY}", file.display(), Chain(source))]
+    #[error("{} has inconsistent contents: {}; {START_EMPTY}", file.display(), ErrorChain(source))]
     State {
         /// Path of the file.
         file: PathBuf,
@@ -467,7 +468,7 @@ pub enum DataDirError {
     },
     /// A file has a valid checksum, but its contents cannot be decoded. As with [`Damaged`](Self::Damaged),
     /// keep a copy for analysis.
-    #[error("{} cannot be read: {}; {START_EMPTY}", file.display(), Chain(source))]
+    #[error("{} cannot be read: {}; {START_EMPTY}", file.display(), ErrorChain(source))]
     Unreadable {
         /// Path of the file.
         file: PathBuf,
@@ -478,7 +479,7 @@ pub enum DataDirError {
     /// node again once the cause is fixed.
     #[error(
         "cannot write {}: {}; check the disk, its free space and permissions, then retry",
-        file.display(), Chain(source)
+        file.display(), ErrorChain(source)
     )]
     Write {
         /// Path of the file.
@@ -558,29 +559,13 @@ pub enum ChangeError {
 /// An error of the program. Every error type converts to it with `?`.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Displays an error followed by all of its sources, in one line. `{:#}` labels each source, for errors that end with advice.
-pub(crate) struct Chain<'a, E: ?Sized>(pub(crate) &'a E);
-
-impl<E: Error + ?Sized> fmt::Display for Chain<'_, E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)?;
-        let separator = if f.alternate() { "; cause: " } else { ": " };
-        let mut source = self.0.source();
-        while let Some(cause) = source {
-            write!(f, "{separator}{cause}")?;
-            source = cause.source();
-        }
-        Ok(())
-    }
-}
-
 /// Maximum length of the reason for which the program refused something, in characters.
 const REASON_CHARS_MAX: usize = 200;
 
 /// Formats an error of the program and its sources in one line of limited length.
 pub(crate) fn reason_of(error: &(dyn Error + Send + Sync + 'static)) -> String {
     let printable = |character: char| if character.is_control() { ' ' } else { character };
-    Chain(error).to_string().chars().map(printable).take(REASON_CHARS_MAX).collect()
+    ErrorChain(error).to_string().chars().map(printable).take(REASON_CHARS_MAX).collect()
 }
 
 #[cfg(test)]

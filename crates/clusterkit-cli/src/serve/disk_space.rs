@@ -11,7 +11,7 @@ use rustix::fs::statvfs;
 
 use super::stop::StopRequests;
 use crate::config::Config;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Result, is_out_of_space};
 
 /// Additional space that must become free before the restart, in bytes: enough for the control plane and for
 /// responses.
@@ -62,24 +62,37 @@ fn has_token_from_input(config: &Config) -> bool {
 }
 
 async fn wait_for_room(data_dir: &Path) {
-    let needed_bytes = usable_bytes(data_dir).saturating_add(ROOM_BYTES).min(ROOM_BYTES_MAX);
+    let needed_bytes = free_bytes(data_dir).saturating_add(ROOM_BYTES).min(ROOM_BYTES_MAX);
     for check in 0_u32.. {
         if check.is_multiple_of(CHECKS_PER_LOG_LINE) {
-            let data_dir = data_dir.display();
-            tracing::warn!(%data_dir, needed_bytes, "waiting for free disk space; delete other files from the disk");
+            let advice = if has_room_for_a_file(data_dir) {
+                "delete other files from the disk"
+            } else {
+                "no file can be created, so also check the inodes (`df -i`) and quotas; delete other files from the disk"
+            };
+            tracing::warn!(data_dir = %data_dir.display(), needed_bytes, "waiting for free disk space; {advice}");
         }
         tokio::time::sleep(PAUSE).await;
-        if usable_bytes(data_dir) >= needed_bytes {
+        if free_bytes(data_dir) >= needed_bytes && has_room_for_a_file(data_dir) {
             return;
         }
     }
 }
 
 /// Returns the free space for `data_dir`, or 0 if it is unknown.
-fn usable_bytes(data_dir: &Path) -> u64 {
-    // The disk may have been too full to create the directory.
-    let disk = Path::new(".").join(data_dir).ancestors().find_map(|dir| statvfs(dir).ok());
-    disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+fn free_bytes(data_dir: &Path) -> u64 {
+    statvfs(nearest_existing(data_dir)).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Tries to create a file, because `statvfs` ignores quotas of users, and some file systems don't count their inodes.
+/// Errors other than a lack of room are left to the restart, which reports them.
+fn has_room_for_a_file(data_dir: &Path) -> bool {
+    !tempfile::tempfile_in(nearest_existing(data_dir)).is_err_and(|error| is_out_of_space(&error))
+}
+
+/// Returns `dir`, or an ancestor if the disk was too full to create `dir`.
+fn nearest_existing(dir: &Path) -> &Path {
+    dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
@@ -94,7 +107,7 @@ mod tests {
     #[test]
     fn the_space_is_measured_for_a_directory_that_could_not_be_created() {
         let home = tempfile::tempdir().expect("a directory");
-        assert!(usable_bytes(&home.path().join("missing/data")) > 0);
+        assert!(free_bytes(&home.path().join("missing/data")) > 0);
     }
 
     #[test]

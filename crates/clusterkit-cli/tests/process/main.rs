@@ -13,6 +13,7 @@ mod graph;
 mod grpc;
 mod harness;
 mod http;
+mod inodes;
 mod keys;
 mod kv;
 mod lanes;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clusterkit::BoxError;
 use clusterkit_core::replica::{FetchToken, LogChange, LogChangeId, Record, ReplicaKey};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::limits::COMPACT_LIVE_PERCENT_MAX;
 use clusterkit_storage::shared_log::{
     ChangeError, CompactError, FinishedUpkeep, LogError, PendingRead, PendingUpkeep, ReadError, SharedLog,
@@ -602,7 +603,7 @@ impl LogWorker {
         self.is_upkeep_running = false;
         match self.log.finish_upkeep(finished) {
             Err(error @ ChangeError::DiskFull(_)) => {
-                warn!(error = &error as &dyn std::error::Error, "could not prepare a segment of the log");
+                warn!(error = %ErrorChain(&error), "could not prepare a segment of the log");
                 self.is_upkeep_deferred = true;
                 Ok(())
             }
@@ -619,7 +620,7 @@ impl LogWorker {
             }
             Err(CompactError::Log(error)) => return Err(log_failed(error)),
             Err(error) => {
-                warn!(error = &error as &dyn std::error::Error, "could not compact a segment of the log");
+                warn!(error = %ErrorChain(&error), "could not compact a segment of the log");
             }
         }
         Ok(())

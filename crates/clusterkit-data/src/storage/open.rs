@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use clusterkit_core::id::{PartitionId, ReplicaUid};
 use clusterkit_core::replica::{RecoveredReplica, ReplicaKey, SessionConfig};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::checked::{ReadFileError, WriteFileError, read_checked, write_checked};
 use clusterkit_storage::disk::{Disk, DiskError, DiskLock, LockError};
 use clusterkit_storage::shared_log::{self, ChangeError, SharedLog, StreamId, StreamStatus};
@@ -322,7 +323,7 @@ fn open_states(
             Ok(store) => return Ok(Arc::new(store)),
             Err(state_store::OpenError::State(StateError::Damaged(damage))) if left > 0 => {
                 warn!(
-                    error = &damage as &dyn std::error::Error,
+                    error = %ErrorChain(&damage),
                     "a state file is damaged and was set aside; other replicas, if any, restore its data; check the disk"
                 );
                 RedbStore::set_aside(&**disk, &dir, &options, &damage).map_err(OpenError::StateOpen)?;
@@ -472,7 +473,7 @@ impl OpenedStorage {
     }
 
     fn handle_row_error(&mut self, key: ReplicaKey, error: RowError) -> Result<(), OpenError> {
-        warn!(partition = %key.partition, uid = key.uid.0, error = &error as &dyn std::error::Error, "the state of a replica is damaged; it will be copied from another node, if one has it; check the disk");
+        warn!(partition = %key.partition, uid = key.uid.0, error = %ErrorChain(&error), "the state of a replica is damaged; it will be copied from another node, if one has it; check the disk");
         let damage = match error {
             RowError::Row(UnknownFormat) => None,
             RowError::State(StateError::Damaged(damage)) => Some(damage),

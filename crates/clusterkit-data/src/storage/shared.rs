@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clusterkit_core::id::ReplicaUid;
 use clusterkit_core::replica::{ReplicaKey, Sessions};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::disk::DiskLock;
 use clusterkit_storage::state_store::{Damage, DamageKind, ReplicaKey as StateKey, StateError, StateStore};
 use parking_lot::Mutex;
@@ -122,7 +123,7 @@ impl Shared {
     /// Stops the storage, and reports the first failure.
     pub(super) fn fail(&self, reason: StorageError) {
         if !self.failed.swap(true, Ordering::AcqRel) {
-            error!(error = &reason as &dyn std::error::Error, "the storage of this node has failed");
+            error!(error = format_args!("{:#}", ErrorChain(&reason)), "the storage of this node has failed");
             self.emit(StorageEvent::Failed(Arc::new(reason)));
         }
     }
@@ -167,7 +168,7 @@ impl Shared {
         // After a failure, errors say nothing about the data.
         let is_new = !self.has_failed() && self.replicas.lock(key.partition).damaged.insert(key);
         if is_new {
-            error!(partition = %key.partition, uid = key.uid.0, error = cause, "a replica is damaged; it will be copied from another node, if one has it; check the disk");
+            error!(partition = %key.partition, uid = key.uid.0, error = %ErrorChain(cause), "a replica is damaged; it will be copied from another node, if one has it; check the disk");
             self.emit(StorageEvent::Damaged { key });
         }
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
+use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::shared_log::PendingUpkeep;
 use clusterkit_storage::worker::IoMode;
 use tokio_util::sync::CancellationToken;
@@ -172,7 +173,7 @@ async fn run_log(
         dispatch(worker.step(inputs), &queue, &tasks, &shared);
     }
     if let Err(error) = worker.close() {
-        warn!(error = &error as &dyn std::error::Error, "could not close the log; check the disk");
+        warn!(error = %ErrorChain(&error), "could not close the log; check the disk");
     }
 }
 

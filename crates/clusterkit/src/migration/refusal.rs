@@ -3,9 +3,8 @@
 use std::error::Error;
 
 use clusterkit_core::id::{NodeId, PartitionId};
+use clusterkit_core::text::ErrorChain;
 use tonic::Status;
-
-use crate::error::Chain;
 
 pub(super) fn no_such_partition(partition: PartitionId) -> Status {
     Status::not_found(format!("this cluster has no {partition}; use a partition of the current topology"))
@@ -36,5 +35,8 @@ pub(super) fn stopping() -> Status {
 
 /// The program's store failed. The message has its error with all causes.
 pub(super) fn store_failed(node: &NodeId, error: &dyn Error) -> Status {
-    Status::internal(format!("the store of {node} failed: {}; repair it and repeat the copy", Chain(error)))
+    Status::internal(format!(
+        "the store of {node} failed: {}; repair it and repeat the copy",
+        ErrorChain(error)
+    ))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use clusterkit_core::id::{NodeId, PartitionId};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_wire::grpc::migration::v1;
 use clusterkit_wire::grpc::migration::v1::migration_service_server::MigrationService;
 use futures_util::stream::{BoxStream, StreamExt};
@@ -15,7 +16,6 @@ use super::limits::ADOPTION_PATIENCE;
 use super::refusal;
 use super::source::MigrationSource;
 use super::{Inner, acquire_permit};
-use crate::error::Chain;
 use crate::handle::ClusterKit;
 
 /// Sends and receives copies of the program's partitions.
@@ -81,7 +81,7 @@ impl MigrationService for MigrationApi {
         let taken = self.migration.receive(still_wanted, &mut copying).await;
         Ok(Response::new(v1::MigrationResponse {
             success: taken.is_ok(),
-            error: taken.err().map(|error| Chain(&error).to_string()).unwrap_or_default(),
+            error: taken.err().map(|error| ErrorChain(&error).to_string()).unwrap_or_default(),
             keys_received: copying.progress.keys_received,
             last_key: copying.progress.last_key.clone(),
         }))

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::checked::write_checked;
 use clusterkit_storage::disk::{Disk, DiskLock};
 use clusterkit_storage::shared_log::{ChangeError, SharedLog};
@@ -154,7 +155,7 @@ impl LogWorker {
             // Nothing more is written, but the files must be closed before the lock is released.
             drop(log);
         } else if let Err(error) = log.close() {
-            tracing::warn!(target: "clusterkit::storage", %error, "cannot close the Raft log; check the disk");
+            tracing::warn!(target: "clusterkit::storage", error = %ErrorChain(&error), "cannot close the Raft log; check the disk");
         }
         drop(lock);
         drop(ended);
@@ -217,7 +218,7 @@ impl LogWorker {
         self.check()?;
         action(self).map_err(io::Error::other).map_err(|error| {
             tracing::error!(
-                target: "clusterkit::storage", %error,
+                target: "clusterkit::storage", error = %ErrorChain(&error),
                 "the control-plane log failed; this node is stopping; check the disk and its free space, then restart the node"
             );
             let error = self.failure.get_or_init(|| Arc::new(error));
