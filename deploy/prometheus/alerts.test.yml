@@ -130,6 +130,19 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitCertificateExpires", severity="warning", job="clusterkit", instance="a"}' }
 
+  - name: one clock is right, one jumps ahead and one is behind
+    interval: 1m
+    input_series:
+      - { series: 'clusterkit_time_seconds{job="clusterkit", instance="a"}', values: 2+60x5 }
+      - { series: 'clusterkit_time_seconds{job="clusterkit", instance="b"}', values: 0 60 3720+60x3 }
+      - { series: 'clusterkit_time_seconds{job="clusterkit", instance="c"}', values: 0 30+60x4 }
+    promql_expr_test:
+      - eval_time: 4m30s
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitClockSkew", severity="warning", job="clusterkit", instance="b"}' }
+          - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitClockSkew", severity="warning", job="clusterkit", instance="c"}' }
+
   - name: a disk becomes slow
     interval: 1m
     input_series:

@@ -61,6 +61,14 @@ groups:
         annotations:
           summary: "Syncs of {{ $labels.instance }} take over 100 ms. Check its disk."
 
+      # The timestamp is the start of the scrape, so the limit must not be below the scrape timeout, 10 s by default.
+      - alert: ClusterKitClockSkew
+        expr: abs(clusterkit_time_seconds - timestamp(clusterkit_time_seconds)) > 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clocks of {{ $labels.instance }} and Prometheus differ by over 10 s. Check their time synchronization."
+
       - alert: ClusterKitCertificateExpires
         expr: min by (job, instance) (clusterkit_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
         labels: { severity: warning }

@@ -105,6 +105,8 @@ async fn text(State(api): State<Api>) -> ([(HeaderName, &'static str); 1], Strin
     text.value(COUNTER, "clusterkit_events_lost_total", help, events.lost);
     let help = "Start of this node's counters, in seconds since 1970.";
     text.seconds("process_start_time_seconds", help, metrics.start);
+    let now = Duration::from_millis(api.ck.shared().settings.clock.wall().0);
+    text.seconds("clusterkit_time_seconds", "Wall-clock time of this node, in seconds since 1970.", now);
     node::write(&mut text, &api.ck);
     for measures in &api.ck.shared().settings.metrics {
         measures().iter().for_each(|metric| text.metric(metric));

@@ -608,6 +608,7 @@ async fn metrics_are_valid_and_have_the_expected_values() {
     assert!(series["clusterkit_control_operation_duration_seconds_sum{op=\"propose\"}"] > 0.0);
     assert!(series["clusterkit_raft_index_applied"] >= 1.0);
     assert!(series["process_start_time_seconds"] > 1.7e9);
+    assert!((1.7e9..1e10).contains(&series["clusterkit_time_seconds"]));
     assert!(series["clusterkit_events_total{kind=\"config_changed\"}"] >= 1.0);
 }
 
