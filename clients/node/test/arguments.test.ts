@@ -41,6 +41,14 @@ test("the handler of a worker must be a function", (t) => {
   assert.throws(() => client.queue("q").work({ concurrency: 2 } as never, (() => {}) as never), { kind });
 });
 
+test("a generator is refused as a handler, because its jobs would be acknowledged unprocessed", (t) => {
+  const client = new Client(options);
+  t.after(() => client.close());
+  for (const handler of [function* () {}, async function* () {}]) {
+    assert.throws(() => client.queue("q").work(handler), { kind });
+  }
+});
+
 test("a batch of the wrong shape is refused", async () => {
   const client = new Client(options);
   const refuses = async (call: (batch: never) => Promise<unknown>, batches: unknown[]) => {

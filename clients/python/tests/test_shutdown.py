@@ -64,6 +64,22 @@ class ShutdownTest(unittest.IsolatedAsyncioTestCase):
         queue.ack.assert_not_awaited()
         queue.nack.assert_awaited_once()
 
+    def test_a_handler_of_the_wrong_kind_stops_the_worker_after_one_job(self) -> None:
+        def run_async(queue: Mock) -> None:
+            asyncio.run(ck.AsyncWorker(queue, Mock(return_value=None), 1, PATIENCE).run())
+
+        def run_blocking(queue: Mock) -> None:
+            queue.worker = lambda handler, **options: ck.AsyncWorker(queue, handler, **options)
+            ck.Worker(queue, lambda *_: asyncio.Event().wait(), 1, PATIENCE).run()
+
+        for run, advice in ((run_async, "use `async def`"), (run_blocking, "use it with AsyncClient")):
+            lease = AsyncMock(side_effect=[[Mock()], AssertionError("a second lease")])
+            queue = AsyncMock(lease=lease, _wait_closed=asyncio.Event().wait)
+            with self.subTest(advice), self.assertLogs(), self.assertRaisesRegex(ck.InvalidArgumentError, advice):
+                run(queue)
+            queue.ack.assert_not_awaited()
+            queue.nack.assert_awaited_once()
+
     async def test_a_worker_gives_up_a_lease_when_its_client_is_closed(self) -> None:
         queue = Mock(extend=AsyncMock(side_effect=[closed_error(), AssertionError("a second attempt")]))
         await ck.AsyncWorker(queue, AsyncMock(), 1, 3 * PATIENCE)._hold(Mock(), monotonic() + PATIENCE)

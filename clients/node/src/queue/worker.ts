@@ -1,4 +1,4 @@
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 import { sleep, withAbort } from "../abort.js";
 import { checkedCount, checkedMs } from "../arguments.js";
 import { ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError } from "../errors.js";
@@ -61,6 +61,9 @@ export class Worker implements AsyncDisposable {
   constructor(queue: Queue, handler: JobHandler, options: WorkerOptions, closed: AbortSignal) {
     if (typeof handler !== "function") {
       throw new InvalidArgumentError("the handler isn't a function; call work(handler, options)");
+    }
+    if (types.isGeneratorFunction(handler)) {
+      throw new InvalidArgumentError("the handler is a generator, whose body would never run; use an async function");
     }
     this.#queue = queue;
     this.#handler = handler;

@@ -28,6 +28,10 @@ class RetryLater(Exception):
         self.reason = reason
 
 
+class InvalidHandlerError(InvalidArgumentError):
+    """The handler is synchronous instead of asynchronous, or the reverse, so it would fail every job."""
+
+
 class AsyncWorker:
     """Processes the jobs of a queue. A job can be processed more than once, so handlers must be idempotent.
 
@@ -47,12 +51,14 @@ class AsyncWorker:
         self._running: set[asyncio.Task[None]] = set()
         self._stopped = asyncio.Event()
         self._has_run = False
+        self._failure: InvalidHandlerError | None = None
 
     async def run(self) -> None:
         """Processes jobs until `stop` is called, then waits for the running ones. A worker runs once.
 
         Temporary errors are retried for as long as the worker runs; any other error is raised after the running jobs
         have ended. Cancelling this call cancels the handlers, and their jobs come back when the leases expire.
+        If the handler returns no awaitable, its job fails, and the worker stops with `InvalidArgumentError`.
         """
         if self._has_run:
             raise RuntimeError("this worker has been started before; create a new one")
@@ -65,6 +71,8 @@ class AsyncWorker:
                 await _ended(self._running)
                 raise
             await _ended(self._running)
+            if self._failure is not None:
+                raise self._failure
         finally:
             await _cancel([stopped, *self._running])
 
@@ -134,7 +142,16 @@ class AsyncWorker:
     async def _handle(self, job: Job) -> tuple[str, float | None] | None:
         """Returns the reason and the retry delay if the handler fails."""
         try:
-            await self._handler(job)
+            result: object = self._handler(job)
+            if not inspect.isawaitable(result):
+                raise InvalidHandlerError("the handler returned no awaitable; use `async def`, without `yield`")
+            await result
+        except InvalidHandlerError as error:
+            # The caller may never await the task that runs the worker.
+            _log.error("the worker of queue %s is stopping: %s", self._queue.name, error)
+            self._failure = error
+            self.stop()
+            return str(error), None
         except RetryLater as retry:
             return retry.reason, retry.delay
         except Exception as error:
