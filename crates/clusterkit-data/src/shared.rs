@@ -139,11 +139,11 @@ impl Shared {
         }
     }
 
-    /// Reports that the disk failed, and stops the replicas of this node (rule D3).
+    /// Reports that the storage failed, and stops the replicas of this node (rule D3).
     pub(crate) fn fail(&self, error: &Arc<StorageError>) {
         // Every shard reports the same failure.
         if self.failure.send_replace(Some(error.clone())).is_none() {
-            tracing::error!(target: "clusterkit::data", %error, "the disk failed; this node is stopping");
+            tracing::error!(target: "clusterkit::data", %error, "the storage failed; this node is stopping");
         }
         self.stop.cancel();
     }

@@ -175,7 +175,8 @@ impl RunningJob {
         // The handler has its own task, so that panics are detected.
         let mut handling = JoinSet::new();
         let job = self.job.clone();
-        handling.spawn(async move { handler(job).await.map_err(|error| error.to_string()) });
+        // With `#`, errors of anyhow and eyre include their causes.
+        handling.spawn(async move { handler(job).await.map_err(|error| format!("{error:#}")) });
         let outcome = tokio::select! {
             Some(outcome) = handling.join_next() => outcome,
             () = self.hold() => {

@@ -328,7 +328,7 @@ impl LogWorker {
 
     /// Puts a refused input at the front of the waiting ones.
     fn wait_for_room(&mut self, input: LogInput, cause: &(dyn std::error::Error + 'static)) {
-        debug!(error = cause, "the log has no room");
+        debug!(error = %ErrorChain(cause), "the log has no room");
         self.waiting.push_front(input);
     }
 

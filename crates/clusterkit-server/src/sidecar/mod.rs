@@ -11,6 +11,7 @@ use std::{fmt, fs, io};
 
 use axum::Router;
 use clusterkit::{Builder, ClusterKit};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerServiceServer;
 use tokio::net::UnixListener;
 
@@ -95,7 +96,7 @@ async fn serve_program(listener: UnixListener, owner: OwnerApi) {
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_TIMEOUT));
     if let Err(error) = server.serve_with_incoming(service, connections).await {
-        tracing::error!(%error, "the socket for the program has failed; restart the sidecar and the program");
+        tracing::error!(error = %ErrorChain(&error), "the socket for the program has failed; restart the sidecar and the program");
     }
 }
 

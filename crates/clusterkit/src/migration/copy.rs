@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use clusterkit_core::id::{NodeId, PartitionId};
+use clusterkit_core::text::ErrorChain;
 use clusterkit_core::topology::{Node, Topology};
 use clusterkit_wire::grpc::migration::v1::migration_service_client::MigrationServiceClient;
 use clusterkit_wire::grpc::migration::v1::{self, MigrationState};
@@ -198,7 +199,7 @@ impl Attempts<'_> {
         if !error.is_retryable() || self.count >= ATTEMPTS_MAX {
             return Err(error);
         }
-        tracing::debug!(target: "clusterkit::migration", %error, keys, "copy interrupted; retrying");
+        tracing::debug!(target: "clusterkit::migration", error = %ErrorChain(&error), keys, "copy interrupted; retrying");
         self.clock.sleep_until(self.clock.now() + ATTEMPT_PAUSE).await;
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::forming::Greeting;
+use clusterkit_core::text::ErrorChain;
 use clusterkit_core::topology::{MembershipStage, Partition};
 use tokio::sync::oneshot;
 
@@ -185,7 +186,7 @@ async fn serve_raft(shared: &Shared, peer: &Peer, raft: u8, body: &[u8]) -> Serv
     }
     group.handle(raft, body).await.map_err(|error| {
         tracing::debug!(
-            target: "clusterkit::raft", %error, peer = %peer.identity.node,
+            target: "clusterkit::raft", error = %ErrorChain(&error), peer = %peer.identity.node,
             "cannot process a Raft message"
         );
         ServiceError::of(NOT_READY)
