@@ -41,11 +41,18 @@ test("the handler of a worker must be a function", (t) => {
   assert.throws(() => client.queue("q").work({ concurrency: 2 } as never, (() => {}) as never), { kind });
 });
 
-test("a generator is refused as a handler, because its jobs would be acknowledged unprocessed", (t) => {
+test("a generator as a handler stops the worker, and its job isn't acknowledged", async (t) => {
   const client = new Client(options);
   t.after(() => client.close());
-  for (const handler of [function* () {}, async function* () {}]) {
-    assert.throws(() => client.queue("q").work(handler), { kind });
+  for (const handler of [function* () {}, async function* () {}.bind(null)]) {
+    const queue = client.queue("q");
+    t.mock.method(queue, "with", () => queue);
+    const lease = t.mock.method(queue, "lease", async (): Promise<object[]> => assert.fail("a second lease"));
+    lease.mock.mockImplementationOnce(async () => [{}]);
+    const ack = t.mock.method(queue, "ack", async () => {});
+    const nack = t.mock.method(queue, "nack", async () => {});
+    await assert.rejects(queue.work(handler).finished, { kind });
+    assert.deepEqual([ack.mock.callCount(), nack.mock.callCount()], [0, 1]);
   }
 });
 

@@ -55,7 +55,6 @@ class ArgumentTest(unittest.TestCase):
         async def asynchronous(job: ck.Job, cancelled: threading.Event) -> None: ...
 
         cases: list[tuple[Any, object, str]] = [
-            (ck.Client("a:1"), lambda *_: (yield), "remove `yield`"),
             (ck.Client("a:1"), lambda _: None, r"define `handler\(job, cancelled\)`"),
             (ck.Client("a:1"), asynchronous, "use it with AsyncClient"),
             (ck.Client("a:1"), partial(asynchronous), "use it with AsyncClient"),

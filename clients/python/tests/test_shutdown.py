@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 import unittest
+from collections.abc import AsyncIterator
 from time import monotonic
 from unittest.mock import AsyncMock, Mock, patch
 
@@ -65,18 +66,27 @@ class ShutdownTest(unittest.IsolatedAsyncioTestCase):
         queue.nack.assert_awaited_once()
 
     def test_a_handler_of_the_wrong_kind_stops_the_worker_after_one_job(self) -> None:
-        def run_async(queue: Mock) -> None:
-            asyncio.run(ck.AsyncWorker(queue, Mock(return_value=None), 1, PATIENCE).run())
+        def run_async(queue: Mock, handler: Mock) -> None:
+            asyncio.run(ck.AsyncWorker(queue, handler, 1, PATIENCE).run())
 
-        def run_blocking(queue: Mock) -> None:
+        def run_blocking(queue: Mock, handler: Mock) -> None:
             queue.worker = lambda handler, **options: ck.AsyncWorker(queue, handler, **options)
-            ck.Worker(queue, lambda *_: asyncio.Event().wait(), 1, PATIENCE).run()
+            ck.Worker(queue, handler, 1, PATIENCE).run()
 
-        for run, advice in ((run_async, "use `async def`"), (run_blocking, "use it with AsyncClient")):
+        async def generate() -> AsyncIterator[None]:
+            yield
+
+        for run, handler, advice in (
+            (run_async, Mock(return_value=None), "use `async def`"),
+            (run_async, AsyncMock(return_value=asyncio.Event().wait()), "add `await`"),
+            (run_blocking, Mock(return_value=asyncio.Event().wait()), "use it with AsyncClient"),
+            (run_blocking, Mock(side_effect=lambda *_: (yield)), "remove `yield`"),
+            (run_blocking, Mock(return_value=generate()), "remove `yield`"),
+        ):
             lease = AsyncMock(side_effect=[[Mock()], AssertionError("a second lease")])
             queue = AsyncMock(lease=lease, _wait_closed=asyncio.Event().wait)
             with self.subTest(advice), self.assertLogs(), self.assertRaisesRegex(ck.InvalidArgumentError, advice):
-                run(queue)
+                run(queue, handler)
             queue.ack.assert_not_awaited()
             queue.nack.assert_awaited_once()
 

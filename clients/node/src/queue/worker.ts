@@ -10,7 +10,7 @@ import type { NackOptions, Queue } from "./queue.js";
 
 /**
  * Processes a job. If it returns, the job is acknowledged; if it throws, the queue retries the job later. A job can be
- * delivered more than once, so the handler must be idempotent.
+ * delivered more than once, so the handler must be idempotent. Returning a generator fails the job and the worker.
  *
  * `signal` is aborted if the lease is lost or runs out, or the client is closed. The handler should then end soon: its
  * result is ignored, and it counts against the concurrency until it ends.
@@ -56,14 +56,12 @@ export class Worker implements AsyncDisposable {
   readonly #running = new Set<Promise<void>>();
   /** Yields the number of further jobs that can run, once there is room for one. */
   readonly #room = new WaitQueue(() => this.#concurrency - this.#running.size || undefined);
+  #invalidHandler: InvalidArgumentError | undefined;
 
   /** @internal */
   constructor(queue: Queue, handler: JobHandler, options: WorkerOptions, closed: AbortSignal) {
     if (typeof handler !== "function") {
       throw new InvalidArgumentError("the handler isn't a function; call work(handler, options)");
-    }
-    if (types.isGeneratorFunction(handler)) {
-      throw new InvalidArgumentError("the handler is a generator, whose body would never run; use an async function");
     }
     this.#queue = queue;
     this.#handler = handler;
@@ -72,7 +70,10 @@ export class Worker implements AsyncDisposable {
     this.#onError = options.onError;
     this.#closed = closed;
     const stops = [this.#stopping.signal, options.signal, closed];
-    this.finished = withAbort(stops, ({ signal }) => this.#run(signal)).finally(() => Promise.all(this.#running));
+    this.finished = withAbort(stops, ({ signal }) => this.#run(signal)).finally(async () => {
+      await Promise.all(this.#running);
+      if (this.#invalidHandler !== undefined) throw this.#invalidHandler;
+    });
   }
 
   /** Leases no more jobs, and waits for the running ones. Returns {@link finished}, so a handler must not await it. */
@@ -124,7 +125,13 @@ export class Worker implements AsyncDisposable {
     const holding = this.#hold(job, leasedAt, handled.signal).catch((lost) => lease.abort(lost));
     let failure: NackOptions | undefined;
     try {
-      await this.#handler(job, { signal: lease.signal });
+      if (types.isGeneratorObject(await this.#handler(job, { signal: lease.signal }))) {
+        this.#invalidHandler = new InvalidArgumentError(
+          "the handler returned a generator, whose body would never run; use an async function",
+        );
+        this.#stopping.abort();
+        throw this.#invalidHandler;
+      }
     } catch (error) {
       if (!lease.signal.aborted) this.#onError?.(error, job);
       const reason = error instanceof Error ? error.message : typeof error === "string" ? error : inspect(error);

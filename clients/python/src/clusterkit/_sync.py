@@ -21,7 +21,7 @@ from ._scope import Ack
 from ._settings import CertificateAuthority
 from ._watch import AsyncWatch, Change
 from ._wire import Data, Duration
-from ._worker import AsyncWorker, InvalidHandlerError, check_handler, is_mock
+from ._worker import AsyncWorker, check_finished, check_handler, is_mock
 from .errors import InvalidArgumentError
 
 _ASYNC_HANDLER = "the handler is a coroutine function; use it with AsyncClient"
@@ -65,8 +65,6 @@ class Worker(Blocking[AsyncWorker]):
         check_handler(handler, "job", "cancelled")
         if not is_mock(handler) and inspect.iscoroutinefunction(handler):
             raise InvalidArgumentError(_ASYNC_HANDLER)
-        if not is_mock(handler) and (inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler)):
-            raise InvalidArgumentError("the handler is a generator, whose body would never run; remove `yield`")
         super().__init__(queue.worker(self._handle, concurrency=concurrency, visibility=visibility))
         self._handler, self._concurrency = handler, concurrency
         # At most `concurrency` calls wait here. `None` ends a thread.
@@ -109,9 +107,7 @@ class Worker(Blocking[AsyncWorker]):
 
     def _call_handler(self, job: Job, cancelled: threading.Event) -> BaseException | None:
         try:
-            if asyncio.iscoroutine(result := self._handler(job, cancelled)):
-                result.close()
-                raise InvalidHandlerError(_ASYNC_HANDLER)
+            check_finished(self._handler(job, cancelled), _ASYNC_HANDLER)
         except BaseException as error:
             return error
         return None

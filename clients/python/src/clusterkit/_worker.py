@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -29,7 +29,7 @@ class RetryLater(Exception):
 
 
 class InvalidHandlerError(InvalidArgumentError):
-    """The handler is synchronous instead of asynchronous, or the reverse, so it would fail every job."""
+    """The handler is of a kind that the worker can't run, so the worker stops."""
 
 
 class AsyncWorker:
@@ -58,7 +58,8 @@ class AsyncWorker:
 
         Temporary errors are retried for as long as the worker runs; any other error is raised after the running jobs
         have ended. Cancelling this call cancels the handlers, and their jobs come back when the leases expire.
-        If the handler returns no awaitable, its job fails, and the worker stops with `InvalidArgumentError`.
+        If the handler isn't asynchronous, or its result is a coroutine or a generator, its job fails, and the worker
+        stops with `InvalidArgumentError`.
         """
         if self._has_run:
             raise RuntimeError("this worker has been started before; create a new one")
@@ -145,7 +146,7 @@ class AsyncWorker:
             result: object = self._handler(job)
             if not inspect.isawaitable(result):
                 raise InvalidHandlerError("the handler returned no awaitable; use `async def`, without `yield`")
-            await result
+            check_finished(await result, "the handler returned a coroutine without running it; add `await`")
         except InvalidHandlerError as error:
             # The caller may never await the task that runs the worker.
             _log.error("the worker of queue %s is stopping: %s", self._queue.name, error)
@@ -211,6 +212,15 @@ def check_handler(handler: object, *parameters: str) -> None:
     except TypeError as error:
         expected = f"handler({', '.join(parameters)})"
         raise InvalidArgumentError(f"the handler has the wrong parameters ({error}); define `{expected}`") from None
+
+
+def check_finished(result: object, coroutine_message: str) -> None:
+    """Refuses a result that shows that the handler's work hasn't run, so that its job isn't acknowledged."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise InvalidHandlerError("the handler returned a generator, whose body would never run; remove `yield`")
+    if isinstance(result, Coroutine):
+        result.close()
+        raise InvalidHandlerError(coroutine_message)
 
 
 async def _ended(tasks: Collection[asyncio.Task[Any]]) -> None:
