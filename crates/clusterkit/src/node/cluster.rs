@@ -144,7 +144,7 @@ impl FormationTask<'_> {
         tracing::warn!(
             target: "clusterkit::membership", %cluster, nodes = members.len(),
             "formed a new, empty cluster; if a cluster existed before, check the data directories now; to \
-             never form another cluster by accident, set the cluster id from now on, as in --cluster-id {cluster}"
+             never form another cluster by accident, set the cluster id from now on, with `Builder::cluster_id` or --cluster-id {cluster}"
         );
         let cluster_name = self.shared.settings.cluster_name.clone();
         self.found = Some(Membership { cluster, cluster_name, log_written: false, founders: members });

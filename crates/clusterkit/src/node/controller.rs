@@ -528,6 +528,8 @@ fn log_proposal(commands: &[Command], outcome: &ProposeResult) {
                 }
             }
         }
+        // This also happens in a planned handover, and the end of the term is logged anyway.
+        Err(error @ ProposeError::NotController) => debug!(target: LOG, %error, "proposal dropped"),
         Err(error) => warn!(target: LOG, %error, "proposal failed; the controller decides again"),
     }
 }

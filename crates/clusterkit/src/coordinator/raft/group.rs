@@ -22,6 +22,7 @@ use openraft::{ChangeMembers, Instant as _, Membership, ReadPolicy, ServerState}
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::config::{HEARTBEAT, HEARTBEAT_TIMEOUT, raft_config};
 use super::files::RaftFiles;
@@ -64,6 +65,8 @@ pub(crate) struct RaftGroup {
     quorum: Arc<QuorumAge>,
     heartbeats: watch::Sender<()>,
     worker: LogWorkerHandle,
+    /// Cancelled before the group is shut down.
+    stopping: CancellationToken,
 }
 
 /// Control state at one log index, with the members of the group at that index.
@@ -146,6 +149,7 @@ impl RaftGroup {
             quorum,
             heartbeats,
             worker,
+            stopping: CancellationToken::new(),
         })
     }
 
@@ -227,6 +231,15 @@ impl RaftGroup {
 
     /// Handles a Raft message of another member.
     pub(crate) async fn handle(&self, message_kind: u8, body: &[u8]) -> Result<Bytes, RaftMessageError> {
+        tokio::select! {
+            biased;
+            // Openraft logs errors for a message that it can't answer, even during a planned stop.
+            () = self.stopping.cancelled() => Err(RaftMessageError::Stopping),
+            response = self.dispatch(message_kind, body) => response,
+        }
+    }
+
+    async fn dispatch(&self, message_kind: u8, body: &[u8]) -> Result<Bytes, RaftMessageError> {
         Ok(match message_kind {
             kind::RAFT_APPEND => message::encode(&self.append(body).await?),
             kind::RAFT_VOTE => message::encode(&self.raft().vote(self.vote_request(body).await?).await?),
@@ -428,6 +441,7 @@ impl RaftGroup {
     /// Stops the group. Everything that was promised stays on disk. Returns even if the disk hangs; the
     /// group then only waits for the disk.
     pub(crate) async fn shutdown(&self) {
+        self.stopping.cancel();
         match timeout(STOP_TIMEOUT, self.raft().try_shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -538,7 +552,10 @@ pub(crate) enum RaftMessageError {
     /// The message is addressed to another data directory, which was or is at this address.
     #[error("the message is addressed to store {0}, not to this node; if this lasts, check --data-dir")]
     OtherStore(StoreId),
-    /// The group has failed or was stopped.
+    /// The group is being shut down. The message may have been processed.
+    #[error("this node is stopping, so the message gets no response")]
+    Stopping,
+    /// The group has failed.
     #[error("the Raft group has stopped; this node is stopping, so the message is dropped")]
     Stopped(#[from] RaftError<TypeConfig>),
 }
@@ -587,6 +604,19 @@ mod tests {
         let outcome = group(&cluster, 1).propose(&[large(&cluster, ENTRY_BYTES_MAX)]).await;
         assert!(matches!(outcome, Err(ProposeError::TooLarge(_))), "{outcome:?}");
         assert_eq!(status(&cluster, 1).log_index_last, before);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_during_a_planned_stop_does_not_fail_in_openraft() {
+        let cluster = Cluster::start(1).await;
+        let raft = group(&cluster, 1);
+        let vote = raft.current_vote().await.expect("the group runs");
+        let body =
+            message::encode(&(raft.store, VoteMessage { vote, last_log_id: None, overrides_lease: false }));
+        raft.handle(kind::RAFT_PRE_VOTE, &body).await.expect("a valid message");
+        raft.shutdown().await;
+        let outcome = raft.handle(kind::RAFT_PRE_VOTE, &body).await;
+        assert!(matches!(outcome, Err(RaftMessageError::Stopping)), "{outcome:?}");
     }
 
     /// The log may have lost entries that a follower has, so new entries must not have the same ids.
