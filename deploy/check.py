@@ -208,6 +208,9 @@ class Containers(Case):
                 self.wait_for_probes(f"10.9.0.{number + 1}", container)
         self.assertRaisesRegex(AssertionError, "no token", self.execute, "kv-0", "clusterkit", "status")
 
+        # The other pods have a DNS outage from here on, and must still reach the restarted pod.
+        for number in [0, 2, 3]:
+            (self.directory / f"kv-{number}/etc/hosts").write_text("")
         eventually(lambda: self.execute("kv-1", *container["lifecycle"]["preStop"]["exec"]["command"]))
         processes[1].terminate()
         self.assertEqual(processes[1].wait(DEADLINE_SECONDS), 0)

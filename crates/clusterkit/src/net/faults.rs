@@ -85,7 +85,10 @@ impl Net for FaultNet {
             sending.pass().await;
             receiving.pass().await;
             let connection = self.net.connect(addr).await?;
-            Ok(with_faults(connection, sending, receiving))
+            Ok(Connection {
+                has_stale_addr: connection.has_stale_addr,
+                ..with_faults(connection, sending, receiving)
+            })
         })
     }
 

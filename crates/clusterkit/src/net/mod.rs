@@ -9,6 +9,7 @@ mod clock;
 mod faults;
 #[cfg(any(test, feature = "testing"))]
 mod memory;
+mod resolver;
 mod slots;
 mod tcp;
 
@@ -32,6 +33,8 @@ pub(crate) use self::faults::FaultNet;
 pub use self::faults::{DirectionFaults, FaultSwitch, LinkFaults};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{MemHost, MemNet};
+#[cfg(test)]
+pub(crate) use self::resolver::insert_stale_host;
 pub(crate) use self::slots::{ConnectionSlots, Slot};
 pub use self::tcp::TcpNet;
 
@@ -81,13 +84,15 @@ pub struct Connection {
     writer: WriteHalf,
     local: String,
     peer: String,
+    /// True if DNS didn't respond, and the connection goes to the last known address of the host.
+    pub(crate) has_stale_addr: bool,
 }
 
 impl Connection {
     /// Creates a connection from its two halves and the addresses `local` and `peer`.
     #[must_use]
     pub fn new(reader: ReadHalf, writer: WriteHalf, local: String, peer: String) -> Self {
-        Self { reader, writer, local, peer }
+        Self { reader, writer, local, peer, has_stale_addr: false }
     }
 
     /// Returns the address of this end.

@@ -46,9 +46,22 @@ pub(super) type DialResult = Result<EstablishedConnection, DialError>;
 
 /// Connects to `addr` and performs the handshake, with `own` as the identity of this node.
 pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: Identity) -> DialResult {
+    shake_hands(shared, addr, connect(shared, addr).await?, Hello::new(class, own)).await
+}
+
+/// Opens a connection, without a handshake.
+pub(super) async fn connect(shared: &Shared, addr: &str) -> Result<Connection, DialError> {
     let connecting = timeout(CONNECT_TIMEOUT, shared.options.net.connect(addr));
-    let connection = connecting.await.map_err(|_| DialError::TimedOut)??;
-    let hello = Hello::new(class, own);
+    Ok(connecting.await.map_err(|_| DialError::TimedOut)??)
+}
+
+/// Performs the handshake on a new connection to `addr`.
+pub(super) async fn shake_hands(
+    shared: &Shared,
+    addr: &str,
+    connection: Connection,
+    hello: Hello,
+) -> DialResult {
     let introducing = async {
         let Some(tls) = shared.options.tls.as_ref().filter(|tls| !tls.trusts(&connection)) else {
             return introduce(shared, connection, hello).await;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clusterkit_core::id::{ClusterId, Epoch};
 use clusterkit_wire::frame::{CallId, Frame, MessageType, kind};
-use clusterkit_wire::hello::{Identity, Refusal, TrafficClass};
+use clusterkit_wire::hello::{Hello, Identity, Refusal, TrafficClass};
 
 use super::call::OutgoingMessage;
-use super::handshake::{DialError, EstablishedConnection, dial};
+use super::handshake::{DialError, EstablishedConnection, connect, dial, shake_hands};
 use super::limits::SILENCE_MAX;
 use super::link::remote;
 use super::stream::own_frame;
@@ -39,11 +39,7 @@ pub enum ProbeOutcome {
 impl Transport {
     /// Finds out which node responds at `addr`, on a separate connection. Returns within `timeout`.
     pub async fn probe(&self, addr: &str, timeout: Duration) -> ProbeOutcome {
-        let found = tokio::time::timeout(timeout, async {
-            let mut connection = dial(&self.shared, addr, TrafficClass::Control, self.shared.own()).await?;
-            send_bye(&mut connection, self.shared.cluster()).await;
-            Ok(ProbeOutcome::Answered(Identity::clone(&connection.peer)))
-        });
+        let found = tokio::time::timeout(timeout, probe(&self.shared, addr));
         found.await.unwrap_or(Err(DialError::TimedOut)).unwrap_or_else(ProbeOutcome::from)
     }
 
@@ -59,6 +55,24 @@ impl Transport {
             call_once(&self.shared, addr, OutgoingMessage::new(&to, TrafficClass::Control, kind, body)?);
         tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::TimedOut))
     }
+}
+
+async fn probe(shared: &Shared, addr: &str) -> Result<ProbeOutcome, DialError> {
+    let connection = connect(shared, addr).await?;
+    let has_stale_addr = connection.has_stale_addr;
+    let outcome =
+        match shake_hands(shared, addr, connection, Hello::new(TrafficClass::Control, shared.own())).await {
+            Ok(mut connection) => {
+                send_bye(&mut connection, shared.cluster()).await;
+                ProbeOutcome::Answered(Identity::clone(&connection.peer))
+            }
+            Err(error) => error.into(),
+        };
+    // The node may be alive at a new address, so another process at its last known address proves nothing.
+    if has_stale_addr && !matches!(&outcome, ProbeOutcome::Answered(found) if found.node_addr == addr) {
+        return Ok(ProbeOutcome::Unreachable(io::ErrorKind::Other));
+    }
+    Ok(outcome)
 }
 
 /// Best effort: the result of the probe is already known.

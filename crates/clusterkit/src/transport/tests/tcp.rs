@@ -1,7 +1,7 @@
 //! Tests on the real network of the machine, in real time.
 
 use super::*;
-use crate::net::TcpNet;
+use crate::net::{TcpNet, insert_stale_host};
 
 async fn tcp_node(node: &str) -> Node {
     start(Arc::new(TcpNet), "127.0.0.1:0", identity(node), Limits::DEFAULT).await
@@ -51,6 +51,32 @@ async fn stopped_node_is_reported_as_lost_and_then_refuses_connections() {
     assert_eq!(a.transport.probe(&target.addr, MINUTE).await, ProbeOutcome::Refused);
     let error = a.transport.call(&target, TrafficClass::Control, kinds::ECHO, Bytes::new(), MINUTE).await;
     assert_matches!(error, Err(CallError::NotSent { reason: NotSent::Unreachable(_) }));
+}
+
+/// Returns a name for the port at `addr` that DNS no longer resolves.
+fn stale_name(addr: &str) -> String {
+    let addr = addr.parse().unwrap();
+    insert_stale_host("stale.invalid", addr);
+    format!("stale.invalid:{}", addr.port())
+}
+
+#[tokio::test]
+async fn a_node_is_reached_during_a_dns_outage() {
+    let (a, b) = (tcp_node("a").await, tcp_node("b").await);
+    let target = Target { addr: stale_name(b.transport.local_addr()), node: Some(name("b")) };
+    b.identity.send_modify(|identity| identity.node_addr.clone_from(&target.addr));
+    assert_echo(a.transport.call(&target, TrafficClass::Data, kinds::ECHO, "hello".into(), MINUTE).await);
+    assert_matches!(a.transport.probe(&target.addr, MINUTE).await, ProbeOutcome::Answered(_));
+}
+
+#[tokio::test]
+async fn a_stale_address_does_not_prove_that_a_node_is_dead() {
+    let (a, other_node) = (tcp_node("a").await, tcp_node("c").await);
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    for addr in [other_node.transport.local_addr(), &closed.local_addr().unwrap().to_string()] {
+        assert_matches!(a.transport.probe(&stale_name(addr), MINUTE).await, ProbeOutcome::Unreachable(_));
+    }
 }
 
 #[tokio::test]
