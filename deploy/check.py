@@ -54,7 +54,7 @@ def eventually(attempt):
 
 def render(*values):
     """Returns the objects of the chart, after checking them against the schema of Kubernetes."""
-    options = [word for value in ("tokenSecret=token", *values) for word in ("--set", value)]
+    options = [word for value in ("tokenSecret=token", *values) for word in ("--set-json" if '"' in value else "--set", value)]
     objects = [found for found in yaml.safe_load_all(run(HELM, "template", "kv", CHART, "-n", "shop", *options)) if found]
     run(HELM, "lint", "--strict", CHART, *options)
     for found in objects:
@@ -105,6 +105,8 @@ class Files(Case):
         self.assertEqual([container["args"][2] for container in drains], ["kv-4", "kv-3"] * 2)
         self.assertEqual(drains[0]["args"][-2:], ["--ca", "/etc/clusterkit/token/ca"])
         self.assertNotIn("Job", render("replicas=0", "previousReplicas=3"))
+        self.assertRaisesRegex(AssertionError, "stopped cluster", render, "recover.pod=kv-0")
+        self.assertRaisesRegex(AssertionError, "such as kv-0", render, "replicas=0", "recover.pod=other-0")
         self.assertRaisesRegex(AssertionError, "no effect", render, "settings.data_dir=/mnt")
         (container,) = render("listenHost=[::]")["StatefulSet"]["spec"]["template"]["spec"]["containers"]
         self.assertIn({"name": "CK_HTTP_ADDR", "value": "[::]:8080"}, container["env"])
@@ -130,17 +132,19 @@ class Containers(Case):
         run("ip", "address", "add", "10.9.0.254/24", "dev", "bridge0")
 
     def create(self, name, address, variables, files=()):
+        """Creates a container, or replaces its variables and files."""
         root = self.directory / name
-        run("cp", "--archive", "--link", self.directory / "image", root)
-        run("chown", self.image["USER"], root / "data")
+        if name not in self.containers:
+            run("cp", "--archive", "--link", self.directory / "image", root)
+            run("chown", self.image["USER"], root / "data")
+            run("ip", "netns", "add", name)
+            self.addCleanup(run, "ip", "netns", "delete", name)
+            run("ip", "link", "add", name, "up", "master", "bridge0", "type", "veth", "peer", "eth0", "netns", name)
+            run("ip", "-n", name, "-batch", "-", input=f"address add {address}/24 dev eth0\nlink set eth0 up\nlink set lo up\n")
         hosts = "".join(f"{ip} {host}\n" for host, ip in self.hosts.items())
         for path, text in {"/etc/hosts": hosts, **dict(files)}.items():
             (root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
             (root / path[1:]).write_text(text)
-        run("ip", "netns", "add", name)
-        self.addCleanup(run, "ip", "netns", "delete", name)
-        run("ip", "link", "add", name, "up", "master", "bridge0", "type", "veth", "peer", "eth0", "netns", name)
-        run("ip", "-n", name, "-batch", "-", input=f"address add {address}/24 dev eth0\nlink set eth0 up\nlink set lo up\n")
         variables = {**dict(word.split("=") for word in self.image["ENV"].split()), **variables}
         environment = ["env", "-i", *(f"{key}={value}" for key, value in variables.items())]
         chroot = [shutil.which("chroot"), f"--userspec={self.image['USER']}", root]
@@ -191,39 +195,61 @@ class Containers(Case):
         self.execute("node-1", "clusterkit", "kv", "put", "greeting", "hello", "--url", "http://node-2:8080")
         self.assertEqual(self.execute("node-3", "clusterkit", "kv", "get", "greeting").strip(), "hello")
 
+    def start_pods(self, numbers, *values):
+        """Starts pods of the chart, waits until they are ready, and returns their container. Pods keep their volumes."""
+        objects = render("settings.partitions=8", "settings.shutdown_delay=0s", *values)
+        pod = objects["StatefulSet"]["spec"]["template"]["spec"]
+        (container,) = pod["containers"]
+        for number in numbers:
+            self.create_pod(f"kv-{number}", f"10.9.0.{number + 1}", pod, container, {"kv": objects["ConfigMap"]["data"], **self.secrets})
+            self.processes[number] = self.start(f"kv-{number}", container["args"])
+        for number in numbers:
+            self.wait_for_probes(f"10.9.0.{number + 1}", container)
+        return container
+
     @unittest.skipUnless(HELM, "Helm is not installed")
-    def test_the_pods_of_the_chart_form_a_cluster_grow_restart_and_shrink(self):
+    def test_the_pods_of_the_chart_form_a_cluster_grow_restart_shrink_and_recover(self):
         self.hosts = {f"kv-{number}.kv-nodes.shop.svc.cluster.local": f"10.9.0.{number + 1}" for number in range(4)}
         self.hosts["kv"] = "10.9.0.1"
-        secrets = {"token": {"token": run(BINARY, "token", "create", "--founding")}}
-        processes = {}
-        for replicas, numbers in [(3, [0, 1, 2]), (4, [3])]:
-            objects = render(f"replicas={replicas}", "settings.partitions=8", "settings.shutdown_delay=0s")
-            pod = objects["StatefulSet"]["spec"]["template"]["spec"]
-            (container,) = pod["containers"]
-            for number in numbers:
-                self.create_pod(f"kv-{number}", f"10.9.0.{number + 1}", pod, container, {"kv": objects["ConfigMap"]["data"], **secrets})
-                processes[number] = self.start(f"kv-{number}", container["args"])
-            for number in numbers:
-                self.wait_for_probes(f"10.9.0.{number + 1}", container)
+        self.secrets, self.processes = {"token": {"token": run(BINARY, "token", "create", "--founding")}}, {}
+        self.start_pods([0, 1, 2])
+        container = self.start_pods([3], "replicas=4")
         self.assertRaisesRegex(AssertionError, "no token", self.execute, "kv-0", "clusterkit", "status")
 
         # The other pods have a DNS outage from here on, and must still reach the restarted pod.
         for number in [0, 2, 3]:
             (self.directory / f"kv-{number}/etc/hosts").write_text("")
         eventually(lambda: self.execute("kv-1", *container["lifecycle"]["preStop"]["exec"]["command"]))
-        processes[1].terminate()
-        self.assertEqual(processes[1].wait(DEADLINE_SECONDS), 0)
-        self.start("kv-1", container["args"])
+        self.processes[1].terminate()
+        self.assertEqual(self.processes[1].wait(DEADLINE_SECONDS), 0)
+        self.processes[1] = self.start("kv-1", container["args"])
         self.wait_for_probes("10.9.0.2", container)
 
         # The fifth pod has never started.
         job = render("previousReplicas=5")["Job"]["spec"]["template"]["spec"]
-        self.create_pod("job", "10.9.0.9", job, job["containers"][0], secrets)
+        self.create_pod("job", "10.9.0.9", job, job["containers"][0], self.secrets)
         outputs = [self.execute("job", "clusterkit", *step["args"]) for step in job["initContainers"] + job["containers"]]
         self.assertIn("kv-4 is not a member", outputs[0])
         self.assertIn("kv-3 has left the cluster", outputs[1])
-        self.assertEqual(processes[3].wait(DEADLINE_SECONDS), 0)
+        self.assertEqual(self.processes[3].wait(DEADLINE_SECONDS), 0)
+        self.recover_from_one_volume()
+
+    def recover_from_one_volume(self):
+        token = ["--token-file", "/etc/clusterkit/token/token"]
+        self.execute("kv-1", "clusterkit", "kv", "put", "greeting", "hello", *token)
+        self.execute("kv-1", "clusterkit", "status", "--wait", "healthy", *token)
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+        for confirmed, expected in [("false", "Nothing was changed"), ("true", r"new cluster (\w+)\.")]:
+            job = render("replicas=0", "recover.pod=kv-1", f"recover.confirmed={confirmed}")["Job"]["spec"]["template"]["spec"]
+            self.assertEqual(job["volumes"][0]["persistentVolumeClaim"]["claimName"], "data-kv-1")
+            output = self.execute("kv-1", "clusterkit", *job["containers"][0]["args"])
+            self.assertRegex(output, expected)
+        for name in ["kv-0", "kv-2"]:
+            shutil.rmtree(self.directory / name / "data/node")
+        self.start_pods([0, 1, 2], f'settings.cluster_id="{re.search(expected, output)[1]}"')
+        self.assertEqual(eventually(lambda: self.execute("kv-0", "clusterkit", "kv", "get", "greeting", *token)).strip(), "hello")
 
     def wait_for_probes(self, address, container):
         ports = {port["name"]: port["containerPort"] for port in container["ports"]}

@@ -10,6 +10,13 @@ caKey: ""
 # The number of nodes before this upgrade. Set it only for tools that don't let charts read the cluster, such as Argo CD.
 previousReplicas: null
 
+# After the permanent loss of the majority; see docs/deployment.md. Needs `replicas: 0`.
+recover:
+  # A pod, such as kv-0. A job shows what its volume has.
+  pod: ""
+  # If true, the job also makes this pod the only member of a new cluster.
+  confirmed: false
+
 image:
   # Build the image with deploy/Dockerfile, and push it to your registry.
   repository: clusterkit
