@@ -70,6 +70,23 @@ impl FaultNet {
     pub(crate) fn new(net: Arc<dyn Net>, switch: &FaultSwitch) -> Self {
         Self { net, switch: switch.clone() }
     }
+
+    /// Connecting needs a packet in each direction, so it waits for both.
+    async fn connect_with_faults(
+        &self,
+        addr: &str,
+        connecting: BoxFuture<'_, io::Result<Connection>>,
+    ) -> io::Result<Connection> {
+        let mut sending = self.switch.direction(addr, |faults| faults.sending);
+        let mut receiving = self.switch.direction(addr, |faults| faults.receiving);
+        sending.pass().await;
+        receiving.pass().await;
+        let connection = connecting.await?;
+        Ok(Connection {
+            has_stale_addr: connection.has_stale_addr,
+            ..with_faults(connection, sending, receiving)
+        })
+    }
 }
 
 impl Net for FaultNet {
@@ -78,18 +95,11 @@ impl Net for FaultNet {
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
-        // Connecting needs a packet in each direction, so it waits for both.
-        Box::pin(async move {
-            let mut sending = self.switch.direction(addr, |faults| faults.sending);
-            let mut receiving = self.switch.direction(addr, |faults| faults.receiving);
-            sending.pass().await;
-            receiving.pass().await;
-            let connection = self.net.connect(addr).await?;
-            Ok(Connection {
-                has_stale_addr: connection.has_stale_addr,
-                ..with_faults(connection, sending, receiving)
-            })
-        })
+        Box::pin(self.connect_with_faults(addr, self.net.connect(addr)))
+    }
+
+    fn connect_allowing_stale<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(self.connect_with_faults(addr, self.net.connect_allowing_stale(addr)))
     }
 
     fn local_host_towards<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<String>> {

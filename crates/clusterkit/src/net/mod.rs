@@ -55,6 +55,12 @@ pub trait Net: Send + Sync + fmt::Debug + 'static {
     /// response, so the caller must set a deadline.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>>;
 
+    /// Like [`connect`](Self::connect), but may use the last known addresses of the host if DNS fails or is slow. The caller
+    /// must check which node answers. If your network wraps another one, forward this method too.
+    fn connect_allowing_stale<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+        self.connect(addr)
+    }
+
     /// Returns the host part of the local address that is used for connections to `addr`. A node that listens
     /// on all addresses advertises this host. The caller must set a deadline.
     fn local_host_towards<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<String>> {

@@ -12,7 +12,7 @@ use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType};
 use quick_cache::sync::Cache;
 use tokio::sync::watch;
 
-/// How long a caller waits for DNS if the host has known addresses. The shortest timeout of a call is twice as long.
+/// How long a caller waits for DNS if the host has known addresses. A greeting times out after twice as long.
 const STALE_AFTER: Duration = Duration::from_millis(250);
 /// Maximum number of concurrent lookups of one host. Each needs a thread, and can't be cancelled. With only one, a lost
 /// packet would delay all callers until the operating system repeats the query.
@@ -22,6 +22,15 @@ const HOSTS_MAX: usize = 8 * NODES_MAX;
 
 static HOSTS: LazyLock<Cache<String, Host>> = LazyLock::new(|| Cache::new(HOSTS_MAX));
 
+/// The addresses that a caller accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Freshness {
+    /// Only the result of a lookup that began after the call.
+    Current,
+    /// Also the last known addresses, if DNS fails or is slow.
+    MayBeStale,
+}
+
 /// The addresses of a host.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Resolved {
@@ -30,8 +39,8 @@ pub(super) struct Resolved {
     pub(super) is_stale: bool,
 }
 
-/// Returns the addresses for `host:port`. If none are known, waits as long as the operating system does.
-pub(super) async fn resolve(addr: &str) -> io::Result<Resolved> {
+/// Returns the addresses for `host:port`. Unless stale addresses are allowed and known, waits as long as the operating system does.
+pub(super) async fn resolve(addr: &str, freshness: Freshness) -> io::Result<Resolved> {
     if let Ok(addr) = addr.parse() {
         return Ok(Resolved { addrs: vec![addr], is_stale: false });
     }
@@ -39,15 +48,16 @@ pub(super) async fn resolve(addr: &str) -> io::Result<Resolved> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid address; use `host:port`"));
     };
     let host = HOSTS.get_or_insert_with(name, || io::Result::Ok(Host::default()))?;
-    let mut resolved = host.resolve(|| spawn_lookup(name.to_owned(), host.clone())).await?;
+    let mut resolved =
+        host.resolve(freshness, |number| spawn_lookup(name.to_owned(), host.clone(), number)).await?;
     resolved.addrs.iter_mut().for_each(|addr| addr.set_port(port));
     Ok(resolved)
 }
 
 /// Looks a host up on a new thread. In the runtime's pool, lookups that hang would delay disk I/O and the end of the program.
-fn spawn_lookup(name: String, host: Host) -> io::Result<()> {
+fn spawn_lookup(name: String, host: Host, number: u64) -> io::Result<()> {
     let spawned = std::thread::Builder::new().name("clusterkit-dns".to_owned()).spawn(move || {
-        if let Some(error) = host.end_lookup(look_up(&name)) {
+        if let Some(error) = host.end_lookup(number, look_up(&name)) {
             tracing::warn!(
                 target: "clusterkit::net", host = name, %error,
                 "could not resolve a host name; using its last known addresses, if there are any; check the DNS servers"
@@ -57,12 +67,13 @@ fn spawn_lookup(name: String, host: Host) -> io::Result<()> {
     spawned.map(drop)
 }
 
-/// Asks the operating system. Fails with `NotFound` only if DNS has responded that the host has no address.
+/// Asks the operating system. Fails with `NotFound` if the name doesn't exist.
 fn look_up(name: &str) -> io::Result<Vec<SocketAddr>> {
     let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
     match dns_lookup::getaddrinfo(Some(name), None, Some(hints)) {
         Ok(found) => Ok(found.flatten().map(|info| info.sockaddr).collect()),
-        Err(error) if matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData) => {
+        // Not for `NoData`, which glibc also returns if the host has no IPv6 address and the query for IPv4 has failed.
+        Err(error) if matches!(error.kind(), LookupErrorKind::NoName) => {
             Err(io::Error::new(io::ErrorKind::NotFound, error))
         }
         // Hides the kind: a DNS server that refuses connections must not look like a dead node.
@@ -81,36 +92,69 @@ struct HostState {
     /// The error of the last lookup, if it failed.
     error: Option<Arc<io::Error>>,
     /// Number of lookups in progress.
-    lookup_count: usize,
+    running_count: usize,
+    /// Sequence number of the latest lookup that has started.
+    started: u64,
+    /// Highest sequence number of a lookup that has ended.
+    ended: u64,
 }
 
 impl Host {
-    /// Starts a lookup unless too many are in progress, and waits for the next one that ends.
-    async fn resolve(&self, start_lookup: impl FnOnce() -> io::Result<()>) -> io::Result<Resolved> {
-        let (mut updates, mut has_room) = (self.0.subscribe(), false);
-        self.0.send_if_modified(|state| {
-            has_room = state.lookup_count < LOOKUPS_PER_HOST_MAX;
-            state.lookup_count += usize::from(has_room);
-            false
-        });
-        if has_room && let Err(error) = start_lookup() {
-            self.end_lookup(Err(error));
-        }
-        let patience = if updates.borrow().addrs.is_empty() { Duration::MAX } else { STALE_AFTER };
-        let is_late = tokio::time::timeout(patience, updates.changed()).await.is_err();
-        let state = updates.borrow();
+    /// Returns the addresses. `start_lookup` gets a sequence number, for [`end_lookup`](Self::end_lookup).
+    async fn resolve(
+        &self,
+        freshness: Freshness,
+        start_lookup: impl FnMut(u64) -> io::Result<()>,
+    ) -> io::Result<Resolved> {
+        let allows_stale = freshness == Freshness::MayBeStale;
+        let is_late = tokio::select! {
+            biased;
+            () = self.refresh(start_lookup) => false,
+            () = async {
+                tokio::time::sleep(STALE_AFTER).await;
+                drop(self.0.subscribe().wait_for(|state| !state.addrs.is_empty()).await);
+            }, if allows_stale => true,
+        };
+        let state = self.0.borrow();
         match &state.error {
-            Some(error) if state.addrs.is_empty() => Err(io::Error::new(error.kind(), Arc::clone(error))),
+            Some(error) if state.addrs.is_empty() || !allows_stale => {
+                Err(io::Error::new(error.kind(), Arc::clone(error)))
+            }
             error => Ok(Resolved { addrs: state.addrs.clone(), is_stale: is_late || error.is_some() }),
         }
     }
 
-    /// Records the result of a lookup. Returns the error if it is the first of a DNS outage.
-    fn end_lookup(&self, result: io::Result<Vec<SocketAddr>>) -> Option<Arc<io::Error>> {
+    /// Waits for the end of a lookup that starts after this call. An earlier lookup may be from before the host moved.
+    async fn refresh(&self, mut start_lookup: impl FnMut(u64) -> io::Result<()>) {
+        let mut updates = self.0.subscribe();
+        let number = updates.borrow().started + 1;
+        while updates.borrow_and_update().ended < number {
+            let mut must_start = false;
+            self.0.send_if_modified(|state| {
+                must_start = state.started < number && state.running_count < LOOKUPS_PER_HOST_MAX;
+                if must_start {
+                    state.started = number;
+                    state.running_count += 1;
+                }
+                false
+            });
+            if must_start && let Err(error) = start_lookup(number) {
+                self.end_lookup(number, Err(error));
+            }
+            updates.changed().await.expect("`self` has the sender");
+        }
+    }
+
+    /// Records the result of a lookup, unless a later one has ended. Returns the error if it is the first of a DNS outage.
+    fn end_lookup(&self, number: u64, result: io::Result<Vec<SocketAddr>>) -> Option<Arc<io::Error>> {
         let is_outage = |error: &Arc<io::Error>| error.kind() != io::ErrorKind::NotFound;
         let mut first_error = None;
         self.0.send_modify(|state| {
-            state.lookup_count -= 1;
+            state.running_count -= 1;
+            if number < state.ended {
+                return;
+            }
+            state.ended = number;
             let was_down = state.error.as_ref().is_some_and(is_outage);
             match result.map_err(Arc::new) {
                 Ok(addrs) => (state.addrs, state.error) = (addrs, None),
@@ -128,7 +172,7 @@ impl Host {
 /// Makes `addr` the last known address of a host whose lookups all hang.
 #[cfg(test)]
 pub(crate) fn insert_stale_host(name: &str, addr: SocketAddr) {
-    let state = HostState { addrs: vec![addr], error: None, lookup_count: LOOKUPS_PER_HOST_MAX };
+    let state = HostState { addrs: vec![addr], running_count: LOOKUPS_PER_HOST_MAX, ..HostState::default() };
     HOSTS.insert(name.to_owned(), Host(watch::Sender::new(state)));
 }
 
@@ -136,6 +180,9 @@ pub(crate) fn insert_stale_host(name: &str, addr: SocketAddr) {
 mod tests {
     use std::io::ErrorKind::{NotFound, Other};
 
+    use futures_util::FutureExt as _;
+
+    use super::Freshness::{Current, MayBeStale};
     use super::*;
 
     fn addrs(number: u8) -> Vec<SocketAddr> {
@@ -156,8 +203,8 @@ mod tests {
             (Err(NotFound), Err(NotFound), false),
             (Err(Other), Err(Other), true),
         ] {
-            let resolved = host.resolve(|| {
-                assert_eq!(host.end_lookup(response.map(addrs).map_err(Into::into)).is_some(), warns);
+            let resolved = host.resolve(MayBeStale, |number| {
+                assert_eq!(host.end_lookup(number, response.map(addrs).map_err(Into::into)).is_some(), warns);
                 Ok(())
             });
             assert_eq!(resolved.await.map_err(|error| error.kind()), expected);
@@ -168,20 +215,43 @@ mod tests {
     async fn slow_lookups_are_limited_and_serve_later_callers() {
         let (host, mut started_count) = (Host::default(), 0);
         for _ in 0..10 {
-            let resolved = host.resolve(|| {
+            let resolved = host.resolve(MayBeStale, |_| {
                 started_count += 1;
                 Ok(())
             });
             assert!(tokio::time::timeout(100 * STALE_AFTER, resolved).await.is_err());
         }
         assert_eq!(started_count, LOOKUPS_PER_HOST_MAX);
-        host.end_lookup(Ok(addrs(1)));
-        assert_eq!(host.resolve(|| Ok(())).await.unwrap(), Resolved { addrs: addrs(1), is_stale: true });
+        host.end_lookup(1, Ok(addrs(1)));
+        assert_eq!(
+            host.resolve(MayBeStale, |_| Ok(())).await.unwrap(),
+            Resolved { addrs: addrs(1), is_stale: true }
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_response_is_neither_current_nor_replaces_a_newer_one() {
+        let host = Host::default();
+        let mut calls = [(); 3].map(|()| Box::pin(host.resolve(MayBeStale, |_| Ok(()))));
+        assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+        let [.., mut third] = calls;
+        host.end_lookup(1, Ok(addrs(1)));
+        assert!((&mut third).now_or_never().is_none(), "it only now has room for its own lookup");
+        host.end_lookup(3, Ok(addrs(3)));
+        host.end_lookup(2, Ok(addrs(2)));
+        assert_eq!(third.await.unwrap(), Resolved { addrs: addrs(3), is_stale: false });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_callers_that_allow_it_get_stale_addresses() {
+        let host = Host(watch::Sender::new(HostState { addrs: addrs(1), ..HostState::default() }));
+        assert!(host.resolve(Current, |_| Err(Other.into())).await.is_err());
+        assert!(tokio::time::timeout(100 * STALE_AFTER, host.resolve(Current, |_| Ok(()))).await.is_err());
     }
 
     #[tokio::test]
     async fn a_name_is_resolved_with_its_port() {
-        assert!(resolve("localhost:7").await.unwrap().addrs.contains(&([127, 0, 0, 1], 7).into()));
-        assert_eq!(resolve("localhost").await.unwrap_err().kind(), io::ErrorKind::InvalidInput);
+        assert!(resolve("localhost:7", Current).await.unwrap().addrs.contains(&([127, 0, 0, 1], 7).into()));
+        assert_eq!(resolve("localhost", Current).await.unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
 }

@@ -8,15 +8,14 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use super::resolver::{Resolved, resolve};
+use super::resolver::{Freshness, Resolved, resolve};
 use super::{BoxFuture, Connection, Listener, Net};
 
 /// Time after which the next address of a host is tried as well (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The TCP network of the machine. Host names are resolved for every connection, so a node can move to
-/// another IP address with the same name. If DNS fails or takes over 250 ms, the last known addresses are used.
-/// Small writes are sent immediately (`TCP_NODELAY`).
+/// another IP address with the same name. Small writes are sent immediately (`TCP_NODELAY`).
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpNet;
 
@@ -30,23 +29,17 @@ impl Net for TcpNet {
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
-        Box::pin(async move {
-            let Resolved { addrs, is_stale } = resolve(addr).await?;
-            match first_success(addrs.into_iter().map(connect)).await {
-                Ok(connection) => Ok(Connection { has_stale_addr: is_stale, ..connection }),
-                // Hides the kind: the node may have moved, so a refusal doesn't prove its death.
-                Err(error) if is_stale => Err(io::Error::other(format!(
-                    "{error} at the last known address; check the node and the DNS servers"
-                ))),
-                Err(error) => Err(error),
-            }
-        })
+        Box::pin(connect_to_host(addr, Freshness::Current))
+    }
+
+    fn connect_allowing_stale<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+        Box::pin(connect_to_host(addr, Freshness::MayBeStale))
     }
 
     /// Looks up the route in the operating system without sending a packet, so the other node does not have
     /// to be running.
     fn local_host_towards<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<String>> {
-        Box::pin(async move { local_host_towards(resolve(addr).await?.addrs).await })
+        Box::pin(async move { local_host_towards(resolve(addr, Freshness::Current).await?.addrs).await })
     }
 }
 
@@ -81,6 +74,18 @@ async fn first_success<T>(
 /// Expands `:7000` to all addresses of the machine.
 fn unabbreviated(addr: &str) -> String {
     if addr.starts_with(':') { format!("0.0.0.0{addr}") } else { addr.to_owned() }
+}
+
+async fn connect_to_host(addr: &str, freshness: Freshness) -> io::Result<Connection> {
+    let Resolved { addrs, is_stale } = resolve(addr, freshness).await?;
+    match first_success(addrs.into_iter().map(connect)).await {
+        Ok(connection) => Ok(Connection { has_stale_addr: is_stale, ..connection }),
+        // Hides the kind: the node may have moved, so a refusal doesn't prove its death.
+        Err(error) if is_stale => Err(io::Error::other(format!(
+            "{error} at the last known address; check the node and the DNS servers"
+        ))),
+        Err(error) => Err(error),
+    }
 }
 
 async fn connect(addr: SocketAddr) -> io::Result<Connection> {

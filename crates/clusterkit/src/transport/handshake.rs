@@ -51,7 +51,7 @@ pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: 
 
 /// Opens a connection, without a handshake.
 pub(super) async fn connect(shared: &Shared, addr: &str) -> Result<Connection, DialError> {
-    let connecting = timeout(CONNECT_TIMEOUT, shared.options.net.connect(addr));
+    let connecting = timeout(CONNECT_TIMEOUT, shared.options.net.connect_allowing_stale(addr));
     Ok(connecting.await.map_err(|_| DialError::TimedOut)??)
 }
 

@@ -84,7 +84,7 @@ pub(super) async fn explain(shared: &Shared, addr: &str, error: DialError) -> Di
     }
     let closed =
         "the TLS handshake was broken off; the node may be busy, have no certificate yet, or be insecure";
-    match shared.options.net.connect(addr).await {
+    match shared.options.net.connect_allowing_stale(addr).await {
         Ok(_) => DialError::Tls(Arc::new(io::Error::other(closed))),
         Err(error) => error.into(),
     }
@@ -119,7 +119,8 @@ impl Transport {
     pub async fn enrol(&self, addr: &str, pin: [u8; 32], body: Bytes, timeout: Duration) -> CallResult {
         let response = tokio::time::timeout(timeout, async {
             let tls = self.shared.options.tls.as_ref().ok_or(DialError::NotClusterKit)?;
-            let connection = tls.connect_pinned(self.shared.options.net.connect(addr).await?, pin).await?;
+            let connection =
+                tls.connect_pinned(self.shared.options.net.connect_allowing_stale(addr).await?, pin).await?;
             let (mut reader, mut writer) = split(connection, FRAME_BYTES_MAX_CONTROL, HELLO_BYTES_MAX);
             writer.send_first(&own_frame(kind::ENROL, None, body.into())).await?;
             Ok(reader.first(timeout).await?.body)
