@@ -104,7 +104,7 @@ class Files(Case):
         drains = objects["Job"]["spec"]["template"]["spec"]["initContainers"]
         self.assertEqual([container["args"][2] for container in drains], ["kv-4", "kv-3"] * 2)
         self.assertEqual(drains[0]["args"][-2:], ["--ca", "/etc/clusterkit/token/ca"])
-        self.assertNotIn("Job", render("replicas=0", "previousReplicas=3"))
+        self.assertNotIn("Job", render("replicas=0", "previousReplicas=3", "recover=null"))
         self.assertRaisesRegex(AssertionError, "stopped cluster", render, "recover.pod=kv-0")
         self.assertRaisesRegex(AssertionError, "such as kv-0", render, "replicas=0", "recover.pod=other-0")
         self.assertRaisesRegex(AssertionError, "no effect", render, "settings.data_dir=/mnt")
@@ -246,9 +246,11 @@ class Containers(Case):
             self.assertEqual(job["volumes"][0]["persistentVolumeClaim"]["claimName"], "data-kv-1")
             output = self.execute("kv-1", "clusterkit", *job["containers"][0]["args"])
             self.assertRegex(output, expected)
+        cluster_id = f'settings.cluster_id="{re.search(expected, output)[1]}"'
+        self.start_pods([1], cluster_id)
         for name in ["kv-0", "kv-2"]:
             shutil.rmtree(self.directory / name / "data/node")
-        self.start_pods([0, 1, 2], f'settings.cluster_id="{re.search(expected, output)[1]}"')
+        self.start_pods([0, 2], cluster_id)
         self.assertEqual(eventually(lambda: self.execute("kv-0", "clusterkit", "kv", "get", "greeting", *token)).strip(), "hello")
 
     def wait_for_probes(self, address, container):

@@ -1,5 +1,5 @@
 {{- /* Runs `clusterkit recover` on the volume of a stopped pod. */}}
-{{- with .Values.recover.pod }}
+{{- with (.Values.recover).pod }}
 {{- if ne (int $.Values.replicas) 0 }}
 {{- fail "recover.pod needs a stopped cluster; set replicas=0, or remove recover.pod if the recovery is done" }}
 {{- end }}
