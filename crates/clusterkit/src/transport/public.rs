@@ -30,6 +30,7 @@ pub async fn fetch_node_addr(net: &dyn Net, addr: &str, patience: Duration) -> O
 }
 
 async fn fetch(net: &dyn Net, addr: &str) -> Result<String, BoxError> {
+    // The node at the returned address is checked when it is greeted.
     let connection = net.connect_allowing_stale(addr).await?;
     // A node answers to its IP address, but may not know the name under which it is a seed.
     let host = connection.peer_addr().to_owned();
