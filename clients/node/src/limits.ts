@@ -23,6 +23,8 @@ export const BATCH_REQUESTS_MAX = 32;
 
 /** Timeout for opening a connection, including the TLS handshake. */
 export const CONNECT_TIMEOUT_MS = 1_000;
+/** Maximum number of concurrent lookups of one host name. With only one, a lost packet would delay all connections. */
+export const LOOKUPS_PER_HOST_MAX = 2;
 /** Time after which an unused connection is closed. */
 export const IDLE_TIMEOUT_MS = 30_000;
 /** Time for the response of one node. Longer than an election, during which the node holds the request. */

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
-use crate::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_TIMEOUT};
+use crate::limits::{ADMIN_CONNECT_TIMEOUT, ADMIN_DNS_TIMEOUT, ADMIN_TIMEOUT};
 use crate::net::{EventStream, Http, PRODUCT, authority, collect, new_request_id, problem, refusal};
 use crate::options::Options;
 
@@ -64,7 +64,7 @@ impl Admin {
         };
         let addr = authority.to_string();
         Ok(Self {
-            http: Http::new(&[url.to_owned()], options, ADMIN_CONNECT_TIMEOUT)?,
+            http: Http::new(&[url.to_owned()], options, ADMIN_CONNECT_TIMEOUT, ADMIN_DNS_TIMEOUT)?,
             addr,
             timeout: ADMIN_TIMEOUT,
         })

@@ -36,6 +36,10 @@ pub(crate) const WORKER_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for opening a connection to the only node that can respond.
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for resolving a host name, 1.5 s. The rest of an attempt suffices to open the connection.
+pub(crate) const DNS_TIMEOUT: Duration = ATTEMPT_TIMEOUT.saturating_sub(CONNECT_TIMEOUT);
+/// Timeout for resolving the name of the only node that can respond, 7 s. Resolvers try their second server after 5 s.
+pub(crate) const ADMIN_DNS_TIMEOUT: Duration = ADMIN_TIMEOUT.saturating_sub(ADMIN_CONNECT_TIMEOUT);
 /// Maximum duration of an administrative request. Nodes wait less than this for the controller.
 pub(crate) const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which an unused connection is closed.

@@ -11,6 +11,7 @@ import { InvalidArgumentError } from "../errors.js";
 import { CONNECT_TIMEOUT_MS, IDLE_TIMEOUT_MS, RESPONSE_BYTES_MAX } from "../limits.js";
 import { isLoopback, parseAddress } from "./address.js";
 import { EventStream } from "./event-stream.js";
+import { lookup } from "./resolver.js";
 
 const USER_AGENT = "clusterkit-node/0.1.0";
 
@@ -50,7 +51,7 @@ export class Transport {
   #isConfidential = false;
 
   constructor({ isTls, ca, idleMax }: { isTls: boolean; ca: Bytes | undefined; idleMax: number }) {
-    const pool = { keepAlive: true, noDelay: true, timeout: IDLE_TIMEOUT_MS, maxFreeSockets: idleMax };
+    const pool = { lookup, keepAlive: true, noDelay: true, timeout: IDLE_TIMEOUT_MS, maxFreeSockets: idleMax };
     const trust = ca === undefined ? {} : { secureContext: createSecureContext({ ca: checkedCertificates(ca) }) };
     this.#agent = isTls ? new https.Agent({ ...pool, ...trust, rejectUnauthorized: true }) : new http.Agent(pool);
     this.#isTls = isTls;

@@ -20,13 +20,14 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::timeout;
 
+use super::resolver::Resolver;
 use crate::error::{AttemptError, Error};
 use crate::limits::{IDLE_TIMEOUT, RESPONSE_BYTES_MAX};
 use crate::options::Options;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Http {
-    connections: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    connections: Client<HttpsConnector<HttpConnector<Resolver>>, Full<Bytes>>,
     pub(crate) scheme: Scheme,
     /// The value of the header `authorization`, which all clones share.
     authorization: Arc<Mutex<Option<HeaderValue>>>,
@@ -36,7 +37,12 @@ pub(crate) struct Http {
 
 impl Http {
     /// Uses TLS if `urls` begin with `https://`, or have no scheme and `options` have credentials.
-    pub(crate) fn new(urls: &[String], options: &Options, connect_timeout: Duration) -> Result<Self, Error> {
+    pub(crate) fn new(
+        urls: &[String],
+        options: &Options,
+        connect_timeout: Duration,
+        dns_timeout: Duration,
+    ) -> Result<Self, Error> {
         let has = |scheme| urls.iter().any(|url| url.trim().starts_with(scheme));
         let is_tls = match (has("http://"), has("https://")) {
             (true, true) => {
@@ -45,7 +51,7 @@ impl Http {
             (false, false) => options.bearer_token.is_some() || options.ca_certificates.is_some(),
             (_, is_tls) => is_tls,
         };
-        let mut connector = HttpConnector::new();
+        let mut connector = HttpConnector::new_with_resolver(Resolver { timeout: dns_timeout });
         connector.set_connect_timeout(Some(connect_timeout));
         connector.set_nodelay(true);
         connector.enforce_http(false);
@@ -205,6 +211,7 @@ mod tests {
         let http = Http::new(
             &["http://127.0.0.1:1".into()],
             &Options::default().bearer_token("ck_secret"),
+            IDLE_TIMEOUT,
             IDLE_TIMEOUT,
         );
         let http = http.expect("valid options");

@@ -8,6 +8,7 @@ mod http;
 mod nodes;
 mod refresher;
 mod reply;
+mod resolver;
 mod retry_budget;
 mod running_call;
 mod sessions;
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::admin::Admin;
 use crate::error::Error;
-use crate::limits::{ADMIN_TIMEOUT, CONNECT_TIMEOUT};
+use crate::limits::{ADMIN_TIMEOUT, CONNECT_TIMEOUT, DNS_TIMEOUT};
 use crate::options::Options;
 use crate::token::Token;
 
@@ -63,7 +64,7 @@ struct ClusterState {
 
 impl Shared {
     pub(crate) async fn connect(seeds: Vec<String>, options: Options) -> Result<Arc<Self>, Error> {
-        let http = Http::new(&seeds, &options, CONNECT_TIMEOUT)?;
+        let http = Http::new(&seeds, &options, CONNECT_TIMEOUT, DNS_TIMEOUT)?;
         let seeds = http::addresses(&seeds)?;
         let started = Instant::now();
         let nodes = Arc::new(Nodes::new(options.requests_per_node_max, started));
