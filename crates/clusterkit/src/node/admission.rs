@@ -100,7 +100,7 @@ async fn is_reachable(shared: &Shared, topology: &Topology, new: &Registration) 
         return true;
     }
     let outcome = shared.transport().probe(&new.node_addr, DIAL_BACK_TIMEOUT).await;
-    matches!(outcome, ProbeOutcome::Answered(identity) if identity.store == new.store)
+    matches!(outcome, ProbeOutcome::Answered(found) | ProbeOutcome::AnsweredAtStaleAddr(found) if found.store == new.store)
 }
 
 /// Checks the existing record under the id of a node that registers. Returns whether the registration `new`
@@ -127,7 +127,9 @@ async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -
             if other { Err(in_use(known)) } else { Ok(true) }
         }
         // A timeout doesn't show whether the old process is alive. Its heartbeats, or their absence, will.
-        ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) if same_store => {
+        ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) | ProbeOutcome::AnsweredAtStaleAddr(_)
+            if same_store =>
+        {
             tracing::warn!(
                 target: "clusterkit::controller", node = %known.id, recorded = %known.node_addr,
                 claimed = %new.node_addr,
@@ -136,7 +138,9 @@ async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -
             );
             Err(JoinResponse::TryAgain)
         }
-        ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) => Err(in_use(known)),
+        ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) | ProbeOutcome::AnsweredAtStaleAddr(_) => {
+            Err(in_use(known))
+        }
         ProbeOutcome::Refused | ProbeOutcome::NotClusterKit | ProbeOutcome::OtherCluster(_) => Ok(true),
     }
 }

@@ -501,7 +501,9 @@ async fn probe(shared: &Shared, node: &Node) -> ProbeOutcome {
         }
         // These outcomes say nothing about the node: for example, its host name can't be resolved, or this
         // machine has no free file descriptors.
-        transport::ProbeOutcome::TimedOut | transport::ProbeOutcome::Unreachable(_) => ProbeOutcome::TimedOut,
+        transport::ProbeOutcome::AnsweredAtStaleAddr(_)
+        | transport::ProbeOutcome::TimedOut
+        | transport::ProbeOutcome::Unreachable(_) => ProbeOutcome::TimedOut,
         // Nothing listens at the address, or another process does: the expected process is dead.
         transport::ProbeOutcome::Refused
         | transport::ProbeOutcome::Answered(_)

@@ -22,6 +22,9 @@ pub enum ProbeOutcome {
     /// A living node, of this node's cluster or without one. It may currently refuse connections from this
     /// node, for example because it has too many.
     Answered(Identity),
+    /// A living node at the last known address of a host whose name DNS didn't resolve. The host may have moved, so this
+    /// says nothing about any other process.
+    AnsweredAtStaleAddr(Identity),
     /// Something other than a ClusterKit node.
     NotClusterKit,
     /// A node of another cluster.
@@ -68,11 +71,11 @@ async fn probe(shared: &Shared, addr: &str) -> Result<ProbeOutcome, DialError> {
             }
             Err(error) => error.into(),
         };
-    // The node may be alive at a new address, so another process at its last known address proves nothing.
-    if has_stale_addr && !matches!(&outcome, ProbeOutcome::Answered(found) if found.node_addr == addr) {
-        return Ok(ProbeOutcome::Unreachable(io::ErrorKind::Other));
-    }
-    Ok(outcome)
+    Ok(match outcome {
+        _ if !has_stale_addr => outcome,
+        ProbeOutcome::Answered(identity) => ProbeOutcome::AnsweredAtStaleAddr(identity),
+        _ => ProbeOutcome::Unreachable(io::ErrorKind::Other),
+    })
 }
 
 /// Best effort: the result of the probe is already known.

@@ -64,17 +64,19 @@ fn stale_name(addr: &str) -> String {
 async fn a_node_is_reached_during_a_dns_outage() {
     let (a, b) = (tcp_node("a").await, tcp_node("b").await);
     let target = Target { addr: stale_name(b.transport.local_addr()), node: Some(name("b")) };
-    b.identity.send_modify(|identity| identity.node_addr.clone_from(&target.addr));
     assert_echo(a.transport.call(&target, TrafficClass::Data, kinds::ECHO, "hello".into(), MINUTE).await);
-    assert_matches!(a.transport.probe(&target.addr, MINUTE).await, ProbeOutcome::Answered(_));
 }
 
 #[tokio::test]
 async fn a_stale_address_does_not_prove_that_a_node_is_dead() {
-    let (a, other_node) = (tcp_node("a").await, tcp_node("c").await);
+    let (a, replaced) = (tcp_node("a").await, tcp_node("b").await);
+    let addr = stale_name(replaced.transport.local_addr());
+    replaced.identity.send_modify(|identity| identity.node_addr.clone_from(&addr));
+    assert_matches!(a.transport.probe(&addr, MINUTE).await, ProbeOutcome::AnsweredAtStaleAddr(_));
+    replaced.identity.send_modify(|identity| identity.cluster = Some(ClusterId(2)));
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    for addr in [other_node.transport.local_addr(), &closed.local_addr().unwrap().to_string()] {
+    for addr in [replaced.transport.local_addr(), &closed.local_addr().unwrap().to_string()] {
         assert_matches!(a.transport.probe(&stale_name(addr), MINUTE).await, ProbeOutcome::Unreachable(_));
     }
 }
