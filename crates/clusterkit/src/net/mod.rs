@@ -56,7 +56,8 @@ pub trait Net: Send + Sync + fmt::Debug + 'static {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>>;
 
     /// Like [`connect`](Self::connect), but may use the last known addresses of the host if DNS fails or is slow. The caller
-    /// must check which node answers. If your network wraps another one, forward this method too.
+    /// must check which node answers. If your network wraps another one, forward this method only if you return its
+    /// connections unchanged. [`Connection::new`] drops the mark of a stale address, so a live node could count as dead.
     fn connect_allowing_stale<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         self.connect(addr)
     }
