@@ -30,7 +30,7 @@
 //! all replicas.
 
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::http::{Method, StatusCode, Uri};
@@ -124,19 +124,19 @@ struct Cached {
 }
 
 impl Cached {
-    fn new(value: String, ttl: u64) -> Self {
-        Self { value, expires_at: now().saturating_add(ttl.saturating_mul(1_000)) }
+    fn new(node: &Node, value: String, ttl: u64) -> Self {
+        Self { value, expires_at: now(node).saturating_add(ttl.saturating_mul(1_000)) }
     }
 
     /// Parses a stored entry; returns `None` if it has expired.
-    fn living(text: &str) -> Option<Self> {
-        serde_json::from_str(text).ok().filter(|cached: &Self| cached.expires_at > now())
+    fn living(node: &Node, text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok().filter(|cached: &Self| cached.expires_at > now(node))
     }
 }
 
-fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+/// Returns the time of the cluster. With its own clock, a leader whose clock is ahead would delete live entries.
+fn now(node: &Node) -> u64 {
+    node.ck.protocol().cluster_time().0
 }
 
 #[derive(Debug, Deserialize)]
@@ -156,7 +156,7 @@ async fn set(State(node): State<Node>, uri: Uri, Query(ask): Query<Set>) -> Resp
         Route::Local(lease) => lease,
         route => return redirect_to_leader(&route, &uri),
     };
-    let cached = Cached::new(ask.value, ask.ttl.unwrap_or(TTL_DEFAULT));
+    let cached = Cached::new(&node, ask.value, ask.ttl.unwrap_or(TTL_DEFAULT));
     let text = serde_json::to_string(&cached).expect("text and numbers are JSON");
     match node.leader.write_behind(&lease, &ask.key, Change::Set(text)).await {
         Ok(_) => Json(json!({ "key": ask.key, "expires_at": cached.expires_at })).into_response(),
@@ -174,7 +174,7 @@ async fn read(State(node): State<Node>, uri: Uri, Query(ask): Query<Key>) -> Res
     if !lease.is_valid() {
         return service_unavailable("the lease ended during the read");
     }
-    match text.and_then(|text| Cached::living(&text)) {
+    match text.and_then(|text| Cached::living(&node, &text)) {
         Some(Cached { value, expires_at }) => {
             Json(json!({ "key": ask.key, "value": value, "expires_at": expires_at })).into_response()
         }
@@ -223,7 +223,7 @@ async fn sweep(node: Node) {
     loop {
         sleep(SWEEP_PAUSE).await;
         for lease in leases(&node) {
-            drop(delete_where(&node, &lease, SWEEP_MAX, |text| Cached::living(text).is_none()).await);
+            drop(delete_where(&node, &lease, SWEEP_MAX, |text| Cached::living(&node, text).is_none()).await);
         }
     }
 }

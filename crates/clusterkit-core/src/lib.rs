@@ -12,6 +12,7 @@
 //! | [`control`] | what a control-plane command changes, and which commands the controller proposes next |
 //! | [`access`] | which users and nodes may use the cluster |
 //! | [`member`] | which nodes are alive, suspect or dead |
+//! | [`cluster_clock`] | which wall-clock time counts if the clocks of nodes differ |
 //! | [`forming`] | which nodes form a cluster |
 //! | [`handoff`] | which hook of which partition a node calls next |
 //! | [`replica`] | what a node does with its replicas |
@@ -22,6 +23,7 @@
 extern crate alloc;
 
 pub mod access;
+pub mod cluster_clock;
 pub mod control;
 pub mod forming;
 pub mod handoff;

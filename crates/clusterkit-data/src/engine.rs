@@ -370,7 +370,7 @@ impl Engine {
     }
 
     fn time(&self) -> (Instant, u64) {
-        (self.shared.clock.now(), self.shared.clock.wall().0)
+        (self.shared.clock.now(), self.shared.wall_ms())
     }
 }
 
@@ -757,7 +757,7 @@ impl Engine {
                     self.clock_warned_at = Some(now);
                     tracing::warn!(
                         target: "clusterkit::data", %partition, behind_ms,
-                        "the wall clock of this node is behind the time of the partition's log; expiry uses the time of the log, so no data is lost, but check the time synchronization of all machines"
+                        "the time of the partition's log is ahead of the wall clocks; if an earlier leader's time was ahead, data may have expired early; check the time synchronization of all machines"
                     );
                 }
             }

@@ -260,7 +260,7 @@ impl<'a> Router<'a> {
         timeout: Duration,
     ) -> Attempt<WriteResponse, WriteError> {
         let (reply, received) = oneshot::channel();
-        let write = Write { entry, ack, wall_ms: self.shared.clock.wall().0 };
+        let write = Write { entry, ack, wall_ms: self.shared.wall_ms() };
         // If the inbox is full, the write fails at once: it would wait in vain.
         match self.shared.shards.inputs(partition).try_send(Input::Propose { partition, write, reply }) {
             Ok(()) => {}

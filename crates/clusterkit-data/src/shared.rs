@@ -107,6 +107,11 @@ impl Shared {
         response.await.ok()
     }
 
+    /// Returns the wall-clock time that the timestamps of records follow, in milliseconds since 1970 (rule W3).
+    pub(crate) fn wall_ms(&self) -> u64 {
+        self.node.get().map_or_else(|| self.clock.wall(), |node| node.protocol().cluster_time()).0
+    }
+
     /// Waits for a duration that begins with this call.
     pub(crate) fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
         self.clock.sleep_until(self.clock.now() + time)

@@ -15,6 +15,7 @@ use super::{ClusterKit, NotAdopted, Route};
 use crate::error::{ChangeError, StartError};
 use crate::events::{ClusterEvent, EventId, Events};
 use crate::messages::{self, Lane, MessageError};
+use crate::net::WallTime;
 use crate::node::message::kind;
 use crate::node::{Phase, StartWait};
 use crate::status::{ControlPlaneStatus, Stats, Status};
@@ -83,6 +84,16 @@ impl Protocol<'_> {
         self.ck.shared.stop.cancel();
         // The reason for the stop does not matter here.
         drop(self.ck.stopped().await);
+    }
+
+    /// Returns the median of the wall clocks of this node and the voters, or this node's wall clock if that is within a
+    /// second of the median. Use it to expire data: a minority of wrong clocks doesn't change it.
+    ///
+    /// The call doesn't use the network: the node asks the voters while it starts, and then every 10 s. Only voters that
+    /// have responded count, and of two clocks the earlier one. Like a wall clock, the time can jump in both directions.
+    #[must_use]
+    pub fn cluster_time(self) -> WallTime {
+        self.ck.shared.cluster_time()
     }
 
     /// Returns the id of this node's data directory.

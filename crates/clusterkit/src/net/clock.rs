@@ -16,8 +16,8 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// expire in time.
     fn now(&self) -> Instant;
 
-    /// Returns the wall-clock time, which can jump. Use it for display and for timestamps in log entries,
-    /// never to measure durations.
+    /// Returns the wall-clock time, which can jump. Never use it to measure durations. For expiry, prefer
+    /// [`cluster_time`](crate::Protocol::cluster_time).
     fn wall(&self) -> WallTime;
 
     /// Completes at `deadline` or shortly after, or immediately if `deadline` has passed.

@@ -11,7 +11,7 @@ use clusterkit_core::limits::VOTERS_MAX;
 use clusterkit_core::topology::{MembershipStage, Topology};
 use clusterkit_wire::hello;
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -27,7 +27,7 @@ use super::replica_reports::ReplicaReports;
 use super::search;
 use super::shared::{Counters, Phase, Shared, StageView, StopReason};
 use super::stages::{self, StageRunner};
-use super::{agent, campaign, register, service::NodeService, starting, stop};
+use super::{agent, campaign, clocks, register, service::NodeService, starting, stop};
 use crate::builder::{EarlierRun, OpenStorage, Settings};
 use crate::coordinator::raft::{AddressBook, ELECTION_TIMEOUT_MAX, RaftGroup};
 use crate::error::{DataDirError, StartError};
@@ -181,6 +181,7 @@ fn share(
         controller_inbox,
         last_known: OnceLock::new(),
         contacts: Mutex::default(),
+        cluster_clock: RwLock::default(),
         controller_term: AtomicU64::new(0),
         has_served: AtomicBool::new(false),
         awaits_rejoin: AtomicBool::new(false),
@@ -310,10 +311,13 @@ async fn become_member(
     spawn_vital(shared, control);
     spawn_vital(shared, publish(Arc::clone(shared), raft.clone()));
     shared.spawn(campaign::run(Arc::clone(shared), raft.clone()));
+    let clocks = clocks::run(Arc::clone(shared), raft.clone());
+    shared.spawn(shared.stop.clone().run_until_cancelled_owned(clocks).map(drop));
     let incarnation = tokio::select! {
         incarnation = enter(shared) => incarnation?,
         failure = raft.failed() => return Err(failure.into()),
     };
+    clocks::check_at_start(shared, &raft.view()).await;
     start_agent(shared, data_dir, inboxes.agent)?;
     shared.phase.send_replace(Phase::Ready);
     shared.spawn(starting::end_start(Arc::clone(shared)));

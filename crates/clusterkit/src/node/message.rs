@@ -84,6 +84,8 @@ pub(crate) mod kind {
     /// Asks the controller for the version of the cluster's users and tokens, without a body. Sent before a node
     /// refuses a token that it doesn't know.
     pub(crate) const ACCESS_VERSION: u8 = 21;
+    /// Asks a voter for its wall clock, without a body. The response is in milliseconds since 1970.
+    pub(crate) const WALL_CLOCK: u8 = 22;
 }
 
 /// Codes of error responses.

@@ -4,6 +4,7 @@ mod access;
 mod admission;
 mod agent;
 mod campaign;
+mod clocks;
 mod cluster;
 mod controller;
 mod heartbeat_schedule;

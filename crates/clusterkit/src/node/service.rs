@@ -90,6 +90,7 @@ async fn serve(shared: &Arc<Shared>, peer: &Peer, message_kind: u8, body: &[u8])
         kind::RUN_STATUS => Ok(message::encode(&authoritative_run_status(shared, &decode(body)?))),
         kind::AUTHORITY => Ok(message::encode(&shared.authority_in_use.load(Ordering::Relaxed))),
         kind::ACCESS_VERSION => Ok(message::encode(&shared.latest_access_version().await)),
+        kind::WALL_CLOCK => Ok(message::encode(&shared.settings.clock.wall().0)),
         kind::REPORTS => to_controller(shared, ControllerInput::Reports(decode_some(body)?)),
         kind::ADOPTED => adopted(shared, decode(body)?).await,
         kind::COPY => Ok(message::encode(&copy_counts(shared, peer, decode(body)?))),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::access::Access;
+use clusterkit_core::cluster_clock::ClusterClock;
 use clusterkit_core::control::{Applied, Command, DrainBlocker, Registration, drain_blocker};
 use clusterkit_core::forming::{Candidate, Greeting};
 use clusterkit_core::handoff::{self, StageStatus};
@@ -18,7 +19,7 @@ use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{MembershipStage, Node, Topology};
 use clusterkit_wire::hello::{Identity, TrafficClass};
 use futures_util::FutureExt as _;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -107,6 +108,7 @@ pub(crate) struct Shared {
     /// has been looking for the others.
     pub(crate) last_known: OnceLock<(Arc<Topology>, Instant)>,
     pub(crate) contacts: Mutex<Contacts>,
+    pub(crate) cluster_clock: RwLock<ClusterClock>,
     /// Raft term in which this node acts as controller: it leads the control plane and has applied all
     /// earlier entries. 0 if it doesn't.
     pub(crate) controller_term: AtomicU64,
