@@ -187,8 +187,10 @@ async fn create_token(
         None => joins.as_ref().map(|_| JOIN_TOKEN_LIFETIME),
     };
     let text = new_token(joins.as_ref())?;
-    let created_at = api.ck.shared().settings.clock.wall().0;
-    let expires_at = lifetime.map(|lifetime| created_at.saturating_add(millis(lifetime)));
+    let now = api.ck.shared().settings.clock.wall().0;
+    let expires_at = lifetime.map(|lifetime| now.saturating_add(millis(lifetime)));
+    // The change deletes all tokens that have expired by `created_at`, so a clock that is ahead must not set it.
+    let created_at = now.min(api.ck.shared().cluster_time().0);
     let hash = hash_token(text.as_bytes());
     let token = Token { purpose, created_at, expires_at };
     let (info, summary) =

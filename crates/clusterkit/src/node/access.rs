@@ -53,6 +53,8 @@ pub(super) struct AccessTask {
     file: StoredRecord<Arc<Access>>,
     /// When the certificate of this node was issued, in milliseconds since 1970.
     issued_at: u64,
+    /// The adopted directory lacks the tokens that had expired at this time, in milliseconds since 1970.
+    adopted_at: u64,
     /// True if the file lacks the adopted version.
     unsaved: bool,
     /// Version in the file at the start. The adopted version can be lower if it is of another cluster.
@@ -79,6 +81,7 @@ impl AccessTask {
             tls,
             file,
             issued_at: 0,
+            adopted_at: 0,
             unsaved: false,
             version_at_start: access.version,
         };
@@ -198,7 +201,8 @@ impl AccessTask {
         let known = self.shared.directory();
         let renewed =
             if access.authorities == known.access.authorities { Ok(()) } else { self.renew(&access) };
-        self.shared.directory.send_replace(Arc::new(known.succeed(access, self.now())));
+        self.adopted_at = self.now();
+        self.shared.directory.send_replace(Arc::new(known.succeed(access, self.adopted_at)));
         renewed
     }
 
@@ -216,10 +220,10 @@ impl AccessTask {
     /// Removes expired tokens, and renews the node's certificate when it is due.
     fn maintain(&mut self) -> Result<(), BoxError> {
         let (directory, now) = (self.shared.directory(), self.now());
-        if directory.next_expiry().is_some_and(|expires_at| expires_at <= now) {
+        // Both checks also notice a clock that was set back.
+        if !(self.adopted_at..directory.next_expiry().unwrap_or(u64::MAX)).contains(&now) {
             self.adopt(Arc::clone(&directory.access))?;
         }
-        // The clock may also have been set back.
         if !(self.issued_at..self.renewal_at()).contains(&now) {
             self.renew(&directory.access)?;
         }

@@ -5,14 +5,18 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::{Request, StatusCode};
+use clusterkit::net::{BoxFuture, Clock, WallTime};
 use clusterkit::security::{CertificateFiles, JoinToken, Security};
-use clusterkit::testing::{Cluster, PATIENCE};
+use clusterkit::testing::{Cluster, PATIENCE, SimDisk};
 use clusterkit::{Builder, ClusterKit, ControllerConfig, StartError};
+use clusterkit_core::time::Instant;
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use rcgen::{
@@ -229,6 +233,68 @@ async fn tokens_are_used_up_or_expire_and_members_renew_their_certificates() {
     for token in [Some(&once), None] {
         cluster.0.kill(4).await;
         cluster.start(4, token).await.unwrap();
+    }
+}
+
+/// A clock whose wall-clock time is ahead by a number of hours.
+#[derive(Debug)]
+struct ClockAhead(Arc<dyn Clock>, AtomicU64);
+
+impl Clock for ClockAhead {
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime(self.0.wall().0 + self.1.load(Ordering::Relaxed) * 3_600_000)
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'static, ()> {
+        self.0.sleep_until(deadline)
+    }
+}
+
+/// Founds a cluster, and creates a token for an hour. Then sets the clock of node 1 two hours ahead.
+async fn cluster_with_wrong_clock(nodes: u32) -> (Secure, String, Arc<ClockAhead>) {
+    let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
+    let security = Security::default().join_token(founding.clone());
+    let found = |builder: Builder| builder.partitions(2).security(security.clone()).expect(nodes);
+    let clock = Arc::new(ClockAhead(cluster.clock(), AtomicU64::new(0)));
+    let (net, disk) = (Arc::new(cluster.net().host("node-1")), Arc::new(SimDisk::new()));
+    cluster.launch([1], |builder| found(builder.environment(clock.clone(), net.clone(), disk.clone()))).await;
+    cluster.launch(2..=nodes, found).await;
+    cluster.ready(1).await.unwrap();
+    assert_eq!(status_with_token(cluster.node(1), founding.reveal()).await, StatusCode::OK);
+    let cluster = Secure(cluster, founding);
+    let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder", "ttl": "1h" })).await;
+    clock.1.store(2, Ordering::Relaxed);
+    (cluster, created["token"].as_str().unwrap_or_else(|| panic!("{created}")).to_owned(), clock)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_clock_is_ahead_deletes_no_valid_token() {
+    let (cluster, token, _) = cluster_with_wrong_clock(3).await;
+    // A new token removes the expired ones.
+    cluster.join_token("join").await;
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    for node in [2, 3] {
+        assert_eq!(status_with_token(cluster.0.node(node), &token).await, StatusCode::OK, "node {node}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_earlier_clock_of_another_node_does_not_prolong_a_token() {
+    let (cluster, token, _) = cluster_with_wrong_clock(2).await;
+    assert_eq!(status_with_token(cluster.0.node(1), &token).await, StatusCode::UNAUTHORIZED);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_is_valid_again_after_the_clock_was_corrected() {
+    let (cluster, token, clock) = cluster_with_wrong_clock(1).await;
+    for (hours, expect) in [(2, StatusCode::UNAUTHORIZED), (0, StatusCode::OK)] {
+        clock.1.store(hours, Ordering::Relaxed);
+        sleep(Duration::from_secs(61)).await; // tidy: the clock is paused
+        assert_eq!(status_with_token(cluster.0.node(1), &token).await, expect, "{hours} hours ahead");
     }
 }
 
