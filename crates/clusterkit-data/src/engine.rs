@@ -749,6 +749,14 @@ impl Engine {
                 tracing::error!(target: "clusterkit::data", %partition, "a replica is damaged; it will be copied from another node, if one has it; check the disk");
                 self.node.protocol().report_damaged(partition, uid);
             }
+            Alarm::CommittedRecordsLost => tracing::error!(
+                target: "clusterkit::data", %partition,
+                "acknowledged writes are lost, because the partition has continued from an outdated replica; check whether a data directory was restored from a copy, and write the data again"
+            ),
+            Alarm::LeaderOutdated { follower } => tracing::error!(
+                target: "clusterkit::data", %partition, %follower,
+                "this leader lacks acknowledged writes that a follower has, and steps down; unless its data directory was restored from a copy, check that its disk keeps synced writes"
+            ),
             Alarm::ClockBehind { behind_ms } => {
                 // All partitions that this node starts to lead at the same time raise this alarm.
                 let now = self.shared.clock.now();

@@ -413,4 +413,11 @@ pub enum Alarm {
     /// Data that the replica must have is missing or wrong. The replica serves nothing and has to be
     /// replaced.
     Damaged,
+    /// The partition has continued without committed records of this follower (rule D5). `Damaged` follows.
+    CommittedRecordsLost,
+    /// This leader lacks committed records (rule D5). `Damaged` follows.
+    LeaderOutdated {
+        /// A node that has the records.
+        follower: NodeId,
+    },
 }

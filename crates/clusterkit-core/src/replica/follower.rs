@@ -148,10 +148,16 @@ impl Replica {
         if self.phase().is_none() || !is_current && !unchecked {
             return;
         }
+        let is_before_index = epoch == Epoch(0) && end > 0;
         let (_, own) = self.log.epochs.end_of(epoch, self.log.end);
         let end = own.min(end);
         if end < self.commit && !unchecked {
-            return self.become_damaged();
+            let commit_epoch = self.log.epochs.before(self.commit);
+            if is_before_index || self.record.unclean > Some(commit_epoch) {
+                return self.become_damaged();
+            }
+            // Rule D5. The next `Attach` repeats the exchange.
+            return self.send_to_leader(cx, ReplicaMessageBody::Conflict { commit_epoch });
         }
         if end < self.log.end {
             self.cut(end);

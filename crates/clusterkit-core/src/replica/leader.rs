@@ -261,6 +261,15 @@ impl Replica {
         }
     }
 
+    /// Handles the report of a follower that this leader lacks committed records, up to one of `commit_epoch` (rule D5).
+    pub(super) fn handle_conflict(&mut self, from: &Peer<'_>, commit_epoch: Epoch) {
+        if self.log.epochs.before(self.commit) > commit_epoch {
+            return self.send(from, ReplicaMessageBody::Superseded);
+        }
+        self.raise_alarm(Alarm::LeaderOutdated { follower: from.node.clone() });
+        self.become_damaged();
+    }
+
     pub(super) fn send_records(&mut self, cx: &Context<'_>, to: &NodeId, start: u64, records: Vec<Record>) {
         let (previous_epoch, commit) = (self.log.epochs.before(start), self.commit);
         let Some(progress) = self.progress(to) else { return };

@@ -127,6 +127,13 @@ pub enum ReplicaMessageBody {
     /// From any node: the epoch of the receiver's message has ended. `epoch` of this message is the current
     /// epoch.
     Fenced,
+    /// From the follower, in response to `Diverge`: the leader lacks committed records (rule D5).
+    Conflict {
+        /// Epoch of the last record that the follower knows to be committed.
+        commit_epoch: Epoch,
+    },
+    /// From the leader, in response to `Conflict`: the leader has newer committed records, so the follower is replaced.
+    Superseded,
 }
 
 /// Header of a snapshot. Sent before the state and checked before the state is installed.

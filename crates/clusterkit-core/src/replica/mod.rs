@@ -387,6 +387,13 @@ impl Replica {
             ReplicaMessageBody::Diverge { epoch, end, log_end, last_epoch } if of_me => {
                 self.handle_diverge(cx, epoch, end, log_end, last_epoch);
             }
+            ReplicaMessageBody::Conflict { commit_epoch } if of_peer && self.leader().is_some() => {
+                self.handle_conflict(&peer, commit_epoch);
+            }
+            ReplicaMessageBody::Superseded if of_me && !self.damaged => {
+                self.raise_alarm(Alarm::CommittedRecordsLost);
+                self.become_damaged();
+            }
             // Confirms that this replica still follows the leader (rule L5).
             ReplicaMessageBody::Barrier { round } if !self.damaged => {
                 self.send(&peer, ReplicaMessageBody::BarrierAck { round });

@@ -646,6 +646,48 @@ fn a_damaged_replica_serves_nothing_and_does_not_lead() {
     assert_eq!(lab.status("a").role, RoleStatus::Idle);
 }
 
+/// Commits "x" on a and b. Then elects b, whose disk was set back to `count` records. Node a is cut off.
+fn with_outdated_leader(count: usize) -> TestCluster {
+    let mut lab = TestCluster::led_by("a", &["a", "b"]);
+    lab.write("a", "x", Ack::InSync);
+    lab.settle();
+    lab.cut("a");
+    lab.restore("b", count);
+    lab.elect("b", "a");
+    lab
+}
+
+/// Reconnects node a, and returns whether a and b are damaged afterwards.
+fn damaged_after_attach(lab: &mut TestCluster) -> [bool; 2] {
+    lab.join("a");
+    lab.pass(3_000);
+    ["a", "b"].map(|name| lab.status(name).damaged)
+}
+
+#[test]
+fn a_leader_that_lacks_committed_records_gives_way_to_its_follower() {
+    for count in [0, 1] {
+        let mut lab = with_outdated_leader(count);
+        assert_eq!(damaged_after_attach(&mut lab), [false, true]);
+        lab.assert_state(&["a"], &["x"]);
+    }
+}
+
+#[test]
+fn an_outdated_leader_that_has_committed_since_stays() {
+    let mut lab = with_outdated_leader(1);
+    lab.record(|record| (record.in_sync, record.min_in_sync) = ([node("b")].into(), 1));
+    lab.pass(1_000);
+    assert_eq!(damaged_after_attach(&mut lab), [true, false]);
+}
+
+#[test]
+fn records_that_an_operator_gave_up_do_not_depose_the_leader() {
+    let mut lab = with_outdated_leader(1);
+    lab.record(|record| record.unclean = Some(record.epoch));
+    assert_eq!(damaged_after_attach(&mut lab), [true, false]);
+}
+
 #[test]
 fn a_refused_write_does_not_delay_an_expired_timeout() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);

@@ -62,6 +62,8 @@ fn bodies() -> impl Strategy<Value = ReplicaMessageBody> {
             .prop_map(|(log_end, epoch)| ReplicaMessageBody::Attach { log_end, last_epoch: Epoch(epoch) }),
         any::<u64>().prop_map(|round| ReplicaMessageBody::Barrier { round }),
         Just(ReplicaMessageBody::Fenced),
+        any::<u64>().prop_map(|epoch| ReplicaMessageBody::Conflict { commit_epoch: Epoch(epoch) }),
+        Just(ReplicaMessageBody::Superseded),
     ]
 }
 

@@ -454,6 +454,15 @@ impl World {
                 self.cover(Step::Barrier);
             }
             ReplicaMessageBody::Fenced => self.cover(Step::Fenced),
+            // No simulated fault makes a disk lose records unnoticed, so rule D5 must never apply.
+            ReplicaMessageBody::Conflict { .. } | ReplicaMessageBody::Superseded => {
+                self.violate("I4", Some(message.partition), || {
+                    format!(
+                        "a follower has committed records that the leader of epoch {} lacks",
+                        message.epoch
+                    )
+                });
+            }
         }
     }
 

@@ -28,6 +28,11 @@ fn formed(copies: u32) -> Cluster<Node> {
         start(seat.data(), seat.builder().partitions(PARTITIONS).replication_factor(copies))
     });
     cluster.form(5);
+    write_all(&mut cluster);
+    cluster
+}
+
+fn write_all(cluster: &mut Cluster<Node>) {
     let written = cluster.run_on(1, |node| async move {
         for key in 0..KEYS {
             let write = Write::put(format!("key-{key}"), format!("value-{key}"));
@@ -35,7 +40,6 @@ fn formed(copies: u32) -> Cluster<Node> {
         }
     });
     written.unwrap();
-    cluster
 }
 
 /// Returns how many keys can be read, and how many are reported as missing.
@@ -204,4 +208,24 @@ fn a_survivor_continues_in_a_new_cluster_when_the_majority_is_lost() {
     cluster.wait_until_up(2);
     cluster.wait_until("the node is a member of the new cluster", |cluster| members(cluster) == 2);
     assert_eq!(read_all(&mut cluster, 2, PATIENCE), (KEYS, 0));
+}
+
+#[test]
+fn an_old_copy_of_one_disk_does_not_overwrite_the_others_after_an_outage() {
+    for restored in [1, 2] {
+        let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(6)));
+        cluster.form(3);
+        cluster.run_for(Duration::from_secs(1));
+        let copy = cluster.disk(restored).fork();
+        copy.kill();
+        write_all(&mut cluster);
+        // Replicas note their commit offsets at checkpoints.
+        cluster.run_for(Duration::from_secs(7));
+        (1..=3).for_each(|number| cluster.kill(number));
+        cluster.exchange_disk(restored, copy);
+        (1..=2).for_each(|number| cluster.start(number));
+        cluster.run_for(Duration::from_secs(5));
+        cluster.form(3);
+        assert_eq!(read_all(&mut cluster, 3, PATIENCE), (KEYS, 0), "node {restored} was restored");
+    }
 }

@@ -231,6 +231,12 @@ impl TestCluster {
         self.register_again(name);
     }
 
+    /// Restarts a node with an old copy of its disk, whose log has only `count` records.
+    pub(super) fn restore(&mut self, name: &str, count: usize) {
+        self.machine(name).log.truncate(count);
+        self.restart(name);
+    }
+
     /// Registers a new run of a node, without ending its process.
     pub(super) fn register_again(&mut self, name: &str) {
         let mut record = self.topology.nodes[&node(name)].as_ref().clone();
