@@ -432,7 +432,7 @@ impl HookScheduler {
             return;
         }
         let stage = call.stage();
-        self.begin_attempt(now, partition, call);
+        self.begin_attempt(now, partition, call.clone());
         let stages = &self.replicas[&partition];
         let due = stages.attempt.as_ref().is_some_and(|attempt| attempt.is_due(now));
         if !due || (self.stopping && !stage.is_urgent()) {
@@ -449,7 +449,8 @@ impl HookScheduler {
         let stages = self.replicas.get_mut(&partition).expect("a stage belongs to a replica");
         let attempt = stages.attempt.as_mut().expect("the caller has begun the stage");
         attempt.start(now, token, &self.config);
-        let call = attempt.call.clone();
+        // A repeated copy is based on the latest version of the record.
+        attempt.call.clone_from(&call);
         stages.begin(&call);
         self.running.insert(token, partition);
         self.actions.push_back(HookAction::Run { token, call });

@@ -458,6 +458,19 @@ fn a_newer_epoch_cancels_an_activation_and_no_lease_opens_for_the_old_one() {
 }
 
 #[test]
+fn a_repeated_catch_up_gets_the_latest_version_of_the_record() {
+    let mut world = World::learning();
+    assert_eq!(world.answer(3, Outcome::Deferred(Duration::from_secs(1))), NOTHING);
+    assert_eq!(world.learn(|_| ()), NOTHING);
+    world.stages.handle_timeout(world.now + Duration::from_secs(1));
+    let Some(HookAction::Run { call: HookCall::CatchUp { version, .. }, .. }) = world.stages.poll_action()
+    else {
+        panic!("the hook was not called again");
+    };
+    assert_eq!(version, world.record.version);
+}
+
+#[test]
 fn a_deferral_is_honoured_up_to_the_longest_pause() {
     let mut world = World::learning();
     assert_eq!(world.answer(3, Outcome::Deferred(Duration::from_secs(3_600))), NOTHING);

@@ -54,7 +54,8 @@ impl Migration {
     /// progress of the hook. If no single replica has all data, copy from several replicas, in sequence or
     /// concurrently.
     ///
-    /// The copy has the entries that the source returns, even if the source is out of sync or loses data meanwhile. If
+    /// If the source falls out of sync meanwhile, the copy fails as [outdated](CopyError::is_outdated). A source that was out
+    /// of sync from the start sends the entries that it has, until the partition's record changes. If
     /// you use [`replicate`](crate::Permit::replicate), copy from the leader: a follower may lack a write in progress.
     ///
     /// # Errors

@@ -28,8 +28,8 @@ pub enum CopyError {
 }
 
 impl CopyError {
-    /// Returns true if the leader or the replicas of the partition have changed since the copy began. If the
-    /// copy is still needed, start it again with the new topology.
+    /// Returns true if the leader or the replicas of the partition have changed since the copy began, or the source has
+    /// fallen out of sync. If the copy is still needed, start it again with the new topology.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         matches!(self, Self::Remote(status) if status.code() == Code::Aborted)

@@ -1,7 +1,7 @@
 //! Ties each copy to a version of the partition's record, and checks whether the copy is still valid.
 
 use clusterkit_core::id::{ClusterId, Epoch, Incarnation, NodeId, PartitionId, PartitionVersion, ReplicaUid};
-use clusterkit_core::topology::Topology;
+use clusterkit_core::topology::{Partition, Topology};
 use clusterkit_wire::grpc::migration::v1;
 use tonic::Status;
 
@@ -125,6 +125,21 @@ impl Fence {
             self.cluster
         );
         Err(Status::failed_precondition(message))
+    }
+
+    /// Checks like [`check`](Self::check), and that the source can't have lost data since the named version of the record.
+    /// A follower can lose its data without a new epoch: at a restart, or when its own `catch_up` begins.
+    pub(super) fn check_at_source(&self, topology: &Topology) -> Result<CopyTarget, Status> {
+        let target = self.check(topology)?;
+        let is_intact =
+            |record: &Partition| record.version == self.version || record.is_electable(&self.source);
+        if !topology.partition(self.partition).is_some_and(is_intact) {
+            let Self { partition, source, .. } = self;
+            return Err(Status::aborted(format!(
+                "{source} is out of sync and may have lost data of {partition} during the copy; copy from an in-sync replica"
+            )));
+        }
+        Ok(target)
     }
 
     /// Checks whether the copy may begin or continue. `topology` must have the named version of the record or

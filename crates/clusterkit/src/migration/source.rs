@@ -69,11 +69,13 @@ impl MigrationSource {
 
     /// Reads the next entries. Returns an empty list at the end of the partition.
     async fn batch(&mut self) -> Result<Vec<Entry>, Status> {
-        let copier = self.fence.check(&self.node.topology())?;
+        let copier = self.fence.check_at_source(&self.node.topology())?;
         let partition = self.fence.partition;
         let (keys_max, bytes_max) = (self.keys_max, BATCH_BYTES_MAX);
         let page = Page { partition, after: self.after.clone(), keys_max, bytes_max, copier };
         let read = self.migration.store.read(&page).await;
+        // If a hook has deleted the data during the read, an empty page isn't the end of the partition.
+        self.fence.check_at_source(&self.node.topology())?;
         let entries = read.map_err(|error| refusal::store_failed(self.node.node_id(), &*error))?;
         for entry in &entries {
             if entry.bytes() > ENTRY_BYTES_MAX {

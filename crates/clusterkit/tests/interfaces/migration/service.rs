@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusterkit::migration::{Migration, Rate};
+use clusterkit::hooks::{CatchUp, HookResult, PartitionHandler};
+use clusterkit::migration::{Migration, PartitionStore, Rate};
 use clusterkit::testing::Cluster;
 use clusterkit::{NodeId, PartitionId, Topology};
 use clusterkit_wire::grpc::migration::v1;
@@ -34,22 +35,39 @@ enum SourceRole {
     Follower,
 }
 
+/// Keeps a replica that has lost its data out of sync.
+struct EndlessCopies;
+
+impl PartitionHandler for EndlessCopies {
+    async fn catch_up(&self, _: CatchUp) -> HookResult {
+        std::future::pending().await
+    }
+}
+
+fn fence(topology: &Topology, source: &str, target: &str) -> v1::Fence {
+    let (record, target) = (topology.partition(P).unwrap(), NodeId::new(target).unwrap());
+    v1::Fence {
+        cluster_id: topology.cluster.as_ref().unwrap().id.to_string(),
+        source: source.to_owned(),
+        target: target.to_string(),
+        epoch: record.epoch.0,
+        version: record.version.0,
+        target_uid: record.replica(&target).unwrap().uid.0,
+        target_incarnation: topology.node(&target).unwrap().incarnation.0,
+    }
+}
+
 impl World {
     async fn new(serves: SourceRole, store: TestStore) -> Self {
-        let cluster = Cluster::start(3).await;
+        let mut cluster = Cluster::new();
+        cluster
+            .launch(1..=3, |builder| builder.expect(3).partitions(1).handler(Arc::new(EndlessCopies)))
+            .await;
         let whole = |topology: &Topology| topology.health(true).is_healthy();
         let topology = cluster.until(1, "healthy", whole).await;
         let record = topology.partition(P).unwrap();
         let (source, target) = (record.leader.clone().unwrap(), record.followers().next().unwrap().clone());
-        let fence = v1::Fence {
-            cluster_id: topology.cluster.as_ref().unwrap().id.to_string(),
-            source: source.to_string(),
-            target: target.to_string(),
-            epoch: record.epoch.0,
-            version: record.version.0,
-            target_uid: record.replica(&target).unwrap().uid.0,
-            target_incarnation: topology.node(&target).unwrap().incarnation.0,
-        };
+        let fence = fence(&topology, source.as_str(), target.as_str());
         let store = Arc::new(store);
         let served = match serves {
             SourceRole::Leader => &source,
@@ -57,6 +75,21 @@ impl World {
         };
         let routes = Migration::new(Arc::clone(&store), RATE).routes(cluster.node(number(served)));
         Self { cluster, store, client: Client::new(routes), fence }
+    }
+
+    /// Returns the fence of a copy from a follower to the leader.
+    fn fence_from(&self, follower: &str) -> v1::Fence {
+        fence(&self.cluster.node(1).topology(), follower, &self.fence.source)
+    }
+
+    async fn lose_replica(&self, node: &str) {
+        let id = NodeId::new(node).unwrap();
+        let protocol = self.cluster.node(number(&id)).protocol();
+        protocol.report_damaged(P, protocol.partition_info(P).unwrap().replica(&id).unwrap().uid);
+        let is_lost = |topology: &Topology| !topology.partition(P).unwrap().is_electable(&id);
+        for number in 1..=3 {
+            self.cluster.until(number, "the loss is recorded", is_lost).await;
+        }
     }
 
     async fn stream(&mut self, fence: v1::Fence) -> Result<tonic::Streaming<v1::KeyValue>, Status> {
@@ -123,13 +156,40 @@ async fn a_running_copy_is_aborted_when_a_new_epoch_begins() {
     world.cluster.node(number(&source)).protocol().report_stalled(P).await.unwrap();
     let anew = |topology: &Topology| topology.partition(P).unwrap().epoch.0 > epoch;
     world.cluster.until(number(&source), "a new epoch begins", anew).await;
-    let ended = loop {
-        match messages.message().await {
-            Ok(message) => assert!(message.unwrap().keys.is_none(), "the copy was completed"),
-            Err(status) => break status,
+    assert_eq!(end_of(messages).await, Code::Aborted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_from_a_follower_is_aborted_when_the_follower_loses_its_data() {
+    let mut world = World::new(SourceRole::Follower, TestStore::with(1, KEYS)).await;
+    let source = world.fence.target.clone();
+    let mut messages = world.stream(world.fence_from(&source)).await.unwrap();
+    messages.message().await.unwrap().unwrap();
+    world.lose_replica(&source).await;
+    world.store.clear(P).await.unwrap();
+    assert_eq!(end_of(messages).await, Code::Aborted);
+    let asked_knowingly = world.stream(world.fence_from(&source)).await.unwrap();
+    assert_eq!(end_of(asked_knowingly).await, Code::Ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_from_a_follower_continues_when_another_follower_loses_its_data() {
+    let mut world = World::new(SourceRole::Follower, TestStore::with(1, KEYS)).await;
+    let messages = world.stream(world.fence_from(&world.fence.target)).await.unwrap();
+    let other = world.cluster.node(1).protocol().followers(P).pop().unwrap();
+    world.lose_replica(other.id.as_str()).await;
+    assert_eq!(end_of(messages).await, Code::Ok);
+}
+
+/// Reads the rest of a copy, and returns how it ends.
+async fn end_of(mut messages: tonic::Streaming<v1::KeyValue>) -> Code {
+    loop {
+        match messages.message().await.map(|message| message.unwrap().keys) {
+            Ok(None) => {}
+            Ok(Some(_)) => return Code::Ok,
+            Err(status) => return status.code(),
         }
-    };
-    assert_eq!(ended.code(), Code::Aborted, "{ended}");
+    }
 }
 
 /// Returns the messages that a leader sends, as a sender in any language would build them.
