@@ -106,8 +106,7 @@ impl Agent {
         let mut topology = self.shared.topology.subscribe();
         topology.mark_changed();
         let raft = shared.raft.get().expect("the Raft group starts before the agent");
-        let interval = self.shared.settings.controller.detector.heartbeat;
-        let mut schedule = HeartbeatSchedule::new(interval, raft.heartbeats());
+        let mut schedule = HeartbeatSchedule::start(&shared, raft);
         let mut inputs = Vec::with_capacity(INPUTS_PER_STEP);
         loop {
             let due = self.runner.stages.poll_timeout();

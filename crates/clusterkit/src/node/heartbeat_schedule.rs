@@ -1,38 +1,94 @@
 //! Schedule of a node's heartbeats.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::warn;
+
+use super::message::kind;
+use super::shared::Shared;
+use crate::coordinator::raft::RaftGroup;
+
+/// Pause before the controller is asked again for its interval.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Schedule of heartbeats. Heartbeats are sent together with those of the control plane's Raft group where
 /// possible, so that an idle machine wakes up once for both.
 #[derive(Debug)]
 pub(super) struct HeartbeatSchedule {
-    every: Duration,
+    interval: watch::Receiver<Duration>,
     last: Option<Instant>,
     raft_heartbeats: watch::Receiver<()>,
 }
 
 impl HeartbeatSchedule {
-    /// Creates a schedule that starts immediately and repeats after about `every`: 25 % earlier at most, or
-    /// 20 % later.
-    pub(super) fn new(every: Duration, raft_heartbeats: watch::Receiver<()>) -> Self {
-        Self { every, last: None, raft_heartbeats }
+    /// Creates a schedule that starts immediately. It repeats after this node's interval or the controller's, whichever is
+    /// shorter: 25 % earlier at most, or 20 % later.
+    pub(super) fn start(shared: &Arc<Shared>, raft: &RaftGroup) -> Self {
+        let (sender, interval) = watch::channel(shared.settings.controller.detector.heartbeat);
+        let follow = follow_controller(Arc::clone(shared), raft.clone(), sender);
+        shared.spawn(shared.stop.clone().run_until_cancelled_owned(follow).map(drop));
+        Self { interval, last: None, raft_heartbeats: raft.heartbeats() }
     }
 
     /// Waits for the next heartbeat. Cancel-safe.
     pub(super) async fn next(&mut self) {
-        if let Some(last) = self.last {
-            let (soonest, latest) = (last + self.every / 4 * 3, last + self.every / 5 * 6);
-            loop {
-                tokio::select! {
-                    Ok(()) = self.raft_heartbeats.changed() => if Instant::now() >= soonest { break },
-                    () = sleep_until(latest) => break,
-                }
+        while let Some(last) = self.last {
+            let interval = *self.interval.borrow_and_update();
+            let (soonest, latest) = (last + interval / 4 * 3, last + interval / 5 * 6);
+            tokio::select! {
+                Ok(()) = self.interval.changed() => {}
+                Ok(()) = self.raft_heartbeats.changed() => if Instant::now() >= soonest { break },
+                () = sleep_until(latest) => break,
             }
         }
         self.last = Some(Instant::now());
+    }
+}
+
+/// Asks each new controller for its interval, because the controller judges silence by its own settings (rule F1).
+async fn follow_controller(shared: Arc<Shared>, raft: RaftGroup, interval: watch::Sender<Duration>) {
+    let own = shared.settings.controller.detector.heartbeat;
+    loop {
+        let leadership = raft.leadership();
+        tokio::select! {
+            biased;
+            _ = raft.leadership_changed(leadership) => {}
+            expected = interval_of_controller(&shared) => {
+                if expected != own {
+                    warn!(
+                        target: "clusterkit::node", ?own, ?expected,
+                        "the controller has another `heartbeat` than this node, which uses the shorter interval; set the same value on all nodes"
+                    );
+                }
+                interval.send_replace(own.min(expected));
+            }
+        }
+        if !raft.leadership_changed(leadership).await {
+            return;
+        }
+    }
+}
+
+/// Returns the interval of the controller, once there is a controller and it responds.
+async fn interval_of_controller(shared: &Shared) -> Duration {
+    loop {
+        match shared.controller() {
+            Some(None) => return shared.settings.controller.detector.heartbeat,
+            Some(Some(target)) => {
+                if let Ok(interval) =
+                    shared.ask(&target, kind::HEARTBEAT_INTERVAL, Bytes::new(), shared.patience()).await
+                {
+                    return interval;
+                }
+            }
+            None => {}
+        }
+        sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -43,7 +99,8 @@ mod tests {
     const EVERY: Duration = Duration::from_millis(200);
 
     async fn beats_of(count: usize, raft_heartbeats: watch::Receiver<()>) -> Vec<u128> {
-        let (start, mut beats) = (Instant::now(), HeartbeatSchedule::new(EVERY, raft_heartbeats));
+        let (start, interval) = (Instant::now(), watch::Sender::new(EVERY).subscribe());
+        let mut beats = HeartbeatSchedule { interval, last: None, raft_heartbeats };
         let mut at = Vec::new();
         for _ in 0..count {
             beats.next().await;

@@ -86,6 +86,8 @@ pub(crate) mod kind {
     pub(crate) const ACCESS_VERSION: u8 = 21;
     /// Asks a voter for its wall clock, without a body. The response is in milliseconds since 1970.
     pub(crate) const WALL_CLOCK: u8 = 22;
+    /// Asks the controller how often it expects heartbeats, without a body. The response is a duration.
+    pub(crate) const HEARTBEAT_INTERVAL: u8 = 23;
 }
 
 /// Codes of error responses.

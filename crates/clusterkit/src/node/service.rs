@@ -87,6 +87,7 @@ async fn serve(shared: &Arc<Shared>, peer: &Peer, message_kind: u8, body: &[u8])
         kind::GREETING => greet(shared, decode(body)?),
         kind::JOIN => Ok(message::encode(&shared.join(decode(body)?).await)),
         kind::HEARTBEAT => heartbeat(shared, decode(body)?).await,
+        kind::HEARTBEAT_INTERVAL => Ok(message::encode(&shared.settings.controller.detector.heartbeat)),
         kind::RUN_STATUS => Ok(message::encode(&authoritative_run_status(shared, &decode(body)?))),
         kind::AUTHORITY => Ok(message::encode(&shared.authority_in_use.load(Ordering::Relaxed))),
         kind::ACCESS_VERSION => Ok(message::encode(&shared.latest_access_version().await)),

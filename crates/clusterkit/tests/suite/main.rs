@@ -12,3 +12,4 @@ mod reachability;
 mod rejoin;
 mod security;
 mod slow_disk;
+mod timing;

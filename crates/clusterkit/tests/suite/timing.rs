@@ -1,0 +1,54 @@
+//! Tests of clusters whose nodes have different heartbeat intervals, as during a rolling restart that changes them.
+
+use std::time::Duration;
+
+use clusterkit::testing::Cluster;
+use clusterkit::{Builder, ControllerConfig, Topology};
+use clusterkit_core::topology::Liveness;
+
+use crate::harness::{healthy_with, id};
+
+fn slow_heartbeats(builder: Builder) -> Builder {
+    let mut config = ControllerConfig::default();
+    config.detector.heartbeat = Duration::from_secs(2);
+    config.detector.suspect_after = Duration::from_secs(6);
+    config.detector.dead_after = Duration::from_secs(10);
+    builder.controller(config)
+}
+
+/// Fails if the node is suspected or declared dead within half a minute.
+async fn assert_stays_alive(cluster: &Cluster, number: u32) {
+    let is_alive =
+        |topology: &Topology| topology.node(&id(number)).expect("a member").liveness == Liveness::Alive;
+    let mut topology = cluster.node(number).watch();
+    let doubted = topology.wait_for(|topology| !is_alive(topology));
+    let doubted = tokio::time::timeout(Duration::from_secs(30), doubted).await;
+    assert!(doubted.is_err(), "the controller has missed heartbeats of node-{number}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_slower_heartbeats_than_the_controller_stays_alive() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.until(1, "healthy", healthy_with(3)).await;
+    cluster.stop(3).await;
+    cluster.launch([3], slow_heartbeats).await;
+    cluster.ready(3).await.unwrap();
+    cluster.until(3, "healthy again", healthy_with(3)).await;
+    assert_stays_alive(&cluster, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_stays_alive_when_a_controller_with_faster_heartbeats_takes_over() {
+    let mut cluster = Cluster::new();
+    cluster.launch([1], |builder| slow_heartbeats(builder).expect(1)).await;
+    cluster.ready(1).await.unwrap();
+    cluster.launch([2, 3], |builder| builder).await;
+    cluster.launch([4], |builder| slow_heartbeats(builder).role(clusterkit::RaftRole::Learner)).await;
+    cluster.until(4, "healthy", healthy_with(4)).await;
+    assert_stays_alive(&cluster, 4).await;
+    let controller = |cluster: &Cluster| cluster.node(4).protocol().control_plane().controller;
+    assert_eq!(controller(&cluster), Some(id(1)));
+    cluster.kill(1).await;
+    assert_stays_alive(&cluster, 4).await;
+    assert!([Some(id(2)), Some(id(3))].contains(&controller(&cluster)));
+}
