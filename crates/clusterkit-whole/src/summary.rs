@@ -81,6 +81,9 @@ const RUNS_THAT_MEET_ALL: u64 = 200;
 /// One in this many runs may prove nothing, because its faults left clients no time.
 const RUNS_PER_INVALID_ONE: u64 = 20;
 
+/// Number of runs between two progress messages.
+const PROGRESS_RUNS: u64 = 10;
+
 /// Summary of many runs.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
@@ -127,6 +130,9 @@ impl Summary {
         }
         if !has_ended {
             self.breaches.entry(seed).or_insert_with(|| "the process died".to_owned());
+        }
+        if self.runs.is_multiple_of(PROGRESS_RUNS) {
+            eprintln!("{} runs done, {} violations", self.runs, self.breaches.len());
         }
     }
 

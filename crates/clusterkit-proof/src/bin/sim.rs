@@ -35,6 +35,8 @@ const RECORDS_PER_SECOND_MIN: u64 = 1;
 const LINE_MAX: usize = 150;
 /// Number of violations shown with their traces.
 const SHOWN_MAX: usize = 3;
+/// Number of runs between two progress messages.
+const PROGRESS_RUNS: u64 = 50;
 
 #[derive(Clone)]
 struct Arguments {
@@ -143,6 +145,9 @@ impl Sum {
             self.breaches.insert(report.seed, report);
         } else if report.committed < report.time.as_secs() * RECORDS_PER_SECOND_MIN {
             self.invalid.push(report.seed);
+        }
+        if self.runs.is_multiple_of(PROGRESS_RUNS) {
+            eprintln!("{} runs done, {} violations", self.runs, self.breaches.len());
         }
     }
 
