@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
@@ -30,8 +29,7 @@ impl HeartbeatSchedule {
     /// shorter: 25 % earlier at most, or 20 % later.
     pub(super) fn start(shared: &Arc<Shared>, raft: &RaftGroup) -> Self {
         let (sender, interval) = watch::channel(shared.settings.controller.detector.heartbeat);
-        let follow = follow_controller(Arc::clone(shared), raft.clone(), sender);
-        shared.spawn(shared.stop.clone().run_until_cancelled_owned(follow).map(drop));
+        shared.spawn_until_stop(follow_controller(Arc::clone(shared), raft.clone(), sender));
         Self { interval, last: None, raft_heartbeats: raft.heartbeats() }
     }
 

@@ -311,8 +311,7 @@ async fn become_member(
     spawn_vital(shared, control);
     spawn_vital(shared, publish(Arc::clone(shared), raft.clone()));
     shared.spawn(campaign::run(Arc::clone(shared), raft.clone()));
-    let clocks = clocks::run(Arc::clone(shared), raft.clone());
-    shared.spawn(shared.stop.clone().run_until_cancelled_owned(clocks).map(drop));
+    shared.spawn_until_stop(clocks::run(Arc::clone(shared), raft.clone()));
     let incarnation = tokio::select! {
         incarnation = enter(shared) => incarnation?,
         failure = raft.failed() => return Err(failure.into()),
@@ -331,7 +330,7 @@ fn start_agent(shared: &Arc<Shared>, data_dir: &DataDir, inboxes: agent::Inboxes
     let notes = ReplicaNotes::new(settings, data_dir, REPLICAS_FILE);
     let runner = StageRunner::new(Arc::clone(shared), notes)?;
     spawn_vital(shared, agent::run(Arc::clone(shared), runner, inboxes));
-    shared.tracker.spawn(shared.stop.clone().run_until_cancelled_owned(observe(Arc::clone(shared))));
+    shared.spawn_until_stop(observe(Arc::clone(shared)));
     // Reports damaged replicas that didn't fit into the registration. Replicas that were reported there
     // have new uids by now.
     for (partition, uid) in &settings.replicas_damaged {

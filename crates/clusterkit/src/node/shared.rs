@@ -227,6 +227,11 @@ impl Shared {
         self.tracker.spawn(task.boxed());
     }
 
+    /// Starts a task that is dropped when the node stops.
+    pub(super) fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(self.stop.clone().run_until_cancelled_owned(task).map(drop));
+    }
+
     pub(crate) fn now(&self) -> Instant {
         self.settings.clock.now()
     }
