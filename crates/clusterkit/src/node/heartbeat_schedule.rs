@@ -50,26 +50,34 @@ impl HeartbeatSchedule {
 
 /// Asks each new controller for its interval, because the controller judges silence by its own settings (rule F1).
 async fn follow_controller(shared: Arc<Shared>, raft: RaftGroup, interval: watch::Sender<Duration>) {
-    let own = shared.settings.controller.detector.heartbeat;
     loop {
         let leadership = raft.leadership();
         tokio::select! {
             biased;
             _ = raft.leadership_changed(leadership) => {}
-            expected = interval_of_controller(&shared) => {
-                if expected != own {
-                    warn!(
-                        target: "clusterkit::node", ?own, ?expected,
-                        "the controller has another `heartbeat` than this node, which uses the shorter interval; set the same value on all nodes"
-                    );
-                }
-                interval.send_replace(own.min(expected));
-            }
+            () = adopt_interval(&shared, &interval) => {}
         }
         if !raft.leadership_changed(leadership).await {
             return;
         }
     }
+}
+
+async fn adopt_interval(shared: &Shared, interval: &watch::Sender<Duration>) {
+    let (own, expected) =
+        (shared.settings.controller.detector.heartbeat, interval_of_controller(shared).await);
+    if expected != own {
+        warn!(
+            target: "clusterkit::node", ?own, ?expected,
+            "`heartbeat` differs between this node and the controller; using the shorter interval; set the same value on all nodes"
+        );
+    }
+    let next = own.min(expected);
+    if next > *interval.borrow() {
+        // The support of the previous controller wouldn't outlast the longer interval, so it must be renewed first.
+        sleep(shared.patience()).await;
+    }
+    interval.send_replace(next);
 }
 
 /// Returns the interval of the controller, once there is a controller and it responds.

@@ -52,3 +52,21 @@ async fn a_node_stays_alive_when_a_controller_with_faster_heartbeats_takes_over(
     assert_stays_alive(&cluster, 4).await;
     assert!([Some(id(2)), Some(id(3))].contains(&controller(&cluster)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn leases_stay_valid_when_a_controller_with_slower_heartbeats_takes_over() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.launch([2, 3], slow_heartbeats).await;
+    cluster.until(3, "healthy", healthy_with(3)).await;
+    assert_stays_alive(&cluster, 3).await;
+    let leases = [2, 3].map(|number| {
+        let node = cluster.node(number);
+        node.topology().partitions.iter().find_map(|record| node.lead(record.id).ok()).unwrap()
+    });
+    cluster.stop(1).await;
+    let mut ticks = tokio::time::interval(Duration::from_millis(50));
+    for _ in 0..80 {
+        ticks.tick().await;
+        leases.iter().try_for_each(clusterkit::Lease::check).unwrap();
+    }
+}
