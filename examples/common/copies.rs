@@ -41,8 +41,9 @@ impl ReplicaHooks {
     async fn copy_majority(&self, stage: &CatchUp) -> Result<(), CopyError> {
         let topology = stage.context.topology();
         let record = topology.partition(stage.partition).ok_or(CopyError::NotEnough)?;
-        let is_complete = |source: &&Arc<Node>| record.in_sync.contains(&source.id);
-        let sources = stage.sources.iter().filter(is_complete);
+        // A tainted member counts although it may be empty: no other replica is known to have its writes, so waiting wouldn't help.
+        let is_in_sync = |source: &&Arc<Node>| record.in_sync.contains(&source.id);
+        let sources = stage.sources.iter().filter(is_in_sync);
         let copies = sources.map(|source| self.migration.copy(stage, source));
         let copied = join_all(copies).await.into_iter().filter(Result::is_ok).count();
         if copied >= needed(record) { Ok(()) } else { Err(CopyError::NotEnough) }

@@ -54,8 +54,8 @@ impl Migration {
     /// progress of the hook. If no single replica has all data, copy from several replicas, in sequence or
     /// concurrently.
     ///
-    /// If the source falls out of sync meanwhile, the copy fails as [outdated](CopyError::is_outdated). A source that was out
-    /// of sync from the start sends the entries that it has, until the partition's record changes. If
+    /// The copy fails as [outdated](CopyError::is_outdated) if the partition's record has changed, and the source is out of sync
+    /// when it reads a page. A copy from a source that was out of sync from the start can succeed with entries missing. If
     /// you use [`replicate`](crate::Permit::replicate), copy from the leader: a follower may lack a write in progress.
     ///
     /// # Errors
@@ -104,7 +104,8 @@ impl Migration {
     ///
     /// # Errors
     ///
-    /// See [`CopyError`]. Temporary errors are returned only after several attempts.
+    /// See [`CopyError`]. Temporary errors are returned only after several attempts. While this node is out of sync, any change
+    /// of the partition's record makes the copy [outdated](CopyError::is_outdated).
     pub async fn send(
         &self,
         node: &ClusterKit,

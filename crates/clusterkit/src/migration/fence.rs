@@ -127,8 +127,8 @@ impl Fence {
         Err(Status::failed_precondition(message))
     }
 
-    /// Checks like [`check`](Self::check), and that the source can't have lost data since the named version of the record.
-    /// A follower can lose its data without a new epoch: at a restart, or when its own `catch_up` begins.
+    /// Checks like [`check`](Self::check), and that the source is in sync, because a follower can lose its data without a new epoch.
+    /// If the record hasn't changed, the caller has knowingly chosen a source that is out of sync.
     pub(super) fn check_at_source(&self, topology: &Topology) -> Result<CopyTarget, Status> {
         let target = self.check(topology)?;
         let is_intact =
@@ -136,7 +136,7 @@ impl Fence {
         if !topology.partition(self.partition).is_some_and(is_intact) {
             let Self { partition, source, .. } = self;
             return Err(Status::aborted(format!(
-                "{source} is out of sync and may have lost data of {partition} during the copy; copy from an in-sync replica"
+                "{source} is out of sync and may have lost data of {partition} during the copy; start again with the current topology"
             )));
         }
         Ok(target)
