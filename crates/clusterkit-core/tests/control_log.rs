@@ -2,6 +2,7 @@
 //! commands must produce the states that were recorded when this test was written.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use clusterkit_core::access::{AccessChange, AccessRefusal, TokenHash};
 use clusterkit_core::control::{
@@ -16,10 +17,10 @@ use clusterkit_core::topology::{Cluster, ClusterConfig, LateHook, Liveness, Part
 use sha2::{Digest, Sha256};
 
 /// Digest of the states after each command. It may be updated until the first release.
-const PINNED: &str = "0f4ffcf0be50162c7a82de04978adf74b10664a09f24694bf0fba22420c09dd8";
+const PINNED: &str = "31a76264e050dfa5381aef2877db4d9f3f18070f4154f92aad077bc9a1245781";
 
 /// Number of command kinds.
-const KINDS: usize = 28;
+const KINDS: usize = 29;
 
 /// Log whose commands are applied at once.
 #[derive(Default)]
@@ -156,6 +157,7 @@ fn kind(command: &Command) -> usize {
         Command::AcceptLoss { .. } => 25,
         Command::DismissLoss { .. } => 26,
         Command::ChangeAccess { .. } => 27,
+        Command::SetDeadAfter { .. } => 28,
     }
 }
 
@@ -376,6 +378,7 @@ fn the_same_commands_always_lead_to_the_same_states() {
     let by_revoked = Command::ChangeAccess { change: change.clone(), by: Some(TokenHash([1; 32])) };
     log.changes(&Command::ChangeAccess { change, by: None });
     assert_eq!(log.state.apply(&by_revoked), Err(AccessRefusal::NoAdministrator.into()));
+    log.changes(&Command::SetDeadAfter { dead_after: Duration::from_secs(2) });
     assert_eq!(log.accepted, (0..KINDS).collect(), "some kind of command is never accepted in this test");
     let digest = log.digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(

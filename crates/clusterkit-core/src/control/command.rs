@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -253,6 +254,11 @@ pub enum Command {
         /// The token of the request. It is checked again, because the node that accepted the request may have missed
         /// the revocation of the token.
         by: Option<TokenHash>,
+    },
+    /// Records the failure detection timeout on which leases may be based (rule F1). The topology stays as it is.
+    SetDeadAfter {
+        /// The timeout of the controller.
+        dead_after: Duration,
     },
 }
 

@@ -71,6 +71,8 @@ pub struct Controller {
     state: ControlState,
     voters: VoterSet,
     detector: Detector,
+    /// When the support of earlier controllers with a longer `dead_after` has ended.
+    inherited_support_end: Instant,
     reachability: Reachability,
     unrecorded: BTreeMap<NodeId, LivenessChange>,
     reports: Reports,
@@ -135,8 +137,13 @@ impl Controller {
     /// that the node has applied so far.
     #[must_use]
     pub fn new(config: ControllerConfig, me: NodeId, state: ControlState, now: Instant) -> Self {
+        let is_shorter = config.detector.dead_after < state.dead_after();
+        let inherited_support_end = if is_shorter { now + state.dead_after() } else { now };
+        let mut detector = Detector::new(config.detector.clone(), now);
+        detector.postpone_deaths(inherited_support_end);
         let mut controller = Self {
-            detector: Detector::new(config.detector.clone(), now),
+            detector,
+            inherited_support_end,
             reachability: Reachability::new(now, config.detector.dead_after),
             voters: VoterSet::default(),
             config,
@@ -249,20 +256,15 @@ impl Controller {
         self.reachability.handover = Handover::InEarlierTerm;
     }
 
-    /// Returns how long this run of `node` may keep the partitions that it leads: `span`, which must be shorter
-    /// than `dead_after`, minus the time that already counts as the node's silence. Returns `None` if the node
+    /// Returns how long this run of `node` may keep the partitions that it leads:
+    /// [`ControlState::support_span`], minus the time that already counts as the node's silence. Returns `None` if the node
     /// is down or is being declared dead.
     ///
     /// Call this directly after handling the node's heartbeat, and send [`version`](Self::version) with the
     /// response: the support is valid only for a node that has adopted that version.
     #[must_use]
-    pub fn support(
-        &self,
-        now: Instant,
-        node: &NodeId,
-        incarnation: Incarnation,
-        span: Duration,
-    ) -> Option<Duration> {
+    pub fn support(&self, now: Instant, node: &NodeId, incarnation: Incarnation) -> Option<Duration> {
+        let span = self.state.support_span(self.config.detector.dead_after);
         let is_live = self.state.topology.is_live_run(node, incarnation)
             && !self.pending_deaths.contains_key(node)
             && !self.detector.is_down(node);
@@ -384,7 +386,7 @@ impl Controller {
         if self.elections.has_stale_positions(now) {
             self.ask_positions(now);
         }
-        self.dirty |= passed != self.passed;
+        self.dirty |= passed != self.passed || self.dead_after_change(now).is_some();
         self.passed = passed;
         self.looked_at = now;
         self.step(now);
@@ -405,7 +407,8 @@ impl Controller {
         let pause = self.reports.poll_timeout(now);
         let stranded = self.stranded.poll_timeout(now, self.config.move_patience);
         let election = self.elections.poll_timeout(now);
-        let times = [self.detector.poll_timeout(), settling, proposal, pause, stranded, election];
+        let inherited = Some(self.inherited_support_end).filter(|end| *end > self.looked_at);
+        let times = [self.detector.poll_timeout(), inherited, settling, proposal, pause, stranded, election];
         times.into_iter().flatten().min()
     }
 
@@ -468,6 +471,13 @@ impl Controller {
         }
     }
 
+    /// Returns the command that records this controller's `dead_after`, once no longer support is left (rule F1).
+    fn dead_after_change(&self, now: Instant) -> Option<Command> {
+        let dead_after = self.config.detector.dead_after;
+        let is_due = dead_after != self.state.dead_after() && now >= self.inherited_support_end;
+        (is_due && self.state.topology.cluster.is_some()).then_some(Command::SetDeadAfter { dead_after })
+    }
+
     fn propose(&mut self, now: Instant) {
         let mut facts = ReconcileInput {
             liveness: self.unrecorded.values().cloned().collect(),
@@ -479,7 +489,8 @@ impl Controller {
             ..ReconcileInput::default()
         };
         self.reports.fill(now, &mut facts);
-        let commands = reconcile(&self.state, &facts, self.config.limits);
+        let mut commands = reconcile(&self.state, &facts, self.config.limits);
+        commands.extend(self.dead_after_change(now));
         if commands.is_empty() {
             return;
         }

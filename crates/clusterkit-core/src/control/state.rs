@@ -1,6 +1,7 @@
 //! The replicated state machine of the control plane.
 
 use alloc::sync::Arc;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,11 @@ use super::command::{Applied, Command, CommandResult, Rejected};
 use crate::access::{Access, AccessChange, TokenHash};
 use crate::id::{Incarnation, NodeId, PartitionId, PartitionVersion, ReplicaUid};
 use crate::topology::{Node, Partition, Topology};
+
+/// The recorded `dead_after` before the first [`Command::SetDeadAfter`]. Must not change, even if the default does.
+const DEAD_AFTER_INITIAL: Duration = Duration::from_secs(1);
+/// Percentage of `dead_after` for which a heartbeat grants support. The rest allows for the rates of clocks.
+const SUPPORT_PERCENT: u32 = 90;
 
 /// State of the control plane, changed only by commands of its log.
 ///
@@ -32,6 +38,8 @@ pub struct ControlState {
     pub(super) incarnation_removed: Incarnation,
     /// Certificate authorities, roles, users and tokens of the cluster.
     pub access: Arc<Access>,
+    /// Value of the last [`Command::SetDeadAfter`].
+    pub(super) dead_after: Option<Duration>,
 }
 
 impl ControlState {
@@ -134,7 +142,25 @@ impl ControlState {
                 self.change_topology(|state| state.dismiss_loss(partitions))
             }
             Command::ChangeAccess { change, by } => self.change_access(change, by.as_ref()),
+            Command::SetDeadAfter { dead_after } => {
+                self.topology.cluster.as_ref().ok_or(Rejected::NotFormed)?;
+                let is_changed = self.dead_after.replace(*dead_after) != Some(*dead_after);
+                Ok(if is_changed { Applied::Changed } else { Applied::Unchanged })
+            }
         }
+    }
+
+    /// Returns the longest support that a controller with this `dead_after` may grant. A later controller waits only
+    /// for the recorded timeout, so a longer one doesn't count yet (rule F1).
+    #[must_use]
+    pub fn support_span(&self, dead_after: Duration) -> Duration {
+        dead_after.min(self.dead_after()) / 100 * SUPPORT_PERCENT
+    }
+
+    /// Returns the recorded failure detection timeout. All support that was granted so far ends within this time.
+    #[must_use]
+    pub fn dead_after(&self) -> Duration {
+        self.dead_after.unwrap_or(DEAD_AFTER_INITIAL)
     }
 
     fn change_access(&mut self, change: &AccessChange, by: Option<&TokenHash>) -> CommandResult {

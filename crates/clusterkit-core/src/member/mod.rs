@@ -213,7 +213,7 @@ impl Detector {
 
     /// Keeps silent nodes from being declared dead before `until`. Probes and announcements still take effect at once.
     pub(crate) fn postpone_deaths(&mut self, until: Instant) {
-        self.deaths_from = until;
+        self.deaths_from = self.deaths_from.max(until);
     }
 
     /// Applies `change` to the watch of `node`. A changed liveness is reported.

@@ -144,7 +144,14 @@ impl ControllerTerm<'_> {
             return;
         }
         let (config, me) = (self.shared.settings.controller.clone(), self.shared.node.clone());
-        let mut controller = Controller::new(config, me, self.raft.view().state.clone(), self.shared.now());
+        let state = self.raft.view().state.clone();
+        if state.dead_after() > config.detector.dead_after {
+            info!(
+                target: LOG, wait = ?state.dead_after(),
+                "the cluster had a longer `dead_after`; silent nodes are declared dead only after earlier leases have expired"
+            );
+        }
+        let mut controller = Controller::new(config, me, state, self.shared.now());
         self.take_over_silence(&mut controller);
         if *self.has_handed_over {
             controller.assume_handed_over();
@@ -308,7 +315,7 @@ impl ControllerTerm<'_> {
                 controller.handle_heartbeat(now, &node, incarnation, unanswered);
                 // Must run in the controller's task: a node that is being declared dead must not be promised
                 // support at the same time.
-                let for_node = controller.support(now, &node, incarnation, self.shared.support_span());
+                let for_node = controller.support(now, &node, incarnation);
                 // `None` is less than any duration.
                 let given = for_node.min(self.shared.support_given());
                 // An error means that the sender no longer waits.

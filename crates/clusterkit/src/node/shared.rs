@@ -42,9 +42,6 @@ use crate::transport::{CallError, Target, Transport};
 
 /// Timeout of a request to the controller, including forwarding.
 pub(crate) const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Percentage of the failure detection timeout for which a heartbeat grants support. The rest allows for
-/// differences between clocks.
-const SUPPORT_PERCENT: u32 = 90;
 /// Pause between two checks whether there is a controller.
 const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
 /// How long a node may wait for the next topology, or for any message of Raft, and still count as alive. Long enough for the
@@ -499,12 +496,7 @@ impl Shared {
     /// counts the silence of each node from then at the earliest, so support is counted from then, too.
     pub(crate) fn support_given(&self) -> Option<Duration> {
         let raft = self.raft.get().filter(|_| self.is_active_controller())?;
-        self.support_span().checked_sub(raft.quorum_age()?)
-    }
-
-    /// Returns the longest support, which leaves a margin to `dead_after` for the rates of clocks.
-    pub(crate) fn support_span(&self) -> Duration {
-        self.patience() / 100 * SUPPORT_PERCENT
+        raft.view().state.support_span(self.patience()).checked_sub(raft.quorum_age()?)
     }
 
     /// Asks the program for the positions of its replicas, once this node has adopted the given versions of

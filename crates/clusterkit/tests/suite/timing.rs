@@ -70,3 +70,20 @@ async fn leases_stay_valid_when_a_controller_with_slower_heartbeats_takes_over()
         leases.iter().try_for_each(clusterkit::Lease::check).unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_controller_with_a_shorter_timeout_waits_for_the_leases_of_its_predecessor() {
+    let mut cluster = Cluster::new();
+    cluster.launch([1], |builder| slow_heartbeats(builder).expect(1)).await;
+    cluster.ready(1).await.unwrap();
+    cluster.launch([2, 3], |builder| builder).await;
+    cluster.until(3, "healthy", healthy_with(3)).await;
+    assert_stays_alive(&cluster, 3).await;
+    let old = cluster.node(1);
+    assert_eq!(old.protocol().control_plane().controller, Some(id(1)));
+    let lease = old.topology().partitions.iter().find_map(|record| old.lead(record.id).ok()).unwrap();
+    let is_down = |topology: &Topology| topology.node(&id(1)).unwrap().liveness.is_down();
+    cluster.net().partition(&[&["node-1"], &["node-2", "node-3"]]);
+    cluster.until(2, "node-1 is dead", is_down).await;
+    assert!(lease.check().is_err(), "the lease outlasts the leadership");
+}

@@ -445,7 +445,7 @@ fn no_node_is_declared_dead_while_its_support_lasts() {
             }
             if step < 40 && random.below(4) == 0 {
                 controller.handle_heartbeat(now, &other, Incarnation(1), now.since(answered_at));
-                let support = controller.support(now, &other, Incarnation(1), SUPPORT);
+                let support = controller.support(now, &other, Incarnation(1));
                 supported_until =
                     supported_until.max(support.map_or(Instant::ORIGIN, |support| now + support));
             }
@@ -476,9 +476,9 @@ fn a_node_with_a_pending_death_proposal_gets_no_support() {
     let mut controller = controller(&world);
     drop(actions(&mut controller));
     let other = node(2);
-    assert_eq!(controller.support(Instant::ORIGIN, &other, Incarnation(1), SUPPORT), Some(SUPPORT));
+    assert_eq!(controller.support(Instant::ORIGIN, &other, Incarnation(1)), Some(SUPPORT));
     assert_eq!(
-        controller.support(Instant::ORIGIN, &other, Incarnation(2), SUPPORT),
+        controller.support(Instant::ORIGIN, &other, Incarnation(2)),
         None,
         "this is another incarnation"
     );
@@ -505,24 +505,61 @@ fn a_node_with_a_pending_death_proposal_gets_no_support() {
     }
     let token = token_of_death.expect("a silent node is declared dead");
     controller.handle_heartbeat(now, &other, Incarnation(1), Duration::ZERO);
-    assert_eq!(controller.support(now, &other, Incarnation(1), SUPPORT), None);
+    assert_eq!(controller.support(now, &other, Incarnation(1)), None);
     controller.handle_proposal_lost(now, token);
-    assert_eq!(
-        controller.support(now, &other, Incarnation(1), SUPPORT),
-        None,
-        "the proposal may still be in the log"
-    );
+    assert_eq!(controller.support(now, &other, Incarnation(1)), None, "the proposal may still be in the log");
     // An entry of another origin doesn't tell whether the proposal is in the log.
     controller.handle_state(now, world.state.clone());
     controller.handle_timeout(now + ControllerConfig::default().proposal_pause);
     let [Action::Propose { token, .. }] = actions(&mut controller)[..] else { panic!("no later proposal") };
     // A later proposal is applied, so the earlier one either was applied before or never will be.
     controller.handle_proposed(now, token, world.state.clone());
-    assert_eq!(controller.support(now, &other, Incarnation(1), SUPPORT), Some(SUPPORT));
-    assert_eq!(controller.support(now, &node(3), Incarnation(1), SUPPORT), Some(SUPPORT));
+    assert_eq!(controller.support(now, &other, Incarnation(1)), Some(SUPPORT));
+    assert_eq!(controller.support(now, &node(3), Incarnation(1)), Some(SUPPORT));
 }
 
 fn declares_dead(command: &Command, node: &NodeId) -> bool {
     let Command::SetLiveness { changes } = command else { return false };
     changes.iter().any(|change| change.node == *node && change.liveness == Liveness::Dead)
+}
+
+/// Returns a controller on node 1 with this `dead_after`, in seconds.
+fn controller_with_timeout(world: &World, seconds: u64) -> Controller {
+    let mut config = ControllerConfig::default();
+    config.detector.dead_after = Duration::from_secs(seconds);
+    Controller::new(config, node(1), world.state.clone(), Instant::ORIGIN)
+}
+
+fn commit_proposals(world: &mut World, controller: &mut Controller, now: Instant) {
+    while let Some(action) = controller.poll_action() {
+        let Action::Propose { token, commands } = action else { continue };
+        commands.iter().for_each(|command| drop(world.state.apply(command)));
+        controller.handle_proposed(now, token, world.state.clone());
+    }
+}
+
+#[test]
+fn a_longer_timeout_extends_support_only_after_it_is_recorded() {
+    let mut world = World::formed(3, 1, 3);
+    let mut controller = controller_with_timeout(&world, 10);
+    assert_eq!(controller.support(Instant::ORIGIN, &node(2), Incarnation(1)), Some(SUPPORT));
+    commit_proposals(&mut world, &mut controller, Instant::ORIGIN);
+    assert_eq!(controller.support(Instant::ORIGIN, &node(2), Incarnation(1)), Some(10 * SUPPORT));
+}
+
+#[test]
+fn a_shorter_timeout_applies_only_after_earlier_support_has_ended() {
+    let mut world = World::formed(3, 1, 3);
+    let earlier = Duration::from_secs(10);
+    assert_eq!(world.state.apply(&Command::SetDeadAfter { dead_after: earlier }), Ok(Applied::Changed));
+    let (mut controller, mut now) = (controller_with_timeout(&world, 1), Instant::ORIGIN);
+    while now.elapsed() < earlier {
+        assert_eq!((world.state.topology.is_live(&node(2)), world.state.dead_after()), (true, earlier));
+        now = controller.poll_timeout(now).expect("nodes are watched");
+        controller.handle_heartbeat(now, &node(3), Incarnation(1), Duration::ZERO);
+        assert_eq!(controller.support(now, &node(3), Incarnation(1)), Some(SUPPORT));
+        controller.handle_timeout(now);
+        commit_proposals(&mut world, &mut controller, now);
+    }
+    assert_eq!((world.state.topology.is_live(&node(2)), world.state.dead_after().as_secs()), (false, 1));
 }

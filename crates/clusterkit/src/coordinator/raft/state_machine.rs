@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::access::Access;
@@ -24,8 +25,8 @@ use crate::error::DataDirError;
 use crate::events::EventLog;
 use crate::node::message;
 
-/// Format version of snapshots. Version 2 added [`Access`] at the end.
-const SNAPSHOT_VERSION: u8 = 2;
+/// Format version of snapshots. Version 2 added [`Access`] at the end, and version 3 an optional `dead_after`.
+const SNAPSHOT_VERSION: u8 = 3;
 
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Bytes>;
 
@@ -197,12 +198,13 @@ pub(super) fn snapshot_of_one(state: ControlState, last: LogId, store: StoreId, 
 
 /// Decodes a snapshot, and checks that its state is valid.
 fn decode_snapshot(bytes: &[u8]) -> Result<SnapshotRecord, SnapshotError> {
-    let record: SnapshotRecord = match bytes {
-        [1, ..] => {
-            versioned::decode(&[bytes, &versioned::encode(1, &Access::default())[1..]].concat(), 1..=1)?
-        }
-        _ => versioned::decode(bytes, 1..=SNAPSHOT_VERSION)?,
+    let missing_fields = match bytes {
+        [1, ..] => versioned::encode(1, &(Access::default(), None::<Duration>)),
+        [2, ..] => versioned::encode(2, &None::<Duration>),
+        _ => versioned::encode(SNAPSHOT_VERSION, &()),
     };
+    let record: SnapshotRecord =
+        versioned::decode(&[bytes, &missing_fields[1..]].concat(), 1..=SNAPSHOT_VERSION)?;
     record.state.check()?;
     Ok(record)
 }

@@ -226,6 +226,7 @@ mod tests {
             every_access_change()
                 .map(|change| Command::ChangeAccess { change, by: Some(TokenHash([8; 32])) }),
         )
+        .chain([Command::SetDeadAfter { dead_after: std::time::Duration::from_millis(2_500) }])
         .collect()
     }
 

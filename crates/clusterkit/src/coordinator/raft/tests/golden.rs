@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::super::group::ControlView;
 use super::super::log_worker::LogWorkerHandle;
-use super::super::state_machine::StateMachine;
+use super::super::state_machine::{StateMachine, replay};
 use super::super::types::{
     AppendResponse, CommandBatch, LogId, RaftEntry, RaftNode, SnapshotMeta, StoredMembership, TypeConfig,
     Vote, VoteMessage,
@@ -111,9 +111,11 @@ async fn snapshot_encoding_is_stable() {
     let (worker, _) = LogWorkerHandle::on_disk(&SimDisk::new());
     let mut state = ControlState::default();
     state.apply(&forming()).expect("cluster can be formed");
-    let written = versioned::encode(2, &(Some(log_id(6)), stored(), &state));
-    // Version 1 lacks the five fields of an empty `Access`.
-    let first = [&[1], &written[1..written.len() - 5]].concat();
+    let written = versioned::encode(3, &(Some(log_id(6)), stored(), &state));
+    // Version 2 lacks `dead_after`, and version 1 also the five fields of an empty `Access`.
+    let second = [&[2], &written[1..written.len() - 1]].concat();
+    let first = [&[1], &second[1..second.len() - 5]].concat();
+    assert_eq!(replay(Some(&second), []).expect("snapshot can be decoded").0, state);
     let (views, seen) = watch::channel(Arc::new(ControlView::default()));
     let clock = Arc::new(TokioClock::new(WallTime(0)));
     let events = Arc::new(EventLog::new(clock));
@@ -123,5 +125,8 @@ async fn snapshot_encoding_is_stable() {
     let snapshot =
         machine.get_snapshot_builder().await.build_snapshot().await.expect("snapshot can be written");
     assert_eq!(snapshot.snapshot, Bytes::from(written.clone()));
-    golden::check("coordinator/raft/snapshot.hex", &[("snapshot", first), ("snapshot", written)]);
+    golden::check(
+        "coordinator/raft/snapshot.hex",
+        &[("snapshot", first), ("snapshot", second), ("snapshot", written)],
+    );
 }
