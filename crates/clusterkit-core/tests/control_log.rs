@@ -17,10 +17,10 @@ use clusterkit_core::topology::{Cluster, ClusterConfig, LateHook, Liveness, Part
 use sha2::{Digest, Sha256};
 
 /// Digest of the states after each command. It may be updated until the first release.
-const PINNED: &str = "31a76264e050dfa5381aef2877db4d9f3f18070f4154f92aad077bc9a1245781";
+const PINNED: &str = "951bc773e93c2625328b3abdfc93f9228dd910d6cc707ace421e6261ed27db4f";
 
 /// Number of command kinds.
-const KINDS: usize = 29;
+const KINDS: usize = 30;
 
 /// Log whose commands are applied at once.
 #[derive(Default)]
@@ -158,6 +158,7 @@ fn kind(command: &Command) -> usize {
         Command::DismissLoss { .. } => 26,
         Command::ChangeAccess { .. } => 27,
         Command::SetDeadAfter { .. } => 28,
+        Command::RaiseMinInSync { .. } => 29,
     }
 }
 
@@ -295,6 +296,12 @@ fn leads_and_copies_move(log: &mut Log) {
     log.changes(&log.at(P0, lower));
     log.hears(4, 2, Liveness::Alive);
     log.changes(&log.in_sync(P0, 1, &[1, 4], &[(4, 2)]));
+    log.changes(&Command::SetReplicationFactor { replication_factor: 1 });
+    log.changes(&Command::SetMinInSync { min_in_sync: Some(3) });
+    log.changes(&Command::SetReplicationFactor { replication_factor: 2 });
+    let raise = |partition, version| Command::RaiseMinInSync { partition, version };
+    log.changes(&log.at(P0, raise));
+    log.refuses(&log.at(P0, raise), Rejected::OtherState { partition: P0 });
     log.changes(&Command::SetMinInSync { min_in_sync: Some(2) });
     let missing = PartitionId(3);
     let none = Rejected::UnknownPartition { partition: missing };

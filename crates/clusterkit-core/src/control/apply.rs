@@ -131,17 +131,26 @@ impl ControlState {
             record.version = record.version.next();
             return Err(refusal);
         }
-        // The source of a move is a surplus replica. If the minimum counted it, the source could never be
-        // removed.
-        let sources = record.replica_move.iter().filter(|movement| movement.source.is_some()).count();
-        let min_in_sync = self.min_in_sync_for(record.replicas.len() - sources);
         let before = core::mem::replace(&mut record.in_sync, proposal.in_sync.clone());
         before.difference(&proposal.in_sync).for_each(|node| lapse(record, node));
         record.tainted.retain(|node| proposal.in_sync.contains(node) && !proposal.added.contains_key(node));
-        if record.in_sync.len() >= min_in_sync as usize {
-            record.min_in_sync = record.min_in_sync.max(min_in_sync);
-        }
+        record.min_in_sync = self.raised_minimum(record).unwrap_or(record.min_in_sync);
         Ok(Applied::Changed)
+    }
+
+    pub(super) fn raise_min_in_sync(&self, record: &mut Partition) -> CommandResult {
+        record.min_in_sync =
+            self.raised_minimum(record).ok_or(Rejected::OtherState { partition: record.id })?;
+        Ok(Applied::Changed)
+    }
+
+    /// Returns the minimum that the configuration asks for, if it is higher and the in-sync set has enough members.
+    fn raised_minimum(&self, record: &Partition) -> Option<u32> {
+        // The source of a move is a surplus replica. If the minimum counted it, the source could never be
+        // removed.
+        let sources = record.replica_move.iter().filter(|movement| movement.source.is_some()).count();
+        let wanted = self.min_in_sync_for(record.replicas.len() - sources);
+        (record.min_in_sync < wanted && wanted as usize <= record.in_sync.len()).then_some(wanted)
     }
 
     fn check_in_sync(&self, record: &Partition, proposal: &InSyncProposal) -> Result<(), Rejected> {

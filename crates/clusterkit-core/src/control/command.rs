@@ -260,6 +260,14 @@ pub enum Command {
         /// The timeout of the controller.
         dead_after: Duration,
     },
+    /// Raises the minimum of in-sync replicas to what the configuration asks for (rule S5). Rejected unless the
+    /// minimum is lower, and the in-sync set has enough members.
+    RaiseMinInSync {
+        /// The partition.
+        partition: PartitionId,
+        /// Version of the partition's record.
+        version: PartitionVersion,
+    },
 }
 
 /// A change of the in-sync set, proposed by the leader.

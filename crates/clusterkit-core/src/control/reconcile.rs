@@ -164,6 +164,7 @@ pub fn reconcile(state: &ControlState, facts: &ReconcileInput, limits: Limits) -
         round.plan_moves();
     }
     round.lower_minimums();
+    round.raise_minimums();
     round.let_drained_leave();
     round.record_late_hooks();
     round.commands
@@ -263,6 +264,10 @@ impl Round<'_> {
         }
         let mut statuses = BTreeMap::new();
         let nodes = record.replicas.iter().filter_map(|replica| self.state.topology.node(&replica.node));
+        // A complete replica is about to return. If its node sends no heartbeat, the node is soon dead again.
+        if nodes.clone().any(|node| node.liveness == Liveness::Joining && record.is_electable(&node.id)) {
+            return None;
+        }
         for node in nodes.filter(|node| node.is_live()) {
             let incarnation = node.incarnation;
             let status = match reported.statuses.get(&node.id) {
@@ -663,6 +668,23 @@ impl Round<'_> {
                     || !topology.nodes.values().any(can_take_replica))
             {
                 self.propose(Command::LowerMinInSync { partition: record.id, version: record.version });
+            }
+        }
+    }
+
+    /// Raises minimums that a drain or a lower replication factor had limited. Waits for handovers, which a new version
+    /// of the record would restart, for moves, which may be aborted, and for members that are down, because writes would need them.
+    fn raise_minimums(&mut self) {
+        let wanted = self.state.min_in_sync_wanted();
+        for record in self.records() {
+            if record.min_in_sync < wanted
+                && (record.min_in_sync as usize) < record.in_sync.len()
+                && record.leader.is_some()
+                && record.transfer_target.is_none()
+                && record.replica_move.is_none()
+                && record.in_sync.iter().all(|node| self.can_lead(&record, node))
+            {
+                self.propose(Command::RaiseMinInSync { partition: record.id, version: record.version });
             }
         }
     }

@@ -137,6 +137,9 @@ impl ControlState {
             Command::LowerMinInSync { partition, version } => {
                 self.change_partition(*partition, *version, |state, record| state.lower_min_in_sync(record))
             }
+            Command::RaiseMinInSync { partition, version } => {
+                self.change_partition(*partition, *version, |state, record| state.raise_min_in_sync(record))
+            }
             Command::AcceptLoss { partitions } => self.change_topology(|state| state.accept_loss(partitions)),
             Command::DismissLoss { partitions } => {
                 self.change_topology(|state| state.dismiss_loss(partitions))

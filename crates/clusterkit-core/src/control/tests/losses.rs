@@ -251,6 +251,26 @@ fn consent_to_a_loss_ends_when_a_complete_copy_comes_back() {
 }
 
 #[test]
+fn an_accepted_loss_waits_for_a_complete_copy_that_is_starting() {
+    for (liveness, loss) in [(Liveness::Alive, DataLoss::None), (Liveness::Dead, DataLoss::Suffered)] {
+        let mut world = World::formed(2, 1, 2);
+        let (leader, other) = if world.led_by(1) == 1 { (1, 2) } else { (2, 1) };
+        for number in [other, leader] {
+            world.report(number, Liveness::Dead);
+            world.settle();
+        }
+        world.accept_losses();
+        world.restart(leader, 100);
+        world.restart(other, 101);
+        world.report(other, Liveness::Alive);
+        world.settle();
+        world.report(leader, liveness);
+        world.settle();
+        assert_eq!(world.record(0).loss, loss);
+    }
+}
+
+#[test]
 fn partitions_that_wait_to_be_copied_keep_their_minimum() {
     let mut world = World::formed(5, 8, 3);
     for number in [1, 2] {

@@ -468,6 +468,29 @@ fn m5_dropping_copies_that_are_wanted_does_not_lower_the_minimum() {
     assert_eq!((world.record(0).min_in_sync, world.record(0).in_sync.len()), (2, 2));
 }
 
+#[test]
+fn s5_the_minimum_rises_although_the_in_sync_set_stays_the_same() {
+    let factor = |replication_factor| Command::SetReplicationFactor { replication_factor };
+    let drain = [Command::Drain { node: node(3) }, Command::CancelDrain { node: node(3) }];
+    for [shrink, undo] in [drain, [factor(2), factor(3)]] {
+        let mut world = World::formed(3, 1, 3);
+        for command in [shrink, Command::SetMinInSync { min_in_sync: Some(3) }, undo] {
+            assert_eq!(world.apply(&command), Ok(Applied::Changed));
+        }
+        world.settle();
+        assert_eq!(world.record(0).min_in_sync, 3);
+    }
+}
+
+#[test]
+fn s5_the_target_of_a_move_does_not_raise_the_minimum_before_it_is_in_sync() {
+    let mut world = World::formed(2, 1, 3);
+    world.join(3);
+    start_move(&mut world, None, &node(3));
+    let facts = ReconcileInput { caught_up: BTreeMap::new(), ..world.facts() };
+    assert_eq!(reconcile(&world.state, &facts, Limits::default()), []);
+}
+
 /// Otherwise the source could never be removed when a single replica moves.
 #[test]
 fn m5_the_source_of_a_move_does_not_raise_the_minimum() {

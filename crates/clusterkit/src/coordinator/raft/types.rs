@@ -226,7 +226,10 @@ mod tests {
             every_access_change()
                 .map(|change| Command::ChangeAccess { change, by: Some(TokenHash([8; 32])) }),
         )
-        .chain([Command::SetDeadAfter { dead_after: std::time::Duration::from_millis(2_500) }])
+        .chain([
+            Command::SetDeadAfter { dead_after: std::time::Duration::from_millis(2_500) },
+            Command::RaiseMinInSync { partition, version },
+        ])
         .collect()
     }
 
