@@ -608,6 +608,20 @@ fn an_imported_job_that_waited_for_its_retry_stays_first_in_its_group() {
 }
 
 #[test]
+fn an_import_keeps_to_the_rate_limit_of_its_queue() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let post = |path: &str, body: Value| fine(&plan.http, "POST", path, &body);
+    post("/v1/queues/q/enqueue/batch", json!({"jobs": vec![json!({"group": "g"}); 7]}));
+    let file = home.path().join("jobs.ndjson");
+    fs::write(&file, plan.ask(&["queue", "export", "q"]).stdout).expect("a file");
+    post("/v1/queues/copy/rate_limit", json!({"capacity": 4, "refill_rate": 100}));
+    assert_eq!(plan.ask(&["queue", "set", "copy", "--lanes", "2"]).code, Some(0));
+    let imported = plan.ask(&["queue", "import", "copy", file.to_str().expect("text")]);
+    assert_eq!(imported.stdout, "7 jobs imported\n", "{imported:?}");
+}
+
+#[test]
 fn the_command_of_a_worker_can_run_clusterkit() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
