@@ -84,10 +84,10 @@ impl QueueMeasures {
         let found = self.0.lock();
         // This node may lead several lanes of a queue.
         let mut queues: BTreeMap<&String, QueueStatus> = BTreeMap::new();
-        for (name, status) in
-            found.partitions.values().flat_map(|(_, queues)| queues).take(MEASURED_QUEUES_MAX)
-        {
-            queues.entry(name).and_modify(|known| known.add(status)).or_insert(*status);
+        for (name, status) in found.partitions.values().flat_map(|(_, queues)| queues) {
+            if queues.len() < MEASURED_QUEUES_MAX || queues.contains_key(name) {
+                queues.entry(name).and_modify(|known| known.add(status)).or_insert(*status);
+            }
         }
         let rows = |value: fn(&QueueStatus) -> u64| -> Vec<(Cow<'static, str>, u64)> {
             queues.iter().map(|(name, status)| ((*name).clone().into(), value(status))).collect()
@@ -161,3 +161,28 @@ const COUNTERS: [MetricFamily; 5] = [
         |status| status.totals.expired,
     ),
 ];
+
+#[cfg(test)]
+mod tests {
+    use clusterkit_api::queue::{JobCounts, JobTotals, QueueSettings};
+
+    use super::*;
+
+    #[test]
+    fn the_limit_of_measured_queues_does_not_count_lanes() {
+        let status = QueueStatus {
+            settings: QueueSettings::default(),
+            counts: JobCounts { ready: 1, ..JobCounts::default() },
+            totals: JobTotals::default(),
+            ready_since: None,
+            now: LogTime(0),
+        };
+        let queues: Vec<_> = (0..=MEASURED_QUEUES_MAX).map(|number| (number.to_string(), status)).collect();
+        let measures = QueueMeasures::default();
+        measures.0.lock().partitions.extend([0, 1].map(|lane| (PartitionId(lane), (0, queues.clone()))));
+        let MetricValue::Gauges { rows, .. } = measures.measures().remove(0).value else {
+            panic!("no gauge")
+        };
+        assert_eq!(rows.iter().map(|(_, ready)| *ready).collect::<Vec<_>>(), [2; MEASURED_QUEUES_MAX]);
+    }
+}
