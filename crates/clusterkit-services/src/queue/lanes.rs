@@ -4,13 +4,14 @@
 //! first lane stores the number of lanes. Each request to the first lane contains the number that the sender
 //! assumes, so a node learns the right number when it needs it. A queue with several lanes keeps their number
 //! forever, even if it is deleted, so a node that knows the number can use all lanes without asking the first
-//! one.
+//! one. Only an unclean election in the partition of the first lane can change the number.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use clusterkit_core::hash::KeyHash;
+use clusterkit_core::id::Epoch;
 use clusterkit_core::replica::SessionRequest;
 use parking_lot::RwLock;
 
@@ -31,6 +32,8 @@ pub(super) struct Lanes {
 #[derive(Debug, Default)]
 struct QueueLanes {
     count: u32,
+    /// The last unclean election in the partition of the first lane, when `count` was learned.
+    unclean: Option<Epoch>,
     enqueues: AtomicU32,
     leases: AtomicU32,
 }
@@ -43,25 +46,27 @@ pub(super) enum RoundRobinKind {
 }
 
 impl Lanes {
-    /// Returns the number of lanes of a queue. A result above 1 is certain; 1 may be outdated.
-    pub(super) fn of(&self, namespace: &Namespace, queue: &QueueName) -> u32 {
+    /// Returns the number of lanes and the epoch that were passed to [`learn`](Self::learn).
+    pub(super) fn of(&self, namespace: &Namespace, queue: &QueueName) -> Option<(u32, Option<Epoch>)> {
         let known = self.known.read();
         if known.is_empty() {
-            return 1;
+            return None;
         }
-        known.get(&(namespace.clone(), queue.clone())).map_or(1, |lanes| lanes.count)
+        known.get(&(namespace.clone(), queue.clone())).map(|lanes| (lanes.count, lanes.unclean))
     }
 
-    pub(super) fn learn(&self, namespace: &Namespace, queue: &QueueName, lanes: u32) {
-        if lanes == 1 || self.of(namespace, queue) == lanes {
+    pub(super) fn learn(&self, namespace: &Namespace, queue: &QueueName, lanes: u32, unclean: Option<Epoch>) {
+        if self.of(namespace, queue) == Some((lanes, unclean)) {
             return;
         }
         let mut known = self.known.write();
         if known.len() >= LANES_KNOWN_MAX {
             known.clear();
         }
-        known
-            .insert((namespace.clone(), queue.clone()), QueueLanes { count: lanes, ..QueueLanes::default() });
+        known.insert(
+            (namespace.clone(), queue.clone()),
+            QueueLanes { count: lanes, unclean, ..QueueLanes::default() },
+        );
     }
 
     /// Returns the next lane, in turn.
@@ -140,7 +145,6 @@ pub(super) fn corrections(
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_core::id::Epoch;
     use clusterkit_core::replica::SessionId;
 
     use super::*;
@@ -188,9 +192,9 @@ mod tests {
         let (lanes, namespace) = (Lanes::default(), Namespace::default());
         let name = |number: usize| QueueName::new(format!("q{number}")).expect("a name");
         for number in 0..=LANES_KNOWN_MAX {
-            lanes.learn(&namespace, &name(number), 4);
+            lanes.learn(&namespace, &name(number), 4, None);
         }
-        assert_eq!(lanes.of(&namespace, &name(LANES_KNOWN_MAX)), 4);
-        assert_eq!(lanes.of(&namespace, &name(0)), 1, "the queue was forgotten");
+        assert_eq!(lanes.of(&namespace, &name(LANES_KNOWN_MAX)), Some((4, None)));
+        assert_eq!(lanes.of(&namespace, &name(0)), None, "the queue was forgotten");
     }
 }

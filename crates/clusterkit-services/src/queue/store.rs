@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clusterkit_core::id::PartitionId;
+use clusterkit_core::id::{Epoch, PartitionId};
 use clusterkit_data::{Data, QueryError, ReadConsistency, Watch, WriteError};
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
@@ -143,9 +143,27 @@ impl QueueStore {
         (0..lanes).map_while(|lane| self.lane(queue, lane).ok()).collect()
     }
 
+    /// Returns the number of lanes of a queue. A result above 1 is certain; 1 may be outdated.
+    fn known_lanes(&self, namespace: &Namespace, queue: &QueueName) -> u32 {
+        match self.lanes.of(namespace, queue) {
+            Some((lanes, unclean)) if unclean == self.last_unclean_election(queue) => lanes,
+            _ => 1,
+        }
+    }
+
+    fn learn_lanes(&self, namespace: &Namespace, queue: &QueueName, lanes: u32) {
+        if lanes > 1 {
+            self.lanes.learn(namespace, queue, lanes, self.last_unclean_election(queue));
+        }
+    }
+
+    fn last_unclean_election(&self, queue: &QueueName) -> Option<Epoch> {
+        self.data.node()?.topology().partition(self.partition(queue).ok()?)?.unclean
+    }
+
     /// Returns the number of lanes of an existing queue.
     async fn lane_count(&self, queue: &QueueName, options: &RequestOptions) -> Result<u32> {
-        match self.lanes.of(&options.namespace, queue) {
+        match self.known_lanes(&options.namespace, queue) {
             1 => Ok(self.status_in(queue, 0, options).await?.settings.lanes),
             lanes => Ok(lanes),
         }
@@ -196,7 +214,7 @@ impl QueueStore {
         mut jobs: Vec<NewJob>,
         options: &RequestOptions,
     ) -> Result<Vec<(JobHandle, bool)>> {
-        let mut lanes = self.lanes.of(&options.namespace, queue);
+        let mut lanes = self.known_lanes(&options.namespace, queue);
         if lanes == 1 {
             let partition = self.partition(queue)?;
             let command = QueueCommand::Enqueue { queue: queue.clone(), jobs, lanes: Some(1) };
@@ -204,7 +222,7 @@ impl QueueStore {
                 Err(ServiceError::Queue(QueueRefusal::LanesOther(known))) => lanes = known,
                 response => return enqueued(partition, response?),
             }
-            self.lanes.learn(&options.namespace, queue, lanes);
+            self.learn_lanes(&options.namespace, queue, lanes);
             let QueueCommand::Enqueue { jobs: refused, .. } = command else {
                 unreachable!("as created above")
             };
@@ -257,13 +275,13 @@ impl QueueStore {
         wanted: &LeaseRequest,
         options: &RequestOptions,
     ) -> Result<Vec<(JobHandle, LeasedJob)>> {
-        let mut lanes = self.lanes.of(&options.namespace, queue);
+        let mut lanes = self.known_lanes(&options.namespace, queue);
         if lanes == 1 {
             match self.lease_in(queue, wanted, 0, 1, options).await {
                 Err(ServiceError::Queue(QueueRefusal::LanesOther(known))) => lanes = known,
                 leased => return leased,
             }
-            self.lanes.learn(&options.namespace, queue, lanes);
+            self.learn_lanes(&options.namespace, queue, lanes);
         }
         // Empty lanes get no command, but an invalid request is still refused.
         wanted.command(queue, None).check()?;
@@ -333,13 +351,13 @@ impl QueueStore {
     /// Fails if the queue doesn't exist ([`ServiceError::Queue`]) or no lane responds in time
     /// ([`ServiceError::Query`]).
     pub async fn readiness(&self, queue: &QueueName, options: &RequestOptions) -> Result<Readiness> {
-        let mut lanes = self.lanes.of(&options.namespace, queue);
+        let mut lanes = self.known_lanes(&options.namespace, queue);
         if lanes == 1 {
             let (is_ready, known) = self.is_ready_in(queue, 0, options).await?;
             if known == 1 {
                 return Ok(if is_ready { Readiness::Ready } else { Readiness::Empty });
             }
-            self.lanes.learn(&options.namespace, queue, known);
+            self.learn_lanes(&options.namespace, queue, known);
             lanes = known;
         }
         let deadline = options.deadline.min(LANE_TIMEOUT);
@@ -394,9 +412,8 @@ impl QueueStore {
             watch.filter(Arc::new(move |event| event == ready));
             Ok((watch, false))
         };
-        let watches = (0..self.lanes.of(namespace, queue)).map(watch).collect::<Result<_>>()?;
-        let (namespace, queue, lanes) = (namespace.clone(), queue.clone(), self.lanes.clone());
-        Ok(ReadyWatch { watches, namespace, queue, lanes })
+        let watches = (0..self.known_lanes(namespace, queue)).map(watch).collect::<Result<_>>()?;
+        Ok(ReadyWatch { watches, namespace: namespace.clone(), queue: queue.clone(), store: self.clone() })
     }
 
     /// Ends or extends leases. Returns the result for each job, in order. Each partition succeeds or fails
@@ -517,7 +534,7 @@ pub struct ReadyWatch {
     watches: Vec<(Watch, bool)>,
     namespace: Namespace,
     queue: QueueName,
-    lanes: Arc<Lanes>,
+    store: QueueStore,
 }
 
 impl ReadyWatch {
@@ -541,7 +558,7 @@ impl ReadyWatch {
     /// Returns true if the queue has got more lanes, which this watch doesn't cover.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        self.lanes.of(&self.namespace, &self.queue) as usize != self.watches.len()
+        self.store.known_lanes(&self.namespace, &self.queue) as usize != self.watches.len()
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clusterkit::recovery::{RecoveredData, Recovery};
 use clusterkit::{HealthState, PartitionId};
 use clusterkit_api::kv::Write;
+use clusterkit_api::queue::{NewJob, QueueName, QueueSetting};
 use clusterkit_services::RequestOptions;
 use clusterkit_sim::cluster::Cluster;
 use clusterkit_sim_disk::SimDisk;
@@ -183,6 +184,34 @@ fn an_accepted_loss_stays_visible_until_it_is_dismissed() {
         .run_on(other, |node| async move { node.kit.admin().acknowledge_loss(&partitions).await.unwrap() })
         .unwrap();
     cluster.wait_until("the cluster is healthy", |cluster| health(cluster).is_healthy());
+}
+
+#[test]
+fn new_jobs_are_not_stranded_after_the_loss_of_the_first_lane() {
+    let mut cluster = formed(1);
+    let (name, options) = (|| QueueName::new("jobs").unwrap(), RequestOptions::default);
+    let leads = |number: &u32| {
+        let node = cluster.node(*number).unwrap();
+        node.kit.topology().partitions[node.queue.partition(&name()).unwrap().index()]
+            .is_led_by(node.kit.node_id())
+    };
+    let lost = (1..=5).find(leads).unwrap();
+    let other = lost % 5 + 1;
+    let configure = move |node: Node| async move {
+        node.queue.configure(&name(), QueueSetting::Lanes(4), &options()).await
+    };
+    cluster.run_on(other, configure).unwrap().unwrap();
+    drop(exchange(&mut cluster, lost, SimDisk::new()));
+    cluster.wait_until_up(lost);
+    accept_loss(&mut cluster, other);
+    cluster.wait_until("all partitions have a leader", |cluster| lacking(cluster, other).is_empty());
+    let ready = cluster.run_on(other, move |node| async move {
+        for _ in 0..4 {
+            node.queue.enqueue(&name(), vec![NewJob::new("a")], &options()).await.unwrap();
+        }
+        node.queue.status(&name(), &options()).await.unwrap().counts.ready
+    });
+    assert_eq!(ready.unwrap(), 4);
 }
 
 /// Four of five machines are lost for good, and the last one continues with its data.

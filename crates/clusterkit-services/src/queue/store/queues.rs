@@ -68,7 +68,7 @@ impl QueueStore {
             RequestOptions { read: ReadConsistency::Linearizable, forward: true, ..options.clone() };
         loop {
             let first = self.settings_in(queue, 0, &options.until(until, &self.data)?).await?;
-            self.lanes.learn(&options.namespace, queue, first.lanes);
+            self.learn_lanes(&options.namespace, queue, first.lanes);
             let mut is_aligned = true;
             for lane in 1..first.lanes {
                 let own = self.settings_in(queue, lane, &options.until(until, &self.data)?).await?;
@@ -143,7 +143,7 @@ impl QueueStore {
         }
         let settings = match self.status_in(queue, 0, &for_reads(options)).await {
             Ok(QueueStatus { settings, .. }) if settings.lanes == lanes => {
-                self.lanes.learn(&options.namespace, queue, lanes);
+                self.learn_lanes(&options.namespace, queue, lanes);
                 return Ok(());
             }
             Ok(QueueStatus { settings, counts, .. })
@@ -307,7 +307,7 @@ impl QueueStore {
     /// ([`ServiceError::Query`]).
     pub async fn status(&self, queue: &QueueName, options: &RequestOptions) -> Result<QueueStatus> {
         let mut status = self.status_in(queue, 0, options).await?;
-        self.lanes.learn(&options.namespace, queue, status.settings.lanes);
+        self.learn_lanes(&options.namespace, queue, status.settings.lanes);
         let options = &options.across(status.settings.lanes);
         let mut others = stream::iter(1..status.settings.lanes)
             .map(|lane| self.status_in(queue, lane, options))
