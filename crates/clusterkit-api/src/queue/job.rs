@@ -17,7 +17,7 @@ use crate::codec::{self, millis};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QueueId(pub u64);
 
-/// Id of a job within its partition. Ids are never reused.
+/// Id of a job within its partition. Ids are reused only after a data loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct JobId {
     /// The queue.

@@ -161,7 +161,8 @@ async fn transfer(
         headers,
         priority: job.priority,
         retries_max: Some(RETRIES_UNLIMITED),
-        key: Some(format!("moved from {handle}").into()),
+        // After a data loss, another message can have the same handle.
+        key: Some(format!("moved from {handle} at {}", job.enqueued_at.0).into()),
         ..NewJob::new(job.payload.clone())
     };
     to.call(Enqueue { queue: to.name.clone(), jobs: vec![copy] }).await?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clusterkit::ClusterKit;
 use clusterkit_sim::cluster::Cluster;
+use clusterkit_sim_disk::SimDisk;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
@@ -303,4 +304,31 @@ fn a_partial_query_that_times_out_within_a_partition_continues_there() {
         (&found["limits_reached"][0]["limit"], &found["missing_partitions"]),
         (&json!("time"), &json!([]))
     );
+}
+
+/// After each loss, the log of the source starts again, so its message gets the same id.
+#[test]
+fn a_message_with_the_id_of_a_lost_one_reaches_the_dead_letter_queue() {
+    let mut cluster = formed();
+    let (alive, dead) = names(&cluster);
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": alive[0]}));
+    let policy = json!({"deadLetterTargetArn": arn(&alive[0]), "maxReceiveCount": 1}).to_string();
+    for moved in 1..=3 {
+        kill(&mut cluster);
+        drop(cluster.exchange_disk(DEAD, SimDisk::new()));
+        cluster.start(DEAD);
+        cluster.wait_until_up(DEAD);
+        cluster.run_for(Duration::from_secs(2));
+        let lost = cluster.node(1).unwrap().partition(dead[0].as_bytes()).unwrap();
+        cluster
+            .run_on(1, move |node| async move { node.admin().accept_loss(&[lost]).await })
+            .unwrap()
+            .unwrap();
+        cluster.run_for(Duration::from_secs(2));
+        received(&mut cluster, &dead[0], &json!({"RedrivePolicy": policy, "VisibilityTimeout": "1"}));
+        cluster.run_for(Duration::from_secs(3));
+        sqs(&mut cluster, "ReceiveMessage", &json!({"QueueUrl": dead[0]}));
+        let status = send(&mut cluster, request_to("GET", &format!("/v1/queues/{}", alive[0]), ""));
+        assert!(status.contains(&format!(r#""ready":{moved}"#)), "{moved}: {status}");
+    }
 }
