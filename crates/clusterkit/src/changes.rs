@@ -63,6 +63,9 @@ impl Admin<'_> {
     ) -> Result<Applied, ChangeError> {
         let mut outcome = Applied::Unchanged;
         let commands = manual_move(&self.ck.topology(), partition, node, kept)?;
+        if commands.is_empty() && !self.ck.shared().is_up_to_date() {
+            return Err(ChangeError::NoController);
+        }
         for (index, command) in commands.into_iter().enumerate() {
             match self.ck.shared().change(command).await {
                 // The partition that moves in the other direction may have changed since. The controller

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clusterkit_core::handoff::Stage;
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::text::counted;
-use clusterkit_core::topology::{HealthReason, Liveness, MembershipStage, Partition, Topology};
+use clusterkit_core::topology::{Liveness, MembershipStage, Partition, Topology};
 
 use crate::changes::Admin;
 
@@ -48,8 +48,10 @@ pub enum StopObstacle {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
-    /// The responding node has no connection to a controller, so its topology may be outdated.
-    #[error("no controller is reachable; this check may be outdated; retry, or ask another node")]
+    /// The responding node is starting, lags or has no connection to a controller, so its topology may be outdated.
+    #[error(
+        "this check may be outdated, because the node is starting, lags or reaches no controller; retry, or ask another node"
+    )]
     NoController,
 }
 
@@ -74,7 +76,7 @@ impl Admin<'_> {
     #[must_use]
     pub fn stop_obstacles(&self, node: &NodeId) -> Option<Vec<StopObstacle>> {
         let mut found = obstacles(&self.ck.topology(), &self.ck.protocol().control_plane().voters, node)?;
-        if self.ck.health().reasons.contains(&HealthReason::NoController) {
+        if !self.ck.shared().is_up_to_date() {
             found.push(StopObstacle::NoController);
         }
         Some(found)

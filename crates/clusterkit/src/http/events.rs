@@ -110,10 +110,11 @@ fn feed(
 }
 
 /// Returns true if events after `last` may have been forgotten, because the node remembers no event that is
-/// as old.
+/// as old. A starting node skips the events that precede its registration.
 fn has_gap(ck: &ClusterKit, last: EventId) -> bool {
     let oldest = ck.protocol().events_recent(EVENTS_KEPT).first().map(|event| event.id);
-    oldest.is_none_or(|oldest| oldest > last) && ck.topology().version > last.version
+    oldest.is_none_or(|oldest| oldest > last)
+        && (!ck.protocol().is_ready() || ck.topology().version > last.version)
 }
 
 fn sse_event(event: &ClusterEvent) -> SseEvent {

@@ -225,7 +225,7 @@ impl Shared {
     }
 
     /// Starts a task that is dropped when the node stops.
-    pub(super) fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn(self.stop.clone().run_until_cancelled_owned(task).map(drop));
     }
 
@@ -454,6 +454,12 @@ impl Shared {
     /// Returns true if this node is in contact with a controller that a majority backs.
     pub(crate) fn has_controller(&self) -> bool {
         self.is_active_controller() || self.is_backed() && !self.is_cut_off()
+    }
+
+    /// Returns true if this node's topology can confirm a result: the node has started, has a controller, and doesn't lag.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        let lags = self.contacts().behind_since.is_some_and(|at| self.now().since(at) >= self.patience());
+        self.is_ready() && self.has_controller() && !lags
     }
 
     /// Returns true if a controller that a majority backs has answered a heartbeat recently.

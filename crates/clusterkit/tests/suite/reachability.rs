@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clusterkit::net::{Connection, Listener, Net};
 use clusterkit::testing::{Cluster, MemHost, SimDisk};
-use clusterkit::{Builder, HealthReason, NodeId, Topology};
+use clusterkit::{Builder, ChangeError, HealthReason, NodeId, StopObstacle, Topology};
 use futures_util::future::BoxFuture;
 
 use crate::harness::{healthy_with, id};
@@ -192,4 +192,18 @@ async fn a_node_without_ipv4_advertises_the_address_of_its_default_route() {
     launch(&mut cluster, 1, |builder| builder.seeds::<String>([]).advertise("[::]:7000")).await;
     cluster.ready(1).await.unwrap();
     assert_eq!(cluster.node(1).topology().node(&id(1)).unwrap().node_addr, "[fd00::1]:7000");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_lags_confirms_neither_a_stop_nor_a_move() {
+    let (cluster, blocked, other) = with_blocked_node(false).await;
+    let lagging = cluster.node(blocked);
+    cluster.node(other).admin().set_min_in_sync(Some(3)).await.unwrap();
+    pass_millis(3_000).await;
+    let (admin, record) = (lagging.admin(), lagging.topology().partitions[0].clone());
+    let moved = admin.move_partition(record.id, record.leader.as_ref().unwrap(), &[]).await;
+    assert_eq!(
+        (admin.stop_obstacles(&id(other)), moved),
+        (Some(vec![StopObstacle::NoController]), Err(ChangeError::NoController))
+    );
 }

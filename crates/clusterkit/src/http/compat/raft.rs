@@ -185,7 +185,8 @@ async fn cluster(State(api): State<Api>, headers: HeaderMap) -> Response {
 
 fn cached<T: Serialize>(headers: &HeaderMap, topology: &Topology, body: impl FnOnce() -> T) -> Response {
     let mut response = unless_known(IfNoneMatch::of(headers), topology.route_version, || Json(body()));
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(CACHE_CONTROL));
+    let caching = if topology.cluster.is_some() { CACHE_CONTROL } else { "no-store" };
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
     response
 }
 

@@ -360,6 +360,7 @@ async fn a_node_without_a_cluster_reports_its_address() {
         check_problem(&get(node.addr, path).await, 503, "not_formed");
     }
     check_problem(&get(node.addr, "/consensus/leader").await, 404, "controller_unknown");
+    assert_eq!(get(node.addr, "/cluster").await.header("cache-control"), "no-store");
     let topology = get(node.addr, "/v1/topology").await;
     assert_eq!((topology.json()["cluster"].clone(), topology.header("etag")), (Value::Null, "\"0\""));
     check_problem(
@@ -548,6 +549,14 @@ async fn event_stream_that_resumes_too_late_reports_lost_events() {
     let resume = TestRequest::get("/v1/events").header("last-event-id", "0.0");
     let (_, kind, body) = EventStream::open(resume, node.addr).await.next().await.expect("an event");
     assert_eq!((kind.as_str(), &body["count"]), ("lost", &Value::Null));
+}
+
+#[tokio::test]
+async fn event_stream_that_resumes_at_a_starting_node_reports_lost_events() {
+    let node = launch("node-2", &["127.0.0.1:1".to_owned()]).await;
+    let resume = TestRequest::get("/v1/events").header("last-event-id", "12.0");
+    let (_, kind, _) = EventStream::open(resume, node.addr).await.next().await.expect("an event");
+    assert_eq!(kind, "lost");
 }
 
 /// Returns the metrics once they contain `series`. Events are counted with a short delay.
