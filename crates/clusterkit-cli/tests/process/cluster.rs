@@ -255,3 +255,19 @@ fn recover_refuses_the_data_of_another_user() {
     }
     recover().assert_refused(1, "sudo -u");
 }
+
+/// A starting node knows no members, so it would retire the old CA without waiting for them.
+#[test]
+fn a_starting_node_proposes_no_change_of_the_ca() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plans = plans(&home, 3, &[]);
+    let mut nodes = formed(&plans);
+    let has_ca = || (plans[0].ask(&["ca", "show"]).code == Some(0)).then_some(());
+    eventually("the CA is created", has_ca);
+    nodes.iter_mut().for_each(Running::kill);
+    let mut starting = plans[0].start();
+    eventually("the CA is loaded", has_ca);
+    plans[0].ask(&["ca", "rotate"]).assert_refused(1, "no controller");
+    starting.terminate();
+    assert!(!starting.stdout().contains("proposing"), "{}", starting.stdout());
+}

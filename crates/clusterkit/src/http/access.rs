@@ -16,12 +16,15 @@ use clusterkit_core::access::{
 };
 use clusterkit_core::replica::LogTime;
 use ring::hmac;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::auth::unconfirmed;
 use super::limits::{JOIN_TOKEN_LIFETIME, ROTATION_TIMEOUT};
 use super::request::Body;
 use super::{Api, Endpoint, JsonResult, Problem, Requirement, code, signature};
+use crate::error::ChangeError;
 use crate::net::millis;
 use crate::security::{
     AUDIT_LOG, CertificateError, Principal, create_authority, hash_token, new_token, pem, random_secret,
@@ -252,16 +255,29 @@ async fn rotate(
     Extension(by): Extension<Principal>,
     Body(body): Body<RotateAuthority>,
 ) -> JsonResult<CertificateAuthority> {
-    let current = current_authority(&api).await?;
+    // In a task, so that the old CA is retired even if the client disconnects.
+    let (sender, result) = oneshot::channel();
+    let shared = Arc::clone(api.ck.shared());
+    let rotation = async move { drop(sender.send(replace_authority(&api, &by, body.force).await)) };
+    shared.spawn_until_stop(rotation.in_current_span());
+    result.await.map_err(|_| ChangeError::OutcomeUnknown)?
+}
+
+async fn replace_authority(api: &Api, by: &Principal, force: bool) -> JsonResult<CertificateAuthority> {
+    let current = current_authority(api).await?;
+    // With an empty or old topology, the rotation wouldn't wait for all members.
+    if !api.ck.shared().is_up_to_date() {
+        return Err(ChangeError::NoController.into());
+    }
     // Completing an unfinished rotation isn't enough, because its key may have been stolen since.
-    if access(&api)?.authorities.iter().rev().skip(1).any(|earlier| !earlier.is_retired) {
+    if access(api)?.authorities.iter().rev().skip(1).any(|earlier| !earlier.is_retired) {
         // The nodes have had time for this CA, and the client waits for both rotations.
-        retire_before(&api, &by, &current, ROTATION_TIMEOUT / 2, body.force).await?;
+        retire_before(api, by, &current, ROTATION_TIMEOUT / 2, force).await?;
     }
     let authority = create_authority(Some(&current), api.ck.shared().settings.clock.wall())?;
     let add = AccessChange::AddAuthority { authority: authority.clone(), founder: None };
-    drop(change(&api, &by, add, &format!("{} signs certificates", authority.name)).await?);
-    retire_before(&api, &by, &authority, ROTATION_TIMEOUT, body.force).await?;
+    drop(change(api, by, add, &format!("{} signs certificates", authority.name)).await?);
+    retire_before(api, by, &authority, ROTATION_TIMEOUT, force).await?;
     Ok(Json(describe(&authority)))
 }
 

@@ -64,7 +64,7 @@ fn warn_of_other_authority(shared: &Shared, tls: &Tls, error: &io::Error) {
             "check that the CA file of that node has the CA of this node, and that this node's certificate file includes the \
              intermediate certificates"
         } else {
-            "if this node has missed `ca rotate --force`, keep its data directory, and restart it with a new join token; if this node \
+            "if this node has missed a rotation of the CA, keep its data directory, and restart it with a new join token; if this node \
              has lost its data directory, stop it, and start it with an empty one, the seeds of that cluster and a join token"
         };
         shared.other_authority_warning.call_once(|| {

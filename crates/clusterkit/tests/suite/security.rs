@@ -352,6 +352,7 @@ async fn a_grpc_health_check_does_not_wait_forever_for_its_body() {
 #[tokio::test(start_paused = true)]
 async fn a_forced_rotation_shuts_out_a_node_until_it_has_a_new_token() {
     let mut cluster = Secure::found().await;
+    assert_eq!(status_with_token(cluster.0.node(3), cluster.1.reveal()).await, StatusCode::OK);
     cluster.0.kill(3).await;
     cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
     assert_eq!(cluster.post("/v1/ca/rotate", json!({ "force": true })).await.0, StatusCode::OK);
@@ -533,4 +534,17 @@ async fn a_missing_public_certificate_does_not_block_a_rotation() {
     cluster.0.ready(4).await.unwrap();
     drop(dir);
     assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.0, StatusCode::OK);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotation_retires_the_old_ca_although_its_client_disconnects() {
+    let mut cluster = Secure::found().await;
+    let founding = cluster.1.clone();
+    cluster.0.kill(3).await;
+    cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
+    timeout(Duration::from_secs(2), cluster.post("/v1/ca/rotate", json!({ "force": true })))
+        .await
+        .unwrap_err();
+    sleep(Duration::from_secs(8)).await; // tidy: the clock is paused
+    cluster.check_refused(4, Some(&founding), "retired").await;
 }
