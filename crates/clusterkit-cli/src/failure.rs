@@ -48,6 +48,11 @@ pub(crate) enum Failure {
     /// A stream, an export or an import could only be continued at a node of another cluster.
     #[error("the node at {addr} now belongs to another cluster; start the command again from the beginning")]
     ClusterReplaced { addr: String },
+    /// The node is starting or cut off, so its topology can't confirm a result.
+    #[error(
+        "the node at {addr} doesn't know the current state of the cluster; ask another node, or try again later"
+    )]
+    Outdated { addr: String },
     /// The directory for a test cluster contains other files. Nothing in it was changed.
     #[error("{} contains other files than those of a test cluster; use another directory for --data", path.display())]
     ForeignDirectory { path: PathBuf },

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{EMPTY, admin, body, context, print, table};
+use super::{EMPTY, admin, body, context, print, status, table};
 use crate::cli::{self, Remote, RemoteCommand};
 use crate::config::environment::JOIN_TOKEN;
 use crate::config::port_of;
@@ -149,7 +149,13 @@ async fn show<T: DeserializeOwned + Serialize>(
     body: Bytes,
     text: impl FnOnce(&T) -> String,
 ) -> Result {
-    super::show(&cli::KvRemote { ns: None, remote: to.clone() }, method, path, body, text).await
+    // Reading the CA needs no permission, but reading the status does.
+    let is_listing = method == Method::GET && path != "/v1/ca";
+    super::show(&cli::KvRemote { ns: None, remote: to.clone() }, method, path, body, text).await?;
+    if is_listing {
+        status::warn_if_outdated(&admin(&to.endpoint)?).await;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use clusterkit_api::text::counted;
 
 use super::{admin, print, status, table};
 use crate::cli::{self, Remote, RemoteCommand};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 
 pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<cli::DataLoss, Remote>) -> Result {
     match command {
@@ -47,6 +47,9 @@ async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result 
             .extend(losses.iter().filter(|loss| states.contains(&&*loss.state)).map(|loss| loss.partition));
     }
     if partitions.is_empty() {
+        if !status::is_current(&admin.status().await?) {
+            return Err(Failure::Outdated { addr: admin.addr().to_owned() });
+        }
         return print(output, &Changed { changed: false }, |_| "no partition is affected".to_owned());
     }
     let affected = counted(partitions.len(), "partition");
@@ -60,7 +63,7 @@ async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result 
         print(output, &changed, |_| match Vec::from_iter(nodes).join(", ").as_str() {
             "" => format!("{affected} will become available without the missing data"),
             nodes => format!(
-                "the loss of {affected} is accepted, but a partition needs a live replica; start {nodes}, with an empty data directory only if the data is lost"
+                "the loss of {affected} is accepted, but a partition needs a live replica; start {nodes} before other nodes that are down, with an empty data directory only if the data is lost"
             ),
         })
     } else {

@@ -95,12 +95,19 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
     // The process of the drained node ends when the node has left, so another node has to report that. Requests
     // go to the first node, and to the next one if there is no response.
     let (mut witnesses, mut heard) = (VecDeque::from([admin]), begun);
-    let mut replicas_first = None;
+    let (mut replicas_first, mut version_seen) = (None, 0);
     let mut obstacle: (Option<String>, Instant) = (None, begun);
     loop {
         match witnesses[0].status().await {
+            // A starting node first has an empty topology, and then an old one.
+            Ok(status) if status.cluster.is_none() || status.version < version_seen => {
+                if heard.elapsed() >= SILENCE_MAX {
+                    return Err(Failure::Outdated { addr: witnesses[0].addr().to_owned() });
+                }
+                witnesses.rotate_left(1);
+            }
             Ok(status) => {
-                heard = Instant::now();
+                (heard, version_seen) = (Instant::now(), status.version);
                 let others = status.nodes.iter().filter(|other| {
                     other.status == "alive" && other.id != drained && other.id != status.node
                 });
@@ -116,7 +123,9 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     return Ok((false, waits_for));
                 }
                 let state = node.map(|node| node.status.as_str());
-                if let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed()) {
+                if !status.ready && state != Some("left") {
+                    witnesses.rotate_left(1);
+                } else if let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed()) {
                     return Ok((has_left, waits_for));
                 }
                 if let Some(node) = node.filter(|node| is_leaving(&node.status)) {

@@ -34,7 +34,7 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
         // The same request as to cancel a drain, for a node that has already left.
         cli::Node::Rejoin(NodeName { node }) => {
             let changed = admin.cancel_drain(node).await?;
-            let now = "can join again; it joins as soon as its process runs";
+            let now = "can join again; it joins as soon as its process runs, but needs a new join token if the CA was rotated meanwhile";
             print_change(output, node, &changed, now, "has not left")
         }
         cli::Node::Remove { node, force, yes: _ } => {
@@ -56,7 +56,7 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
 /// Repeats the check until the node can be stopped, or `patience` is over.
 async fn stop_check(admin: &Admin, node: &str, patience: Duration) -> Result<StopCheck> {
     let begun = Instant::now();
-    let is_transient = |error: &Error| is_unreachable(error) || matches!(error, Error::Overloaded { .. });
+    let is_transient = |error: &Error| is_unreachable(error) || error.is_retryable();
     let mut check = admin.stop_check(node).await?;
     while !check.safe && begun.elapsed() < patience {
         tokio::time::sleep(STOP_CHECK_PAUSE).await;

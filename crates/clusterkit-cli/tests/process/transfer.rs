@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use clusterkit_api::cluster::StopCheck;
+use clusterkit_api::cluster::{NodeStatus, Status, StopCheck};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
 use crate::harness::{
     DEADLINE, Finished, NodePlan, Running, clusterkit, eventually, formed, plans, run, signal, without_reader,
@@ -360,7 +361,7 @@ fn a_graph_node_with_more_json_than_its_route_accepts_is_imported() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
     let file = home.path().join("graph.ndjson");
-    let line = serde_json::json!({"node": {"id": "a", "properties": {"flags": vec![false; 200_000]}}});
+    let line = json!({"node": {"id": "a", "properties": {"flags": vec![false; 200_000]}}});
     std::fs::write(&file, format!("{line}\n")).expect("a file");
     let import = plan.ask(&["graph", "import", file.to_str().expect("text")]);
     assert_eq!(import.stdout.trim(), "1 line imported", "{import:?}");
@@ -414,29 +415,73 @@ fn a_long_request_waits_as_long_as_its_node_responds() {
     assert_eq!(busy.wait().code(), Some(0), "{}", busy.stderr());
 }
 
-#[test]
-fn a_stop_check_keeps_waiting_after_a_failed_request() {
+/// Runs a command at a node that sends these responses. For status 0, the node closes the connection instead.
+fn run_at_scripted_node(command: &str, responses: Vec<(u16, Value)>) -> Finished {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let addr = listener.local_addr().expect("an address").to_string();
+    let line = format!("{command} --url {}", listener.local_addr().expect("an address"));
     thread::spawn(move || {
-        for safe in [Some(false), None, Some(true)] {
+        for (status, body) in responses {
             let (stream, _) = listener.accept()?;
             request(&stream)?;
-            if let Some(safe) = safe {
-                respond(&stream, 200, &serde_json::to_string(&StopCheck { safe, ..StopCheck::default() })?)?;
+            if status != 0 {
+                respond(&stream, status, &body.to_string())?;
             }
         }
         io::Result::Ok(())
     });
-    let checked = run(&["node", "stop-check", "node-1", "--wait", "1m", "--url", &addr]);
+    run(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[test]
+fn a_stop_check_keeps_waiting_after_a_failed_request() {
+    let check = |safe| (200, json!(StopCheck { safe, ..StopCheck::default() }));
+    let starting = (503, json!({"code": "node_starting", "retryable": true}));
+    let responses = vec![check(false), (0, Value::Null), starting, check(true)];
+    let checked = run_at_scripted_node("node stop-check node-1 --wait 1m", responses);
     assert_eq!(checked.code, Some(0), "{checked:?}");
+}
+
+#[test]
+fn a_drain_does_not_end_because_of_an_outdated_status() {
+    let status = |version, ready, state: Option<&str>| {
+        let node =
+            state.map(|state| NodeStatus { id: "a".into(), status: state.into(), ..Default::default() });
+        let cluster = (version > 0).then(Default::default);
+        (200, json!(Status { cluster, version, ready, nodes: Vec::from_iter(node), ..Status::default() }))
+    };
+    let check = |statuses: &[(u16, Value)], expect: &str| {
+        let responses = [&[(200, json!({"changed": true}))], statuses].concat();
+        let drained = run_at_scripted_node("node drain a", responses);
+        assert!(drained.stdout.contains(expect), "{drained:?}");
+    };
+    let leaving = || status(5, true, Some("leaving"));
+    check(
+        &[status(2, false, None), leaving(), status(0, false, None), status(6, true, Some("alive"))],
+        "cancelled",
+    );
+    check(&[leaving(), status(4, true, Some("alive")), status(6, true, None)], "has left");
+}
+
+#[test]
+fn an_outdated_node_does_not_confirm_that_no_partition_has_lost_data() {
+    let responses = vec![(200, json!({"partitions": []})), (200, json!(Status::default()))];
+    run_at_scripted_node("data-loss accept --yes", responses).assert_refused(1, "ask another node");
+}
+
+#[test]
+fn credentials_are_listed_with_a_warning_at_an_outdated_node() {
+    for command in ["role list", "user list", "token list"] {
+        let responses = vec![(200, json!({"items": []})), (200, json!(Status::default()))];
+        let listed = run_at_scripted_node(command, responses);
+        assert!(listed.stderr.contains("may be outdated"), "{listed:?}");
+    }
 }
 
 /// Imports `line` at a node that sends these `responses`, and returns the output.
 fn import_at_scripted_node(service: &str, line: &str, responses: [(u16, &'static str); 2]) -> String {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
-    let topology = call(&plan.http, "GET", "/v1/topology", &serde_json::Value::Null).json().to_string();
+    let topology = call(&plan.http, "GET", "/v1/topology", &Value::Null).json().to_string();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = listener.local_addr().expect("an address").to_string();
     thread::spawn(move || {
@@ -485,7 +530,8 @@ fn a_graph_is_imported_in_batches_and_existing_nodes_stop_no_others() {
     let proxy = WithholdingProxy::new(&plan.http, "POST /v1/graph/operations", usize::MAX);
     let file = home.path().join("graph.ndjson");
     let import = |count: usize| {
-        let node = |number: usize| serde_json::json!({"node": {"id": format!("{{{}}}{number}", number % 2), "properties": {}}});
+        let node =
+            |number: usize| json!({"node": {"id": format!("{{{}}}{number}", number % 2), "properties": {}}});
         std::fs::write(&file, (0..count).map(|number| format!("{}\n", node(number))).collect::<String>())
             .expect("a file");
         run(&["graph", "import", file.to_str().expect("text"), "--url", &proxy.addr]).stdout
