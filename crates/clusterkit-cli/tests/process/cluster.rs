@@ -219,7 +219,7 @@ fn an_accepted_loss_without_a_live_replica_names_the_node_to_start() {
     let accept = || plans[0].ask(&["data-loss", "accept", "--yes"]).stdout;
     // The second command finds a loss that is already accepted.
     for _ in 0..2 {
-        eventually("the advice", || accept().contains("start node-3, ").then_some(()));
+        eventually("the advice", || accept().contains("start node-3 before ").then_some(()));
     }
     std::fs::remove_dir_all(&plans[2].dir).expect("removed");
     nodes[2] = plans[2].start();

@@ -145,11 +145,7 @@ impl ControlState {
                 self.change_topology(|state| state.dismiss_loss(partitions))
             }
             Command::ChangeAccess { change, by } => self.change_access(change, by.as_ref()),
-            Command::SetDeadAfter { dead_after } => {
-                self.topology.cluster.as_ref().ok_or(Rejected::NotFormed)?;
-                let is_changed = self.dead_after.replace(*dead_after) != Some(*dead_after);
-                Ok(if is_changed { Applied::Changed } else { Applied::Unchanged })
-            }
+            Command::SetDeadAfter { dead_after } => self.set_dead_after(*dead_after),
         }
     }
 
@@ -164,6 +160,12 @@ impl ControlState {
     #[must_use]
     pub fn dead_after(&self) -> Duration {
         self.dead_after.unwrap_or(DEAD_AFTER_INITIAL)
+    }
+
+    fn set_dead_after(&mut self, dead_after: Duration) -> CommandResult {
+        self.topology.cluster.as_ref().ok_or(Rejected::NotFormed)?;
+        let is_changed = self.dead_after.replace(dead_after) != Some(dead_after);
+        Ok(if is_changed { Applied::Changed } else { Applied::Unchanged })
     }
 
     fn change_access(&mut self, change: &AccessChange, by: Option<&TokenHash>) -> CommandResult {
