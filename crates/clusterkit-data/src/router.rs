@@ -461,7 +461,15 @@ impl Router<'_> {
             let mut applied = self.shared.events.watch(partition);
             while is_behind() && applied.changed().await.is_ok() {}
         };
-        is_behind() && self.shared.within(timeout.min(SESSION_READ_LAG_MAX), caught_up).await.is_none()
+        // After a data loss, the leader decides whether the offset still exists (rule L6).
+        let leads_after_loss = |node: &ClusterKit| {
+            node.topology()
+                .partition(partition)
+                .is_some_and(|it| it.unclean.is_some() && it.is_led_by(node.node_id()))
+        };
+        is_behind()
+            && !self.shared.node.get().is_some_and(leads_after_loss)
+            && self.shared.within(timeout.min(SESSION_READ_LAG_MAX), caught_up).await.is_none()
     }
 
     async fn query_once(
@@ -703,7 +711,8 @@ fn can_repeat(entry: &Operation) -> bool {
 }
 
 /// Returns a node that can answer. This is the leader if the read needs it. Otherwise it is any replica:
-/// first the one on this node, then another one with each try. With `avoids_lag`, in-sync replicas come first.
+/// first the one on this node, then another one with each try. With `avoids_lag`, in-sync replicas come first,
+/// and after a data loss the leader comes before other nodes, because only the leader answers for lost offsets.
 fn target(
     node: &ClusterKit,
     record: &Partition,
@@ -716,7 +725,10 @@ fn target(
     }
     let me = node.node_id();
     let mut holders: Vec<&NodeId> = record.holders().collect();
-    holders.sort_by_key(|holder| (avoids_lag && !record.is_electable(holder), *holder != me));
+    holders.sort_by_key(|holder| {
+        let follows_after_loss = avoids_lag && record.unclean.is_some() && !record.is_led_by(holder);
+        (avoids_lag && !record.is_electable(holder), *holder != me, follows_after_loss)
+    });
     holders.get(tries % holders.len().max(1)).copied().cloned()
 }
 

@@ -689,6 +689,33 @@ fn records_that_an_operator_gave_up_do_not_depose_the_leader() {
 }
 
 #[test]
+fn a_session_read_of_lost_records_waits_only_for_the_log_of_the_leader() {
+    let mut lab = TestCluster::led_by("a", &["a", "b"]);
+    lab.record(|record| record.unclean = Some(record.epoch));
+    lab.settle();
+    lab.hold_disk("b");
+    lab.write("a", "x", Ack::Leader);
+    let (at_leader, at_follower) = (lab.read_session("a", 100), lab.read_session("b", 100));
+    lab.settle();
+    assert_eq!(lab.answer(&at_leader), None, "the client's own write isn't committed");
+    lab.release_disk("b");
+    lab.settle();
+    assert_eq!((lab.answer(&at_leader), lab.answer(&at_follower)), (Some(vec!["x"]), None));
+}
+
+#[test]
+fn a_leader_that_is_cut_off_does_not_treat_unknown_records_as_lost() {
+    let mut lab = TestCluster::led_by("a", &["a", "b"]);
+    lab.record(|record| record.unclean = Some(record.epoch));
+    lab.settle();
+    lab.cut("a");
+    lab.pass(5_000);
+    let read = lab.read_session("a", 100);
+    lab.settle();
+    assert_eq!(lab.answer(&read), None);
+}
+
+#[test]
 fn a_refused_write_does_not_delay_an_expired_timeout() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
     lab.settle();

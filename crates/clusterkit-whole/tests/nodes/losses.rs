@@ -8,6 +8,7 @@ use clusterkit::recovery::{RecoveredData, Recovery};
 use clusterkit::{HealthState, PartitionId};
 use clusterkit_api::kv::Write;
 use clusterkit_api::queue::{NewJob, QueueName, QueueSetting};
+use clusterkit_data::ReadConsistency;
 use clusterkit_services::RequestOptions;
 use clusterkit_sim::cluster::Cluster;
 use clusterkit_sim_disk::SimDisk;
@@ -184,6 +185,35 @@ fn an_accepted_loss_stays_visible_until_it_is_dismissed() {
         .run_on(other, |node| async move { node.kit.admin().acknowledge_loss(&partitions).await.unwrap() })
         .unwrap();
     cluster.wait_until("the cluster is healthy", |cluster| health(cluster).is_healthy());
+}
+
+#[test]
+fn session_reads_do_not_wait_for_lost_records() {
+    let mut cluster = formed(2);
+    let written = cluster.run_on(1, |node| async move {
+        let options = RequestOptions::default();
+        for _ in 0..50 {
+            node.kv.write(Write::put("key", "lost"), &options).await.unwrap();
+        }
+        node.kv.read(&"key".into(), &options).await.unwrap().position
+    });
+    let seen = written.unwrap();
+    let record = cluster.node(1).unwrap().kit.topology().partitions[seen.partition.index()].clone();
+    let (lost, others): (Vec<u32>, Vec<u32>) =
+        (1..=5).partition(|number| record.in_sync.contains(cluster.node(*number).unwrap().kit.node_id()));
+    lost.iter().for_each(|number| cluster.kill(*number));
+    lost.iter().for_each(|number| drop(exchange(&mut cluster, *number, SimDisk::new())));
+    lost.iter().for_each(|number| cluster.wait_until_up(*number));
+    accept_loss(&mut cluster, others[0]);
+    cluster.run_for(PATIENCE);
+    for number in 1..=5 {
+        let options = RequestOptions {
+            read: ReadConsistency::Session { min_end: seen.end },
+            ..RequestOptions::default()
+        };
+        let read = cluster.run_on(number, |node| async move { node.kv.read(&"key".into(), &options).await });
+        assert_eq!(read.unwrap().unwrap().value, None, "node {number}");
+    }
 }
 
 #[test]

@@ -50,6 +50,8 @@ pub(crate) struct Reads(BTreeMap<ReadId, PendingRead>);
 #[derive(Debug)]
 struct PendingRead {
     read: ReadConsistency,
+    /// The records below this offset must be applied first, whatever the stage requires.
+    min_end: u64,
     deadline: Instant,
     stage: Stage,
 }
@@ -114,10 +116,20 @@ impl Replica {
             return Err(ReadError::NoReplica);
         }
         let leads = self.leader().is_some();
+        let (read, min_end) = match read {
+            // L6: the client has seen records that were lost, or a later leader. A linearizable read detects that leader.
+            ReadConsistency::Session { min_end }
+                if leads && self.record.unclean.is_some() && min_end > self.log.end =>
+            {
+                (ReadConsistency::Linearizable, self.log.end)
+            }
+            ReadConsistency::Session { min_end } => (read, min_end),
+            _ => (read, 0),
+        };
         let stage = match read {
             ReadConsistency::Any if self.is_current(cx) => Stage::ready(self.commit, false),
             ReadConsistency::Leader | ReadConsistency::Linearizable if leads => Stage::Waiting,
-            ReadConsistency::Session { min_end } => Stage::ready(min_end, false),
+            ReadConsistency::Session { .. } => Stage::ready(min_end, false),
             _ => {
                 return Err(ReadError::NotLeader { leader: self.known_leader(cx), epoch: self.record.epoch });
             }
@@ -125,7 +137,7 @@ impl Replica {
         if self.reads.0.len() >= READS_MAX {
             return Err(ReadError::Overloaded);
         }
-        self.reads.0.insert(id, PendingRead { read, deadline, stage });
+        self.reads.0.insert(id, PendingRead { read, min_end, deadline, stage });
         self.advance(cx);
         Ok(())
     }
@@ -400,7 +412,7 @@ impl Replica {
         };
         for (id, read) in &mut self.reads.0 {
             if let Stage::Ready { offset, leased, by_log } = read.stage
-                && offset <= applied
+                && offset.max(read.min_end) <= applied
             {
                 let time = if by_log { LogTime(0) } else { time_now };
                 read.stage = Stage::Serving { leased, applied };
