@@ -130,6 +130,19 @@ tests:
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitCertificateExpires", severity="warning", job="clusterkit", instance="a"}' }
 
+  - name: one rotation of the CA finishes, and the next one doesn't
+    interval: 1m
+    input_series:
+      - { series: 'clusterkit_trusted_authorities{job="clusterkit", instance="a"}', values: 1 2 1 2x15 }
+    promql_expr_test:
+      - eval_time: 12m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples: []
+      - eval_time: 14m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertstate="firing", alertname="ClusterKitRotationUnfinished", severity="warning", job="clusterkit"}' }
+
   - name: one clock is right, one jumps ahead and one is behind
     interval: 1m
     input_series:

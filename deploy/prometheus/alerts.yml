@@ -75,6 +75,13 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 7 days. Check its renewal."
 
+      - alert: ClusterKitRotationUnfinished
+        expr: max by (job) (clusterkit_trusted_authorities) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "An earlier CA is still trusted. Run `clusterkit ca rotate` again."
+
       # After a change of its leader, a queue has no metrics for some seconds. `last_over_time` bridges the gap.
       - alert: ClusterKitQueueBacklog
         expr: max by (job, queue) (last_over_time(clusterkit_queue_oldest_ready_seconds[2m])) > 900

@@ -445,7 +445,16 @@ impl Shared {
         let mut directories = self.directory.subscribe();
         // Applied a second time, every change does nothing or is refused.
         let is_adopted = |access: &Access| access.clone().apply(&change) != Ok(true);
-        drop(timeout(CONTROLLER_TIMEOUT, directories.wait_for(|it| is_adopted(&it.access))).await);
+        // A later change may have overwritten this one. Only the controller's version shows that.
+        let confirmed = async {
+            let since = Instant::now();
+            sleep(RETRY_PAUSE).await;
+            self.confirm_access_within(since, CONTROLLER_TIMEOUT).await
+        };
+        tokio::select! {
+            _ = timeout(CONTROLLER_TIMEOUT, directories.wait_for(|it| is_adopted(&it.access))) => {}
+            true = confirmed => {}
+        }
         Ok(applied)
     }
 

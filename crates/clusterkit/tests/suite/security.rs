@@ -74,6 +74,13 @@ impl Secure {
         send(self.0.node(1), &format!("POST {path}"), self.1.reveal(), Some(body)).await
     }
 
+    async fn metrics(&self) -> String {
+        let request = Request::get("/metrics").header("authorization", format!("Bearer {}", self.1.reveal()));
+        let response = clusterkit::http::router(self.0.node(1)).oneshot(request.body(Body::empty()).unwrap());
+        String::from_utf8_lossy(&response.await.unwrap().into_body().collect().await.unwrap().to_bytes())
+            .into()
+    }
+
     async fn join_token(&self, kind: &str) -> JoinToken {
         let (_, created) = self.post("/v1/tokens", json!({ "kind": kind, "ttl": "20s" })).await;
         created["token"].as_str().unwrap_or_else(|| panic!("{created}")).parse().unwrap()
@@ -334,9 +341,11 @@ async fn a_rotation_waits_for_a_node_that_is_down_and_causes_no_failover() {
         (status.as_u16(), &problem["reasons"]),
         (504, &json!(["node-3 has not confirmed the new CA"]))
     );
+    assert!(cluster.metrics().await.contains("clusterkit_trusted_authorities 2"));
     cluster.start(3, Some(&founding)).await.unwrap();
     // The key of generation 3 may have been stolen since the last request.
     assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.1["generation"], 4);
+    assert!(cluster.metrics().await.contains("clusterkit_trusted_authorities 1"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -547,4 +556,17 @@ async fn a_rotation_retires_the_old_ca_although_its_client_disconnects() {
         .unwrap_err();
     sleep(Duration::from_secs(8)).await; // tidy: the clock is paused
     cluster.check_refused(4, Some(&founding), "retired").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_is_overwritten_at_once_does_not_wait_for_its_timeout() {
+    let mut cluster = Secure::found().await;
+    cluster.start_slow(4, Duration::from_millis(50)).await;
+    let begun = tokio::time::Instant::now();
+    let requests = [json!([]), json!(["admin"])].map(|roles| {
+        send(cluster.0.node(4), "PUT /v1/users/ann", cluster.1.reveal(), Some(json!({ "roles": roles })))
+    });
+    let responses = futures_util::future::join_all(requests).await;
+    assert!(responses.iter().all(|(status, _)| *status == StatusCode::OK), "{responses:?}");
+    assert!(begun.elapsed() < Duration::from_secs(1), "{:?} on the paused clock", begun.elapsed());
 }

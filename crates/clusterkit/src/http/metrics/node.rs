@@ -25,6 +25,9 @@ pub(super) fn write(text: &mut MetricsText, ck: &ClusterKit) {
     let help = "Time at which the certificate of a port expires, in seconds since 1970.";
     let expiries = ck.shared().tls.iter().flat_map(|tls| tls.expiries());
     text.values(GAUGE, "clusterkit_certificate_expiry_timestamp_seconds", help, "port", expiries);
+    let help = "CAs of the cluster that this node trusts. Above 1 until a rotation is complete.";
+    let trusted = ck.shared().access().authorities.iter().filter(|authority| !authority.is_retired).count();
+    text.value(GAUGE, "clusterkit_trusted_authorities", help, trusted as u64);
     write_cluster(text, ck, &ck.topology());
     write_control_plane(text, ck);
     write_hooks(text, ck);
