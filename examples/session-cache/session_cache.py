@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import json
 import os
+import signal
 import socket
 import sys
 from collections import defaultdict
@@ -99,7 +100,12 @@ async def main():
     port = socket.create_server((host, 0))
     options = ["--socket", path, "--in-memory", "--metadata", f"sessions={host}:{port.getsockname()[1]}"]
     options += ["--node-id", args.id, "--http-addr", args.http, "--data-dir", args.data_dir, *others]
-    sidecar = await asyncio.create_subprocess_exec(os.environ.get("CLUSTERKIT", "clusterkit"), "sidecar", *options)
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    # In its own session, the sidecar gets each signal only once. A second signal would end it without a handover.
+    binary = os.environ.get("CLUSTERKIT", "clusterkit")
+    sidecar = await asyncio.create_subprocess_exec(binary, "sidecar", *options, start_new_session=True)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, sidecar.send_signal, number)
 
     # Without an authority, gRPC sends the path of the socket, which is not a valid host name.
     settings = [("grpc.default_authority", "localhost"), ("grpc.max_receive_message_length", -1)]

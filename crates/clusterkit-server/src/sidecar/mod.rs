@@ -93,6 +93,8 @@ async fn serve_program(listener: UnixListener, owner: OwnerApi) {
     });
     let service = OwnerServiceServer::new(owner).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let server = tonic::transport::Server::builder()
+        // By default, 20 cancelled calls in a burst close the connection, which would end the node. The program is trusted.
+        .http2_max_pending_accept_reset_streams(Some(usize::MAX))
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_TIMEOUT));
     if let Err(error) = server.serve_with_incoming(service, connections).await {
@@ -102,4 +104,43 @@ async fn serve_program(listener: UnixListener, owner: OwnerApi) {
 
 fn is_own_user(uid: u32) -> bool {
     uid == 0 || uid == rustix::process::geteuid().as_raw()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::UnixStream;
+
+    use super::*;
+
+    // Frame types of RFC 9113.
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const GOAWAY: u8 = 7;
+
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_cancelled_calls_does_not_close_the_connection() {
+        let home = tempfile::tempdir().unwrap();
+        let _sidecar = Sidecar::listen(&home.path().join("socket")).unwrap();
+        // `POST /` without a body.
+        let call = |stream| frame(HEADERS, 5, stream, &[0x83, 0x84, 0x86]);
+        let mut frames = vec![b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])];
+        for stream in (1..100).step_by(2) {
+            frames.extend([call(stream), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])]);
+        }
+        frames.push(call(101));
+        let mut socket = UnixStream::connect(home.path().join("socket")).await.unwrap();
+        socket.write_all(&frames.concat()).await.unwrap();
+        let mut head = [0; 9];
+        while (head[3], head[8]) != (HEADERS, 101) {
+            socket.read_exact(&mut head).await.unwrap();
+            assert_ne!(head[3], GOAWAY);
+            socket.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).await.unwrap();
+        }
+    }
 }

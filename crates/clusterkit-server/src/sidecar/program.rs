@@ -1,6 +1,6 @@
 //! Forwards hooks and messages to the attached program, and waits for its replies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,6 +20,8 @@ use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// Maximum size of a request or its reply, in bytes: what fits into the bulk lane.
 pub(super) const BODY_BYTES_MAX: usize = 63 << 20;
@@ -29,6 +31,9 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_CALLS_MAX: usize = 1_024;
 /// Number of calls that are buffered for the stream. Further ones wait.
 const BUFFERED_CALLS_MAX: usize = 16;
+/// Maximum length of the reason for a refusal, in characters. gRPC clients accept only some KiB of status.
+const REASON_CHARS_MAX: usize = 200;
+const CANCELLED: &str = "the hook is cancelled";
 const ENDED: &str = "the program has ended; restart it and its sidecar";
 
 /// The program that keeps the data of this node.
@@ -50,8 +55,9 @@ pub(super) struct Program {
     request_permits: Arc<Semaphore>,
     /// One permit for the hooks of each partition.
     hook_permits: Mutex<BTreeMap<PartitionId, Arc<Semaphore>>>,
-    /// Partitions that accept writes of other nodes. `prepare` may discard a write that was acknowledged earlier.
-    prepared: Mutex<BTreeSet<PartitionId>>,
+    /// The stores of each partition that have no reply yet. Only a prepared partition has an open tracker, and accepts writes
+    /// of other nodes, because `prepare` may discard a write that was acknowledged earlier.
+    stores: Mutex<BTreeMap<PartitionId, TaskTracker>>,
 }
 
 struct OpenCall {
@@ -59,6 +65,7 @@ struct OpenCall {
     /// The context of a hook, which gets its progress.
     context: Option<Context>,
     _permit: OwnedSemaphorePermit,
+    _store: Option<TaskTrackerToken>,
 }
 
 impl Default for Program {
@@ -74,7 +81,7 @@ impl Default for Program {
             store_permits: Arc::new(Semaphore::new(OPEN_CALLS_MAX)),
             request_permits: Arc::new(Semaphore::new(OPEN_CALLS_MAX)),
             hook_permits: Mutex::default(),
-            prepared: Mutex::default(),
+            stores: Mutex::default(),
         }
     }
 }
@@ -110,7 +117,7 @@ impl Program {
                 Err(format!("the reply has more than {BODY_BYTES_MAX} bytes; send it in pages").into())
             }
             Outcome::Done(body) => Ok(body),
-            Outcome::Refused(reason) => Err(reason.into()),
+            Outcome::Refused(reason) => Err(reason.chars().take(REASON_CHARS_MAX).collect::<String>().into()),
             Outcome::DeferMs(_) | Outcome::ProgressBytes(_) => {
                 Err("`defer_ms` is only for hooks; reply with `done` or `refused`".into())
             }
@@ -123,8 +130,7 @@ impl Program {
             permits.entry(PartitionId(hook.partition)).or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
         };
         let begun = self.begin(Kind::Hook(hook), permits, Some(context.clone()));
-        let (id, reply) =
-            context.cancelled().run_until_cancelled(begun).await.ok_or("the hook is cancelled")??;
+        let (id, reply) = context.cancelled().run_until_cancelled(begun).await.ok_or(CANCELLED)??;
         let mut reply = pin!(reply);
         let outcome = match context.cancelled().run_until_cancelled(&mut reply).await {
             Some(outcome) => outcome?,
@@ -150,9 +156,32 @@ impl Program {
         let permit = permits.acquire_owned().await?;
         let slot = self.calls.reserve().await.map_err(|_| ENDED)?;
         let (id, (reply, replied)) = (self.call_count.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        self.open.lock().insert(id, OpenCall { reply, context, _permit: permit });
+        let store = match &kind {
+            Kind::Store(store) => {
+                self.stores.lock().get(&PartitionId(store.partition)).map(TaskTracker::token)
+            }
+            _ => None,
+        };
+        self.open.lock().insert(id, OpenCall { reply, context, _permit: permit, _store: store });
         slot.send(Call { id, kind: Some(kind) });
         Ok((id, replied))
+    }
+
+    /// Admits a write of another node, if the partition is prepared. [`Self::end_stores`] waits for the token.
+    fn admit_store(&self, partition: PartitionId) -> Option<TaskTrackerToken> {
+        self.stores.lock().get(&partition).filter(|stores| !stores.is_closed()).map(TaskTracker::token)
+    }
+
+    /// Refuses further writes of other nodes, and waits for the replies to earlier stores, which the leader may have given up.
+    async fn end_stores(&self, partition: PartitionId, context: &Context) -> Result<TaskTracker, BoxError> {
+        let stores = {
+            let mut all = self.stores.lock();
+            let stores = all.entry(partition).or_default();
+            stores.close();
+            stores.clone()
+        };
+        context.cancelled().run_until_cancelled(stores.wait()).await.ok_or(CANCELLED)?;
+        Ok(stores)
     }
 }
 
@@ -162,10 +191,10 @@ fn hook(stage: HookStage, partition: PartitionId) -> Hook {
 
 impl PartitionHandler for Program {
     async fn prepare(&self, Prepare { partition, uid, context, .. }: Prepare) -> HookResult {
-        self.prepared.lock().remove(&partition);
+        let stores = self.end_stores(partition, &context).await?;
         self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Prepare, partition) }, context)
             .await?;
-        self.prepared.lock().insert(partition);
+        stores.reopen();
         Ok(())
     }
 
@@ -184,7 +213,7 @@ impl PartitionHandler for Program {
     }
 
     async fn release(&self, Release { partition, uid, context, .. }: Release) -> HookResult {
-        self.prepared.lock().remove(&partition);
+        self.end_stores(partition, &context).await?;
         self.hook(Hook { replica_id: uid.to_string(), ..hook(HookStage::Release, partition) }, context).await
     }
 }
@@ -193,10 +222,11 @@ impl PartitionHandler for Program {
 impl MessageHandler for Program {
     async fn handle_request(&self, message: Message) -> Result<Bytes, BoxError> {
         match Call::decode(message.body)?.kind {
-            Some(Kind::Store(store)) if !self.prepared.lock().contains(&PartitionId(store.partition)) => {
-                Err("the replica is not prepared; retry shortly".into())
+            Some(Kind::Store(store)) => {
+                let admitted = self.admit_store(PartitionId(store.partition));
+                let _token = admitted.ok_or("the replica is not prepared; retry shortly")?;
+                self.call(Kind::Store(store)).await
             }
-            Some(Kind::Store(store)) => self.call(Kind::Store(store)).await,
             Some(Kind::Request(mut request)) => {
                 request.sender = message.from.to_string();
                 self.call(Kind::Request(request)).await
@@ -237,6 +267,52 @@ mod tests {
         assert!(program.call(request()).await.is_err());
         assert!(program.call(Kind::Store(Store::default())).now_or_never().is_none());
         assert!(matches!(calls.try_recv().unwrap().kind, Some(Kind::Store(_))));
+    }
+
+    /// Passes on the arguments of `prepare`, which only a node can create.
+    struct PrepareArguments(mpsc::Sender<Prepare>);
+
+    impl PartitionHandler for PrepareArguments {
+        async fn prepare(&self, prepare: Prepare) -> HookResult {
+            self.0.send(prepare).await.unwrap();
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_hook_that_discards_data_waits_for_an_abandoned_store() {
+        let (home, (sender, mut arguments)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
+        let builder =
+            clusterkit::ClusterKit::builder("a", "127.0.0.1:1").listen("127.0.0.1:0").data_dir(home.path());
+        let _node = builder
+            .insecure()
+            .expect(1)
+            .partitions(1)
+            .handler(Arc::new(PrepareArguments(sender)))
+            .launch()
+            .await
+            .unwrap();
+        let program = Program::default();
+        let mut calls = program.attach().unwrap();
+        program.stores.lock().insert(PartitionId(0), TaskTracker::new());
+        assert!(program.call(Kind::Store(Store::default())).now_or_never().is_none());
+        let id = calls.try_recv().unwrap().id;
+
+        let mut prepare = pin!(program.prepare(arguments.recv().await.unwrap()));
+        assert!(prepare.as_mut().now_or_never().is_none());
+        assert!(calls.is_empty() && program.admit_store(PartitionId(0)).is_none());
+        program.handle_reply(CallReply { id, result: Some(Outcome::Done(Bytes::new())) });
+        assert!(prepare.now_or_never().is_none());
+        assert!(matches!(calls.try_recv().unwrap().kind, Some(Kind::Hook(_))));
+    }
+
+    #[tokio::test]
+    async fn a_long_reason_for_a_refusal_is_cut() {
+        let program = Program::default();
+        let (mut calls, result) = (program.attach().unwrap(), Some(Outcome::Refused("é".repeat(20_000))));
+        let reply = async { program.handle_reply(CallReply { id: calls.recv().await.unwrap().id, result }) };
+        let error = tokio::join!(program.call(request()), reply).0.unwrap_err();
+        assert_eq!(error.to_string(), "é".repeat(REASON_CHARS_MAX));
     }
 
     #[tokio::test]

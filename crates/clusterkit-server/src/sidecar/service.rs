@@ -14,8 +14,9 @@ use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerService;
 use clusterkit_wire::grpc::cluster::v1::{self, Call, CallReply};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
+use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::program::{BODY_BYTES_MAX, Program};
@@ -38,11 +39,24 @@ pub(super) struct OwnerApi {
     /// Set shortly after the program has attached.
     node: Arc<OnceLock<ClusterKit>>,
     write_count: AtomicU64,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl OwnerApi {
     pub(super) fn new(program: Arc<Program>, node: Arc<OnceLock<ClusterKit>>) -> Self {
-        Self { program, node, write_count: AtomicU64::new(0) }
+        Self { program, node, write_count: AtomicU64::new(0), warned_at: Mutex::default() }
+    }
+
+    /// Logs at most once per [`TIMEOUT`] that this node's program has delayed a write.
+    fn warn_of_slow_store(&self, partition: u32) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= TIMEOUT) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(
+                partition,
+                "the program hasn't replied to a store in time; copies and handovers of the partition wait for the reply, so check the program"
+            );
+        }
     }
 
     fn node(&self) -> Result<&ClusterKit, Status> {
@@ -117,9 +131,12 @@ impl OwnerService for OwnerApi {
             Ok(Ok(Err(error))) => Err(Status::unknown(format!(
                 "the write may or may not have taken effect, so only an idempotent write is safe to repeat: {error}"
             ))),
-            _ => Err(Status::unknown(
-                "the write may or may not have taken effect: it timed out; repeat it if it is idempotent",
-            )),
+            _ => {
+                self.warn_of_slow_store(lease.partition);
+                Err(Status::unknown(
+                    "the write may or may not have taken effect: it timed out; repeat it if it is idempotent",
+                ))
+            }
         }
     }
 
