@@ -7,8 +7,9 @@
 //! a new cluster id. Nodes of the old cluster are refused from then on; they can join as new nodes with empty
 //! data directories.
 //!
-//! Prefer the survivor with the newest topology, and then the most complete partitions. Stop all other nodes of
-//! the old cluster first. If a majority of them is still running, you end up with two clusters that have the same data.
+//! Recover only one survivor. Of those that hold replicas, prefer the newest topology, and then the most complete
+//! partitions. Stop all other nodes of the old cluster first. If a majority of them is still running, you end up with two
+//! clusters that have the same data.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -28,9 +28,19 @@ pub(crate) fn run(options: &Recover) -> Result {
     let others: Vec<_> = others.map(ToString::to_string).collect();
     let version = recovery.topology().version.0;
     let log = options.data_dir.join(PARTITIONS_DIR).join("log");
-    let warning = (missing.len() < recovery.partitions().len() && !log.exists()).then(|| {
-        format!("{} is missing, so the listed partitions may be lost; prefer another survivor", log.display())
-    });
+    let warning = if missing.len() == recovery.partitions().len() {
+        Some(
+            "this node has no replicas, so a cluster made from it is empty; prefer another survivor"
+                .to_owned(),
+        )
+    } else {
+        (!log.exists()).then(|| {
+            format!(
+                "{} is missing, so the listed partitions may be lost; prefer another survivor",
+                log.display()
+            )
+        })
+    };
     let output = options.format.output();
     if output == Output::Table {
         terminal::print(&table::properties([
@@ -57,7 +67,7 @@ pub(crate) fn run(options: &Recover) -> Result {
     });
     if !options.yes {
         return print(output, &report, |_| {
-            "Nothing was changed. To make a new cluster from this node, add --yes.".to_owned()
+            "Nothing was changed. To make a new cluster from this node, add --yes. Do this on only one survivor.".to_owned()
         });
     }
     let cluster = recovery.start_new_cluster()?;
@@ -66,7 +76,8 @@ pub(crate) fn run(options: &Recover) -> Result {
         format!(
             "{node} is the only node of the new cluster {cluster}. Start it, then start the others with empty data directories \
          and its address as a seed. If cluster_id is configured, change it to {cluster} first. \
-         Keep their old directories: they may have the only copy of data that this node lacks."
+         Keep their old directories: they may have the only copy of data that this node lacks. \
+         Versions and job ids can repeat, so restart all clients and follow \"After a data loss\" in docs/operations.md."
         )
     })
 }

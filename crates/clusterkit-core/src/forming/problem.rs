@@ -117,7 +117,7 @@ pub enum SearchProblem {
     /// usually because no majority backs a controller. Start its other members with their previous data
     /// directories. To give up the data of that cluster, stop its members before you start this node.
     #[error(
-        "cluster {cluster} exists, with member {node} at {addr}, but has not admitted this node; check that this address is right; if the cluster has no majority, start its other members with their previous data directories, or to form a new cluster, stop its members and restart this node"
+        "cluster {cluster} exists, with member {node} at {addr}, but has not admitted this node; check that this address is right; if the cluster has no majority, start its other members with their previous data directories, or if these are lost, run `clusterkit recover` on one survivor; to form a new, empty cluster, stop its members and restart this node"
     )]
     ClusterUnavailable {
         /// Id of the cluster.
@@ -150,10 +150,10 @@ pub enum SearchProblem {
         /// Id of the cluster that was found.
         theirs: ClusterId,
     },
-    /// A missing member of this node's cluster runs in another cluster with the same name, which it formed
-    /// after it lost its data. Stop that node, and start it with an empty data directory.
+    /// A missing member of this node's cluster runs in another cluster with the same name. If a recovery made that
+    /// cluster, restart this node with an empty data directory. If the member formed it after losing its data, restart the member with one.
     #[error(
-        "member {node} of this cluster runs in another cluster, {cluster}, at {addr}; to bring it back, stop it and start it with an empty data directory; to let it go, remove it from this cluster"
+        "member {node} of this cluster runs in another cluster, {cluster}, at {addr}; if `clusterkit recover` made that cluster, restart this node with an empty data directory, and keep the old one; if {node} has lost its data instead, restart {node} with an empty data directory, or remove it from this cluster"
     )]
     MemberElsewhere {
         /// Id of the other cluster.

@@ -453,6 +453,7 @@ mod tests {
         search.handle_members(at(0), ControllerContact::IsController, &missing(&["b"]));
         let problem =
             SearchProblem::MemberElsewhere { cluster: THEIRS, node: node("b"), addr: "b:1".to_string() };
+        assert!(problem.to_string().contains("clusterkit recover"), "a recovered member must keep its data");
         let response = greeting("b", Some(THEIRS), None);
         assert_eq!(search.handle_response(at(0), "b:1", &response), SearchResult::Report(problem));
     }
