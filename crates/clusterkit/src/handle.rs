@@ -280,6 +280,9 @@ impl ClusterKit {
         if self.shared.raft.get().is_some_and(RaftGroup::is_blocked_by_disk) {
             health.reasons.insert(0, HealthReason::ControllerDiskHangs);
         }
+        if self.shared.has_controller() && self.shared.lags() {
+            health.reasons.insert(0, HealthReason::NodeLags);
+        }
         health.reasons.extend(self.shared.claims.health_warnings());
         Health::of(health.reasons)
     }

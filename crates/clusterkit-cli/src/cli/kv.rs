@@ -61,7 +61,7 @@ Examples:
   clusterkit kv scan
   clusterkit kv scan user: --limit 20 --values")]
     Scan {
-        /// Prefix of the keys [default: all keys]
+        /// Prefix of the keys [default: all keys of the namespace]
         #[arg(default_value = "", hide_default_value = true, value_parser = KeyText::prefix())]
         prefix: KeyText,
         /// Maximum number of keys, 1 to 1000
@@ -202,7 +202,7 @@ pub(crate) struct KvWatch {
 
 #[derive(Debug, Args)]
 pub(crate) struct KvExport {
-    /// Prefix of the keys [default: all keys]
+    /// Prefix of the keys [default: all keys of the namespace]
     #[arg(default_value = "", hide_default_value = true, value_parser = KeyText::prefix())]
     pub(crate) prefix: KeyText,
     /// Output file; it appears once the export is complete [default: standard output]

@@ -10,6 +10,7 @@ use clusterkit_client::Admin;
 use serde_json::json;
 
 use super::node::print_change;
+use super::status::lags;
 use super::{print, table};
 use crate::cli::{Drain, Output};
 use crate::failure::{EXIT_FAILED, EXIT_INTERRUPTED, Failure, Result, is_unreachable};
@@ -123,7 +124,7 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     return Ok((false, waits_for));
                 }
                 let state = node.map(|node| node.status.as_str());
-                if !status.ready && state != Some("left") {
+                if (!status.ready || lags(&status)) && state != Some("left") {
                     witnesses.rotate_left(1);
                 } else if let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed()) {
                     return Ok((has_left, waits_for));

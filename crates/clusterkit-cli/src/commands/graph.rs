@@ -17,6 +17,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::failover::KnownNodes;
+use super::status::warn_of_stale_export;
 use super::table::{self, row};
 use super::transfer::{LineReader, LineWriter, import_lines};
 use super::{EMPTY, Target, argument_or_input, body, print, show};
@@ -231,6 +232,7 @@ async fn stats(to: &KvRemote) -> Result {
 
 async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     let (target, mut writer) = (Target::new(to)?, LineWriter::new("line"));
+    warn_of_stale_export(&target.admin, freshness.read).await;
     let path = target.path(&Query::new().set("read", value_name(&freshness.read)).after("/v1/graph/query"));
     let mut cluster = KnownNodes::new(target.admin);
     // Nodes are exported first, since an edge can only be created if its start node exists.

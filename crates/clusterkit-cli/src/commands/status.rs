@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::partition::direction;
 use super::table::{self, row};
 use super::{admin, get_request, render};
-use crate::cli::{self, WaitFor};
+use crate::cli::{self, ReadMode, WaitFor};
 use crate::failure::{EXIT_FAILED, EXIT_UNREACHABLE, Failure, Result, is_unreachable};
 use crate::terminal;
 
@@ -195,13 +195,25 @@ pub(crate) fn has_controller(status: &Status) -> bool {
 
 /// Returns true if the node that reports `status` knows its cluster, and learns of its changes.
 pub(super) fn is_current(status: &Status) -> bool {
-    status.cluster.is_some() && has_controller(status)
+    status.cluster.is_some() && has_controller(status) && !lags(status)
+}
+
+/// Returns true if the node that reports `status` waits for a newer topology.
+pub(super) fn lags(status: &Status) -> bool {
+    status.health.reasons.iter().any(|reason| reason.code == "node_lags")
 }
 
 /// Warns if the node's topology isn't kept up to date, so that a healthy partition in the output may be unavailable.
 pub(super) async fn warn_if_outdated(admin: &Admin) {
     if let Ok(status) = admin.status().await {
         warn_unless_current(&status);
+    }
+}
+
+/// Like [`warn_if_outdated`], for an export. Linearizable reads are never outdated.
+pub(super) async fn warn_of_stale_export(admin: &Admin, read: ReadMode) {
+    if read != ReadMode::Linearizable {
+        warn_if_outdated(admin).await;
     }
 }
 

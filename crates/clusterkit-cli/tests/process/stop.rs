@@ -92,6 +92,8 @@ fn a_drained_node_rejoins_only_after_the_rejoin_command() {
     let mut nodes = formed(&plans);
     assert_eq!(plans[0].ask(&["node", "drain", "node-4"]).code, Some(0));
     assert_eq!(nodes[3].wait().code(), Some(0), "{}", nodes[3].stderr());
+    let recovery = run(&["recover", "--data-dir", plans[3].dir.to_str().expect("text")]);
+    assert!(recovery.stdout.contains("Warning: this node has no replicas"), "{recovery:?}");
     let mut again = plans[3].start();
     again.wait_for("`clusterkit node rejoin node-4` lets it in again");
     let ready = get(&plans[3].http, "/readyz").expect("the node is running");
@@ -167,4 +169,8 @@ fn a_starting_node_reports_what_it_waits_for() {
         (exported.code == Some(0)).then_some(exported)
     });
     assert_eq!(exported.stdout, "{\"key\":\"key\",\"value_base64\":\"dmFsdWU=\"}\n");
+    for export in [&["kv", "export"][..], &["graph", "export"], &["queue", "export", "jobs"]] {
+        let exported = plans[0].ask(&[export, &["--read", "any"]].concat());
+        assert!(exported.stderr.contains("may be outdated"), "{exported:?}");
+    }
 }

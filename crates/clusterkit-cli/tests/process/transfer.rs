@@ -460,6 +460,9 @@ fn a_drain_does_not_end_because_of_an_outdated_status() {
         "cancelled",
     );
     check(&[leaving(), status(4, true, Some("alive")), status(6, true, None)], "has left");
+    let mut lagging = status(2, true, None);
+    lagging.1["health"]["reasons"] = json!([{"code": "node_lags", "severity": "degraded", "message": ""}]);
+    check(&[lagging, leaving(), status(6, true, Some("alive"))], "cancelled");
 }
 
 #[test]

@@ -159,6 +159,8 @@ pub enum HealthReason {
         /// problem.
         too_few_nodes: bool,
     },
+    /// The node that reports this health has waited for a newer topology for `dead_after`, so its view is outdated.
+    NodeLags,
     /// The node that reports this health is still starting and knows little about the cluster yet.
     NodeStarting {
         /// Reason for the wait, for example "waiting for a majority of the control plane".
@@ -194,6 +196,7 @@ impl HealthReason {
             Self::NodeDown { .. } => (HealthState::Degraded, "node_down"),
             Self::NodeLeaving { .. } => (HealthState::Degraded, "node_leaving"),
             Self::UnderReplicated { .. } => (HealthState::Degraded, "under_replicated"),
+            Self::NodeLags => (HealthState::Degraded, "node_lags"),
             Self::NodeStarting { .. } => (HealthState::Unavailable, "node_starting"),
         }
     }
@@ -206,6 +209,7 @@ impl fmt::Display for HealthReason {
             Self::ControllerDiskHangs => {
                 f.write_str("the disk of this node doesn't respond, so the node can't change the cluster")
             }
+            Self::NodeLags => f.write_str("this node lags behind the controller, so its view is outdated"),
             Self::NoController => f.write_str(
                 "this node has no contact with a majority of the voters, so it can't change the cluster",
             ),

@@ -458,8 +458,12 @@ impl Shared {
 
     /// Returns true if this node's topology can confirm a result: the node has started, has a controller, and doesn't lag.
     pub(crate) fn is_up_to_date(&self) -> bool {
-        let lags = self.contacts().behind_since.is_some_and(|at| self.now().since(at) >= self.patience());
-        self.is_ready() && self.has_controller() && !lags
+        self.is_ready() && self.has_controller() && !self.lags()
+    }
+
+    /// Returns true if this node has waited for `dead_after` for a topology that the controller has announced.
+    pub(crate) fn lags(&self) -> bool {
+        self.contacts().behind_since.is_some_and(|at| self.now().since(at) >= self.patience())
     }
 
     /// Returns true if a controller that a majority backs has answered a heartbeat recently.

@@ -207,3 +207,12 @@ async fn a_node_that_lags_confirms_neither_a_stop_nor_a_move() {
         (Some(vec![StopObstacle::NoController]), Err(ChangeError::NoController))
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_health_of_a_node_shows_that_it_lags() {
+    let (cluster, blocked, other) = with_blocked_node(false).await;
+    cluster.node(other).admin().set_min_in_sync(Some(3)).await.unwrap();
+    pass_millis(3_000).await;
+    let reasons = [blocked, other].map(|number| cluster.node(number).health().reasons);
+    assert_eq!(reasons, [vec![HealthReason::NodeLags], vec![]]);
+}

@@ -10,6 +10,7 @@ use clusterkit_client::Admin;
 
 use super::super::Target;
 use super::super::failover::KnownNodes;
+use super::super::status::warn_of_stale_export;
 use super::super::transfer::{unless_ctrl_c, write_export};
 use super::partial::{ExportSubject, PartialFile};
 use super::progress::{Plan, Steps, TransferProgress};
@@ -81,6 +82,7 @@ impl Sink {
 
 pub(super) async fn export(options: &KvExport, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
+    warn_of_stale_export(&target.admin, options.freshness.read).await;
     // Without the status, the export still works.
     let status = target.admin.status().await.ok();
     let total = status.as_ref().map(|status| status.partitions.total.into());

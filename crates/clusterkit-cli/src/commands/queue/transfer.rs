@@ -13,6 +13,7 @@ use super::super::failover::KnownNodes;
 use super::super::transfer::{LineReader, LineWriter, import_lines};
 use super::path;
 use crate::cli::{Freshness, KvRemote, value_name};
+use crate::commands::status::warn_of_stale_export;
 use crate::failure::Result;
 
 /// Number of jobs per page of an export, and per batch of an import.
@@ -22,6 +23,7 @@ const REFILL_SECONDS_MAX: f64 = 2.0;
 
 pub(super) async fn export(queue: &QueueName, dead: bool, freshness: Freshness, to: &KvRemote) -> Result {
     let (target, mut writer) = (Target::new(to)?, LineWriter::new("job"));
+    warn_of_stale_export(&target.admin, freshness.read).await;
     let mut nodes = KnownNodes::new(target.admin.clone());
     let query = Query::new().set("limit", JOBS_AT_ONCE).set("read", value_name(&freshness.read));
     let mut cursor = None::<String>;
