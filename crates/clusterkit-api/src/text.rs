@@ -230,10 +230,11 @@ macro_rules! checked_text {
 
 pub(crate) use checked_text;
 
-/// Removes the middle of an error message of more than 2 KiB. A message that quotes a request could be larger than the request.
+/// Removes the middle of an error message of more than 1 KiB. A message that quotes a request could be larger than the request.
+/// A gRPC status takes up to six times the size of its message, and many clients refuse more than 8 KiB.
 #[must_use]
 pub fn shortened(message: String) -> String {
-    const PART_BYTES_MAX: usize = 1_024;
+    const PART_BYTES_MAX: usize = 512;
     if message.len() <= 2 * PART_BYTES_MAX {
         return message;
     }

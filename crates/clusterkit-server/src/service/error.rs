@@ -361,6 +361,13 @@ mod tests {
     use super::*;
     use crate::service::http::{READ_CODES, WRITE_CODES};
 
+    #[test]
+    fn the_status_of_a_long_error_fits_into_the_metadata_limit_of_grpc() {
+        let response = Status::from(invalid("é".repeat(9_000))).into_http::<()>();
+        let bytes: usize = response.headers().values().map(|value| value.as_bytes().len()).sum();
+        assert!(bytes < 7 * 1024, "{bytes} of 8 KiB, without names and other headers");
+    }
+
     /// Otherwise a client could take the status 404 for a missing key.
     #[test]
     fn a_request_that_was_refused_during_the_start_is_not_answered_with_an_unknown_partition() {

@@ -22,6 +22,9 @@ use self::service::{MESSAGE_BYTES_MAX, OwnerApi};
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without the response to a ping after which the program counts as failed.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Flow-control window of a connection. h2 counts each unread frame as 256 bytes, and closes the connection at half of this
+/// window. A burst of the smallest replies must fill the window of its stream, 1 MiB, before that.
+const CONNECTION_WINDOW_BYTES: u32 = 128 << 20;
 /// Pause after a connection could not be accepted, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -95,6 +98,7 @@ async fn serve_program(listener: UnixListener, owner: OwnerApi) {
     let server = tonic::transport::Server::builder()
         // By default, 20 cancelled calls in a burst close the connection, which would end the node. The program is trusted.
         .http2_max_pending_accept_reset_streams(Some(usize::MAX))
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_TIMEOUT));
     if let Err(error) = server.serve_with_incoming(service, connections).await {
@@ -114,6 +118,7 @@ mod tests {
     use super::*;
 
     // Frame types of RFC 9113.
+    const DATA: u8 = 0;
     const HEADERS: u8 = 1;
     const RST_STREAM: u8 = 3;
     const SETTINGS: u8 = 4;
@@ -123,24 +128,36 @@ mod tests {
         [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
     }
 
-    #[tokio::test]
-    async fn a_burst_of_cancelled_calls_does_not_close_the_connection() {
+    /// `POST /` without a body.
+    fn call(stream: u8) -> Vec<u8> {
+        frame(HEADERS, 5, stream, b"\x83\x86\x84")
+    }
+
+    /// Sends the frames at once, and checks that a further call on that connection gets a response.
+    async fn check_survives(frames: impl Iterator<Item = Vec<u8>>) {
         let home = tempfile::tempdir().unwrap();
         let _sidecar = Sidecar::listen(&home.path().join("socket")).unwrap();
-        // `POST /` without a body.
-        let call = |stream| frame(HEADERS, 5, stream, &[0x83, 0x84, 0x86]);
-        let mut frames = vec![b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])];
-        for stream in (1..100).step_by(2) {
-            frames.extend([call(stream), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])]);
-        }
-        frames.push(call(101));
+        let mut sent = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
+        sent.extend(frames.flatten().chain(call(101)));
         let mut socket = UnixStream::connect(home.path().join("socket")).await.unwrap();
-        socket.write_all(&frames.concat()).await.unwrap();
+        socket.write_all(&sent).await.unwrap();
         let mut head = [0; 9];
         while (head[3], head[8]) != (HEADERS, 101) {
             socket.read_exact(&mut head).await.unwrap();
             assert_ne!(head[3], GOAWAY);
             socket.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_cancelled_calls_does_not_close_the_connection() {
+        let cancelled = |stream| [call(stream), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])];
+        check_survives((1..100).step_by(2).flat_map(cancelled)).await;
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_small_replies_does_not_close_the_connection() {
+        let attach = frame(HEADERS, 4, 1, b"\x83\x86\x04\x2a/clusterkit.cluster.v1.OwnerService/Attach");
+        check_survives([attach].into_iter().chain(vec![frame(DATA, 0, 1, &[0; 5]); 5_000])).await;
     }
 }

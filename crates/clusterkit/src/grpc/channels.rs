@@ -8,7 +8,9 @@ use clusterkit_core::topology::Topology;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
-use super::limits::{CHANNEL_CONNECT_TIMEOUT, CHANNEL_KEEP_ALIVE, CHANNEL_KEEP_ALIVE_TIMEOUT};
+use super::limits::{
+    CHANNEL_CONNECT_TIMEOUT, CHANNEL_KEEP_ALIVE, CHANNEL_KEEP_ALIVE_TIMEOUT, CHANNEL_WINDOW_BYTES,
+};
 use crate::http::Connector;
 use crate::net::Net;
 
@@ -60,6 +62,9 @@ impl Channels {
             .connect_timeout(CHANNEL_CONNECT_TIMEOUT)
             .http2_keep_alive_interval(CHANNEL_KEEP_ALIVE)
             .keep_alive_timeout(CHANNEL_KEEP_ALIVE_TIMEOUT)
+            .initial_connection_window_size(CHANNEL_WINDOW_BYTES)
+            // Late responses to cancelled calls count as errors, and the count never decreases. The peer is a member.
+            .http2_max_local_error_reset_streams(None)
             .connect_with_connector_lazy(Connector::new(Arc::clone(net)));
         known.insert(node.clone(), (addr.clone(), channel.clone()));
         Ok(channel)

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 /// Timeout for opening a connection to another node.
 pub const CHANNEL_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Flow-control window of a channel. h2 counts each unread frame as 256 bytes, and closes the connection at half of this
+/// window. A stream of the smallest messages must fill its own window, 2 MiB, before that.
+pub(super) const CHANNEL_WINDOW_BYTES: u32 = 256 << 20;
 /// Interval of keep-alive pings on a connection with running calls.
 pub const CHANNEL_KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// How long the response to a keep-alive ping may take before the running calls fail.

@@ -2,11 +2,13 @@
 #![cfg(feature = "grpc")]
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::serve::ListenerExt as _;
 use clusterkit::core::hash::KeyHash;
 use clusterkit::grpc::ChannelError;
@@ -16,6 +18,8 @@ use clusterkit_wire::grpc::cluster::v1::cluster_service_client::ClusterServiceCl
 use clusterkit_wire::grpc::cluster::v1::get_partition_request::Selector;
 use clusterkit_wire::grpc::cluster::v1::get_topology_response::Result as TopologyResult;
 use clusterkit_wire::grpc::cluster::v1::topology_update::Update;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use http_body_util::BodyExt as _;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,6 +29,7 @@ use tonic::{Code, Status, Streaming};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
+use tower::ServiceExt as _;
 
 const SERVICE: &str = "clusterkit.cluster.v1.ClusterService";
 const NODE: &str = "node-1";
@@ -539,4 +544,49 @@ async fn a_program_calls_other_nodes_over_one_channel_each() {
     assert_eq!(connections.load(Ordering::SeqCst), 1);
     let stranger = clusterkit::NodeId::new("stranger").unwrap();
     assert!(matches!(node.channel(&stranger), Err(ChannelError::UnknownNode { .. })));
+}
+
+/// Returns a node's channel to a server that answers each request with `body()`.
+async fn channel_to(body: impl Fn() -> Body + Clone + Send + Sync + 'static) -> Channel {
+    let (listener, dir) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), tempfile::tempdir().unwrap());
+    let builder = ClusterKit::builder(NODE, &listener.local_addr().unwrap().to_string());
+    let node = within(builder.listen("127.0.0.1:0").data_dir(dir.path()).insecure().start()).await.unwrap();
+    let router = axum::Router::new().fallback(move || std::future::ready(body()));
+    let listener = listener.tap_io(|stream| stream.set_nodelay(true).unwrap());
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    node.channel(node.node_id()).unwrap()
+}
+
+async fn open_stream(channel: &Channel) -> tonic::body::Body {
+    within(channel.clone().oneshot(axum::http::Request::default())).await.unwrap().into_body()
+}
+
+#[tokio::test]
+async fn unread_small_messages_do_not_close_a_channel() {
+    const MESSAGES: usize = 40_000;
+    let ended = CancellationToken::new();
+    let sent = ended.clone();
+    let channel = channel_to(move || {
+        let guard = sent.clone().drop_guard();
+        Body::from_stream(stream::iter(0..MESSAGES).then(move |_| {
+            let _guard = &guard;
+            tokio::task::yield_now().map(|()| Ok::<_, Infallible>("small"))
+        }))
+    });
+    let unread = open_stream(&channel.await).await;
+    within(ended.cancelled()).await;
+    assert_eq!(within(unread.collect()).await.unwrap().to_bytes().len(), MESSAGES * "small".len());
+}
+
+#[tokio::test]
+async fn cancelled_streams_do_not_close_a_channel() {
+    let chunk = |()| tokio::task::yield_now().map(|()| Ok::<_, Infallible>(&[0_u8; 256][..]));
+    let channel = channel_to(move || Body::from_stream(stream::repeat(()).then(chunk))).await;
+    let mut kept = open_stream(&channel).await;
+    let cancelling = stream::iter(0..4_000).for_each_concurrent(50, |_| open_stream(&channel).map(drop));
+    let reading = async { while kept.frame().await.is_some_and(|frame| frame.is_ok()) {} };
+    tokio::select! {
+        () = cancelling => {}
+        () = reading => panic!("another stream has ended"),
+    }
 }
