@@ -392,15 +392,10 @@ impl Router<'_> {
                 target => self.next_hop(node, &seen, partition, target.as_ref(), tries),
             };
             let attempt = match hop {
-                Some(hop)
-                    if hop.is_here(node)
-                        && avoids_lag
-                        && self.lags(partition, options.read, timeout).await =>
-                {
-                    Attempt::Retry(QueryError::Unavailable)
+                Some(hop) if hop.is_here(node) && avoids_lag => {
+                    self.query_unless_lagging(partition, query.clone(), options.read, timeout).await
                 }
                 Some(hop) if hop.is_here(node) => {
-                    let timeout = deadline.since(self.shared.clock.now());
                     self.query_once(partition, query.clone(), options.read, timeout).await
                 }
                 _ if !options.forward => {
@@ -442,34 +437,50 @@ impl Router<'_> {
         is_detour: bool,
     ) -> Result<QueryResponse, QueryError> {
         if !is_detour {
-            if self.lags(partition, read, duration(deadline_ms)).await {
-                return Err(QueryError::Unavailable);
-            }
-            return self.query_once(partition, query, read, duration(deadline_ms)).await.into_result();
+            return self
+                .query_unless_lagging(partition, query, read, duration(deadline_ms))
+                .await
+                .into_result();
         }
         let Ok(_permit) = self.shared.requests.try_acquire() else { return Err(QueryError::Overloaded) };
         let deadline = self.shared.clock.now() + duration(deadline_ms);
         self.route_query(partition, query, &ReadOptions { read, ..ReadOptions::default() }, deadline).await
     }
 
-    /// Waits briefly until this node's replica can answer a session read. Returns true if it still can't.
-    async fn lags(&self, partition: PartitionId, read: ReadConsistency, timeout: Duration) -> bool {
-        let ReadConsistency::Session { min_end } = read else { return false };
-        let is_behind =
-            || self.shared.events.position(partition).is_some_and(|applied| applied.offset < min_end);
-        let caught_up = async {
+    /// Queries this node's replica. A session read waits only briefly for its offset, so that another replica can answer.
+    async fn query_unless_lagging(
+        &self,
+        partition: PartitionId,
+        query: Bytes,
+        read: ReadConsistency,
+        mut timeout: Duration,
+    ) -> Attempt<QueryResponse, QueryError> {
+        let is_behind = || {
+            let ReadConsistency::Session { min_end } = read else { return false };
+            self.shared.events.position(partition).is_some_and(|applied| applied.offset < min_end)
+        };
+        if is_behind() {
+            let (deadline, wait) = (self.shared.clock.now() + timeout, timeout.min(SESSION_READ_LAG_MAX));
+            if self.leads(partition) {
+                // The leader also answers if the offset was lost (rule L6), unless it has been deposed.
+                return match self.query_once(partition, query, read, wait).await {
+                    Attempt::Done(Err(QueryError::Unavailable)) => Attempt::Retry(QueryError::Unavailable),
+                    attempt => attempt,
+                };
+            }
             let mut applied = self.shared.events.watch(partition);
-            while is_behind() && applied.changed().await.is_ok() {}
-        };
-        // After a data loss, the leader decides whether the offset still exists (rule L6).
-        let leads_after_loss = |node: &ClusterKit| {
-            node.topology()
-                .partition(partition)
-                .is_some_and(|it| it.unclean.is_some() && it.is_led_by(node.node_id()))
-        };
-        is_behind()
-            && !self.shared.node.get().is_some_and(leads_after_loss)
-            && self.shared.within(timeout.min(SESSION_READ_LAG_MAX), caught_up).await.is_none()
+            let caught_up = async { while is_behind() && applied.changed().await.is_ok() {} };
+            if self.shared.within(wait, caught_up).await.is_none() {
+                return Attempt::Retry(QueryError::Unavailable);
+            }
+            timeout = deadline.since(self.shared.clock.now());
+        }
+        self.query_once(partition, query, read, timeout).await
+    }
+
+    fn leads(&self, partition: PartitionId) -> bool {
+        let Some(node) = self.shared.node.get() else { return false };
+        node.topology().partition(partition).is_some_and(|record| record.is_led_by(node.node_id()))
     }
 
     async fn query_once(
@@ -711,8 +722,7 @@ fn can_repeat(entry: &Operation) -> bool {
 }
 
 /// Returns a node that can answer. This is the leader if the read needs it. Otherwise it is any replica:
-/// first the one on this node, then another one with each try. With `avoids_lag`, in-sync replicas come first,
-/// and after a data loss the leader comes before other nodes, because only the leader answers for lost offsets.
+/// first the one on this node, then another one with each try. With `avoids_lag`, in-sync replicas come first.
 fn target(
     node: &ClusterKit,
     record: &Partition,
@@ -725,10 +735,7 @@ fn target(
     }
     let me = node.node_id();
     let mut holders: Vec<&NodeId> = record.holders().collect();
-    holders.sort_by_key(|holder| {
-        let follows_after_loss = avoids_lag && record.unclean.is_some() && !record.is_led_by(holder);
-        (avoids_lag && !record.is_electable(holder), *holder != me, follows_after_loss)
-    });
+    holders.sort_by_key(|holder| (avoids_lag && !record.is_electable(holder), *holder != me));
     holders.get(tries % holders.len().max(1)).copied().cloned()
 }
 

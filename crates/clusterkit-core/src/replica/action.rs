@@ -331,7 +331,7 @@ pub enum ReadConsistency {
     #[default]
     Linearizable,
     /// Any replica may answer that has applied all records below `min_end`. Use it to read your own writes.
-    /// If an accepted data loss has left a shorter log, the leader answers with all records that it has.
+    /// If the log is shorter, because writes with [`Ack::Leader`] or other data were lost, the leader answers with all records that it has.
     Session {
         /// Lower bound for the applied offset: [`ReadMetadata::applied`] of an earlier response, or the offset
         /// of a write plus 1.

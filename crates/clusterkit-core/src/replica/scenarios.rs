@@ -691,7 +691,6 @@ fn records_that_an_operator_gave_up_do_not_depose_the_leader() {
 #[test]
 fn a_session_read_of_lost_records_waits_only_for_the_log_of_the_leader() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
-    lab.record(|record| record.unclean = Some(record.epoch));
     lab.settle();
     lab.hold_disk("b");
     lab.write("a", "x", Ack::Leader);
@@ -706,7 +705,6 @@ fn a_session_read_of_lost_records_waits_only_for_the_log_of_the_leader() {
 #[test]
 fn a_leader_that_is_cut_off_does_not_treat_unknown_records_as_lost() {
     let mut lab = TestCluster::led_by("a", &["a", "b"]);
-    lab.record(|record| record.unclean = Some(record.epoch));
     lab.settle();
     lab.cut("a");
     lab.pass(5_000);

@@ -18,7 +18,7 @@ use clusterkit_wire::grpc::cluster::v1::{Call, CallReply, HookStage};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -33,6 +33,8 @@ const OPEN_CALLS_MAX: usize = 1_024;
 const BUFFERED_CALLS_MAX: usize = 16;
 /// Maximum length of the reason for a refusal, in characters. gRPC clients accept only some KiB of status.
 const REASON_CHARS_MAX: usize = 200;
+/// Minimum time between two warnings of slow stores.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const CANCELLED: &str = "the hook is cancelled";
 const ENDED: &str = "the program has ended; restart it and its sidecar";
 
@@ -58,6 +60,7 @@ pub(super) struct Program {
     /// The stores of each partition that have no reply yet. Only a prepared partition has an open tracker, and accepts writes
     /// of other nodes, because `prepare` may discard a write that was acknowledged earlier.
     stores: Mutex<BTreeMap<PartitionId, TaskTracker>>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 struct OpenCall {
@@ -82,6 +85,7 @@ impl Default for Program {
             request_permits: Arc::new(Semaphore::new(OPEN_CALLS_MAX)),
             hook_permits: Mutex::default(),
             stores: Mutex::default(),
+            warned_at: Mutex::default(),
         }
     }
 }
@@ -121,6 +125,14 @@ impl Program {
             Outcome::DeferMs(_) | Outcome::ProgressBytes(_) => {
                 Err("`defer_ms` is only for hooks; reply with `done` or `refused`".into())
             }
+        }
+    }
+
+    pub(super) fn warn_of_slow_store(&self, partition: PartitionId) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(%partition, "the program hasn't replied to a store; copies and handovers of the partition wait for the reply, so check the program");
         }
     }
 

@@ -1,6 +1,7 @@
 //! The gRPC service `clusterkit.cluster.v1.OwnerService`.
 
 use std::fmt::Display;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,9 +15,8 @@ use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerService;
 use clusterkit_wire::grpc::cluster::v1::{self, Call, CallReply};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::program::{BODY_BYTES_MAX, Program};
@@ -39,24 +39,11 @@ pub(super) struct OwnerApi {
     /// Set shortly after the program has attached.
     node: Arc<OnceLock<ClusterKit>>,
     write_count: AtomicU64,
-    warned_at: Mutex<Option<Instant>>,
 }
 
 impl OwnerApi {
     pub(super) fn new(program: Arc<Program>, node: Arc<OnceLock<ClusterKit>>) -> Self {
-        Self { program, node, write_count: AtomicU64::new(0), warned_at: Mutex::default() }
-    }
-
-    /// Logs at most once per [`TIMEOUT`] that this node's program has delayed a write.
-    fn warn_of_slow_store(&self, partition: u32) {
-        let mut warned_at = self.warned_at.lock();
-        if warned_at.is_none_or(|at| at.elapsed() >= TIMEOUT) {
-            *warned_at = Some(Instant::now());
-            tracing::warn!(
-                partition,
-                "the program hasn't replied to a store in time; copies and handovers of the partition wait for the reply, so check the program"
-            );
-        }
+        Self { program, node, write_count: AtomicU64::new(0) }
     }
 
     fn node(&self) -> Result<&ClusterKit, Status> {
@@ -123,7 +110,7 @@ impl OwnerService for OwnerApi {
         }
         let permit = self.lease(lease)?.begin().map_err(no_lease)?;
         let sequence = self.write_count.fetch_add(1, Ordering::Relaxed);
-        let store = Kind::Store(Store { partition: lease.partition, epoch: lease.epoch, sequence, body });
+        let store = Store { partition: lease.partition, epoch: lease.epoch, sequence, body };
         // A task of its own keeps the permit while the program stores the write, even if this call is cancelled.
         let written = tokio::spawn(write(self.node()?.clone(), self.program.clone(), permit, store));
         match timeout(TIMEOUT + REPORT_GRACE, written).await {
@@ -131,12 +118,9 @@ impl OwnerService for OwnerApi {
             Ok(Ok(Err(error))) => Err(Status::unknown(format!(
                 "the write may or may not have taken effect, so only an idempotent write is safe to repeat: {error}"
             ))),
-            _ => {
-                self.warn_of_slow_store(lease.partition);
-                Err(Status::unknown(
-                    "the write may or may not have taken effect: it timed out; repeat it if it is idempotent",
-                ))
-            }
+            _ => Err(Status::unknown(
+                "the write may or may not have taken effect: it timed out; repeat it if it is idempotent",
+            )),
         }
     }
 
@@ -159,8 +143,15 @@ impl OwnerService for OwnerApi {
     }
 }
 
-async fn write(node: ClusterKit, program: Arc<Program>, permit: Permit, store: Kind) -> Result<(), BoxError> {
-    program.call(store.clone()).await?;
+async fn write(node: ClusterKit, program: Arc<Program>, permit: Permit, store: Store) -> Result<(), BoxError> {
+    let (partition, store) = (PartitionId(store.partition), Kind::Store(store));
+    let mut stored = pin!(program.call(store.clone()));
+    if let Ok(result) = timeout(TIMEOUT, &mut stored).await {
+        result?;
+    } else {
+        program.warn_of_slow_store(partition);
+        stored.await?;
+    }
     let message = encode(store);
     let send = |to: Arc<Node>| {
         let (node, message) = (&node, message.clone());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit_api::kv::{Scan, Write};
-use clusterkit_data::{QueryError, ReadConsistency, WriteError};
+use clusterkit_data::{Ack, QueryError, ReadConsistency, WriteError};
 use clusterkit_services::{RequestOptions, ServiceError};
 use clusterkit_sim::cluster::Cluster;
 use tokio::time::{sleep, timeout};
@@ -307,5 +307,39 @@ fn watches_and_session_reads_go_around_a_broken_link() {
             (read.is_ok(), matches!(event.await, Ok(Ok(Some(Ok(_))))))
         });
         assert_eq!(read, Some((true, true)), "cut between {one} and {other}");
+    }
+}
+
+#[test]
+fn a_deposed_leader_passes_on_a_session_read_of_later_records() {
+    for [one, other] in [[1, 2], [2, 3], [1, 3]] {
+        let (mut cluster, first) = with_broken_link(one, other);
+        cluster.run_for(Duration::from_secs(3));
+        let written = cluster.run_on(6 - one - other, |node| async move {
+            node.kv.write(Write::put("key", "new"), &RequestOptions::default()).await
+        });
+        let read = ReadConsistency::Session { min_end: written.unwrap().unwrap().position.end };
+        assert_eq!(get(&mut cluster, first, read), "new", "cut between {one} and {other}");
+    }
+}
+
+#[test]
+fn session_reads_do_not_wait_for_writes_that_were_lost_with_their_leader() {
+    let mut cluster = cluster();
+    let first = leader(&cluster).unwrap();
+    put(&mut cluster, first, "old");
+    let others: Vec<_> = (1..=NODES).filter(|number| *number != first).collect();
+    cluster.partition(&[&[first], &others]);
+    let end = cluster.run_on(first, |node| async move {
+        let (options, mut end) = (RequestOptions { ack: Ack::Leader, ..RequestOptions::default() }, 0);
+        for _ in 0..10 {
+            end = node.kv.write(Write::put("key", "lost"), &options).await.unwrap().position.end;
+        }
+        end
+    });
+    cluster.kill(first);
+    cluster.run_for(Duration::from_secs(5));
+    for number in others {
+        assert_eq!(get(&mut cluster, number, ReadConsistency::Session { min_end: end.unwrap() }), "old");
     }
 }

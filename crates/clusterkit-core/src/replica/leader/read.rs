@@ -118,9 +118,7 @@ impl Replica {
         let leads = self.leader().is_some();
         let (read, min_end) = match read {
             // L6: the client has seen records that were lost, or a later leader. A linearizable read detects that leader.
-            ReadConsistency::Session { min_end }
-                if leads && self.record.unclean.is_some() && min_end > self.log.end =>
-            {
+            ReadConsistency::Session { min_end } if leads && min_end > self.log.end => {
                 (ReadConsistency::Linearizable, self.log.end)
             }
             ReadConsistency::Session { min_end } => (read, min_end),
