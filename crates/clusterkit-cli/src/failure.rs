@@ -133,12 +133,12 @@ pub(crate) enum Failure {
     /// Some keys of an import could not be set. The others are set.
     #[error("{count} of the keys up to line {line} were not set; the first is {key:?}: {detail}")]
     ImportRefused { line: u64, count: usize, key: String, detail: String, is_invalid: bool },
-    /// An import has left out edges that the cluster refuses. All other lines are stored.
+    /// An import has left out nodes or edges that the cluster refuses. All other lines are stored.
     #[error(
-        "left out {}, such as {first}; all other lines are stored; correct these edges, and import again",
-        clusterkit_api::text::counted(*count, "edge")
+        "left out {}, such as {first}; all other lines are stored; correct these elements, and import again",
+        clusterkit_api::text::counted(*count, "element")
     )]
-    EdgesLeftOut { first: String, count: usize },
+    ElementsLeftOut { first: String, count: usize },
     /// Clients saw errors although there was no fault.
     #[error(
         "clients saw errors during a planned change; retry on an idle machine, and report a bug if it repeats"

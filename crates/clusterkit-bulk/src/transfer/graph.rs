@@ -77,7 +77,7 @@ pub fn export<'a>(
 pub struct Created {
     /// For each stored element, whether it is new.
     pub stored: Vec<bool>,
-    /// A description of each refused edge.
+    /// A description of each refused element.
     pub left_out: Vec<String>,
 }
 
@@ -127,7 +127,8 @@ impl Importer {
                     (Err(Error::NotFound { .. }), Line::Edge { id, .. }) => {
                         left_out.push(format!("{id} (its source node is missing)"));
                     }
-                    (Err(error @ Error::InvalidArgument { .. }), Line::Edge { id, .. }) => {
+                    (Err(error @ Error::InvalidArgument { .. }), Line::Edge { id, .. })
+                    | (Err(error @ Error::TooLarge { .. }), Line::Node { id, .. } | Line::Edge { id, .. }) => {
                         left_out.push(format!("{id} ({error})"));
                     }
                     (Err(error), _) => return Err(error),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clusterkit_api::queue::json::{QueueEnqueuedJobs, QueueNewJob, QueueNewJobs};
-use clusterkit_api::queue::limits::KEY_BYTES_MAX;
+use clusterkit_api::queue::limits::{DELAY_MAX, GROUP_BYTES_MAX, KEY_BYTES_MAX};
 use clusterkit_api::text::to_base64;
 use clusterkit_client::{Admin, Error};
 use futures_util::future::BoxFuture;
@@ -62,15 +62,24 @@ impl Line {
         let now_ms = if self.group.is_some() { begun_ms } else { now_ms };
         // With a delay, a job that waits for its retry would go to the end of its group.
         let is_delayed = self.state == "delayed" && (self.group.is_none() || self.tries == 0);
+        // This machine's clock may be behind that of the cluster.
+        let delay_ms = self.at_ms.saturating_sub(now_ms).min(DELAY_MAX.as_millis() as u64);
         QueueNewJob {
             idempotency_key: Some(self.key()),
             payload: self.payload,
             payload_base64: self.payload_base64,
             headers: self.headers,
             priority: self.priority,
-            delay_ms: if is_delayed { self.at_ms.saturating_sub(now_ms) } else { 0 },
+            delay_ms: if is_delayed { delay_ms } else { 0 },
             max_retries: Some(self.max_retries),
-            group: self.group,
+            // In an export, each byte that isn't UTF-8 has become a character of three bytes.
+            group: self.group.map(|group| {
+                if group.len() > GROUP_BYTES_MAX {
+                    group.replace(char::REPLACEMENT_CHARACTER, "?")
+                } else {
+                    group
+                }
+            }),
         }
     }
 }
@@ -124,6 +133,19 @@ mod tests {
     fn the_delays_of_a_group_do_not_depend_on_the_time_of_their_batch() {
         let grouped = || Line { group: Some("g".to_owned()), tries: 0, ..line("1", "delayed") };
         assert_eq!([1_000, 1_200].map(|now_ms| grouped().into_new_job(1_000, now_ms).delay_ms), [500, 500]);
+    }
+
+    #[test]
+    fn a_binary_group_fits_after_its_export() {
+        let group = Some(String::from_utf8_lossy(&[0xff; GROUP_BYTES_MAX]).into_owned());
+        let job = Line { group, ..line("1", "ready") }.into_new_job(0, 0);
+        assert_eq!(job.group, Some("?".repeat(GROUP_BYTES_MAX)));
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_does_not_make_a_delay_too_long() {
+        let longest = DELAY_MAX.as_millis() as u64;
+        assert_eq!(Line { at_ms: longest + 5, ..line("1", "delayed") }.into_new_job(0, 0).delay_ms, longest);
     }
 
     #[test]

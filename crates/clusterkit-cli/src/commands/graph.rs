@@ -254,7 +254,7 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
 }
 
 /// Creates the nodes and edges of an import. An export during writes can have an edge without its source, and an edge without
-/// its source's tag may belong to another partition in this cluster. Such an edge fails
+/// its source's tag may belong to another partition in this cluster. Such an edge, or an oversized element, fails
 /// the import only at the end, so that all other lines are restored.
 async fn load(to: &KvRemote, input: LineReader) -> Result {
     let target = Target::new(to)?;
@@ -263,14 +263,14 @@ async fn load(to: &KvRemote, input: LineReader) -> Result {
     let create = async |lines: Vec<Line>| {
         let Created { stored, left_out: refused } =
             cluster.request(async |admin| importer.at(admin).create_all(&lines).await).await?;
-        for edge in refused {
-            left_out.get_or_insert((edge, 0)).1 += 1;
+        for element in refused {
+            left_out.get_or_insert((element, 0)).1 += 1;
         }
         Ok(stored)
     };
     import_lines(input, LINES_AT_ONCE, Line::parse, create, "line", "already existed", to.remote.output())
         .await?;
-    left_out.map_or(Ok(()), |(first, count)| Err(Failure::EdgesLeftOut { first, count }))
+    left_out.map_or(Ok(()), |(first, count)| Err(Failure::ElementsLeftOut { first, count }))
 }
 
 async fn importer(target: Target) -> Result<Importer> {

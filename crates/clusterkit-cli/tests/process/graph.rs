@@ -497,7 +497,7 @@ fn an_import_continues_after_refused_edges() {
         .expect("a file");
     let import = plan.ask(&["graph", "import", file.to_str().expect("text")]);
     assert_eq!((import.code, import.stdout.trim()), (Some(1), "2 lines imported, 511 already existed"));
-    assert!(import.stderr.contains("2 edges, such as {x}"), "{}", import.stderr);
+    assert!(import.stderr.contains("2 elements, such as {x}"), "{}", import.stderr);
 }
 
 /// Escapes an id for use in a path.

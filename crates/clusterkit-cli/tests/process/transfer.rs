@@ -368,6 +368,19 @@ fn a_graph_node_with_more_json_than_its_route_accepts_is_imported() {
 }
 
 #[test]
+fn a_graph_import_names_an_oversized_node_and_stores_the_other_lines() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let file = home.path().join("graph.ndjson");
+    let large = json!({"node": {"id": "large", "properties": {"maps": vec![json!({}); 90_000]}}});
+    let small = json!({"node": {"id": "small", "properties": {}}});
+    std::fs::write(&file, format!("{large}\n{small}\n")).expect("a file");
+    let import = plan.ask(&["graph", "import", file.to_str().expect("text")]);
+    assert_eq!((import.code, import.stdout.trim()), (Some(1), "1 line imported"), "{import:?}");
+    assert!(import.stderr.contains("such as large"), "{import:?}");
+}
+
+#[test]
 fn a_write_without_a_response_may_have_taken_effect() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = listener.local_addr().expect("an address").to_string();

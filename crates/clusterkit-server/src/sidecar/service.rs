@@ -143,7 +143,12 @@ impl OwnerService for OwnerApi {
     }
 }
 
-async fn write(node: ClusterKit, program: Arc<Program>, permit: Permit, store: Store) -> Result<(), BoxError> {
+async fn write(
+    node: ClusterKit,
+    program: Arc<Program>,
+    permit: Permit,
+    store: Store,
+) -> Result<(), BoxError> {
     let (partition, store) = (PartitionId(store.partition), Kind::Store(store));
     let mut stored = pin!(program.call(store.clone()));
     if let Ok(result) = timeout(TIMEOUT, &mut stored).await {
