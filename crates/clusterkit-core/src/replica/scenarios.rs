@@ -690,8 +690,9 @@ fn records_that_an_operator_gave_up_do_not_depose_the_leader() {
 
 #[test]
 fn a_session_read_of_lost_records_waits_only_for_the_log_of_the_leader() {
-    let mut lab = TestCluster::led_by("a", &["a", "b"]);
-    lab.settle();
+    let mut lab = TestCluster::led_by("b", &["a", "b"]);
+    lab.elect("a", "b");
+    lab.pass(2_000);
     lab.hold_disk("b");
     lab.write("a", "x", Ack::Leader);
     let (at_leader, at_follower) = (lab.read_session("a", 100), lab.read_session("b", 100));
@@ -704,8 +705,9 @@ fn a_session_read_of_lost_records_waits_only_for_the_log_of_the_leader() {
 
 #[test]
 fn a_leader_that_is_cut_off_does_not_treat_unknown_records_as_lost() {
-    let mut lab = TestCluster::led_by("a", &["a", "b"]);
-    lab.settle();
+    let mut lab = TestCluster::led_by("b", &["a", "b"]);
+    lab.elect("a", "b");
+    lab.pass(2_000);
     lab.cut("a");
     lab.pass(5_000);
     let read = lab.read_session("a", 100);

@@ -14,7 +14,7 @@ use super::super::mistake::Mistake;
 use super::super::record::{LogTime, Operation};
 use super::super::{Context, Replica, Role};
 use super::{Leader, Peer};
-use crate::id::NodeId;
+use crate::id::{Epoch, NodeId};
 use crate::time::Instant;
 
 /// Request to all members of the in-sync set to confirm that they still follow this leader.
@@ -50,7 +50,7 @@ pub(crate) struct Reads(BTreeMap<ReadId, PendingRead>);
 #[derive(Debug)]
 struct PendingRead {
     read: ReadConsistency,
-    /// The records below this offset must be applied first, whatever the stage requires.
+    /// The records below this offset must be applied first, even if the stage needs fewer.
     min_end: u64,
     deadline: Instant,
     stage: Stage,
@@ -116,9 +116,10 @@ impl Replica {
             return Err(ReadError::NoReplica);
         }
         let leads = self.leader().is_some();
+        let has_predecessor = self.record.epoch > Epoch(1);
         let (read, min_end) = match read {
             // L6: the client has seen records that were lost, or a later leader. A linearizable read detects that leader.
-            ReadConsistency::Session { min_end } if leads && min_end > self.log.end => {
+            ReadConsistency::Session { min_end } if leads && has_predecessor && min_end > self.log.end => {
                 (ReadConsistency::Linearizable, self.log.end)
             }
             ReadConsistency::Session { min_end } => (read, min_end),
