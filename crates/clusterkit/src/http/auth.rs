@@ -240,7 +240,11 @@ async fn find_user(
         if !is_known && !shared.confirm_access(arrived_at).await {
             return Err(unconfirmed("token"));
         }
-        user = find(&shared.directory.borrow());
+        let directory = shared.directory();
+        user = find(&directory);
+        if user.is_none() && directory.missed.is_some() {
+            return Err(unconfirmed("token"));
+        }
     }
     Ok(user.filter(|user| user.expires_at.is_none_or(|at| shared.settings.clock.wall().0 < at)))
 }

@@ -15,8 +15,8 @@ use clusterkit_core::access::{
 };
 use clusterkit_core::control::{Applied, Command};
 use clusterkit_core::id::NodeId;
-use clusterkit_core::topology::MembershipStage;
-use futures_util::future::join_all;
+use clusterkit_core::topology::{MembershipStage, RaftRole};
+use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 
@@ -45,6 +45,10 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time between two looks at the wall clock, which can jump.
 const WALL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause before a node that isn't up to date asks other nodes about revoked tokens.
+const REVOCATIONS_PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of nodes that are asked about revoked tokens.
+const REVOCATION_SOURCES_MAX: usize = 16;
 
 /// The task that follows the cluster's [`Access`].
 pub(super) struct AccessTask {
@@ -145,7 +149,8 @@ impl AccessTask {
                 }
             }
         };
-        shared.stop.run_until_cancelled(work).await;
+        // Both futures change the directory, so they share a task.
+        shared.stop.run_until_cancelled(join(work, follow_revocations(&shared))).await;
     }
 
     async fn update(&mut self, latest: Option<Arc<Access>>) -> Result<(), BoxError> {
@@ -290,6 +295,38 @@ impl AccessTask {
 
     fn now(&self) -> u64 {
         self.shared.settings.clock.wall().0
+    }
+}
+
+/// Asks other members about revoked tokens while this node isn't up to date. Without a controller, a node can still forward
+/// requests, and the receivers don't check tokens.
+async fn follow_revocations(shared: &Shared) {
+    loop {
+        sleep(REVOCATIONS_PAUSE).await;
+        if shared.is_up_to_date() {
+            // Otherwise a wrong version from another node would lock tokens out until a restart.
+            if shared.directory().missed.is_some() && shared.confirm_access(Instant::now()).await {
+                let now = shared.settings.clock.wall().0;
+                shared.directory.send_modify(|directory| Arc::make_mut(directory).confirm(now));
+            }
+            continue;
+        }
+        let (topology, version) = (shared.topology(), message::encode(&shared.directory().latest_version()));
+        let others = topology
+            .nodes
+            .values()
+            .filter(|node| node.id != shared.node && node.stage != MembershipStage::Left);
+        let mut others: Vec<_> = others.collect();
+        others.sort_by_key(|node| (!node.is_live(), node.role != RaftRole::Voter));
+        let requests = others.into_iter().take(REVOCATION_SOURCES_MAX).map(async |node| {
+            let target = Target::from(&**node);
+            if let Ok(Some(valid)) =
+                shared.ask(&target, kind::VALID_TOKENS, version.clone(), CONFIRM_TIMEOUT).await
+            {
+                shared.directory.send_modify(|directory| Arc::make_mut(directory).restrict(valid));
+            }
+        });
+        join_all(requests).await;
     }
 }
 

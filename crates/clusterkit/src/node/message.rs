@@ -88,6 +88,9 @@ pub(crate) mod kind {
     pub(crate) const WALL_CLOCK: u8 = 22;
     /// Asks the controller how often it expects heartbeats, without a body. The response is a duration.
     pub(crate) const HEARTBEAT_INTERVAL: u8 = 23;
+    /// Asks any member which tokens are valid. The body is a version of the cluster's users and tokens. The response is
+    /// `None` unless the receiver knows a later version.
+    pub(crate) const VALID_TOKENS: u8 = 24;
 }
 
 /// Codes of error responses.

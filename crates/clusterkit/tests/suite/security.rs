@@ -197,6 +197,43 @@ async fn a_node_that_lags_returns_no_join_token_for_a_replaced_ca() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_that_are_cut_off_from_the_controller_learn_of_revocations_from_others() {
+    let mut cluster = Secure::found().await;
+    let founding = cluster.1.clone();
+    cluster.start(4, Some(&founding)).await.unwrap();
+    let controller = cluster.0.node(1).protocol().control_plane().controller.unwrap();
+    let first = (1..=3).find(|number| controller.as_str() == format!("node-{number}")).unwrap();
+    let (cut, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    let change = async |line: &str, body| {
+        assert_eq!(send(cluster.0.node(first), line, founding.reveal(), body).await.0, StatusCode::OK);
+    };
+    let mut tokens = Vec::new();
+    for user in ["kept", "deleted", "demoted"] {
+        change(&format!("PUT /v1/users/{user}"), Some(json!({ "roles": ["admin"] }))).await;
+        let (_, created) = cluster.post("/v1/tokens", json!({ "user": user })).await;
+        tokens.push(created["token"].as_str().unwrap().to_owned());
+    }
+    let check = async |expect: [u16; 3]| {
+        sleep(Duration::from_secs(8)).await; // tidy: the clock is paused
+        for number in [cut, 4] {
+            for (token, expect) in tokens.iter().zip(expect) {
+                let (status, _) = send(cluster.0.node(number), "GET /v1/users", token, None).await;
+                assert_eq!(status, expect, "node {number}");
+            }
+        }
+    };
+    check([200, 200, 200]).await;
+    // Node 4 reaches only the other node that is cut off.
+    cluster.0.net().partition(&[&[controller.as_str()], &[&format!("node-{cut}"), "node-4"]]);
+    cluster.0.net().partition(&[&[&format!("node-{third}")], &["node-4"]]);
+    change("DELETE /v1/users/deleted", None).await;
+    change("PUT /v1/users/demoted", Some(json!({ "roles": [] }))).await;
+    check([200, 503, 503]).await;
+    cluster.0.net().heal();
+    check([200, 401, 403]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replaced_controller_does_not_call_a_new_token_unknown() {
     let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
     let mut config = ControllerConfig::default();
