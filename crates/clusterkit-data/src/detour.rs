@@ -130,8 +130,13 @@ impl Detours {
     /// Returns true if this node has missed the newer record of a partition for so long that requests no
     /// longer wait for it.
     pub(crate) fn is_outdated(&self, now: Instant, partition: PartitionId) -> bool {
-        let outdated = self.outdated.borrow();
-        outdated.get(&partition).is_some_and(|newer| newer.known_since + SILENCE_MAX <= now)
+        self.missed_epoch(now, partition).is_some()
+    }
+
+    /// Returns the newer epoch of a partition that [is outdated](Self::is_outdated).
+    pub(crate) fn missed_epoch(&self, now: Instant, partition: PartitionId) -> Option<Epoch> {
+        let newer = *self.outdated.borrow().get(&partition)?;
+        (newer.known_since + SILENCE_MAX <= now).then_some(newer.epoch)
     }
 
     /// Returns a receiver that is notified when the record of a partition becomes outdated, and when it no

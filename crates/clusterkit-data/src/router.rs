@@ -259,6 +259,10 @@ impl<'a> Router<'a> {
         ack: Ack,
         timeout: Duration,
     ) -> Attempt<WriteResponse, WriteError> {
+        // The sender may be cut off from the controller too. The epoch tells the sender to make a detour.
+        if let Some(epoch) = self.shared.detours.missed_epoch(self.shared.clock.now(), partition) {
+            return Attempt::Retry(WriteError::NotLeader { leader: None, epoch });
+        }
         let (reply, received) = oneshot::channel();
         let write = Write { entry, ack, wall_ms: self.shared.wall_ms() };
         // If the inbox is full, the write fails at once: it would wait in vain.
@@ -302,12 +306,18 @@ impl<'a> Router<'a> {
                 self.until_silent(node, &hop.node).await;
             }
         };
+        let silent = async {
+            self.until_silent(node, &hop.node).await;
+            // A write that can't be repeated keeps waiting for the response, but later requests make a detour.
+            if !can_repeat(entry) {
+                std::future::pending::<()>().await;
+            }
+        };
         let response = tokio::select! {
             biased;
             response = exchange => response,
             () = replaced, if !hop.is_detour => return unknown,
-            // A write that can't be repeated keeps waiting for the response.
-            () = self.until_silent(node, &hop.node), if can_repeat(entry) => return unknown,
+            () = silent => return unknown,
         };
         if response.is_ok() {
             node.protocol().note_forwarded(&hop.node);
@@ -496,9 +506,11 @@ impl Router<'_> {
             self.shared.counters.reads_by_lease.add(1);
             return Attempt::Done(Ok(response));
         }
-        let deadline = self.shared.clock.now() + timeout;
-        let by_leader = needs_leader(read);
-        let read = ReadRequest { read, deadline, query };
+        let (now, by_leader) = (self.shared.clock.now(), needs_leader(read));
+        if by_leader && let Some(epoch) = self.shared.detours.missed_epoch(now, partition) {
+            return Attempt::Retry(QueryError::NotLeader { leader: None, epoch });
+        }
+        let read = ReadRequest { read, deadline: now + timeout, query };
         let (reply, received) = oneshot::channel();
         match self.shared.shards.inputs(partition).try_send(Input::Read { partition, read, reply }) {
             Ok(()) => {}
@@ -565,7 +577,7 @@ impl Router<'_> {
 // Other nodes.
 impl Router<'_> {
     /// Returns the next node that gets a request for `target`: `target` itself, or another node that forwards
-    /// the request. A router that makes no detours returns `None` for a silent target.
+    /// the request. A router that makes no detours returns `None` if the sender should try another node.
     fn next_hop(
         &self,
         node: &ClusterKit,
@@ -586,7 +598,9 @@ impl Router<'_> {
             }
         }
         if !self.makes_detours {
-            return target.filter(|target| !detours.is_silent(now, target)).map(Hop::to);
+            // An outdated record may still name the right leader, so the first attempts use it.
+            let is_hopeless = tries > 1 && detours.is_outdated(now, partition);
+            return target.filter(|target| !is_hopeless && !detours.is_silent(now, target)).map(Hop::to);
         }
         let around = detours.around(now, topology, node.node_id(), tries);
         around.map(|node| Hop { node, is_detour: true }).or_else(|| target.map(Hop::to))

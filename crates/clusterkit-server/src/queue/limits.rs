@@ -31,6 +31,8 @@ pub(crate) const WAITS_MAX: usize = 16_384;
 pub(super) const LEASE_PERMITS_MAX: usize = 4;
 /// Interval at which a node reads the counts of its queues for metrics.
 pub(super) const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which a waiting request reads its queue while the node has no controller.
+pub(super) const CUT_OFF_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of queues in the metrics of a node.
 pub(super) const MEASURED_QUEUES_MAX: usize = 1_024;
 

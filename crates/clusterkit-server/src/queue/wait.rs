@@ -14,9 +14,11 @@ use clusterkit_services::queue::{Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::limits::{CHECK_TIMEOUT, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT};
+use super::limits::{
+    CHECK_TIMEOUT, CUT_OFF_INTERVAL, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT,
+};
 use crate::service::{Call, CallError, Result, Server};
 
 const UNAVAILABLE: ServiceError = ServiceError::Query(QueryError::Unavailable);
@@ -146,7 +148,7 @@ async fn until_ready(
     until: Instant,
 ) -> Result<Option<LeasePermit>, ServiceError> {
     let permits = server.lease_permits.of(&reads.namespace, queue);
-    let (mut watcher, mut watch, mut has_queued) = (None, None::<ReadyWatch>, false);
+    let (mut watcher, mut watch, mut must_end_on_time) = (None, None::<ReadyWatch>, false);
     let timeout = reads.deadline.min(WAIT_MAX);
     let check = |deadline| async move {
         server.queue.readiness(queue, &RequestOptions { deadline, ..reads.clone() }).await
@@ -163,7 +165,7 @@ async fn until_ready(
             biased;
             found = server.queue.readiness(queue, reads) => found,
             // A request often gets its turn to watch just before its time is up.
-            () = sleep_until(until), if has_queued => break,
+            () = sleep_until(until), if must_end_on_time => break,
         };
         permits.note_read(&found);
         let fail_at = permits.fail_at(since, timeout);
@@ -183,12 +185,19 @@ async fn until_ready(
             watcher = permits.watchers.try_acquire().ok();
             if watcher.is_none() {
                 let Ok(acquired) = timeout_at(until, permits.acquire_watcher()).await else { break };
-                (watcher, has_queued) = (acquired, true);
+                (watcher, must_end_on_time) = (acquired, true);
                 continue;
             }
         }
         let is_stopping = match watch.as_mut().filter(|watch| !watch.is_outdated()) {
-            Some(watch) => timeout_at(wake_at, watch.ready()).await == Ok(false),
+            Some(watch) => tokio::select! {
+                biased;
+                is_ready = timeout_at(wake_at, watch.ready()) => is_ready == Ok(false),
+                () = until_cut_off(server) => {
+                    must_end_on_time = true;
+                    false
+                }
+            },
             // Watch first, then look again: a job that becomes ready in between is not missed.
             None => {
                 let watch = watch.insert(server.queue.watch(&reads.namespace, queue)?);
@@ -202,6 +211,15 @@ async fn until_ready(
         }
     }
     found.map(|_| None)
+}
+
+/// Waits for one interval, and then until the node has no controller. The replicas of such a node may get no records, so
+/// that its watches miss jobs.
+async fn until_cut_off(server: &Server) {
+    sleep(CUT_OFF_INTERVAL).await;
+    while server.data.node().is_some_and(|node| node.protocol().has_controller()) {
+        sleep(CUT_OFF_INTERVAL).await;
+    }
 }
 
 #[cfg(test)]

@@ -45,6 +45,38 @@ fn a_wait_does_not_miss_a_job_in_a_lane_that_responds_late() {
 }
 
 #[test]
+fn a_wait_does_not_miss_a_job_behind_a_broken_link() {
+    for [one, other] in [[1, 2], [2, 3], [1, 3]] {
+        let mut cluster = with_lanes(1);
+        let queues: Vec<_> = (0..8).map(|number| format!("/v1/queues/queue-{number}")).collect();
+        cluster.partition(&[&[one], &[other]]);
+        cluster.run_for(Duration::from_secs(5));
+        for queue in queues {
+            let polls = [one, other].map(|node| {
+                cluster.spawn_request(node, request_to("GET", &format!("{queue}/ready?wait=20s"), ""))
+            });
+            cluster.run_for(Duration::from_secs(2));
+            send(&mut cluster, request_to("POST", &format!("{queue}/enqueue"), r#"{"payload":1}"#));
+            cluster.run_for(Duration::from_secs(5));
+            for mut poll in polls {
+                let Progress::Done(response) = poll.progress() else { panic!("{queue}, cut {one}-{other}") };
+                assert_eq!(response.unwrap().body().trim_ascii(), br#"{"ready":true}"#);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_wait_ends_on_time_if_its_node_is_cut_off_shortly_before() {
+    let mut cluster = with_lanes(1);
+    let mut poll = cluster.spawn_request(1, request("GET", "/ready?wait=10s", ""));
+    cluster.run_for(Duration::from_secs(6));
+    cluster.partition(&[&[1], &[2, 3]]);
+    cluster.run_for(Duration::from_millis(4_200));
+    assert!(matches!(poll.progress(), Progress::Done(_)));
+}
+
+#[test]
 fn an_isolated_node_ends_all_waits_after_the_timeout_of_their_requests() {
     // Many more requests than may read the queue at once.
     const POLLS: usize = 50;

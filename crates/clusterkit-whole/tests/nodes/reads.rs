@@ -157,6 +157,47 @@ fn requests_go_around_a_node_that_cannot_reach_the_leader_either() {
 }
 
 #[test]
+fn two_nodes_that_are_cut_off_from_the_controller_reach_their_former_partitions() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    cluster.form(5);
+    // Until all leaders have committed in their epochs.
+    cluster.run_for(Duration::from_secs(1));
+    let controller = number(&cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap());
+    let cut: Vec<u32> = (1..=5).filter(|node| *node != controller).take(2).collect();
+    cluster.partition(&[&[controller], &cut]);
+    cluster.run_for(Duration::from_secs(6));
+    for key in (0..20).map(|key| key.to_string()) {
+        for &node in &cut {
+            let (key, options) = (key.clone(), RequestOptions::default());
+            let seen = cluster.run_on(node, |node| async move {
+                node.kv.read(&key.clone().into(), &options).await?;
+                node.kv.write(Write::put(key.clone(), "new"), &options).await?;
+                node.kv.read(&key.into(), &options).await
+            });
+            assert_eq!(seen.unwrap().unwrap().value.unwrap().bytes, "new");
+        }
+    }
+}
+
+#[test]
+fn a_write_that_cannot_be_repeated_reveals_a_broken_link_to_the_next_write() {
+    let mut cluster = cluster();
+    let first = leader(&cluster).unwrap();
+    let controller = number(&cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap());
+    let cut = (1..=NODES).find(|node| ![first, controller].contains(node)).unwrap();
+    put(&mut cluster, cut, "old");
+    cluster.partition(&[&[first], &[cut]]);
+    let errors = [(); 2].map(|()| {
+        let options =
+            RequestOptions { repeat: false, deadline: Duration::from_secs(2), ..RequestOptions::default() };
+        cluster
+            .run_on(cut, |node| async move { node.kv.write(Write::put("key", "new"), &options).await.err() })
+            .unwrap()
+    });
+    assert_eq!(errors, [Some(ServiceError::Write(WriteError::OutcomeUnknown)), None]);
+}
+
+#[test]
 fn an_isolated_node_makes_a_detour_when_one_link_is_back() {
     let mut cluster = cluster();
     let first = leader(&cluster).unwrap();
