@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use clusterkit_api::queue::{Headers, HeldJob, JobHandle, LeaseId, QueueName};
-use clusterkit_api::text::{from_base64, is_name, to_hex};
+use clusterkit_api::text::{from_base64, is_name, to_base64, to_hex};
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,8 @@ impl AttributeValue {
         let (string_value, binary_value) = match data_type.split('.').next()? {
             "String" if is_valid_text(text) => (Some(text.to_owned()), None),
             "Number" if text.parse::<f64>().is_ok_and(f64::is_finite) => (Some(text.to_owned()), None),
-            "Binary" if from_base64(text).is_some() => (None, Some(text.to_owned())),
+            // SDKs fail on base64 without padding, and misread the URL-safe alphabet.
+            "Binary" => (None, Some(to_base64(&from_base64(text)?))),
             _ => return None,
         };
         let is_valid = !text.is_empty() && data_type.len() <= NAME_BYTES_MAX;
@@ -177,6 +178,14 @@ mod tests {
             ["a", "b:Number.int", "c:Binary"]
         );
         assert_eq!(from_headers(&headers), attributes);
+    }
+
+    #[test]
+    fn binary_attributes_are_returned_in_standard_base64() {
+        for (stored, returned) in [("YQ", "YQ=="), ("--__", "++//")] {
+            let headers = vec![("x:Binary".to_owned(), stored.to_owned())];
+            assert_eq!(from_headers(&headers)["x"].text(), returned);
+        }
     }
 
     #[test]

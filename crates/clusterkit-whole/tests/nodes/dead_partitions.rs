@@ -229,6 +229,66 @@ fn a_move_to_a_missing_queue_does_not_count_as_a_receive() {
     assert_eq!(found["Messages"][0]["Attributes"]["ApproximateReceiveCount"], "1");
 }
 
+/// Adds a job for each set of headers, without SQS.
+fn enqueue_with_headers(cluster: &mut Cluster<ClusterKit>, queue: &str, headers: &[Value]) {
+    for headers in headers {
+        let job = json!({"payload": 1, "headers": headers}).to_string();
+        send(cluster, request_to("POST", &format!("/v1/queues/{queue}/enqueue"), &job));
+    }
+}
+
+fn ready_jobs(cluster: &mut Cluster<ClusterKit>, queue: &str) -> Value {
+    let stats = send(cluster, request_to("GET", &format!("/v1/queues/{queue}/stats"), ""));
+    serde_json::from_str::<Value>(&stats).unwrap()["ready"].take()
+}
+
+#[test]
+fn a_move_to_a_queue_with_a_rate_limit_leaves_no_dead_jobs() {
+    let mut cluster = formed();
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "to"}));
+    send(&mut cluster, request_to("POST", "/v1/queues/to/rate_limit", r#"{"capacity":2,"refill_rate":1}"#));
+    enqueue_with_headers(&mut cluster, "from", &vec![json!({}); 30]);
+    let task = json!({"SourceArn": arn("from"), "DestinationArn": arn("to")});
+    let is_completed = (0..20).any(|_| {
+        cluster.run_for(Duration::from_millis(100));
+        sqs(&mut cluster, "StartMessageMoveTask", &task).0 == 200
+    });
+    assert_eq!((is_completed, ready_jobs(&mut cluster, "to")), (true, json!(30)));
+}
+
+#[test]
+fn messages_without_a_destination_do_not_stop_the_move_of_the_others() {
+    let mut cluster = formed();
+    sqs(&mut cluster, "CreateQueue", &json!({"QueueName": "to"}));
+    let origin = |queue| json!({":DeadLetterQueueSourceArn": arn(queue)});
+    enqueue_with_headers(&mut cluster, "from", &[json!({}), origin("deleted")]);
+    enqueue_with_headers(&mut cluster, "from", &vec![origin("to"); 70]);
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &json!({"SourceArn": arn("from")})).0, 400);
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(["from", "to"].map(|queue| ready_jobs(&mut cluster, queue)), [2, 70]);
+}
+
+#[test]
+fn a_message_without_a_destination_does_not_hide_an_unfinished_move() {
+    let mut cluster = formed();
+    received(&mut cluster, "from", &json!({}));
+    enqueue_with_headers(&mut cluster, "from", &[json!({})]);
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &json!({"SourceArn": arn("from")})).0, 503);
+}
+
+#[test]
+fn a_job_with_an_invalid_group_header_can_be_moved() {
+    let mut cluster = formed();
+    for queue in ["from.fifo", "to.fifo"] {
+        sqs(&mut cluster, "CreateQueue", &json!({"QueueName": queue, "Attributes": {"FifoQueue": "true"}}));
+    }
+    let headers = [0, 1_000].map(|bytes| json!({":MessageGroupId": "g".repeat(bytes)}));
+    enqueue_with_headers(&mut cluster, "from.fifo", &headers);
+    let task = json!({"SourceArn": arn("from.fifo"), "DestinationArn": arn("to.fifo")});
+    assert_eq!(sqs(&mut cluster, "StartMessageMoveTask", &task).0, 200);
+    assert_eq!(ready_jobs(&mut cluster, "to.fifo"), 2);
+}
+
 #[test]
 fn a_move_of_sqs_messages_is_not_completed_while_a_message_is_leased() {
     let mut cluster = formed();
