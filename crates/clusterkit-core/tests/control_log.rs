@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 const PINNED: &str = "951bc773e93c2625328b3abdfc93f9228dd910d6cc707ace421e6261ed27db4f";
 
 /// Number of command kinds.
-const KINDS: usize = 30;
+const KINDS: usize = 31;
 
 /// Log whose commands are applied at once.
 #[derive(Default)]
@@ -159,6 +159,7 @@ fn kind(command: &Command) -> usize {
         Command::ChangeAccess { .. } => 27,
         Command::SetDeadAfter { .. } => 28,
         Command::RaiseMinInSync { .. } => 29,
+        Command::RaiseMinInSyncPartly { .. } => 30,
     }
 }
 
@@ -371,6 +372,25 @@ fn nodes_leave(log: &mut Log) {
     log.changes(&remove(4, true));
 }
 
+/// Uses a log of its own, so that the digest of the earlier commands stays the same.
+fn the_minimum_rises_partly() -> Log {
+    let mut log = Log::default();
+    begin(&mut log);
+    let raise = |partition, version| Command::RaiseMinInSyncPartly { partition, version };
+    log.changes(&Command::SetReplicationFactor { replication_factor: 3 });
+    log.changes(&Command::SetMinInSync { min_in_sync: Some(1) });
+    log.changes(&log.movement(P0, None, 3));
+    log.changes(&log.in_sync(P0, 1, &[1, 2, 3], &[(3, 1)]));
+    log.changes(&log.at(P0, |partition, version| Command::FinishMove { partition, version }));
+    log.changes(&log.in_sync(P0, 1, &[1, 2], &[]));
+    log.refuses(&log.at(P0, raise), Rejected::OtherState { partition: P0 });
+    log.changes(&Command::SetMinInSync { min_in_sync: Some(3) });
+    log.changes(&log.at(P0, raise));
+    assert_eq!(log.record(P0).min_in_sync, 2);
+    log.refuses(&log.at(P0, raise), Rejected::OtherState { partition: P0 });
+    log
+}
+
 #[test]
 fn the_same_commands_always_lead_to_the_same_states() {
     let mut log = Log::default();
@@ -386,6 +406,7 @@ fn the_same_commands_always_lead_to_the_same_states() {
     log.changes(&Command::ChangeAccess { change, by: None });
     assert_eq!(log.state.apply(&by_revoked), Err(AccessRefusal::NoAdministrator.into()));
     log.changes(&Command::SetDeadAfter { dead_after: Duration::from_secs(2) });
+    log.accepted.extend(the_minimum_rises_partly().accepted);
     assert_eq!(log.accepted, (0..KINDS).collect(), "some kind of command is never accepted in this test");
     let digest = log.digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(

@@ -27,12 +27,19 @@ pub(crate) fn run(options: &Recover) -> Result {
     let others = recovery.topology().nodes.keys().filter(|other| other.as_str() != node);
     let others: Vec<_> = others.map(ToString::to_string).collect();
     let version = recovery.topology().version.0;
-    let log = options.data_dir.join(PARTITIONS_DIR).join("log");
+    let partitions_dir = options.data_dir.join(PARTITIONS_DIR);
+    let log = partitions_dir.join("log");
+    let set_aside = [&log, &partitions_dir].map(|dir| dir.with_added_extension("damaged-1"));
     let warning = if missing.len() == recovery.partitions().len() {
         Some(
             "this node has no replicas, so a cluster made from it is empty; prefer another survivor"
                 .to_owned(),
         )
+    } else if let Some(damaged) = set_aside.iter().find(|dir| log.exists() && dir.exists()) {
+        Some(format!(
+            "{} shows that this node has lost data; unless it has caught up since, prefer another survivor",
+            damaged.display()
+        ))
     } else {
         (!log.exists()).then(|| {
             format!(

@@ -241,6 +241,16 @@ fn recover_warns_if_the_partitions_are_missing() {
 }
 
 #[test]
+fn recover_warns_if_a_log_was_set_aside() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, mut node) = single(&home);
+    node.kill();
+    std::fs::create_dir(plan.dir.join("partitions/log.damaged-1")).expect("created");
+    let report = run(&["recover", "--json", "--data-dir", plan.dir.to_str().expect("text")]).json();
+    assert!(report["warning"].as_str().is_some_and(|text| text.contains("log.damaged-1")), "{report}");
+}
+
+#[test]
 fn recover_refuses_the_data_of_another_user() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, mut node) = single(&home);

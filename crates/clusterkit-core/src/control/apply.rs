@@ -144,6 +144,19 @@ impl ControlState {
         Ok(Applied::Changed)
     }
 
+    pub(super) fn raise_min_in_sync_partly(&self, record: &mut Partition) -> CommandResult {
+        let is_configured =
+            self.topology.cluster.as_ref().is_some_and(|cluster| cluster.config.min_in_sync.is_some());
+        let members = u32::try_from(record.in_sync.len()).unwrap_or(u32::MAX);
+        ensure(record, is_configured && record.replica_move.is_none())?;
+        ensure(
+            record,
+            record.min_in_sync < members && members < self.min_in_sync_for(record.replicas.len()),
+        )?;
+        record.min_in_sync = members;
+        Ok(Applied::Changed)
+    }
+
     /// Returns the minimum that the configuration asks for, if it is higher and the in-sync set has enough members.
     fn raised_minimum(&self, record: &Partition) -> Option<u32> {
         // The source of a move is a surplus replica. If the minimum counted it, the source could never be

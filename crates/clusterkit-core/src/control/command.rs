@@ -268,6 +268,14 @@ pub enum Command {
         /// Version of the partition's record.
         version: PartitionVersion,
     },
+    /// Raises the minimum of in-sync replicas to the size of the in-sync set (rule S5). Rejected unless `min_in_sync` is
+    /// configured, the set is too small for that value, and no replica is being moved.
+    RaiseMinInSyncPartly {
+        /// The partition.
+        partition: PartitionId,
+        /// Version of the partition's record.
+        version: PartitionVersion,
+    },
 }
 
 /// A change of the in-sync set, proposed by the leader.

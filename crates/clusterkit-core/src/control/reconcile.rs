@@ -672,7 +672,7 @@ impl Round<'_> {
         }
     }
 
-    /// Raises minimums that a drain or a lower replication factor had limited. Waits for handovers, which a new version
+    /// Raises minimums that a drain, a data loss or a lower replication factor had limited. Waits for handovers, which a new version
     /// of the record would restart, for moves, which may be aborted, and for members that are down, because writes would need them.
     fn raise_minimums(&mut self) {
         let wanted = self.state.min_in_sync_wanted();
@@ -684,7 +684,10 @@ impl Round<'_> {
                 && record.replica_move.is_none()
                 && record.in_sync.iter().all(|node| self.can_lead(&record, node))
             {
-                self.propose(Command::RaiseMinInSync { partition: record.id, version: record.version });
+                let (partition, version) = (record.id, record.version);
+                if self.propose(Command::RaiseMinInSync { partition, version }).is_some() {
+                    self.propose(Command::RaiseMinInSyncPartly { partition, version });
+                }
             }
         }
     }

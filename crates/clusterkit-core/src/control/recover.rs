@@ -66,8 +66,12 @@ fn recovered(record: &Partition, survivor: &NodeId) -> (Partition, RecoveredData
     let replica = record.replica(survivor).cloned();
     // If the node has another disk now, its replica has another uid.
     let is_intact = |replica: &ReplicaPlacement| record.intact.iter().any(|copy| copy.uid == replica.uid);
+    // An earlier recovery has put an incomplete replica into the in-sync set, and no node has led since.
+    let is_repeated =
+        record.unclean == Some(record.epoch) && record.history.iter().all(|led| led.epoch != record.epoch);
     let kept = match &replica {
         None => RecoveredData::Nothing,
+        Some(_) if is_repeated => RecoveredData::Incomplete,
         Some(replica) if record.is_electable(survivor) || is_intact(replica) => RecoveredData::Complete,
         Some(_) => RecoveredData::Incomplete,
     };

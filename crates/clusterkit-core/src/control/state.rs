@@ -60,67 +60,59 @@ impl ControlState {
             }
             Command::SetLiveness { changes } => self.change_topology(|state| state.set_liveness(changes)),
             Command::Elect { partition, version, leader, by_position } => {
-                self.change_partition(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, |state, record| {
                     state.elect(record, leader, *by_position)
                 })
             }
             Command::ElectUnclean { partition, version, leader, statuses } => {
-                self.change_partition(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, |state, record| {
                     state.elect_unclean(record, leader, statuses)
                 })
             }
             Command::SetInSync(proposal) => {
-                self.change_partition(proposal.partition, proposal.version, |state, record| {
+                self.change_record(proposal.partition, proposal.version, |state, record| {
                     state.set_in_sync(record, proposal)
                 })
             }
             Command::StartMove { partition, version, movement } => {
-                self.change_partition(*partition, *version, |state, record| {
-                    state.start_move(record, movement)
-                })
+                self.change_record(*partition, *version, |state, record| state.start_move(record, movement))
             }
             Command::FinishMove { partition, version } => {
-                self.change_partition(*partition, *version, |state, record| state.finish_move(record))
+                self.change_record(*partition, *version, |state, record| state.finish_move(record))
             }
             Command::AbortMove { partition, version } => {
-                self.change_partition(*partition, *version, |state, record| state.abort_move(record))
+                self.change_record(*partition, *version, |state, record| state.abort_move(record))
             }
             Command::BeginTransfer { partition, version, target } => {
-                self.change_partition(*partition, *version, |state, record| {
-                    state.begin_transfer(record, target)
-                })
+                self.change_record(*partition, *version, |state, record| state.begin_transfer(record, target))
             }
             Command::CancelTransfer { partition, version } => {
-                self.change_partition(*partition, *version, |_, record| cancel_transfer(record))
+                self.change_record(*partition, *version, |_, record| cancel_transfer(record))
             }
             Command::Handoff { partition, version, epoch, from, .. } => {
-                self.change_partition(*partition, *version, |state, record| {
-                    state.handoff(record, *epoch, from)
-                })
+                self.change_record(*partition, *version, |state, record| state.handoff(record, *epoch, from))
             }
             Command::Resign { partition, version, epoch, node } => {
-                self.change_partition(*partition, *version, |state, record| {
-                    state.resign(record, *epoch, node)
-                })
+                self.change_record(*partition, *version, |state, record| state.resign(record, *epoch, node))
             }
             Command::Taint { partition, version, node, incarnation } => {
-                self.change_partition(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, |state, record| {
                     state.taint(record, node, *incarnation)
                 })
             }
             Command::ReplaceReplica { partition, version, node, incarnation } => {
-                self.change_partition(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, |state, record| {
                     state.renew_replica(record, node, *incarnation)
                 })
             }
             Command::Revoke { partition, version, epoch } => {
-                self.change_partition(*partition, *version, |_, record| revoke(record, *epoch))
+                self.change_record(*partition, *version, |_, record| revoke(record, *epoch))
             }
             Command::RecordLateHook { partition, version, overrun } => {
-                self.change_partition(*partition, *version, |_, record| record_late_hook(record, overrun))
+                self.change_record(*partition, *version, |_, record| record_late_hook(record, overrun))
             }
             Command::DropReplica { partition, version, node } => {
-                self.change_partition(*partition, *version, |state, record| state.drop_replica(record, node))
+                self.change_record(*partition, *version, |state, record| state.drop_replica(record, node))
             }
             Command::Drain { node } => self.change_topology(|state| state.drain(node)),
             Command::CancelDrain { node } => self.change_topology(|state| state.cancel_drain(node)),
@@ -135,10 +127,15 @@ impl ControlState {
                 self.change_topology(|state| state.set_min_in_sync(*min_in_sync))
             }
             Command::LowerMinInSync { partition, version } => {
-                self.change_partition(*partition, *version, |state, record| state.lower_min_in_sync(record))
+                self.change_record(*partition, *version, |state, record| state.lower_min_in_sync(record))
             }
             Command::RaiseMinInSync { partition, version } => {
-                self.change_partition(*partition, *version, |state, record| state.raise_min_in_sync(record))
+                self.change_record(*partition, *version, |state, record| state.raise_min_in_sync(record))
+            }
+            Command::RaiseMinInSyncPartly { partition, version } => {
+                self.change_record(*partition, *version, |state, record| {
+                    state.raise_min_in_sync_partly(record)
+                })
             }
             Command::AcceptLoss { partitions } => self.change_topology(|state| state.accept_loss(partitions)),
             Command::DismissLoss { partitions } => {
@@ -182,7 +179,7 @@ impl ControlState {
     ///
     /// The cost doesn't depend on the number of partitions, because a failover has one command for each of
     /// thousands of them.
-    fn change_partition(
+    fn change_record(
         &mut self,
         partition: PartitionId,
         version: PartitionVersion,

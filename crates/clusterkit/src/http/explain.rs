@@ -4,7 +4,7 @@ use clusterkit_api::cluster::Attempt;
 use clusterkit_core::handoff::Stage;
 use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::{
-    AwaitedHook, LateHook, Partition, PartitionHealth, ReplicaMove, ReplicaPlacement, Topology,
+    AwaitedHook, DataLoss, LateHook, Partition, PartitionHealth, ReplicaMove, ReplicaPlacement, Topology,
 };
 
 use super::stages::{OwnStage, is_like};
@@ -92,6 +92,9 @@ fn why_incomplete(topology: &Topology, record: &Partition) -> Vec<String> {
     });
     let mut sentences: Vec<_> = copies.collect();
     let advice = match sentences.is_empty() {
+        _ if record.loss == DataLoss::Accepted => {
+            "the loss is accepted; start a complete copy if possible, or else any node of this partition"
+        }
         true => "no complete copy is left; to use the best one, run `clusterkit data-loss accept`",
         false => "waiting for a complete copy; to do without, run `clusterkit data-loss accept`",
     };
@@ -341,6 +344,15 @@ mod tests {
                 "the leader of epoch 3 was elected although it may lack acknowledged writes",
             ],
         );
+    }
+
+    #[test]
+    fn an_accepted_loss_is_not_advised_again() {
+        let mut lost = Partition { loss: DataLoss::Accepted, ..record(None, &["c"]) };
+        lost.replicas.retain(|replica| replica.node == id("c"));
+        let advice =
+            "the loss is accepted; start a complete copy if possible, or else any node of this partition";
+        check(&lost, &["c has a complete copy but is dead", advice]);
     }
 
     #[test]

@@ -430,6 +430,32 @@ fn recovery_does_not_take_a_new_disk_for_the_complete_copy() {
     assert_eq!(state.topology.partitions[0].loss, DataLoss::Suffered);
 }
 
+#[test]
+fn a_repeated_recovery_still_reports_missing_writes() {
+    let mut world = World::formed(3, 1, 3);
+    world.report(3, Liveness::Dead);
+    world.settle();
+    for (number, expect) in [(1, RecoveredData::Complete), (3, RecoveredData::Incomplete)] {
+        let (state, _) = world.state.recover(&node(number), ClusterId(2)).unwrap();
+        assert_eq!(state.recover(&node(number), ClusterId(3)).unwrap().1[&PartitionId(0)], expect);
+    }
+}
+
+#[test]
+fn a_configured_minimum_rises_as_far_as_possible_after_a_loss() {
+    let mut world = World::formed(3, 1, 3).with_min_in_sync(3);
+    (1..=3).for_each(|number| world.report(number, Liveness::Dead));
+    world.settle();
+    (1..=2).for_each(|number| restart(&mut world, number, 100 + number, 100 + number));
+    world.settle();
+    world.accept_losses();
+    world.settle();
+    assert_eq!((world.record(0).in_sync.len(), world.record(0).min_in_sync), (2, 2));
+    restart(&mut world, 3, 103, 103);
+    world.settle();
+    assert_eq!(world.record(0).min_in_sync, 3);
+}
+
 /// The target of the move has every write, so it may be the last complete replica.
 #[test]
 fn a_cancelled_move_keeps_a_complete_copy() {

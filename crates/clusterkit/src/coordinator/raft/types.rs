@@ -229,6 +229,7 @@ mod tests {
         .chain([
             Command::SetDeadAfter { dead_after: std::time::Duration::from_millis(2_500) },
             Command::RaiseMinInSync { partition, version },
+            Command::RaiseMinInSyncPartly { partition, version },
         ])
         .collect()
     }
