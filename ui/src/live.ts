@@ -54,9 +54,9 @@ export function staleSeconds(): number | null {
   return age > STALE_MS ? Math.floor(age / 1_000) : null;
 }
 
-/** Without a controller, the states of other nodes and of partitions are not updated. */
-export function hasController(status: Status): boolean {
-  return status.health.reasons.every(({ code }) => code !== "no_controller");
+/** Returns false if the states of other nodes and of partitions may be outdated. */
+export function isUpToDate(status: Status): boolean {
+  return status.health.reasons.every(({ code }) => code !== "no_controller" && code !== "node_lags");
 }
 
 export function isDenied(): boolean {
@@ -96,7 +96,7 @@ async function followCluster() {
       try {
         await update(base);
         [failures, live.error] = [0, null];
-        if (!hasController(live.cluster!.status)) void moveToController(probes++);
+        if (!isUpToDate(live.cluster!.status)) void moveToUpToDateNode(probes++);
       } catch (error) {
         closeStream();
         // Another server at the address of a member must not make the page ask for a token.
@@ -123,12 +123,12 @@ function candidates(): string[] {
   return [...new Set([connection.base, location.origin, ...members.map(url)])];
 }
 
-/** Asks one of the other nodes, and continues there if it has a controller. The current node may be cut off or drained. */
-async function moveToController(probe: number) {
+/** Asks one of the other nodes, and continues there if that node is up to date. The current node may be cut off or drained. */
+async function moveToUpToDateNode(probe: number) {
   const others = candidates().slice(1);
   const base = others[probe % others.length];
   const status = base && (await requestStatus(base).catch(() => null));
-  if (!status || !hasController(status) || status.cluster?.id !== live.cluster?.status.cluster?.id) return;
+  if (!status || !isUpToDate(status) || status.cluster?.id !== live.cluster?.status.cluster?.id) return;
   closeStream();
   connection.base = base;
 }

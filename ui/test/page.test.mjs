@@ -382,6 +382,21 @@ describe("three nodes that need tokens", () => {
     assert.deepEqual([...asked], [origin]);
   });
 
+  test("the page leaves a node that lags", async () => {
+    const lagging = cluster.nodes[1].url;
+    const tab = await openPage(browser, lagging);
+    await tab.route(`${lagging}/v1/status`, async (route) => {
+      const status = await (await route.fetch()).json();
+      status.health.reasons.push({ code: "node_lags", message: "" });
+      await route.fulfill({ json: status });
+    });
+    await tab.getByLabel("Token").fill(founding);
+    await tab.keyboard.press("Enter");
+    await tab.getByText(/seen by node-[13]/).waitFor();
+    await tab.unrouteAll({ behavior: "ignoreErrors" });
+    await tab.close();
+  });
+
   test("the page leaves a node that has no controller, and its stop check leaves a node that hangs", async () => {
     const [cutOff, hanging] = [cluster.nodes[1].url, cluster.nodes[0].url];
     const tab = await openPage(browser, cutOff);

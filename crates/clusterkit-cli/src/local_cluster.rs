@@ -16,7 +16,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 
-use crate::commands::status::has_controller;
+use crate::commands::status::is_current;
 use crate::dev::child::{ClusterOptions, NodeProcess};
 use crate::dev::layout::{ANY_PORT, ClusterDir, NodePlan, plan};
 use crate::failure::{EXIT_FAILED, Failure, Result};
@@ -224,11 +224,11 @@ impl LocalCluster {
         self.ask(async |admin| admin.topology().await).await
     }
 
-    /// Returns the status as seen by a node with a controller, or else by any node that responds.
+    /// Returns the status as seen by a node with a current topology, or else by any node that responds.
     pub(crate) async fn status(&self) -> Result<Status> {
         let statuses =
             join_all(self.nodes.keys().map(async |index| self.admin(*index)?.status().await)).await;
-        let best = statuses.into_iter().flatten().min_by_key(|status| !has_controller(status));
+        let best = statuses.into_iter().flatten().min_by_key(|status| !is_current(status));
         best.ok_or(Failure::NoNodeResponds)
     }
 

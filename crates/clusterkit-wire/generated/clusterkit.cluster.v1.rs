@@ -424,7 +424,8 @@ pub struct Health {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealthReason {
     /// Code for programs: not_formed, no_controller, leaderless, below_min_in_sync, under_replicated, node_down,
-    /// node_leaving, hook_overran, disk_scarce or disk_full. New codes may be added.
+    /// node_leaving, node_lags, node_starting, hook_overran, data_missing, data_given_up, controller_disk_hangs,
+    /// disk_scarce or disk_full. New codes may be added.
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
     /// Severity of the reason.

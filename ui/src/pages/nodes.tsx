@@ -1,7 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { connection, request } from "../api";
 import { Badge, Card, Command, DialogButton, Failure, Form, Table, useLoad } from "../components";
-import { hasController, live, staleSeconds } from "../live";
+import { isUpToDate, live, staleSeconds } from "../live";
 import { link, type PageProps } from "../route";
 import { command, counted, milliseconds, number } from "../text";
 import type { NodeStatus, Status } from "../types";
@@ -13,7 +13,7 @@ function latest(node: NodeStatus) {
 }
 
 export function NodeTable({ status, more }: { status: Status; more?: Columns }) {
-  const isKnown = (node: NodeStatus) => node.id === status.node || hasController(status);
+  const isKnown = (node: NodeStatus) => node.id === status.node || isUpToDate(status);
   const columns: Columns = {
     Node: (node) => node.id,
     Status: (node) => <Badge state={isKnown(node) ? node.status : `was ${node.status}`} />,

@@ -1,6 +1,6 @@
 import { LatencyChart } from "../chart";
 import { Card, Command, tone } from "../components";
-import { hasController, live } from "../live";
+import { isUpToDate, live } from "../live";
 import { PartitionMap } from "../map";
 import { link, type PageProps } from "../route";
 import { clock, command, milliseconds, number, summarize, words } from "../text";
@@ -32,7 +32,7 @@ export function Overview({ status, topology }: PageProps) {
   const alive = members.filter((node) => node.status === "alive").length;
   const lacking = partitions.under_replicated + partitions.below_min_in_sync;
   const latest = live.seconds.at(-1);
-  const ifKnown = (count: number) => (hasController(status) ? number(count) : "?");
+  const ifKnown = (count: number) => (isUpToDate(status) ? number(count) : "?");
   return (
     <>
       <div class={`banner ${tone(health.state)}`}>

@@ -176,7 +176,7 @@ fn summary(status: &Status) -> String {
 
 /// Returns the number of partitions by health.
 pub(super) fn counts(status: &Status) -> String {
-    let (counts, remark) = (&status.partitions, if has_controller(status) { "" } else { " (last known)" });
+    let (counts, remark) = (&status.partitions, if is_current(status) { "" } else { " (last known)" });
     let kinds = [
         (counts.ok, "ok"),
         (counts.under_replicated, "under-replicated"),
@@ -188,14 +188,10 @@ pub(super) fn counts(status: &Status) -> String {
     if listed.is_empty() { counts.total.to_string() } else { format!("{}: {listed}{remark}", counts.total) }
 }
 
-/// Returns true if the node that reports `status` is in contact with a controller.
-pub(crate) fn has_controller(status: &Status) -> bool {
-    status.health.reasons.iter().all(|reason| reason.code != "no_controller")
-}
-
 /// Returns true if the node that reports `status` knows its cluster, and learns of its changes.
-pub(super) fn is_current(status: &Status) -> bool {
-    status.cluster.is_some() && has_controller(status) && !lags(status)
+pub(crate) fn is_current(status: &Status) -> bool {
+    let has_controller = status.health.reasons.iter().all(|reason| reason.code != "no_controller");
+    status.cluster.is_some() && has_controller && !lags(status)
 }
 
 /// Returns true if the node that reports `status` waits for a newer topology.
@@ -224,9 +220,9 @@ pub(super) fn warn_unless_current(status: &Status) {
     }
 }
 
-/// Returns the status of a node. Without a controller, statuses are not updated, so those of other nodes may be outdated.
+/// Returns the status of a node, with a mark if the status may be outdated.
 pub(super) fn node_status(status: &Status, node: &NodeStatus) -> String {
-    let is_known = has_controller(status) || node.id == status.node;
+    let is_known = is_current(status) || node.id == status.node;
     if is_known { node.status.clone() } else { format!("was {}", node.status) }
 }
 
@@ -301,6 +297,15 @@ node-1  alive   controller  22     64     127.0.0.1:8080  127.0.0.1:7000  -     
 node-2  dead    voter       22     64     127.0.0.1:8080  127.0.0.1:7000  -     0.1.0
 ";
         assert_eq!(text, expect);
+    }
+
+    #[test]
+    fn a_lagging_node_marks_its_view_as_outdated() {
+        let mut lagging = status("degraded", "degraded", [64, 64, 0, 0, 0]);
+        let reason = r#"{"code": "node_lags", "severity": "degraded", "message": ""}"#;
+        lagging.health.reasons.push(serde_json::from_str(reason).expect("a reason"));
+        assert_eq!(counts(&lagging), "64: 64 ok (last known)");
+        assert_eq!([0, 1].map(|node| node_status(&lagging, &lagging.nodes[node])), ["alive", "was dead"]);
     }
 
     #[test]
