@@ -16,7 +16,7 @@ use clusterkit_data::{Data, LogTime};
 use clusterkit_services::RequestOptions;
 use clusterkit_services::queue::QueueStore;
 use parking_lot::Mutex;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::limits::{MEASURE_INTERVAL, MEASURED_QUEUES_MAX};
 
@@ -28,8 +28,8 @@ pub(crate) struct QueueMeasures(Arc<Mutex<QueueSamples>>);
 struct QueueSamples {
     /// For each partition the applied offset, and the queues at that offset.
     partitions: BTreeMap<PartitionId, (u64, Vec<(String, QueueStatus)>)>,
-    /// Requests that exceeded the rate limit, by queue.
-    rejected: BTreeMap<String, u64>,
+    /// Requests that exceeded the rate limit, and the time of the last such request, by queue.
+    rejected: BTreeMap<String, (u64, Instant)>,
 }
 
 /// Returns the label of a queue. Queues of the default namespace have no prefix.
@@ -45,13 +45,18 @@ fn by_wall(status: QueueStatus) -> QueueStatus {
 }
 
 impl QueueMeasures {
-    /// Counts a request that exceeded the rate limit of a queue.
+    /// Counts a request that exceeded the rate limit of a queue. With too many queues, drops the count that changed longest
+    /// ago, because this node doesn't learn of deleted queues.
     pub(super) fn note_rejected(&self, namespace: &Namespace, queue: &QueueName) {
-        let mut found = self.0.lock();
+        let rejected = &mut self.0.lock().rejected;
         let label = label(namespace.as_str(), queue);
-        if found.rejected.len() < MEASURED_QUEUES_MAX || found.rejected.contains_key(&label) {
-            *found.rejected.entry(label).or_default() += 1;
+        let count = rejected.remove(&label).map_or(0, |(count, _)| count);
+        if rejected.len() >= MEASURED_QUEUES_MAX
+            && let Some((oldest, _)) = rejected.iter().min_by_key(|(_, (_, at))| at)
+        {
+            rejected.remove(&oldest.clone());
         }
+        rejected.insert(label, (count + 1, Instant::now()));
     }
 
     /// Reads the counts of the queues at intervals, for as long as it is polled. Skips partitions without new commands.
@@ -96,7 +101,7 @@ impl QueueMeasures {
         let counter = |rows| MetricValue::Counters { label: LABEL, rows };
         let gauges = GAUGES.map(|(name, help, value)| Metric { name, help, value: gauge(rows(value)) });
         let counters = COUNTERS.map(|(name, help, value)| Metric { name, help, value: counter(rows(value)) });
-        let rejected = found.rejected.iter().map(|(name, count)| (name.clone().into(), *count));
+        let rejected = found.rejected.iter().map(|(name, (count, _))| (name.clone().into(), *count));
         let rejections = Metric {
             name: "clusterkit_queue_rate_limited_requests",
             help: "Requests to add jobs that this node refused because of the rate limit.",
@@ -184,5 +189,17 @@ mod tests {
             panic!("no gauge")
         };
         assert_eq!(rows.iter().map(|(_, ready)| *ready).collect::<Vec<_>>(), [2; MEASURED_QUEUES_MAX]);
+    }
+
+    #[test]
+    fn old_queues_do_not_hide_the_rejections_of_a_new_queue() {
+        let measures = QueueMeasures::default();
+        for number in (0..MEASURED_QUEUES_MAX).chain([9_999, 9_999]) {
+            let queue = QueueName::new(format!("q{number}")).expect("a valid name");
+            measures.note_rejected(&Namespace::default(), &queue);
+        }
+        let rejected = &measures.0.lock().rejected;
+        let counts = ["q0", "q1", "q9999"].map(|queue| rejected.get(queue).map(|(count, _)| *count));
+        assert_eq!((counts, rejected.len()), ([None, Some(1), Some(2)], MEASURED_QUEUES_MAX));
     }
 }
