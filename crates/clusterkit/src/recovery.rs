@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clusterkit_core::access::Access;
 pub use clusterkit_core::control::RecoveredData;
 use clusterkit_core::control::{ControlState, Rejected};
 use clusterkit_core::forming::Candidate;
@@ -24,7 +25,7 @@ use clusterkit_storage::disk::{Disk, RealDisk};
 
 use crate::coordinator::raft::RaftFiles;
 use crate::error::{DataDirError, START_EMPTY};
-use crate::node::{DataDir, KnownMembers, MEMBERS_FILE, Membership, notes, random_u64};
+use crate::node::{ACCESS_FILE, DataDir, KnownMembers, MEMBERS_FILE, Membership, notes, random_u64};
 
 /// The data directory of a stopped node, prepared to become a new cluster.
 #[derive(Debug)]
@@ -60,7 +61,13 @@ impl Recovery {
         }
         let files = data_dir.open_raft()?;
         let cluster = ClusterId(random_u64().map_err(|_| RecoveryError::Random)?);
-        let (state, kept) = files.state().recover(&data_dir.identity().node, cluster)?;
+        let (mut state, kept) = files.state().recover(&data_dir.identity().node, cluster)?;
+        // The node may have stored a committed revocation in this file before its own log was durable.
+        if let Ok(Some(access)) = notes::read::<Arc<Access>>(&*disk, dir, ACCESS_FILE)
+            && access.version > state.access.version
+        {
+            state.access = access;
+        }
         Ok(Self { disk, dir: dir.to_owned(), data_dir, files, state, kept })
     }
 

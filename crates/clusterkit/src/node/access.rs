@@ -27,13 +27,13 @@ use super::shared::{CONTROLLER_TIMEOUT, Shared};
 use crate::coordinator::raft::RaftGroup;
 use crate::error::{BoxError, ChangeError, StartError, reason_of};
 use crate::security::{
-    AUDIT_LOG, CertificateError, JoinSecret, JoinToken, RELOAD_INTERVAL, Tls, create_authority, hash_token,
-    log_denial, random_secret,
+    AUDIT_LOG, CertificateError, JoinSecret, JoinToken, RELOAD_INTERVAL, Tls, ValidTokens, create_authority,
+    hash_token, log_denial, random_secret,
 };
 use crate::transport::{self, CallError, NotSent, Target};
 
 const LOG: &str = "clusterkit::security";
-const ACCESS_FILE: &str = "access";
+pub(crate) const ACCESS_FILE: &str = "access";
 /// Pause between two attempts to enrol, to create the CA, or to get a response from another node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout of a request to another node.
@@ -298,20 +298,36 @@ impl AccessTask {
     }
 }
 
-/// Asks other members about revoked tokens while this node isn't up to date. Without a controller, a node can still forward
+/// Enforces revocations that this node can't adopt, because its disk hangs or it has no controller. Such a node can still forward
 /// requests, and the receivers don't check tokens.
 async fn follow_revocations(shared: &Shared) {
     loop {
+        let applied = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
         sleep(REVOCATIONS_PAUSE).await;
+        // After the pause, the applied version is adopted unless the disk hangs. A starting node hasn't applied its log.
+        for access in applied.iter().chain(shared.logged_access.get().filter(|_| !shared.is_ready())) {
+            if access.version > shared.directory().latest_version() {
+                shared
+                    .directory
+                    .send_modify(|directory| Arc::make_mut(directory).restrict(ValidTokens::of(access)));
+            }
+        }
+        // A hung disk also stops `AccessTask::maintain`.
+        let (directory, now) = (shared.directory(), shared.settings.clock.wall().0);
+        if directory.missed.is_some() && directory.next_expiry().is_some_and(|at| at <= now) {
+            shared.directory.send_replace(Arc::new(directory.succeed(Arc::clone(&directory.access), now)));
+        }
         if shared.is_up_to_date() {
             // Otherwise a wrong version from another node would lock tokens out until a restart.
-            if shared.directory().missed.is_some() && shared.confirm_access(Instant::now()).await {
+            if directory.missed.is_some() && shared.confirm_access(Instant::now()).await {
                 let now = shared.settings.clock.wall().0;
                 shared.directory.send_modify(|directory| Arc::make_mut(directory).confirm(now));
             }
             continue;
         }
-        let (topology, version) = (shared.topology(), message::encode(&shared.directory().latest_version()));
+        let (topology, version) = (shared.topology(), message::encode(&directory.latest_version()));
+        let logged = shared.last_known.get().map(|(logged, _)| logged);
+        let topology = logged.filter(|logged| logged.version > topology.version).unwrap_or(&topology);
         let others = topology
             .nodes
             .values()

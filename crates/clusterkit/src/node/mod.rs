@@ -21,6 +21,7 @@ mod stages;
 mod starting;
 mod stop;
 
+pub(crate) use self::access::ACCESS_FILE;
 pub(crate) use self::identity::{DataDir, Membership};
 pub(crate) use self::lifecycle::{MEMBERS_FILE, launch, random_u64};
 pub(crate) use self::notes::KnownMembers;

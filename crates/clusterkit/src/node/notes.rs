@@ -37,7 +37,7 @@ pub(crate) struct KnownMembers {
 }
 
 /// Reads the file `name` in the data directory `dir`. Returns `None` if it doesn't exist.
-pub(super) fn read<T: DeserializeOwned>(disk: &dyn Disk, dir: &Path, name: &str) -> DirResult<Option<T>> {
+pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, dir: &Path, name: &str) -> DirResult<Option<T>> {
     let file = dir.join(name);
     let bytes = read_checked(disk, &file).map_err(|source| DataDirError::of_read(dir, &file, source))?;
     let record = bytes.map(|bytes| versioned::decode(&bytes, RECORD_VERSION..=RECORD_VERSION)).transpose();

@@ -91,8 +91,6 @@ async fn serve(shared: &Arc<Shared>, peer: &Peer, message_kind: u8, body: &[u8])
         kind::RUN_STATUS => Ok(message::encode(&authoritative_run_status(shared, &decode(body)?))),
         kind::AUTHORITY => Ok(message::encode(&shared.authority_in_use.load(Ordering::Relaxed))),
         kind::ACCESS_VERSION => Ok(message::encode(&shared.latest_access_version().await)),
-        // A starting node may have the tokens of another cluster.
-        kind::VALID_TOKENS if !shared.is_ready() => Err(not_ready()),
         kind::VALID_TOKENS => Ok(message::encode(&shared.directory().tokens_after(decode(body)?))),
         kind::WALL_CLOCK => Ok(message::encode(&shared.settings.clock.wall().0)),
         kind::REPORTS => to_controller(shared, ControllerInput::Reports(decode_some(body)?)),

@@ -17,7 +17,7 @@ use crate::node::message;
 pub(crate) struct Directory {
     pub(crate) access: Arc<Access>,
     pub(crate) users: BTreeMap<TokenHash, Arc<TokenUser>>,
-    /// A version after `access`, as reported by another node. `users` lacks the tokens that differ in that version.
+    /// A version after `access`, which this node has heard of but not adopted. `users` lacks the tokens that differ in that version.
     pub(crate) missed: Option<ValidTokens>,
 }
 
@@ -26,6 +26,14 @@ pub(crate) struct Directory {
 pub(crate) struct ValidTokens {
     version: u64,
     fingerprints: BTreeSet<TokenHash>,
+}
+
+impl ValidTokens {
+    /// Includes expired tokens, because the clock of this node may be wrong.
+    pub(crate) fn of(access: &Arc<Access>) -> Self {
+        let users = Directory::default().succeed(Arc::clone(access), 0).users;
+        Self { version: access.version, fingerprints: users.values().map(|user| fingerprint(user)).collect() }
+    }
 }
 
 impl Directory {
@@ -66,15 +74,8 @@ impl Directory {
 
     /// Returns the tokens of the latest version, if that version is after `version`.
     pub(crate) fn tokens_after(&self, version: u64) -> Option<ValidTokens> {
-        if self.latest_version() <= version {
-            return None;
-        }
-        self.missed.clone().or_else(|| {
-            // Includes expired tokens, because the clock of this node may be wrong.
-            let users = Self::default().succeed(Arc::clone(&self.access), 0).users;
-            let fingerprints = users.values().map(|user| fingerprint(user)).collect();
-            Some(ValidTokens { version: self.access.version, fingerprints })
-        })
+        (self.latest_version() > version)
+            .then(|| self.missed.clone().unwrap_or_else(|| ValidTokens::of(&self.access)))
     }
 
     /// Undoes [`Self::restrict`], because the controller has confirmed that `access` is the latest version.

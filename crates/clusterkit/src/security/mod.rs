@@ -25,7 +25,7 @@ pub use clusterkit_core::access::{CLUSTER_SERVICE, Permission, Verb};
 #[cfg(feature = "http")]
 pub(crate) use self::certificates::pem;
 pub(crate) use self::certificates::{CertificateError, create_authority, random_secret};
-pub(crate) use self::directory::Directory;
+pub(crate) use self::directory::{Directory, ValidTokens};
 pub(crate) use self::principal::log_denial;
 pub use self::principal::{AUDIT_LOG, Denied, Principal};
 #[cfg(feature = "http")]

@@ -13,10 +13,12 @@ use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::{Request, StatusCode};
 use clusterkit::net::{BoxFuture, Clock, WallTime};
+use clusterkit::recovery::Recovery;
 use clusterkit::security::{CertificateFiles, JoinToken, Security};
 use clusterkit::testing::{Cluster, PATIENCE, SimDisk};
 use clusterkit::{Builder, ClusterKit, ControllerConfig, StartError};
 use clusterkit_core::time::Instant;
+use clusterkit_storage::checked::{read_checked, write_checked};
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use rcgen::{
@@ -415,6 +417,76 @@ async fn a_member_that_lost_its_copy_of_the_authority_takes_it_from_the_log() {
     cluster.0.kill(3).await;
     cluster.0.disk(3).flip_bit(Path::new("/data/access"), 30, 0).unwrap();
     cluster.start(3, None).await.unwrap();
+}
+
+/// Returns a cluster, a token that all nodes have stored, and the request that revokes the token.
+async fn with_token() -> (Secure, String, String) {
+    let cluster = Secure::found().await;
+    let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder" })).await;
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    let revoke = format!("DELETE /v1/tokens/{}", created["info"]["id"].as_str().unwrap());
+    (cluster, created["token"].as_str().unwrap().to_owned(), revoke)
+}
+
+/// Checks that a node soon refuses `token`, and still accepts the founding token.
+async fn check_revoked(cluster: &Secure, number: u32, token: &str) {
+    sleep(Duration::from_secs(4)).await; // tidy: the clock is paused
+    let status = async |token| send(cluster.0.node(number), "GET /v1/users", token, None).await.0.as_u16();
+    assert_eq!(status(cluster.1.reveal()).await, 200);
+    let refusal = status(token).await;
+    assert!([401, 503].contains(&refusal), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_does_not_wait_for_a_hung_disk() {
+    let (mut cluster, token, revoke) = with_token().await;
+    cluster.start_slow(4, Duration::from_secs(600)).await;
+    assert_eq!(final_status(cluster.0.node(1), &revoke, cluster.1.reveal()).await, StatusCode::OK);
+    check_revoked(&cluster, 4, &token).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_spreads_between_nodes_that_restart_without_a_majority() {
+    let (mut cluster, token, revoke) = with_token().await;
+    cluster.start_slow(4, Duration::ZERO).await;
+    cluster.0.kill(4).await;
+    assert_eq!(final_status(cluster.0.node(1), &revoke, cluster.1.reveal()).await, StatusCode::OK);
+    for number in 1..=3 {
+        cluster.0.kill(number).await;
+    }
+    cluster.0.launch([1, 4], |builder| secure(builder, None).join_timeout(PATIENCE)).await;
+    check_revoked(&cluster, 4, &token).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_that_is_only_in_the_log_survives_a_restart() {
+    let (mut cluster, token, revoke) = with_token().await;
+    let old = read_checked(cluster.0.disk(1), Path::new("/data/access")).unwrap().unwrap();
+    assert_eq!(final_status(cluster.0.node(1), &revoke, cluster.1.reveal()).await, StatusCode::OK);
+    for number in 1..=3 {
+        cluster.0.kill(number).await;
+    }
+    write_checked(cluster.0.disk(1), Path::new("/data/access"), &old).unwrap();
+    cluster.0.launch([1], |builder| secure(builder, None).join_timeout(PATIENCE)).await;
+    check_revoked(&cluster, 1, &token).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_that_is_not_in_the_log_survives_a_recovery() {
+    let (mut cluster, token, revoke) = with_token().await;
+    cluster.0.kill(3).await;
+    assert_eq!(final_status(cluster.0.node(1), &revoke, cluster.1.reveal()).await, StatusCode::OK);
+    for number in 1..=2 {
+        cluster.0.kill(number).await;
+    }
+    let new = read_checked(cluster.0.disk(1), Path::new("/data/access")).unwrap().unwrap();
+    write_checked(cluster.0.disk(3), Path::new("/data/access"), &new).unwrap();
+    Recovery::open_on(Arc::new(cluster.0.disk(3).clone()), Path::new("/data"))
+        .unwrap()
+        .start_new_cluster()
+        .unwrap();
+    cluster.start(3, None).await.unwrap();
+    check_revoked(&cluster, 3, &token).await;
 }
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
