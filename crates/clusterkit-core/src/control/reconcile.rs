@@ -160,11 +160,12 @@ pub fn reconcile(state: &ControlState, facts: &ReconcileInput, limits: Limits) -
     round.advance_moves();
     round.cancel_dead_transfers();
     round.relieve_stopping();
+    // Before the next move begins, because the minimum waits for moves.
+    round.raise_minimums();
     if !facts.awaits_positions {
         round.plan_moves();
     }
     round.lower_minimums();
-    round.raise_minimums();
     round.let_drained_leave();
     round.record_late_hooks();
     round.commands
@@ -588,7 +589,9 @@ impl Round<'_> {
             let is_unled = record.leader.is_none() && !record.replicas.is_empty();
             let mut replicas: Vec<_> = record.replicas.iter().map(|replica| replica.node.clone()).collect();
             replicas.retain(|node| !is_blocked || self.state.topology.is_live(node));
-            let may_transfer = !self.facts.handovers_avoided.contains(&record.id);
+            // A handover needs a commit.
+            let may_transfer = !record.is_blocked(&self.state.topology)
+                && !self.facts.handovers_avoided.contains(&record.id);
             let mut electable = record.in_sync.clone();
             electable.retain(|node| {
                 may_transfer && !self.is_relieved(record, node) && self.can_take_over(record, node)
@@ -667,9 +670,23 @@ impl Round<'_> {
                 && (topology.cluster.as_ref().is_some_and(is_above_factor)
                     || !topology.nodes.values().any(can_take_replica))
             {
-                self.propose(Command::LowerMinInSync { partition: record.id, version: record.version });
+                let (partition, version) = (record.id, record.version);
+                if self.propose(Command::LowerMinInSync { partition, version }).is_some()
+                    && let Some(node) = self.gone_surplus_member(&record)
+                {
+                    self.propose(Command::DropReplica { partition, version, node });
+                }
             }
         }
+    }
+
+    /// Returns an in-sync member that is gone, if the live, complete replicas satisfy the replication factor without it.
+    /// Dropping that member limits a configured minimum to the factor.
+    fn gone_surplus_member(&self, record: &Partition) -> Option<NodeId> {
+        let topology = &self.state.topology;
+        let complete = record.holders().filter(|node| record.is_electable(node) && topology.is_live(node));
+        let has_enough = complete.count() >= topology.cluster.as_ref()?.config.replication_factor as usize;
+        record.in_sync.iter().find(|node| has_enough && self.facts.gone.contains(node)).cloned()
     }
 
     /// Raises minimums that a drain, a data loss or a lower replication factor had limited. Waits for handovers, which a new version

@@ -728,6 +728,59 @@ fn a_minimum_above_the_replication_factor_does_not_block_writes() {
     assert_eq!(world.count(|record| record.is_blocked(&world.state.topology)), 0);
 }
 
+/// Returns a cluster that requires all three replicas, after one of its three nodes is gone.
+fn blocked_by_its_minimum() -> World {
+    let mut world = World::formed(3, 16, 3).with_min_in_sync(3);
+    world.report(3, Liveness::Dead);
+    world.gone.insert(node(3));
+    world.settle();
+    assert_eq!(world.count(|record| record.is_blocked(&world.state.topology)), 16);
+    world
+}
+
+#[test]
+fn a_lower_replication_factor_unblocks_partitions_with_a_configured_minimum() {
+    let mut world = blocked_by_its_minimum();
+    world.apply(&Command::SetReplicationFactor { replication_factor: 2 }).unwrap();
+    world.settle();
+    assert_eq!((world.unhealthy(), world.count(|record| record.min_in_sync == 2)), (0, 16));
+}
+
+#[test]
+fn the_leaders_of_blocked_partitions_are_not_balanced() {
+    let mut world = blocked_by_its_minimum();
+    for liveness in [Liveness::Dead, Liveness::Alive] {
+        world.report(2, liveness);
+        world.settle();
+    }
+    assert_eq!(world.led_by(1), 16);
+}
+
+#[test]
+fn a_configured_minimum_rises_between_two_copies() {
+    let mut world = World::formed(3, 1, 3).with_min_in_sync(1);
+    for number in [2, 3] {
+        world.report(number, Liveness::Dead);
+        world.gone.insert(node(number));
+    }
+    world.settle();
+    let mut world = world.with_min_in_sync(3);
+    (4..=5).for_each(|number| world.join(number));
+    let mut minimums = vec![world.record(0).min_in_sync];
+    for _ in 0..20 {
+        world.round();
+        minimums.push(world.record(0).min_in_sync);
+    }
+    minimums.dedup();
+    assert_eq!(minimums, [1, 2, 3]);
+}
+
+#[test]
+fn a_single_replica_is_unhealthy_if_the_configured_minimum_is_higher() {
+    let unhealthy = [1, 2].map(|minimum| World::formed(1, 4, 3).with_min_in_sync(minimum).unhealthy());
+    assert_eq!(unhealthy, [0, 4]);
+}
+
 #[test]
 fn a_leader_never_continues_its_epoch_after_a_restart() {
     let mut world = World::formed(3, 8, 3);

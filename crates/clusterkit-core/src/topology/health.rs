@@ -102,7 +102,7 @@ pub enum HealthReason {
         /// Number of affected partitions.
         partitions: u32,
     },
-    /// Partitions can be read but not written until another replica is back.
+    /// Partitions can't be written until another replica is back. Linearizable reads can fail too.
     BelowMinInSync {
         /// Number of affected partitions.
         partitions: u32,

@@ -108,11 +108,13 @@ impl Topology {
 
     /// Returns the health of `partition`, compared with the configured replication factor. If only one node
     /// can hold data, one replica is enough: the operator of a single node knows that there is no second
-    /// copy.
+    /// copy. That doesn't apply if `min_in_sync` asks for more.
     #[must_use]
     pub fn partition_health(&self, partition: &Partition) -> PartitionHealth {
         let configured = self.cluster.as_ref().map_or(0, |cluster| cluster.config.replication_factor);
-        let wanted = if self.replication_factor_effective() == 1 { 1 } else { configured };
+        let allows_one =
+            self.cluster.as_ref().is_some_and(|cluster| cluster.config.min_in_sync.unwrap_or(1) == 1);
+        let wanted = if allows_one && self.replication_factor_effective() == 1 { 1 } else { configured };
         let in_sync_live = partition.in_sync.iter().filter(|id| self.is_live(id)).count();
         if partition.leader.is_none() {
             PartitionHealth::Leaderless
