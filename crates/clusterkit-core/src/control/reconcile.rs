@@ -487,7 +487,7 @@ impl Round<'_> {
         is_idle.then_some(Command::BeginTransfer { partition, version, target })
     }
 
-    /// Returns true if the leader has reported that it serves the partition. No replica is removed before
+    /// Returns true if the leader has reported that it serves the partition. No live replica is removed before
     /// that: the removed replica might have to lead.
     fn is_served(&self, record: &Partition) -> bool {
         record.leader.is_some() && self.facts.activated.get(&record.id) == Some(&record.epoch)
