@@ -149,7 +149,6 @@ impl AccessTask {
                 }
             }
         };
-        // Both futures change the directory, so they share a task.
         shared.stop.run_until_cancelled(join(work, follow_revocations(&shared))).await;
     }
 
@@ -207,7 +206,7 @@ impl AccessTask {
         let renewed =
             if access.authorities == known.access.authorities { Ok(()) } else { self.renew(&access) };
         self.adopted_at = self.now();
-        self.shared.directory.send_replace(Arc::new(known.succeed(access, self.adopted_at)));
+        self.shared.directory.send_modify(|it| *it = Arc::new(it.succeed(access, self.adopted_at)));
         renewed
     }
 
@@ -304,18 +303,14 @@ async fn follow_revocations(shared: &Shared) {
     loop {
         let applied = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
         sleep(REVOCATIONS_PAUSE).await;
-        // After the pause, the applied version is adopted unless the disk hangs. A starting node hasn't applied its log.
-        for access in applied.iter().chain(shared.logged_access.get().filter(|_| !shared.is_ready())) {
-            if access.version > shared.directory().latest_version() {
-                shared
-                    .directory
-                    .send_modify(|directory| Arc::make_mut(directory).restrict(ValidTokens::of(access)));
-            }
+        // After the pause, the applied version is adopted unless the disk hangs.
+        if let Some(access) = applied {
+            shared.enforce_revocations(&access);
         }
         // A hung disk also stops `AccessTask::maintain`.
         let (directory, now) = (shared.directory(), shared.settings.clock.wall().0);
         if directory.missed.is_some() && directory.next_expiry().is_some_and(|at| at <= now) {
-            shared.directory.send_replace(Arc::new(directory.succeed(Arc::clone(&directory.access), now)));
+            shared.directory.send_modify(|it| *it = Arc::new(it.succeed(Arc::clone(&it.access), now)));
         }
         if shared.is_up_to_date() {
             // Otherwise a wrong version from another node would lock tokens out until a restart.
@@ -356,7 +351,7 @@ async fn replaced(shared: &Shared, known: Option<Arc<Access>>) -> Option<()> {
 async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Result<Arc<Access>, String> {
     let JoinSecret::Pin(pin) = token.secret else {
         return Err(
-            "the CA has been rotated; create a join token with `clusterkit token create --join`".to_owned()
+            "the CA has been rotated, or the cluster was founded without this token; create a join token with `clusterkit token create --join`".to_owned()
         );
     };
     let request =
@@ -406,6 +401,14 @@ async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Re
 }
 
 impl Shared {
+    /// Refuses the tokens that `access` has revoked or changed, without adopting `access`.
+    pub(super) fn enforce_revocations(&self, access: &Arc<Access>) {
+        if access.version > self.directory().latest_version() {
+            self.directory
+                .send_modify(|directory| Arc::make_mut(directory).restrict(ValidTokens::of(access)));
+        }
+    }
+
     /// Answers a node that presents a join token.
     pub(super) async fn enrol(&self, EnrolRequest { token, node, store }: EnrolRequest) -> EnrolResponse {
         let hash = hash_token(token.as_bytes());

@@ -405,7 +405,8 @@ async fn start_raft(
     membership: &Membership,
 ) -> Result<RaftGroup, StartError> {
     let files = data_dir.open_raft()?;
-    shared.logged_access.get_or_init(|| Arc::clone(&files.state().access));
+    // The file `access` can lag behind the log. Data is served only once `last_known` is set.
+    shared.enforce_revocations(shared.logged_access.get_or_init(|| Arc::clone(&files.state().access)));
     let last_known = files.state().topology.clone();
     if let Some(cluster) = &last_known.cluster {
         if cluster.id != membership.cluster {

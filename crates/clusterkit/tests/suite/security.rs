@@ -428,9 +428,9 @@ async fn with_token() -> (Secure, String, String) {
     (cluster, created["token"].as_str().unwrap().to_owned(), revoke)
 }
 
-/// Checks that a node soon refuses `token`, and still accepts the founding token.
-async fn check_revoked(cluster: &Secure, number: u32, token: &str) {
-    sleep(Duration::from_secs(4)).await; // tidy: the clock is paused
+/// Checks that a node refuses `token`, and still accepts the founding token.
+async fn check_revoked(cluster: &Secure, number: u32, token: &str, after_ms: u64) {
+    sleep(Duration::from_millis(after_ms)).await; // tidy: the clock is paused
     let status = async |token| send(cluster.0.node(number), "GET /v1/users", token, None).await.0.as_u16();
     assert_eq!(status(cluster.1.reveal()).await, 200);
     let refusal = status(token).await;
@@ -442,7 +442,18 @@ async fn a_revocation_does_not_wait_for_a_hung_disk() {
     let (mut cluster, token, revoke) = with_token().await;
     cluster.start_slow(4, Duration::from_secs(600)).await;
     assert_eq!(final_status(cluster.0.node(1), &revoke, cluster.1.reveal()).await, StatusCode::OK);
-    check_revoked(&cluster, 4, &token).await;
+    check_revoked(&cluster, 4, &token, 4_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_expires_while_the_disk_hangs() {
+    let (mut cluster, _, revoke) = with_token().await;
+    let (_, created) = cluster.post("/v1/tokens", json!({ "user": "founder", "ttl": "60s" })).await;
+    let token = created["token"].as_str().unwrap();
+    cluster.start_slow(4, Duration::from_secs(600)).await;
+    assert_eq!(final_status(cluster.0.node(1), &revoke, cluster.1.reveal()).await, StatusCode::OK);
+    assert_eq!(send(cluster.0.node(4), "GET /v1/users", token, None).await.0, StatusCode::OK);
+    check_revoked(&cluster, 4, token, 65_000).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -455,7 +466,7 @@ async fn a_revocation_spreads_between_nodes_that_restart_without_a_majority() {
         cluster.0.kill(number).await;
     }
     cluster.0.launch([1, 4], |builder| secure(builder, None).join_timeout(PATIENCE)).await;
-    check_revoked(&cluster, 4, &token).await;
+    check_revoked(&cluster, 4, &token, 4_000).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -468,7 +479,7 @@ async fn a_revocation_that_is_only_in_the_log_survives_a_restart() {
     }
     write_checked(cluster.0.disk(1), Path::new("/data/access"), &old).unwrap();
     cluster.0.launch([1], |builder| secure(builder, None).join_timeout(PATIENCE)).await;
-    check_revoked(&cluster, 1, &token).await;
+    check_revoked(&cluster, 1, &token, 100).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -486,7 +497,7 @@ async fn a_revocation_that_is_not_in_the_log_survives_a_recovery() {
         .start_new_cluster()
         .unwrap();
     cluster.start(3, None).await.unwrap();
-    check_revoked(&cluster, 3, &token).await;
+    check_revoked(&cluster, 3, &token, 4_000).await;
 }
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
