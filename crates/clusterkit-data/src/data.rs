@@ -598,7 +598,13 @@ async fn run_engines(shared: &Arc<Shared>, node: &ClusterKit, engines: Vec<Engin
     for engine in engines {
         shared.tracker.spawn(run_shard(shared.clone(), engine.run()));
     }
-    drop(shared.stop.run_until_cancelled(node.stopped()).await);
+    let router = Router::new(shared);
+    tokio::select! {
+        biased;
+        () = shared.stop.cancelled() => {}
+        _ = node.stopped() => {}
+        () = router.poll_topologies(node) => {}
+    }
 }
 
 /// Runs the engine of a shard, and stops the other shards when it ends. A panic counts as a failure, which stops

@@ -7,7 +7,8 @@
 //! that node can't reach the leader either, it returns the request, and the sender tries the next node.
 //!
 //! A leader may also miss that it was replaced, because the controller can't reach it while other nodes can.
-//! It learns from them that its topology is outdated, and has another node route its requests.
+//! It learns from them that its topology is outdated, and has another node route its requests. A topology from another
+//! node only guides requests and watches; replicas act on the topologies of the control plane alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +29,8 @@ pub(crate) struct Detours {
     outdated: watch::Sender<OutdatedPartitions>,
     /// The topology that a shard adopted last. Locked while `outdated` changes.
     adopted: Mutex<Option<Arc<Topology>>>,
+    /// The newest topology that other nodes have sent, until this node has adopted its version.
+    missed: watch::Sender<Option<Arc<Topology>>>,
 }
 
 /// Partitions that have a newer epoch than this node's topology contains.
@@ -62,7 +65,11 @@ impl Detours {
         me: &NodeId,
         turn: usize,
     ) -> Option<NodeId> {
-        let can_relay = |node: &&NodeId| *node != me && topology.is_live(node) && !self.is_silent(now, node);
+        let missed = self.missed.borrow().clone();
+        let is_live = |node: &NodeId| {
+            topology.is_live(node) || missed.as_ref().is_some_and(|newer| newer.is_live(node))
+        };
+        let can_relay = |node: &&NodeId| *node != me && is_live(node) && !self.is_silent(now, node);
         let others: Vec<&NodeId> = topology.nodes.keys().filter(can_relay).collect();
         others.get(turn % others.len().max(1)).copied().cloned()
     }
@@ -115,10 +122,29 @@ impl Detours {
         });
     }
 
+    /// Notes a topology that another node has sent.
+    pub(crate) fn note_missed(&self, now: Instant, topology: Arc<Topology>) {
+        for record in &topology.partitions {
+            self.note_outdated(now, record.id, record.epoch);
+        }
+        self.missed.send_replace(Some(self.newest(topology)));
+    }
+
+    /// Returns `topology`, or a newer one that another node has sent.
+    pub(crate) fn newest(&self, topology: Arc<Topology>) -> Arc<Topology> {
+        self.missed.borrow().clone().filter(|missed| missed.version > topology.version).unwrap_or(topology)
+    }
+
+    /// Returns a receiver that is notified when another node has sent a topology, and when that version is adopted.
+    pub(crate) fn watch_missed(&self) -> watch::Receiver<Option<Arc<Topology>>> {
+        self.missed.subscribe()
+    }
+
     /// Removes the nodes and the outdated partitions that a newer topology makes obsolete.
     pub(crate) fn note_adopted(&self, topology: &Arc<Topology>) {
         let mut adopted = self.adopted.lock();
         *adopted = Some(topology.clone());
+        self.missed.send_if_modified(|missed| missed.take_if(|it| it.version <= topology.version).is_some());
         self.links.lock().retain(|node, _| topology.nodes.contains_key(node));
         self.outdated.send_if_modified(|outdated| {
             let count = outdated.len();

@@ -57,6 +57,10 @@ pub(crate) const STALL_PAUSE_MAX: Duration = Duration::from_millis(160);
 pub(crate) const PROBE_EVERY: Duration = Duration::from_millis(150);
 /// Timeout of a probe. Pauses of 100 to 200 ms are common on busy machines.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Pause before a node without a controller asks other nodes for their topology, and the timeout of these requests.
+pub(crate) const TOPOLOGY_POLL: Duration = Duration::from_secs(1);
+/// Maximum number of nodes that are asked for their topology at once.
+pub(crate) const TOPOLOGY_SOURCES_MAX: usize = 4;
 /// How long a node may be silent, or a newer topology missing, before requests are sent through another node.
 /// After a leader's process is killed, requests don't wait this long: a new leader takes over earlier.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(400);

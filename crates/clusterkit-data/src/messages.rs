@@ -28,7 +28,7 @@ impl MessageHandler for Messages {
 
     async fn handle_request(&self, request: Message) -> Result<Bytes, BoxError> {
         let shared = self.shared.upgrade().ok_or("the partitions of this node have stopped")?;
-        let Message { from, body, .. } = request;
+        let Message { ck, from, body, .. } = request;
         let router = Router::for_other_node(&shared);
         let response = match wire::decode(&body) {
             None => Response::Refused,
@@ -50,6 +50,10 @@ impl MessageHandler for Messages {
             }
             Some(Request::Monitoring(request)) => {
                 Response::Monitoring(monitoring::respond(&shared, request).await)
+            }
+            Some(Request::Topology { after }) => {
+                let newest = shared.detours.newest(ck.topology());
+                Response::Topology((newest.version > after).then_some(newest))
             }
             Some(request) => Response::Snapshot(shared.incoming.handle(&shared, from, request).await),
         };

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use clusterkit::ClusterKit;
 use clusterkit::messages::Lane;
-use clusterkit::{ClusterKit, TopologyWatch};
 use clusterkit_core::id::{NodeId, PartitionId, ReplicaUid};
 use clusterkit_core::replica::ReplicaKey;
 use clusterkit_core::time::Instant;
@@ -203,11 +203,14 @@ pub(crate) fn is_own(topology: &Topology, partition: PartitionId, me: &NodeId) -
 }
 
 /// Returns the other nodes that can provide the events of a partition, best first.
-pub(crate) fn sources(topology: &Topology, partition: PartitionId, me: &NodeId) -> Vec<NodeId> {
+pub(crate) fn sources(shared: &Shared, node: &ClusterKit, partition: PartitionId) -> Vec<NodeId> {
+    let (topology, me) = (shared.detours.newest(node.topology()), node.node_id());
     let Some(record) = topology.partition(partition) else { return Vec::new() };
     let holders =
         record.holders().filter(|node| *node != me && topology.is_live(node) && has_events(record, node));
-    holders.cloned().collect()
+    let (mut holders, now) = (holders.cloned().collect::<Vec<_>>(), shared.clock.now());
+    holders.sort_by_cached_key(|node| shared.detours.is_silent(now, node));
+    holders
 }
 
 fn has_events(record: &Partition, node: &NodeId) -> bool {
@@ -233,14 +236,15 @@ pub(crate) async fn fetch(
 /// Follows the partitions that are watched on this node and held by others, until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>, node: ClusterKit) {
     let (mut watched, mut topology) = (shared.relays.watched.subscribe(), node.watch());
-    let mut relay = Relay::new(shared.clone(), node);
+    let (mut relay, mut missed) = (Relay::new(shared.clone(), node), shared.detours.watch_missed());
     loop {
         watched.mark_unchanged();
-        let retry_at = relay.send_requests(&topology);
+        let retry_at = relay.send_requests();
         tokio::select! {
             Some(finished) = relay.in_flight.next() => relay.handle_response(finished),
             changed = topology.changed() => if changed.is_none() { return },
             changed = watched.changed() => if changed.is_err() { return },
+            _ = missed.changed() => {}
             () = shared.sleep_until(retry_at) => {}
             () = shared.stop.cancelled() => return,
         }
@@ -288,16 +292,19 @@ impl Relay {
 
     /// Starts the missing requests. Returns when to try again, if no node can currently provide the events of
     /// a partition.
-    fn send_requests(&mut self, topology: &TopologyWatch) -> Option<Instant> {
-        let (topology, now) = (topology.current(), self.shared.clock.now());
+    fn send_requests(&mut self) -> Option<Instant> {
+        let now = self.shared.clock.now();
         self.avoided.retain(|_, until| *until > now);
         let mut groups: BTreeMap<NodeId, Partitions> = BTreeMap::new();
         let mut retry_at = None;
         let followed = std::mem::take(&mut self.followed);
         for (&partition, watched) in &*self.shared.relays.watched.borrow() {
-            let mut sources = sources(&topology, partition, self.node.node_id());
+            let mut sources = sources(&self.shared, &self.node, partition);
             let current = sources.iter().position(|source| followed.get(&partition) == Some(source));
-            sources.rotate_left(current.unwrap_or(0));
+            let responds = |at: &usize| !self.shared.detours.is_silent(now, &sources[*at]);
+            // If all sources count as silent, the order says nothing.
+            let first = current.filter(|at| responds(at) || !responds(&0));
+            sources.rotate_left(first.unwrap_or(0));
             let avoided = |source: &NodeId| self.avoided.get(&(partition, source.clone())).copied();
             match sources.iter().find(|source| avoided(source).is_none()) {
                 Some(source) => {

@@ -13,7 +13,8 @@ use clusterkit_core::replica::{
     Ack, AcquireResult, Operation, ReadConsistency, SessionId, SessionRequest, Write,
 };
 use clusterkit_core::time::Instant;
-use clusterkit_core::topology::{Partition, Topology};
+use clusterkit_core::topology::{MembershipStage, Partition, Topology};
+use futures_util::future::join_all;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 
@@ -21,7 +22,7 @@ use crate::engine::{Input, ReadRequest};
 use crate::error::{QueryError, WriteError};
 use crate::limits::{
     DEADLINE_MAX, PROBE_EVERY, PROBE_TIMEOUT, ROUTE_PAUSE, SESSION_ATTEMPTS_MAX, SESSION_READ_LAG_MAX,
-    STALL_PAUSE_MAX,
+    STALL_PAUSE_MAX, TOPOLOGY_POLL, TOPOLOGY_SOURCES_MAX,
 };
 use crate::options::{QueryResponse, ReadOptions, WriteOptions, WriteResponse};
 use crate::sessions::NodeSessions;
@@ -604,6 +605,35 @@ impl Router<'_> {
         }
         let around = detours.around(now, topology, node.node_id(), tries);
         around.map(|node| Hop { node, is_detour: true }).or_else(|| target.map(Hop::to))
+    }
+
+    /// Asks the other nodes for newer topologies, in turn, whenever this node has no controller. Never returns.
+    pub(crate) async fn poll_topologies(&self, node: &ClusterKit) {
+        let mut first = 0;
+        loop {
+            self.shared.sleep(TOPOLOGY_POLL).await;
+            if node.protocol().has_controller() {
+                continue;
+            }
+            let (detours, topology) = (&self.shared.detours, node.topology());
+            let request = Request::Topology { after: detours.newest(topology.clone()).version };
+            let members = topology.nodes.values().filter(|peer| peer.stage != MembershipStage::Left);
+            let mut peers: Vec<_> = members.map(|peer| &peer.id).filter(|id| *id != node.node_id()).collect();
+            first = (first + TOPOLOGY_SOURCES_MAX) % peers.len().max(1);
+            peers.rotate_left(first);
+            peers.truncate(TOPOLOGY_SOURCES_MAX);
+            let begun = self.shared.clock.now();
+            let requests = peers.into_iter().map(async |peer| {
+                let response = self.exchange(node, peer, &request, TOPOLOGY_POLL).await;
+                response.inspect_err(|_| detours.note_silent(begun, peer))
+            });
+            // Waits for all nodes, so that watches know the silent ones when they choose new sources.
+            for response in join_all(requests).await {
+                if let Ok(Some(Response::Topology(Some(newer)))) = response {
+                    detours.note_missed(self.shared.clock.now(), newer);
+                }
+            }
+        }
     }
 
     /// Sends a request and returns the response, or `None` if it can't be decoded. Notes whether the node can

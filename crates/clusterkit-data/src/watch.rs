@@ -207,11 +207,13 @@ impl Watch {
             return Some(Some(Ok(Events::new())));
         }
         let mut topology = node.watch();
-        let is_own = relay::is_own(&topology.current(), self.partition, node.node_id());
-        // The replica of a node that has missed a newer epoch receives no records.
+        let (current, mut missed) = (topology.current(), self.shared.detours.watch_missed());
+        let is_own = relay::is_own(&current, self.partition, node.node_id());
+        // A replica receives no records if its node has missed a newer epoch, or the replica's removal from the in-sync set.
+        let is_in_sync = relay::is_own(&self.shared.detours.newest(current), self.partition, node.node_id());
         let mut outdated = self.shared.detours.watch_outdated();
         let is_outdated = self.shared.detours.is_outdated(self.shared.clock.now(), self.partition);
-        self.listen(is_own && !is_outdated);
+        self.listen(is_own && is_in_sync && !is_outdated);
         match self.hub().read(self.partition, self.next) {
             PartitionEvents::Events { events, next, epochs, .. } => {
                 let before = self.next;
@@ -241,6 +243,7 @@ impl Watch {
             Some(()) = OptionFuture::from(skipping.map(|filter| filter.stop.wake.notified())) => {}
             moved = moved => drop(moved?),
             () = self.shared.until_outdated(self.partition), if !is_outdated => {}
+            _ = missed.changed() => {}
             _ = outdated.changed(), if is_outdated => {}
             () = self.shared.stop.cancelled() => return None,
         }
@@ -302,7 +305,7 @@ impl Watch {
     ) -> Option<Result<Events, EventsLost>> {
         let from = self.next?;
         let mut is_forgotten = false;
-        for source in relay::sources(&node.topology(), self.partition, node.node_id()) {
+        for source in relay::sources(&self.shared, node, self.partition) {
             let reply = relay::fetch(node, &source, vec![(self.partition, Some(from))], Duration::ZERO).await;
             match reply.into_iter().flatten().next() {
                 Some((_, PartitionEvents::Events { events, next, epochs, .. })) if next > from.offset => {
@@ -315,7 +318,7 @@ impl Watch {
                 _ => {}
             }
         }
-        let is_alone = relay::sources(&node.topology(), self.partition, node.node_id()).is_empty();
+        let is_alone = relay::sources(&self.shared, node, self.partition).is_empty();
         if !is_forgotten && !is_alone {
             // Another node may have the events, but it doesn't answer or is behind.
             self.shared.sleep(EVENTS_RETRY).await;

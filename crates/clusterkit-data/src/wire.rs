@@ -1,9 +1,12 @@
 //! Requests and responses about partition data between nodes. The messages between replicas are in
 //! [`notice`](crate::notice).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use clusterkit_core::id::PartitionId;
+use clusterkit_core::id::{PartitionId, TopologyVersion};
 use clusterkit_core::replica::{Ack, EpochIndex, Operation, ReadConsistency, SnapshotHeader};
+use clusterkit_core::topology::Topology;
 use clusterkit_storage::state_store::Digest;
 use clusterkit_wire::versioned;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -43,6 +46,8 @@ pub(crate) enum Request {
     Space(DiskSpace),
     /// A monitoring request for a dashboard.
     Monitoring(MonitoringRequest),
+    /// Requests a topology with a later version, for a node without a controller.
+    Topology { after: TopologyVersion },
 }
 
 /// Events of a partition from a position on. `epochs` has the epochs of all commands that are named, and of
@@ -76,6 +81,8 @@ pub(crate) enum Response {
     Received,
     /// `None` if the node has nothing to report.
     Monitoring(Option<MonitoringResponse>),
+    /// `None` if the node knows no later version.
+    Topology(Option<Arc<Topology>>),
 }
 
 pub(crate) fn encode<T: Serialize>(body: &T) -> Bytes {

@@ -33,6 +33,8 @@ pub(super) const LEASE_PERMITS_MAX: usize = 4;
 pub(super) const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which a waiting request reads its queue while the node has no controller.
 pub(super) const CUT_OFF_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest timeout of a waiting request's reads while the node has no controller, so that its client soon tries another node.
+pub(super) const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of queues in the metrics of a node.
 pub(super) const MEASURED_QUEUES_MAX: usize = 1_024;
 

@@ -17,7 +17,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::limits::{
-    CHECK_TIMEOUT, CUT_OFF_INTERVAL, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX, WATCH_TIMEOUT,
+    CHECK_TIMEOUT, CUT_OFF_INTERVAL, CUT_OFF_TIMEOUT, LEASE_PERMITS_MAX, RECHECK_DELAY, WAIT_MAX,
+    WATCH_TIMEOUT,
 };
 use crate::service::{Call, CallError, Result, Server};
 
@@ -149,7 +150,6 @@ async fn until_ready(
 ) -> Result<Option<LeasePermit>, ServiceError> {
     let permits = server.lease_permits.of(&reads.namespace, queue);
     let (mut watcher, mut watch, mut must_end_on_time) = (None, None::<ReadyWatch>, false);
-    let timeout = reads.deadline.min(WAIT_MAX);
     let check = |deadline| async move {
         server.queue.readiness(queue, &RequestOptions { deadline, ..reads.clone() }).await
     };
@@ -159,11 +159,12 @@ async fn until_ready(
         if found != Err(UNAVAILABLE) {
             since = Instant::now();
         }
+        let timeout = reads.deadline.min(if has_controller(server) { WAIT_MAX } else { CUT_OFF_TIMEOUT });
         let Ok(permit) = timeout_at(until, permits.acquire(since, timeout, check)).await else { break };
         let permit = permit?;
         found = tokio::select! {
             biased;
-            found = server.queue.readiness(queue, reads) => found,
+            found = check(timeout) => found,
             // A request often gets its turn to watch just before its time is up.
             () = sleep_until(until), if must_end_on_time => break,
         };
@@ -213,13 +214,17 @@ async fn until_ready(
     found.map(|_| None)
 }
 
-/// Waits for one interval, and then until the node has no controller. The replicas of such a node may get no records, so
+/// Waits for one interval, and then until the node has no controller. Such a node may reach no in-sync replica, so
 /// that its watches miss jobs.
 async fn until_cut_off(server: &Server) {
     sleep(CUT_OFF_INTERVAL).await;
-    while server.data.node().is_some_and(|node| node.protocol().has_controller()) {
+    while has_controller(server) {
         sleep(CUT_OFF_INTERVAL).await;
     }
+}
+
+fn has_controller(server: &Server) -> bool {
+    server.data.node().is_some_and(|node| node.protocol().has_controller())
 }
 
 #[cfg(test)]

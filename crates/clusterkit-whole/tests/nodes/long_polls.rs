@@ -77,6 +77,23 @@ fn a_wait_ends_on_time_if_its_node_is_cut_off_shortly_before() {
 }
 
 #[test]
+fn waits_with_a_long_timeout_fail_soon_after_their_node_is_isolated() {
+    // Further requests wait for the read of the first ones, for their turn, and for their own read.
+    for (lanes, poll_count, seconds) in [(1, 1, 9), (2, 1, 9), (1, 10, 19)] {
+        let mut cluster = with_lanes(lanes);
+        let poll = |_| cluster.spawn_request(1, request("GET", "/ready?wait=30s&timeout=30s", ""));
+        let polls: Vec<_> = (0..poll_count).map(poll).collect();
+        cluster.run_for(Duration::from_secs(1));
+        cluster.partition(&[&[1], &[2, 3]]);
+        cluster.run_for(Duration::from_secs(seconds));
+        for mut poll in polls {
+            let Progress::Done(response) = poll.progress() else { panic!("no response with {lanes} lanes") };
+            assert_eq!(response.unwrap().status(), 503);
+        }
+    }
+}
+
+#[test]
 fn an_isolated_node_ends_all_waits_after_the_timeout_of_their_requests() {
     // Many more requests than may read the queue at once.
     const POLLS: usize = 50;

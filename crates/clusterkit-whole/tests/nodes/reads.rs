@@ -160,8 +160,7 @@ fn requests_go_around_a_node_that_cannot_reach_the_leader_either() {
 fn two_nodes_that_are_cut_off_from_the_controller_reach_their_former_partitions() {
     let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
     cluster.form(5);
-    // Until all leaders have committed in their epochs.
-    cluster.run_for(Duration::from_secs(1));
+    // Some followers haven't attached yet, so they won't tell their leaders of new epochs.
     let controller = number(&cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap());
     let cut: Vec<u32> = (1..=5).filter(|node| *node != controller).take(2).collect();
     cluster.partition(&[&[controller], &cut]);
@@ -177,6 +176,21 @@ fn two_nodes_that_are_cut_off_from_the_controller_reach_their_former_partitions(
             assert_eq!(seen.unwrap().unwrap().value.unwrap().bytes, "new");
         }
     }
+}
+
+#[test]
+fn a_node_without_a_controller_makes_a_detour_through_a_node_that_has_returned() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    cluster.form(5);
+    let controller = number(&cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap());
+    let others: Vec<u32> = (1..=5).filter(|node| *node != controller).collect();
+    let (cut, returned) = (others[0], others[1]);
+    cluster.kill(returned);
+    cluster.run_for(Duration::from_secs(3));
+    cluster.partition(&[&[cut], &[controller, others[2], others[3]]]);
+    cluster.start(returned);
+    cluster.run_for(Duration::from_secs(10));
+    put(&mut cluster, cut, "new");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Watches and metrics at nodes that can't reach other nodes.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use clusterkit_sim::cluster::{Cluster, Progress};
 
 use super::queue_http::{request_to, send, serve};
-use super::{number, put, start};
+use super::{Node, RequestOptions, Write, number, put, start};
 
 #[test]
 fn a_watch_does_not_return_to_an_unreachable_leader_after_each_event() {
@@ -62,6 +63,41 @@ fn the_position_of_a_watch_without_a_replica_follows_a_new_epoch_at_once() {
     cluster.kill(leader);
     cluster.run_for(Duration::from_secs(4));
     assert!(matches!(advanced.progress(), Progress::Done(())));
+}
+
+#[test]
+fn watches_continue_at_a_node_that_is_cut_off_only_from_the_controller() {
+    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(3)));
+    cluster.form(3);
+    let kit = cluster.node(1).unwrap().kit;
+    let controller = number(&kit.protocol().control_plane().controller.unwrap());
+    let cut = controller % 3 + 1;
+    let keys = (0..20).map(|key| key.to_string());
+    let keys: BTreeMap<_, _> = keys.map(|key| (kit.partition(key.as_bytes()).unwrap(), key)).collect();
+    let watch = |cluster: &mut Cluster<Node>, partition| {
+        cluster.spawn_on(cut, move |node| async move { node.data.watch_from_now(partition).next().await })
+    };
+    let mut watches: Vec<_> = keys.keys().map(|partition| watch(&mut cluster, *partition)).collect();
+    cluster.run_for(Duration::from_secs(1));
+    cluster.partition(&[&[controller], &[cut]]);
+    cluster.run_for(Duration::from_secs(4));
+    // The watches of the second round begin during the cut.
+    for round in 0..2 {
+        for key in keys.values().cloned() {
+            let written = cluster.run_on(controller, |node| async move {
+                node.kv.write(Write::put(key, "new"), &RequestOptions::default()).await
+            });
+            written.unwrap().unwrap();
+        }
+        cluster.run_for(Duration::from_millis(300));
+        for mut watch in watches {
+            let Progress::Done(events) = watch.progress() else { panic!("event {round} is late") };
+            assert_eq!(events.unwrap().unwrap().len(), 1);
+        }
+        cluster.run_for(Duration::from_secs(15));
+        watches = keys.keys().map(|partition| watch(&mut cluster, *partition)).collect();
+        cluster.run_for(Duration::from_millis(300));
+    }
 }
 
 #[test]
