@@ -96,6 +96,9 @@ func (w *watch) advance(ctx context.Context) error {
 		return protocolError(w.stream.requestID, err)
 	}
 	w.disconnect()
+	if ctx.Err() == nil { // The node may be cut off from the cluster.
+		w.call.client.router.wantTopology()
+	}
 	return nil
 }
 

@@ -155,7 +155,8 @@ func (r *router) usable(addr string, failed []string) bool {
 func (r *router) choose(leader string, replicas, failed []string) (addr string, isLeader bool) {
 	usable := func(addr string) bool { return r.usable(addr, failed) }
 	usableAgain := func(addr string) bool { return r.usable(addr, nil) }
-	for _, accepts := range []func(string) bool{usable, usableAgain, r.mayAsk} {
+	untried := func(addr string) bool { return r.mayAsk(addr) && !slices.Contains(failed, addr) }
+	for _, accepts := range []func(string) bool{usable, usableAgain, untried, r.mayAsk} {
 		if leader != "" && accepts(leader) {
 			return leader, true
 		}

@@ -143,6 +143,7 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 	rc.namedLeader, rc.ahead, rc.overloaded, rc.retryAfter = "", false, false, 0
 	node := rc.router.node(addr)
 	if rc.wait == 0 { // A request that waits for an event causes no load, and would block others.
+		admitted := node.breaker.admits(time.Now())
 		select {
 		case node.permits <- struct{}{}:
 			defer func() { <-node.permits }()
@@ -150,7 +151,8 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 			rc.overloaded = len(node.permits) == cap(node.permits)
 			return nil, notExecuted
 		}
-		if topology != rc.client.Topology() && rc.isSuperseded(addr, isLeader) {
+		blocked := admitted && !node.breaker.admits(time.Now())
+		if blocked || topology != rc.client.Topology() && rc.isSuperseded(addr, isLeader) {
 			return nil, leaderNamed
 		}
 	}
@@ -170,7 +172,8 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 	}
 
 	replaced := context.Cause(attemptCtx) == errReplaced
-	if !replaced && contextError(ctx) == nil { // Otherwise the failure says nothing about the node.
+	late := rc.wait == 0 && !errors.Is(ctx.Err(), context.Canceled)
+	if !replaced && (late || contextError(ctx) == nil) { // Otherwise the failure says nothing about the node.
 		node.breaker.failed(time.Now())
 	}
 	rc.router.wantTopology()

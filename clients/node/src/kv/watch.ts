@@ -107,6 +107,8 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
     const event = await this.#stream?.next();
     if (event !== undefined) return this.#receive(event);
     this.#stream = undefined;
+    // The node may be cut off from the cluster.
+    if (!this.#closing.signal.aborted) this.#scope.cluster.follower.refresh();
     // Jitter, so that the watches of a failed node don't all reconnect at once.
     await sleep(backoffMs(0, Math.random()), this.#closing.signal);
     await this.#connect();

@@ -138,7 +138,8 @@ export class RunningCall {
     if (this.#call.node !== undefined) candidates.replicas = [this.#call.node];
     candidates.leader = this.#namedLeader ?? candidates.leader;
     this.#namedLeader = undefined;
-    return choose(candidates, [this.#isUsable.bind(this), this.#isAdmitted.bind(this)], Math.random());
+    const isUntried = (address: string) => !this.#failed.has(address) && this.#cluster.transport.mayAsk(address);
+    return choose(candidates, [this.#isUsable.bind(this), this.#isAdmitted.bind(this), isUntried], Math.random());
   }
 
   /** Sends one request to one node, and cancels it if the topology shows that the node won't respond. */
@@ -153,7 +154,9 @@ export class RunningCall {
       const mayCancel = this.#policy.isRepeatable || !hasBegun;
       if (mayCancel && (isReplaced || routes.isDead(address))) controller.abort(SUPERSEDED);
     };
-    const send = () => {
+    const wasAdmitted = routes.admits(address);
+    const send = async () => {
+      if (wasAdmitted && !routes.admits(address)) return undefined;
       hasBegun = true;
       return this.#send(choice, signal);
     };
@@ -163,6 +166,7 @@ export class RunningCall {
     this.#overload = undefined;
     try {
       const result = await (needsPermit ? routes.peer(address).permits.run(send, signal) : send());
+      if (result === undefined) return { type: "redirected" };
       return "failure" in result ? this.#handleFailure(address, result, signal) : this.#handleResponse(address, result);
     } catch (error) {
       if (hasBegun) throw error;
@@ -229,8 +233,9 @@ export class RunningCall {
     const isSuperseded = signal.reason === SUPERSEDED;
     this.#log.note(address, isSuperseded ? SUPERSEDED.message : failure);
     this.#failed.add(address);
-    if (!signal.aborted) this.#cluster.routes.peer(address).breaker.failed(performance.now());
-    if (!this.#signal.aborted) this.#cluster.follower.refresh();
+    const isLate = signal.reason === TIMED_OUT && this.#overload === undefined;
+    if (isLate || !signal.aborted) this.#cluster.routes.peer(address).breaker.failed(performance.now());
+    if (isLate || !this.#signal.aborted) this.#cluster.follower.refresh();
     return { type: isSuperseded ? "leader_changed" : "failed", maybeExecuted: wasSent };
   }
 

@@ -157,12 +157,13 @@ class RunningCall:
         replicas = [call.address] if call.address else router.replicas(self._partition)
         address, is_leader = router.choose(leader, replicas, self._failed)
         is_direct = is_leader and not self._is_ahead and self._policy.wants_redirects
-        changed = router.changed
+        changed, was_admitted = router.changed, router.admits(address)
         # If the deadline passes before there is a permit, this client has too many concurrent requests.
         self._named_leader, self._is_ahead, self._is_overload, self._retry_after = None, False, True, None
         async with nullcontext() if call.wait else router.permits[address]:
             self._is_overload = False
-            if changed.done() and self._is_superseded(address, is_leader):
+            is_blocked = was_admitted and not router.admits(address)
+            if is_blocked or (changed.done() and self._is_superseded(address, is_leader)):
                 return Failure.REDIRECTED
             try:
                 response = await self._send(address, is_leader, is_direct)

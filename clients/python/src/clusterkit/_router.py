@@ -105,6 +105,7 @@ class Router:
         conditions: list[Callable[[str], bool]] = [
             lambda address: address not in failed and self.admits(address),
             self.admits,
+            lambda address: address not in failed and self._settings.may_ask(address),
             self._settings.may_ask,
         ]
         for is_good in conditions:

@@ -117,6 +117,7 @@ class AsyncWatch:
 
     async def _read(self) -> None:
         if self._stream is None:
+            self._cluster.router.wanted.set()  # the node may be cut off from the cluster
             # Without a delay, a node that ends each stream at once would cause a busy loop.
             await asyncio.sleep(backoff(0, RANDOM.random()))
             await self._connect(monotonic() + self._scope.timeout)

@@ -116,6 +116,7 @@ impl Watch {
                 None => {
                     self.stream = None;
                     self.partial.clear();
+                    self.kv.scope.client.shared.note_stream_ended();
                     // A proxy may end every stream at once.
                     self.open_after(BACKOFF_FIRST);
                 }

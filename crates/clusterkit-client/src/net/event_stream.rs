@@ -85,6 +85,11 @@ impl Shared {
         stream.next().await
     }
 
+    /// Asks for a newer topology, because a node ends its streams when it is cut off from the cluster.
+    pub(crate) fn note_stream_ended(&self) {
+        self.cache.wanted.notify_one();
+    }
+
     /// Opens a stream at any node, with a `POST` request, and returns it with its first event. Tries other nodes until the deadline.
     pub(crate) async fn open_stream(
         &self,

@@ -253,10 +253,11 @@ impl RunningCall<'_> {
         // If the deadline passes while the call waits for a permit, this client has too many concurrent
         // requests.
         self.overload = Some(None);
+        let was_admitted = shared.nodes.admits(&addr);
         // A request that waits for an event causes no load, and would block others. It needs no permit.
         let permit = if call.wait.is_zero() { Some(shared.nodes.permit(&addr).await) } else { None };
         self.overload = None;
-        if is_outdated() {
+        if is_outdated() || was_admitted && !shared.nodes.admits(&addr) {
             return Err(AttemptResult::Misdirected { is_leader_named: true });
         }
         let patience = call.attempt_timeout(self.deadline, self.failed.len());

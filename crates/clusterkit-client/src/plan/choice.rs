@@ -32,9 +32,10 @@ pub(crate) fn choose(
     admits: impl Fn(&str) -> bool,
     random: u64,
 ) -> Option<NodeChoice> {
-    let is_good = |addr: &str| !failed.iter().any(|failed| failed == addr) && admits(addr);
-    pick(candidates, is_good, random)
+    let is_untried = |addr: &str| !failed.iter().any(|failed| failed == addr);
+    pick(candidates, |addr| is_untried(addr) && admits(addr), random)
         .or_else(|| pick(candidates, &admits, random))
+        .or_else(|| pick(candidates, is_untried, random))
         .or_else(|| pick(candidates, |_| true, random))
 }
 
@@ -96,6 +97,7 @@ mod tests {
     fn blocked_nodes_are_the_last_choice() {
         check("- bc -", "b", "c", 1, "b");
         check("- bc -", "b", "bc", 1, "c");
+        check("a abc -", "ab", "abc", 0, "c");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Cases with scripted nodes, which fail in chosen ways.
 
+mod cuts;
 mod nodes;
 
 use std::collections::BTreeSet;
@@ -9,6 +10,10 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
+use self::cuts::{
+    a_dead_node_is_asked_if_no_other_node_responds, calls_with_short_deadlines_open_the_circuit_breaker,
+    requests_that_wait_for_the_limit_respect_the_circuit_breaker, the_end_of_a_stream_refreshes_the_topology,
+};
 use self::nodes::{Cluster, Reaction, Seen};
 use crate::driver::{Driver, Language, latin1};
 use crate::{Case, cases};
@@ -56,6 +61,10 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     the_circuit_breaker_keeps_requests_from_a_failing_node,
     requests_that_fail_together_open_the_circuit_breaker_only_briefly,
     requests_to_an_unreachable_leader_go_to_other_nodes,
+    a_dead_node_is_asked_if_no_other_node_responds,
+    calls_with_short_deadlines_open_the_circuit_breaker,
+    requests_that_wait_for_the_limit_respect_the_circuit_breaker,
+    the_end_of_a_stream_refreshes_the_topology,
     a_hanging_write_is_sent_to_the_new_leader,
     a_client_of_a_cut_off_node_learns_the_new_topology_from_others,
     the_topology_is_followed_until_the_client_is_closed,
