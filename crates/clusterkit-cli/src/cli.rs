@@ -358,7 +358,7 @@ Examples:
         /// Node id
         node: String,
         /// Remove the node even if it still has replicas; refused if a partition would lose its last complete
-        /// replica
+        /// replica, or fall below a configured `min_in_sync`
         #[arg(long, requires = "yes")]
         force: bool,
         /// Confirm the removal

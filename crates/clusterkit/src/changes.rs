@@ -36,7 +36,8 @@ impl Admin<'_> {
     }
 
     /// Removes `node` from the cluster. With `force`, also while the node still holds replicas, unless a
-    /// partition would lose its last complete replica. Never while the control plane needs the node's vote.
+    /// partition would lose its last complete replica, or fall below a configured `min_in_sync`.
+    /// Never while the control plane needs the node's vote.
     ///
     /// # Errors
     ///

@@ -29,13 +29,17 @@ pub(crate) fn run(options: &Recover) -> Result {
     let version = recovery.topology().version.0;
     let partitions_dir = options.data_dir.join(PARTITIONS_DIR);
     let log = partitions_dir.join("log");
-    let set_aside = [&log, &partitions_dir].map(|dir| dir.with_added_extension("damaged-1"));
+    let entries =
+        [&partitions_dir, &options.data_dir].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let set_aside = entries.map(|entry| entry.path()).find(|path| {
+        path.extension().is_some_and(|extension| extension.to_string_lossy().starts_with("damaged-"))
+    });
     let warning = if missing.len() == recovery.partitions().len() {
         Some(
             "this node has no replicas, so a cluster made from it is empty; prefer another survivor"
                 .to_owned(),
         )
-    } else if let Some(damaged) = set_aside.iter().find(|dir| log.exists() && dir.exists()) {
+    } else if let Some(damaged) = set_aside.filter(|_| log.exists()) {
         Some(format!(
             "{} shows that this node has lost data; unless it has caught up since, prefer another survivor",
             damaged.display()

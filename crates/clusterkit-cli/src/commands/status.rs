@@ -1,5 +1,6 @@
 //! `clusterkit status`, which shows the health of the cluster in one sentence followed by tables, and `clusterkit ready`.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::builder::styling::{AnsiColor, Style};
@@ -112,7 +113,28 @@ async fn watch(options: &cli::Status, admin: &Admin) -> Result {
 
 pub(crate) fn text(status: &Status, colours: bool) -> String {
     let (moves, late, obstacles) = (moves(status), late_hooks(status), obstacles(status));
-    format!("{}\n\n{}\n{}{obstacles}{moves}{late}", sentence(status, colours), summary(status), nodes(status))
+    let zones = zone_warning(status).unwrap_or_default();
+    format!(
+        "{}\n\n{}\n{}{zones}{obstacles}{moves}{late}",
+        sentence(status, colours),
+        summary(status),
+        nodes(status)
+    )
+}
+
+/// Warns if the control plane depends on one zone, although its voters are in three or more zones.
+fn zone_warning(status: &Status) -> Option<String> {
+    let voters = status.nodes.iter().filter(|node| node.raft == "voter");
+    let zones: BTreeSet<_> = voters.clone().filter_map(|node| node.zone.as_deref()).collect();
+    let count_in = |zone| voters.clone().filter(|node| node.zone.as_deref() == Some(zone)).count();
+    let ((count, zone), total) =
+        (zones.iter().map(|zone| (count_in(*zone), zone)).max()?, voters.clone().count());
+    (zones.len() >= 3 && 2 * count > total).then(|| {
+        format!(
+            "\nzone {zone} has {count} of {total} voters, so its failure would stop failovers; add a node in another zone, \
+             or restart all but two nodes of zone {zone} with `--role learner`\n"
+        )
+    })
 }
 
 /// Lists the drained nodes that cannot leave the cluster.
@@ -306,6 +328,20 @@ node-2  dead    voter       22     64     127.0.0.1:8080  127.0.0.1:7000  -     
         lagging.health.reasons.push(serde_json::from_str(reason).expect("a reason"));
         assert_eq!(counts(&lagging), "64: 64 ok (last known)");
         assert_eq!([0, 1].map(|node| node_status(&lagging, &lagging.nodes[node])), ["alive", "was dead"]);
+    }
+
+    #[test]
+    fn a_zone_with_most_voters_is_reported_if_there_are_enough_zones() {
+        let warns = |zones: &str| {
+            let voter = |zone: char| NodeStatus {
+                zone: Some(zone.into()),
+                raft: "voter".into(),
+                ..NodeStatus::default()
+            };
+            let status = Status { nodes: zones.chars().map(voter).collect(), ..Status::default() };
+            text(&status, false).contains("zone a has")
+        };
+        assert_eq!(["aaabc", "aabbc", "aab", "abc"].map(warns), [true, false, false, false]);
     }
 
     #[test]

@@ -137,6 +137,7 @@ fn commands_show_the_cluster_and_drain_and_remove_a_node() {
     assert_eq!(left["status"], "left");
     assert!(ask(&["events"]).contains("node_left           node-3\n"));
     assert_eq!(ask(&["node", "remove", "node-3"]), "node-3 is removed\n");
+    plans[1].ask(&["node", "remove", "node-3"]).assert_refused(1, "may have been removed already");
     plans[1].ask(&["node", "show", "node-3"]).assert_refused(1, "there is no node \"node-3\"");
     plans[1].ask(&["node", "drain", "node-3"]).assert_refused(1, "there is no node \"node-3\"");
     let absent = ask(&["node", "drain", "node-3", "--ignore-not-found"]);
@@ -229,6 +230,16 @@ fn an_accepted_loss_without_a_live_replica_names_the_node_to_start() {
 }
 
 #[test]
+fn a_member_warns_that_its_min_in_sync_is_ignored() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, mut node) = single(&home);
+    node.kill();
+    let mut command = plan.command();
+    command.args(["--min-in-sync", "1"]);
+    crate::harness::Running::start(command, home.path(), "again").wait_for("PUT /v1/cluster/min_in_sync");
+}
+
+#[test]
 fn recover_warns_if_the_partitions_are_missing() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, mut node) = single(&home);
@@ -245,9 +256,9 @@ fn recover_warns_if_a_log_was_set_aside() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, mut node) = single(&home);
     node.kill();
-    std::fs::create_dir(plan.dir.join("partitions/log.damaged-1")).expect("created");
+    std::fs::create_dir(plan.dir.join("partitions/log.damaged-2")).expect("created");
     let report = run(&["recover", "--json", "--data-dir", plan.dir.to_str().expect("text")]).json();
-    assert!(report["warning"].as_str().is_some_and(|text| text.contains("log.damaged-1")), "{report}");
+    assert!(report["warning"].as_str().is_some_and(|text| text.contains("log.damaged-2")), "{report}");
 }
 
 #[test]

@@ -433,7 +433,9 @@ pub enum Rejected {
     },
     /// The in-sync set would fall below its minimum. For a proposal of a leader, the record gets a new
     /// version, so that a repeated proposal can't succeed later.
-    #[error("{partition} would have fewer than {min_in_sync} in-sync replicas; retry when more are in sync")]
+    #[error(
+        "{partition} would have fewer than {min_in_sync} in-sync replicas; add a node or wait until more are in sync, or lower `min_in_sync`"
+    )]
     BelowMinInSync {
         /// The partition.
         partition: PartitionId,
@@ -534,9 +536,9 @@ pub enum Rejected {
         /// Number of the unknown partition.
         partition: PartitionId,
     },
-    /// Some partitions would lose their last complete copy.
+    /// Some partitions have no complete copy on another live node.
     #[error(
-        "{} partition(s) would lose their last complete copy; start the nodes that are down and drain the node instead; if its disk is lost for good, see `clusterkit data-loss list`, and start a node with its id and an empty data directory if no replica is left",
+        "{} partition(s) have no complete copy on another running node; start the nodes that are down and drain the node instead; if its disk is lost for good, see `clusterkit data-loss list`, and start a node with its id and an empty data directory if no replica is left",
         partitions.len()
     )]
     WouldLoseData {
@@ -563,7 +565,7 @@ pub enum Rejected {
     /// The other voters of the control plane have no majority without the node. Decided by the controller, before the
     /// command is written to the log.
     #[error(
-        "the control plane needs the vote of {node}; retry, and if this persists, start the voters that are down or add nodes"
+        "the control plane needs the vote of {node}; retry, and if this persists, start the voters that are down, or add nodes that may vote"
     )]
     HoldsVote {
         /// The node.

@@ -78,7 +78,7 @@ pub struct Controller {
     reports: Reports,
     stranded: StuckMoves,
     elections: Elections,
-    /// Time of the last manual move or membership change: a node was added or removed, or changed its
+    /// Time of the last manual move or membership change: a node that holds data was added or removed, or changed its
     /// incarnation, liveness or stage.
     balancing_delayed_at: Instant,
     proposal: Option<Proposal>,
@@ -170,7 +170,7 @@ impl Controller {
     /// Handles a new version of the control state.
     pub fn handle_state(&mut self, now: Instant, state: ControlState) {
         let nodes = |state: &ControlState| -> Vec<_> {
-            let nodes = state.topology.nodes.values();
+            let nodes = state.topology.nodes.values().filter(|node| node.holds_data);
             nodes.map(|node| (node.id.clone(), node.incarnation, node.liveness, node.stage)).collect()
         };
         if nodes(&state) != nodes(&self.state) {

@@ -1,14 +1,50 @@
-//! Finds out why a drained node can't leave, if it won't be able to without help from an operator.
+//! Decides whether a node may be drained or removed, and finds out why a drained node can't leave without help from an operator.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
+use super::command::{Command, Rejected};
 use super::state::ControlState;
+use super::voters::VoterSet;
 use crate::id::{NodeId, StoreId};
 use crate::text::counted;
-use crate::topology::{MembershipStage, Node, Partition};
+use crate::topology::{MembershipStage, Node, Partition, RaftRole};
+
+/// Checks a drain or a removal before the controller writes it to the log. Other commands always pass.
+///
+/// # Errors
+///
+/// [`Rejected::HoldsVote`] if the control plane couldn't continue without the node, and [`Rejected::BelowMinInSync`] if a
+/// removal would lower a configured `min_in_sync`. If applying the command would fail too, that error is returned instead.
+pub fn check_departure(state: &ControlState, voters: &VoterSet, command: &Command) -> Result<(), Rejected> {
+    let (Command::Drain { node: id } | Command::RemoveNode { node: id, .. }) = command else { return Ok(()) };
+    let topology = &state.topology;
+    let (Some(node), Some(cluster)) = (topology.node(id), &topology.cluster) else { return Ok(()) };
+    let is_removal = matches!(command, Command::RemoveNode { .. });
+    let may_vote = |node: &Node| {
+        node.role == RaftRole::Voter && node.stage == MembershipStage::Member && !node.liveness.is_down()
+    };
+    let votes = node.stage == MembershipStage::Member && voters.voters.contains(&node.store);
+    let is_last =
+        (votes || may_vote(node)) && !topology.nodes.values().any(|other| other.id != *id && may_vote(other));
+    let min_in_sync = cluster.config.min_in_sync.unwrap_or(0).min(cluster.config.replication_factor);
+    let short = topology.partitions.iter().find(|record| {
+        record.in_sync.contains(id) && record.in_sync.len() <= min_in_sync.min(record.min_in_sync) as usize
+    });
+    let holds_vote = if is_removal { voters.needs(node.store, topology) } else { is_last };
+    let rejected = if holds_vote {
+        Rejected::HoldsVote { node: id.clone() }
+    } else if let Some(record) = short.filter(|_| is_removal) {
+        Rejected::BelowMinInSync { partition: record.id, min_in_sync }
+    } else {
+        return Ok(());
+    };
+    // Other reasons come first, because waiting doesn't end them.
+    state.clone().apply(command)?;
+    Err(rejected)
+}
 
 /// Why a drained node can't leave the cluster. Replicas that are still being copied are not a reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +56,16 @@ pub enum DrainBlocker {
         partitions: usize,
         /// Nodes that are down and could take the replicas if they were running.
         missing: Vec<NodeId>,
+    },
+    /// Partitions of the node have no live replica with every acknowledged write.
+    DataMissing {
+        /// Number of such partitions.
+        partitions: usize,
+    },
+    /// The node is down, and partitions have fewer live replicas than the configured `min_in_sync`.
+    MinInSync {
+        /// Number of such partitions.
+        partitions: usize,
     },
     /// The node holds no data any more, but the other voters have no majority in the control plane without
     /// it.
@@ -44,6 +90,16 @@ impl fmt::Display for DrainBlocker {
                 "no other node can take its replicas of {} while {} down; start the nodes that are down, add a node, or remove lost nodes with `clusterkit node remove`",
                 counted(partitions, "partition"),
                 are(missing)
+            ),
+            Self::DataMissing { partitions } => write!(
+                f,
+                "no running node has a complete replica of {}; start the nodes that `clusterkit data-loss list` names",
+                counted(partitions, "partition")
+            ),
+            Self::MinInSync { partitions } => write!(
+                f,
+                "`min_in_sync` requires its replicas of {}; start the node, add a node, or lower `min_in_sync`",
+                counted(partitions, "partition")
             ),
             Self::Vote { missing } => write!(
                 f,
@@ -74,9 +130,25 @@ pub fn drain_blocker(state: &ControlState, voters: &BTreeSet<StoreId>, id: &Node
         MembershipStage::Member => None,
         MembershipStage::Leaving => {
             let held = topology.partitions.iter().filter(|record| record.holds(id));
-            let partitions = held.filter(|record| !can_make_progress(state, record, id)).count();
-            let missing = names_of_down(&Node::is_placement_target);
-            (partitions > 0).then_some(DrainBlocker::Copies { partitions, missing })
+            let partitions =
+                held.clone().filter(|record| record.leader.is_none() && record.lacks_data(topology)).count();
+            if partitions > 0 {
+                return Some(DrainBlocker::DataMissing { partitions });
+            }
+            let partitions = held.clone().filter(|record| !can_make_progress(state, record, id)).count();
+            if partitions > 0 {
+                return Some(DrainBlocker::Copies {
+                    partitions,
+                    missing: names_of_down(&Node::is_placement_target),
+                });
+            }
+            let config = &topology.cluster.as_ref()?.config;
+            let minimum = config.min_in_sync?.min(config.replication_factor) as usize;
+            let live_count =
+                topology.nodes.values().filter(|node| node.is_placement_target() && node.is_live()).count();
+            let partitions = held.filter(|record| record.is_blocked(topology)).count();
+            (partitions > 0 && live_count < minimum && leaving.liveness.is_down())
+                .then_some(DrainBlocker::MinInSync { partitions })
         }
         MembershipStage::Left => {
             let missing =
@@ -95,9 +167,6 @@ pub(super) fn can_take(node: &Node, record: &Partition) -> bool {
 /// now or as soon as another replica is in sync.
 fn can_make_progress(state: &ControlState, record: &Partition, node: &NodeId) -> bool {
     let topology = &state.topology;
-    if record.leader.is_none() && record.lacks_data(topology) {
-        return false;
-    }
     let is_catching_up =
         |other: &NodeId| other != node && topology.is_live(other) && !record.in_sync.contains(other);
     let left = record.in_sync.iter().filter(|member| *member != node && topology.is_live(member)).count();

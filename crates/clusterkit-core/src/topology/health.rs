@@ -91,6 +91,8 @@ pub enum HealthReason {
         /// Unavailable replicas that are complete. One of them for each partition is enough to restore the
         /// data.
         copies: Vec<UnavailableReplica>,
+        /// True if an operator has accepted the loss for all these partitions, so that any live replica can lead.
+        is_accepted: bool,
     },
     /// Partitions lost acknowledged writes because an operator accepted the data loss.
     DataLossAccepted {
@@ -213,7 +215,7 @@ impl fmt::Display for HealthReason {
             Self::NoController => f.write_str(
                 "this node has no contact with a majority of the voters, so it can't change the cluster",
             ),
-            Self::DataMissing { partitions, copies } => {
+            Self::DataMissing { partitions, copies, is_accepted } => {
                 write!(f, "{} no complete copy available", partitions_have(*partitions))?;
                 for (number, copy) in copies.iter().enumerate() {
                     let separator = if number == 0 { "; complete copies are on: " } else { ", " };
@@ -222,9 +224,12 @@ impl fmt::Display for HealthReason {
                         write!(f, " (with its earlier data directory, store {})", copy.store)?;
                     }
                 }
-                f.write_str(
-                    "; bring a complete copy back, or accept the data loss with `clusterkit data-loss accept`",
-                )
+                f.write_str(if *is_accepted {
+                    "; the data loss is accepted, but a partition needs a live replica; start one of its nodes, with \
+                     an empty data directory only if the data is lost"
+                } else {
+                    "; bring a complete copy back, or accept the data loss with `clusterkit data-loss accept`"
+                })
             }
             Self::DataLossAccepted { partitions } => write!(
                 f,
@@ -313,13 +318,14 @@ impl Topology {
         let blocked = in_health(PartitionHealth::BelowMinInSync);
         let under_replicated = in_health(PartitionHealth::UnderReplicated);
         let records = self.partitions.iter().filter(|record| record.lacks_data(self));
+        let is_accepted = records.clone().all(|record| record.loss == DataLoss::Accepted);
         let copies: BTreeSet<_> =
             records.flat_map(|record| record.unavailable_complete_replicas(self)).collect();
         let copies = copies.into_iter().collect();
         let wanted = self.cluster.as_ref().map_or(0, |cluster| cluster.config.replication_factor);
         let too_few_nodes = self.replication_factor_effective() < wanted;
         let counted = [
-            (lacking, HealthReason::DataMissing { partitions: lacking, copies }),
+            (lacking, HealthReason::DataMissing { partitions: lacking, copies, is_accepted }),
             (lossy, HealthReason::DataLossAccepted { partitions: lossy }),
             (leaderless, HealthReason::Leaderless { partitions: leaderless }),
             (blocked, HealthReason::BelowMinInSync { partitions: blocked }),

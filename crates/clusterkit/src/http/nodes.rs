@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use clusterkit_api::cluster::{Changed, DrainPlan, Node, NodePage, Remove, StopCheck, StopReason};
-use clusterkit_core::control::{Applied, Rejected};
+use clusterkit_core::control::{Applied, Command, Rejected, check_departure};
 use clusterkit_core::id::PartitionId;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -110,7 +110,9 @@ async fn drain(
     let permit = Arc::clone(&api.drain_plans).try_acquire_owned().map_err(|_| {
         Problem::new(code::TOO_BUSY, "too many drain plans are being calculated; try again later")
     })?;
-    let view = api.ck.shared().raft.get().ok_or_else(Problem::not_formed)?.view();
+    let raft = api.ck.shared().raft.get().ok_or_else(Problem::not_formed)?;
+    let (view, drain) = (raft.view(), Command::Drain { node: node.clone() });
+    check_departure(&view.state, &raft.voter_set(), &drain).map_err(ChangeError::from)?;
     let rehearsal = tokio::task::spawn_blocking(move || {
         // Held until the calculation is done, even if the client has disconnected.
         let _permit = permit;
@@ -127,7 +129,7 @@ async fn cancel_drain(State(api): State<Api>, NodeInPath(node): NodeInPath) -> J
 }
 
 async fn delete(State(api): State<Api>, NodeInPath(node): NodeInPath) -> JsonResult<Changed> {
-    changed(&api, api.ck.admin().remove(&node, false).await)
+    removed(api.ck.admin().remove(&node, false).await)
 }
 
 async fn remove(
@@ -139,7 +141,18 @@ async fn remove(
     if request.force {
         tracing::info!(target: AUDIT_LOG, %principal, action = format!("remove {node} by force"), "allowed");
     }
-    changed(&api, api.ck.admin().remove(&node, request.force).await)
+    removed(api.ck.admin().remove(&node, request.force).await)
+}
+
+/// Like [`changed`], but suggests no similar id, because a repeated removal would name a healthy node.
+fn removed(outcome: Result<Applied, ChangeError>) -> JsonResult<Changed> {
+    if let Err(ChangeError::Rejected(Rejected::UnknownNode { node })) = outcome {
+        let detail = format!(
+            "there is no node \"{node}\"; it may have been removed already, so check the list of nodes"
+        );
+        return Err(Problem::new(code::UNKNOWN_NODE, detail));
+    }
+    Ok(Json(outcome?.into()))
 }
 
 /// Converts the outcome of a change to a response.

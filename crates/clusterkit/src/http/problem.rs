@@ -221,8 +221,9 @@ impl From<ChangeError> for Problem {
         match error {
             ChangeError::Rejected(Rejected::UnknownPartition { partition }) => problem.partition(partition),
             ChangeError::Rejected(Rejected::WouldLoseData { partitions }) => {
-                let reasons =
-                    partitions.iter().map(|partition| format!("{partition} has no other complete copy"));
+                let reasons = partitions
+                    .iter()
+                    .map(|partition| format!("{partition} has no complete copy on another running node"));
                 problem.reasons(reasons)
             }
             _ => problem,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use clusterkit_core::control::{Action, Command, Controller, Registration, Rejected, VoterAction};
+use clusterkit_core::control::{Action, Command, Controller, Registration, VoterAction, check_departure};
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
@@ -95,7 +95,7 @@ pub(super) async fn run(
                 outcomes,
                 changing_voters: false,
                 has_handed_over: &mut has_handed_over,
-                removal: Arc::default(),
+                departure: Arc::default(),
             };
             term.run(&mut inbox).await;
             info!(target: LOG, term = leadership.term, "this node is no longer the controller");
@@ -132,8 +132,8 @@ struct ControllerTerm<'a> {
     changing_voters: bool,
     /// Passes [`Controller::has_handed_over`] from one term of this node to the next.
     has_handed_over: &'a mut bool,
-    /// Locked during the removal of a node, so that the check of the next removal sees its effect.
-    removal: Arc<tokio::sync::Mutex<()>>,
+    /// Locked during the command that drains or removes a node, so that the check of the next command sees its effect.
+    departure: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ControllerTerm<'_> {
@@ -411,11 +411,13 @@ impl ControllerTerm<'_> {
 
     fn write_request(&self, request: Command, reply: oneshot::Sender<ProposeResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
-        let removal =
-            matches!(request, Command::RemoveNode { .. }).then(|| Arc::clone(&self.removal).lock_owned());
+        let departure = matches!(request, Command::Drain { .. } | Command::RemoveNode { .. })
+            .then(|| Arc::clone(&self.departure).lock_owned());
         self.shared.spawn(async move {
-            let _turn = OptionFuture::from(removal).await;
-            let outcome = match check_removal(&raft, &request) {
+            let turn = OptionFuture::from(departure).await;
+            let checked =
+                turn.as_ref().map(|_| check_departure(&raft.view().state, &raft.voter_set(), &request));
+            let outcome = match checked.unwrap_or(Ok(())) {
                 Ok(()) => timed_propose(&shared, &raft, &[request]).await,
                 Err(rejected) => Ok(vec![Err(rejected)]),
             };
@@ -484,19 +486,6 @@ impl ControllerTerm<'_> {
             ControllerTaskResult::VoterStep
         });
     }
-}
-
-/// Refuses to remove a node whose vote is needed. The node would stop, and no entry could be committed any more.
-fn check_removal(raft: &RaftGroup, command: &Command) -> Result<(), Rejected> {
-    let Command::RemoveNode { node, .. } = command else { return Ok(()) };
-    let state = &raft.view().state;
-    let is_needed = |record: &Node| raft.voter_set().needs(record.store, &state.topology);
-    if state.topology.node(node).is_some_and(is_needed) {
-        // Other reasons come first, because waiting doesn't end them.
-        state.clone().apply(command)?;
-        return Err(Rejected::HoldsVote { node: node.clone() });
-    }
-    Ok(())
 }
 
 /// Probes the process at the address of a node, and checks whether it is the expected one.

@@ -75,6 +75,13 @@ fn warn_of_ignored(shared: &Shared, config: &ClusterConfig) {
              for the whole cluster, use PUT /v1/cluster/replication_factor"
         );
     }
+    if let Some(wanted) = shared.settings.min_in_sync.filter(|wanted| Some(*wanted) != config.min_in_sync) {
+        tracing::warn!(
+            target: "clusterkit::node", wanted, found = config.min_in_sync,
+            "min_in_sync of this node is ignored, because the cluster has formed; to change it for the whole cluster, \
+             use PUT /v1/cluster/min_in_sync"
+        );
+    }
 }
 
 /// Asks the controller if it is known, otherwise the other members.

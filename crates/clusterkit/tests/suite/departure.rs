@@ -92,6 +92,32 @@ async fn a_needed_voter_is_not_removed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_last_node_that_may_vote_is_not_drained() {
+    let mut cluster = Cluster::new();
+    cluster.launch([1, 2], |builder| builder.expect(2).replication_factor(1)).await;
+    cluster.until(1, "the voters are healthy", healthy_with(2)).await;
+    cluster.launch([3], |builder| builder.role(RaftRole::Learner)).await;
+    cluster.until(3, "all nodes are healthy", healthy_with(3)).await;
+    let (admin, nodes) = (|| cluster.node(3).admin(), [1, 2].map(id));
+    let drained = futures_util::future::join_all(nodes.iter().map(|node| admin().drain(node))).await;
+    let refusals: Vec<_> = drained.into_iter().filter_map(Result::err).collect();
+    assert!(matches!(refusals[..], [ChangeError::Rejected(Rejected::HoldsVote { .. })]), "{refusals:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_removal_does_not_lower_a_configured_minimum() {
+    let mut cluster = Cluster::new();
+    cluster.launch(1..=3, |builder| builder.expect(3).min_in_sync(3)).await;
+    cluster.until(1, "all nodes are healthy", healthy_with(3)).await;
+    cluster.kill(3).await;
+    cluster.until(1, "node 3 is dead", status(3, NodeStatus::Dead)).await;
+    let removed = cluster.node(1).admin().remove(&id(3), true).await;
+    assert!(matches!(removed, Err(ChangeError::Rejected(Rejected::BelowMinInSync { .. }))), "{removed:?}");
+    cluster.node(1).admin().set_min_in_sync(Some(2)).await.unwrap();
+    cluster.node(1).admin().remove(&id(3), true).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_needed_voter_is_not_removed_together_with_others() {
     let cluster = one_voter_down(5).await;
     let (admin, nodes) = (|| cluster.node(1).admin(), [3, 4, 5].map(id));

@@ -251,6 +251,19 @@ fn consent_to_a_loss_ends_when_a_complete_copy_comes_back() {
 }
 
 #[test]
+fn the_health_does_not_advise_accepting_a_loss_twice() {
+    let mut world = World::formed(2, 2, 1);
+    world.report(2, Liveness::Dead);
+    world.settle();
+    let advises =
+        |world: &World| world.state.topology.health(true).reasons[0].to_string().contains("data-loss accept");
+    assert!(advises(&world));
+    world.accept_losses();
+    world.settle();
+    assert!(!advises(&world));
+}
+
+#[test]
 fn an_accepted_loss_waits_for_a_complete_copy_that_is_starting() {
     for (liveness, loss) in [(Liveness::Alive, DataLoss::None), (Liveness::Dead, DataLoss::Suffered)] {
         let mut world = World::formed(2, 1, 2);
@@ -512,7 +525,7 @@ fn a_partition_that_loses_its_leader_while_it_is_copied_gets_another_copy() {
 }
 
 #[test]
-fn a_drain_names_the_node_that_a_partition_without_leader_waits_for() {
+fn a_drain_reports_that_a_partition_waits_for_its_complete_replica() {
     let mut world = World::formed(3, 1, 2);
     let holders: Vec<_> = (1..=3).filter(|number| world.record(0).holds(&node(*number))).collect();
     let complete = *holders.iter().find(|number| world.led_by(**number) == 1).unwrap();
@@ -526,5 +539,5 @@ fn a_drain_names_the_node_that_a_partition_without_leader_waits_for() {
     world.apply(&Command::Drain { node: node(behind) }).unwrap();
     world.settle();
     let hindrance = drain_blocker(&world.state, &BTreeSet::new(), &node(behind));
-    assert_eq!(hindrance, Some(DrainBlocker::Copies { partitions: 1, missing: vec![node(complete)] }));
+    assert_eq!(hindrance, Some(DrainBlocker::DataMissing { partitions: 1 }));
 }

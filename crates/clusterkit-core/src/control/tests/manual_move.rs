@@ -99,6 +99,21 @@ fn balancing_waits_for_the_exchange_of_a_manual_move() {
 }
 
 #[test]
+fn a_node_without_data_does_not_delay_balancing() {
+    let mut world = World::formed(2, 6, 1);
+    world.join(3);
+    let rebalance_delay = Duration::from_millis(10);
+    let config = ControllerConfig { rebalance_delay, ..ControllerConfig::default() };
+    let mut controller = Controller::new(config, node(1), world.state.clone(), Instant::ORIGIN);
+    let registration = Registration { holds_data: false, ..registration(4, 4) };
+    world.apply(&Command::RegisterNode { registration, replace: false }).unwrap();
+    controller.handle_state(Instant::ORIGIN + rebalance_delay / 2, world.state.clone());
+    assert_eq!(actions(&mut controller), []);
+    controller.handle_timeout(Instant::ORIGIN + rebalance_delay);
+    assert!(matches!(actions(&mut controller)[..], [Action::Propose { .. }]));
+}
+
+#[test]
 fn kept_partitions_are_not_given_in_exchange() {
     let mut world = World::formed(3, 6, 3);
     world.settle();

@@ -132,6 +132,44 @@ fn a_drain_that_would_leave_too_few_replicas_reports_the_nodes_that_are_down() {
 }
 
 #[test]
+fn a_drain_of_a_dead_node_reports_a_configured_minimum() {
+    let mut world = blocked_by_its_minimum();
+    world.apply(&Command::Drain { node: node(3) }).unwrap();
+    world.settle();
+    let blocker = |world: &World| drain_blocker(&world.state, &BTreeSet::new(), &node(3));
+    let reason = blocker(&world).unwrap().to_string();
+    assert!(reason.starts_with("`min_in_sync` requires its replicas of 16 partitions"), "{reason}");
+    world.join(4);
+    assert_eq!(blocker(&world), None);
+}
+
+#[test]
+fn a_drain_of_a_dead_node_with_the_only_replicas_does_not_ask_for_more_nodes() {
+    let mut world = World::formed(3, PARTITIONS, 1);
+    world.report(1, Liveness::Dead);
+    world.apply(&Command::Drain { node: node(1) }).unwrap();
+    world.settle();
+    let reason = hindrance_of(&world, 3).unwrap().to_string();
+    assert!(reason.contains("data-loss list") && !reason.contains("add a node"), "{reason}");
+}
+
+#[test]
+fn the_only_voter_is_drained_only_if_a_running_node_may_vote() {
+    let check = |world: &World| {
+        let voters = VoterSet { voters: [StoreId(1)].into(), ..VoterSet::default() };
+        check_departure(&world.state, &voters, &Command::Drain { node: node(1) })
+    };
+    let mut world = World::formed(2, PARTITIONS, 2);
+    assert_eq!(check(&world), Ok(()));
+    world.report(2, Liveness::Dead);
+    assert_eq!(check(&world), Err(Rejected::HoldsVote { node: node(1) }));
+    let registration =
+        Registration { boot: BootId(100), role: crate::topology::RaftRole::Learner, ..registration(1, 1) };
+    world.apply(&Command::RegisterNode { registration, replace: false }).unwrap();
+    assert_eq!(check(&world), Err(Rejected::HoldsVote { node: node(1) }));
+}
+
+#[test]
 fn a_drain_reports_that_all_other_nodes_are_draining_too() {
     let mut world = World::formed(4, PARTITIONS, 3);
     world.report(4, Liveness::Dead);
