@@ -438,8 +438,7 @@ async fn invalid_requests_get_a_helpful_error() {
     check(TestRequest::new("POST", "/v1/nodes/other/drain"), 404, "unknown_node", "other").await;
     check(TestRequest::new("POST", "/v1/nodes/other/drain?dry_run=true"), 404, "unknown_node", "other").await;
     check(TestRequest::new("POST", "/v1/nodes/other/cancel-drain"), 404, "unknown_node", "other").await;
-    check(TestRequest::new("DELETE", "/v1/nodes/node-2"), 404, "unknown_node", "did you mean `node-1`?")
-        .await;
+    check(TestRequest::new("DELETE", "/v1/nodes/node-2"), 404, "unknown_node", "removed already").await;
     check(TestRequest::get("/v1/partitions/8"), 404, "unknown_partition", "from 0 to 7").await;
     check(TestRequest::get("/v1/partitions/five"), 400, "invalid_value", "partition-5").await;
     check(TestRequest::get("/cluster/leader?partition=99"), 404, "unknown_partition", "partition-99").await;
