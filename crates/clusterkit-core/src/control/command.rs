@@ -571,6 +571,17 @@ pub enum Rejected {
         /// The node.
         node: NodeId,
     },
+    /// Without the node, fewer nodes would hold data than the configured `min_in_sync`. Decided by the controller, before the
+    /// command is written to the log.
+    #[error(
+        "{node} must keep holding data, because too few other nodes do for a `min_in_sync` of {min_in_sync}; first add a node, cancel another drain, or lower `min_in_sync`"
+    )]
+    TooFewDataNodes {
+        /// The node.
+        node: NodeId,
+        /// The configured minimum, limited to the replication factor.
+        min_in_sync: u32,
+    },
 }
 
 impl From<InvalidReason> for Rejected {

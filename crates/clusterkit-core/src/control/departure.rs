@@ -12,32 +12,50 @@ use crate::id::{NodeId, StoreId};
 use crate::text::counted;
 use crate::topology::{MembershipStage, Node, Partition, RaftRole};
 
-/// Checks a drain or a removal before the controller writes it to the log. Other commands always pass.
+/// Returns the node that `command` drains, removes, or registers as a node without data.
+#[must_use]
+pub fn departing_node(command: &Command) -> Option<&NodeId> {
+    match command {
+        Command::Drain { node } | Command::RemoveNode { node, .. } => Some(node),
+        Command::RegisterNode { registration, .. } if !registration.holds_data => Some(&registration.node),
+        _ => None,
+    }
+}
+
+/// Checks a command that has a [`departing_node`], before the controller writes it to the log. Other commands always pass.
 ///
 /// # Errors
 ///
-/// [`Rejected::HoldsVote`] if the control plane couldn't continue without the node, and [`Rejected::BelowMinInSync`] if a
-/// removal would lower a configured `min_in_sync`. If applying the command would fail too, that error is returned instead.
+/// [`Rejected::HoldsVote`] if the control plane couldn't continue without the node. [`Rejected::BelowMinInSync`] or
+/// [`Rejected::TooFewDataNodes`] if the command would lower a configured `min_in_sync`, at once or when replicas are dropped.
+/// If applying the command would fail too, that error is returned instead.
 pub fn check_departure(state: &ControlState, voters: &VoterSet, command: &Command) -> Result<(), Rejected> {
-    let (Command::Drain { node: id } | Command::RemoveNode { node: id, .. }) = command else { return Ok(()) };
     let topology = &state.topology;
-    let (Some(node), Some(cluster)) = (topology.node(id), &topology.cluster) else { return Ok(()) };
-    let is_removal = matches!(command, Command::RemoveNode { .. });
+    let node = departing_node(command).and_then(|id| topology.node(id));
+    let (Some(node), Some(cluster)) = (node, &topology.cluster) else { return Ok(()) };
+    let others = topology.nodes.values().filter(|other| other.id != node.id);
     let may_vote = |node: &Node| {
         node.role == RaftRole::Voter && node.stage == MembershipStage::Member && !node.liveness.is_down()
     };
     let votes = node.stage == MembershipStage::Member && voters.voters.contains(&node.store);
-    let is_last =
-        (votes || may_vote(node)) && !topology.nodes.values().any(|other| other.id != *id && may_vote(other));
+    let holds_vote = match command {
+        Command::Drain { .. } => (votes || may_vote(node)) && !others.clone().any(|other| may_vote(other)),
+        Command::RemoveNode { .. } => voters.needs(node.store, topology),
+        _ => false,
+    };
     let min_in_sync = cluster.config.min_in_sync.unwrap_or(0).min(cluster.config.replication_factor);
-    let short = topology.partitions.iter().find(|record| {
-        record.in_sync.contains(id) && record.in_sync.len() <= min_in_sync.min(record.min_in_sync) as usize
-    });
-    let holds_vote = if is_removal { voters.needs(node.store, topology) } else { is_last };
+    let needed = |record: &Partition| min_in_sync.min(record.min_in_sync) as usize;
+    let mut records = topology.partitions.iter();
+    let short = records
+        .clone()
+        .find(|record| record.in_sync.contains(&node.id) && record.in_sync.len() <= needed(record));
+    let data_node_count = others.filter(|other| other.is_placement_target()).count();
     let rejected = if holds_vote {
-        Rejected::HoldsVote { node: id.clone() }
-    } else if let Some(record) = short.filter(|_| is_removal) {
+        Rejected::HoldsVote { node: node.id.clone() }
+    } else if let (Command::RemoveNode { .. }, Some(record)) = (command, short) {
         Rejected::BelowMinInSync { partition: record.id, min_in_sync }
+    } else if node.is_placement_target() && records.any(|record| data_node_count < needed(record)) {
+        Rejected::TooFewDataNodes { node: node.id.clone(), min_in_sync }
     } else {
         return Ok(());
     };

@@ -27,7 +27,7 @@ pub use self::command::{
     Applied, Command, InSyncProposal, InvalidReason, LivenessChange, MemberStatus, Registration, Rejected,
 };
 pub use self::controller::{Action, Controller, ControllerConfig};
-pub use self::departure::{DrainBlocker, check_departure, drain_blocker};
+pub use self::departure::{DrainBlocker, check_departure, departing_node, drain_blocker};
 pub use self::form::{FirstTable, MemberIndex};
 pub use self::manual_move::manual_move;
 pub use self::reconcile::{Declined, ElectionStatuses, Limits, ReconcileInput, reconcile};

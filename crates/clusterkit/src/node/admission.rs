@@ -8,7 +8,7 @@ use clusterkit_core::control::{Applied, Command, Registration, Rejected};
 use clusterkit_core::topology::{Cluster, MembershipStage, Node, Topology};
 use clusterkit_wire::hello::Identity;
 
-use super::controller::timed_propose;
+use super::controller::{DepartureLock, checked_propose};
 use super::message::{Join, JoinRefusal, JoinResponse};
 use super::shared::Shared;
 use crate::coordinator::raft::RaftGroup;
@@ -19,7 +19,12 @@ use crate::transport::ProbeOutcome;
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Registers a node, or returns why it was refused.
-pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> JoinResponse {
+pub(super) async fn admit(
+    shared: &Shared,
+    raft: &RaftGroup,
+    departure: &DepartureLock,
+    join: Join,
+) -> JoinResponse {
     let topology = Arc::new(raft.view().state.topology.clone());
     let Some(cluster) = topology.cluster.clone() else { return JoinResponse::TryAgain };
     if let Some(refusal) = refusal(&cluster, &join) {
@@ -49,7 +54,7 @@ pub(super) async fn admit(shared: &Shared, raft: &RaftGroup, join: Join) -> Join
         return JoinResponse::Refused(JoinRefusal::Unreachable { addr: join.registration.node_addr });
     }
     let command = Command::RegisterNode { registration: join.registration, replace };
-    match timed_propose(shared, raft, &[command]).await.map(|mut outcomes| outcomes.pop()) {
+    match checked_propose(shared, raft, departure, command).await.map(|mut outcomes| outcomes.pop()) {
         Ok(Some(Ok(Applied::Registered { incarnation }))) => {
             JoinResponse::Joined { cluster: cluster.as_ref().clone(), incarnation }
         }

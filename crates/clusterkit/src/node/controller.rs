@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use clusterkit_core::control::{Action, Command, Controller, Registration, VoterAction, check_departure};
+use clusterkit_core::control::{
+    Action, Command, Controller, Registration, VoterAction, check_departure, departing_node,
+};
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Cluster, ClusterConfig, Node};
-use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, error, info, warn};
 
@@ -132,8 +133,7 @@ struct ControllerTerm<'a> {
     changing_voters: bool,
     /// Passes [`Controller::has_handed_over`] from one term of this node to the next.
     has_handed_over: &'a mut bool,
-    /// Locked during the command that drains or removes a node, so that the check of the next command sees its effect.
-    departure: Arc<tokio::sync::Mutex<()>>,
+    departure: Arc<DepartureLock>,
 }
 
 impl ControllerTerm<'_> {
@@ -411,16 +411,9 @@ impl ControllerTerm<'_> {
 
     fn write_request(&self, request: Command, reply: oneshot::Sender<ProposeResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
-        let departure = matches!(request, Command::Drain { .. } | Command::RemoveNode { .. })
-            .then(|| Arc::clone(&self.departure).lock_owned());
+        let departure = Arc::clone(&self.departure);
         self.shared.spawn(async move {
-            let turn = OptionFuture::from(departure).await;
-            let checked =
-                turn.as_ref().map(|_| check_departure(&raft.view().state, &raft.voter_set(), &request));
-            let outcome = match checked.unwrap_or(Ok(())) {
-                Ok(()) => timed_propose(&shared, &raft, &[request]).await,
-                Err(rejected) => Ok(vec![Err(rejected)]),
-            };
+            let outcome = checked_propose(&shared, &raft, &departure, request).await;
             let response = match outcome.map(|mut outcomes| outcomes.pop()) {
                 Ok(Some(outcome)) => ProposeResponse::Done(outcome),
                 Err(ProposeError::NotController) => ProposeResponse::NoController,
@@ -432,7 +425,9 @@ impl ControllerTerm<'_> {
 
     fn admit(&self, join: Join, reply: oneshot::Sender<JoinResponse>) {
         let (shared, raft) = (Arc::clone(self.shared), self.raft.clone());
-        self.shared.spawn(async move { drop(reply.send(admission::admit(&shared, &raft, join).await)) });
+        let departure = Arc::clone(&self.departure);
+        self.shared
+            .spawn(async move { drop(reply.send(admission::admit(&shared, &raft, &departure, join).await)) });
     }
 
     /// Moves the set of voters one step closer to the desired one.
@@ -508,7 +503,24 @@ async fn probe(shared: &Shared, node: &Node) -> ProbeOutcome {
     }
 }
 
-pub(super) async fn timed_propose(shared: &Shared, raft: &RaftGroup, commands: &[Command]) -> ProposeResult {
+/// Locked during a command that has a [`departing_node`], so that the check of the next such command sees its effect.
+pub(super) type DepartureLock = tokio::sync::Mutex<()>;
+
+/// Writes `command` to the log, unless [`check_departure`] refuses it.
+pub(super) async fn checked_propose(
+    shared: &Shared,
+    raft: &RaftGroup,
+    departure: &DepartureLock,
+    command: Command,
+) -> ProposeResult {
+    let _turn = if departing_node(&command).is_some() { Some(departure.lock().await) } else { None };
+    if let Err(rejected) = check_departure(&raft.view().state, &raft.voter_set(), &command) {
+        return Ok(vec![Err(rejected)]);
+    }
+    timed_propose(shared, raft, &[command]).await
+}
+
+async fn timed_propose(shared: &Shared, raft: &RaftGroup, commands: &[Command]) -> ProposeResult {
     let start = shared.now();
     let written = tokio::time::timeout(CONTROLLER_TIMEOUT, raft.propose(commands)).await;
     let outcome = written.unwrap_or(Err(ProposeError::OutcomeUnknown));

@@ -104,17 +104,50 @@ async fn the_last_node_that_may_vote_is_not_drained() {
     assert!(matches!(refusals[..], [ChangeError::Rejected(Rejected::HoldsVote { .. })]), "{refusals:?}");
 }
 
+async fn with_min_in_sync(replicas: u32) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.launch(1..=3, |builder| builder.expect(3).min_in_sync(replicas)).await;
+    cluster.until(1, "all nodes are healthy", healthy_with(3)).await;
+    cluster
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_forced_removal_does_not_lower_a_configured_minimum() {
-    let mut cluster = Cluster::new();
-    cluster.launch(1..=3, |builder| builder.expect(3).min_in_sync(3)).await;
-    cluster.until(1, "all nodes are healthy", healthy_with(3)).await;
+    let mut cluster = with_min_in_sync(3).await;
     cluster.kill(3).await;
     cluster.until(1, "node 3 is dead", status(3, NodeStatus::Dead)).await;
     let removed = cluster.node(1).admin().remove(&id(3), true).await;
     assert!(matches!(removed, Err(ChangeError::Rejected(Rejected::BelowMinInSync { .. }))), "{removed:?}");
     cluster.node(1).admin().set_min_in_sync(Some(2)).await.unwrap();
     cluster.node(1).admin().remove(&id(3), true).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_drains_do_not_lower_a_configured_minimum() {
+    let cluster = with_min_in_sync(2).await;
+    let (admin, nodes) = (|| cluster.node(1).admin(), [2, 3].map(id));
+    let drained = futures_util::future::join_all(nodes.iter().map(|node| admin().drain(node))).await;
+    let refusals: Vec<_> = drained.into_iter().filter_map(Result::err).collect();
+    assert!(
+        matches!(&refusals[..], [only] if only.to_string().contains("`min_in_sync` of 2")),
+        "{refusals:?}"
+    );
+    admin().set_min_in_sync(None).await.unwrap();
+    for node in &nodes {
+        admin().drain(node).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_without_data_does_not_lower_a_configured_minimum() {
+    let mut cluster = with_min_in_sync(3).await;
+    cluster.kill(3).await;
+    let started = async { cluster.builder(3).holds_data(false).start().await?.ready().await };
+    let refusal = within(started).await.unwrap_err().to_string();
+    assert!(refusal.contains("`min_in_sync` of 3"), "{refusal}");
+    settle().await;
+    cluster.launch([3], |builder| builder).await;
+    cluster.until(3, "all nodes are healthy again", healthy_with(3)).await;
 }
 
 #[tokio::test(start_paused = true)]
