@@ -214,9 +214,7 @@ impl<'a> Router<'a> {
                     return Err(last_error);
                 }
                 Attempt::Done(Err(_)) | Attempt::Retry(_) if last_error == WriteError::OutcomeUnknown => {}
-                Attempt::Done(Err(error @ WriteError::NotEnoughReplicas { .. }))
-                    if has_enough_live_replicas(node, &seen, record) =>
-                {
+                Attempt::Done(Err(error)) if lacks_only_live_replicas(&error, node, &seen, record) => {
                     pause = (2 * pause).min(STALL_PAUSE_MAX);
                     // An attempt without time for its response would end with an unknown outcome.
                     if deadline.since(self.shared.clock.now()) < 2 * pause {
@@ -732,11 +730,21 @@ impl Router<'_> {
     }
 }
 
-/// Returns true if enough replicas are known to be alive to commit a write. If the leader refuses a write all
-/// the same, followers are slow or still catching up, so it is worth waiting for them.
-fn has_enough_live_replicas(node: &ClusterKit, topology: &Topology, record: &Partition) -> bool {
+/// Returns true if the leader has refused a write for lack of replicas, although enough replicas are known to be alive.
+/// These followers are new, slow or still catching up, so it is worth waiting for them.
+fn lacks_only_live_replicas(
+    error: &WriteError,
+    node: &ClusterKit,
+    topology: &Topology,
+    record: &Partition,
+) -> bool {
+    let needed = match error {
+        WriteError::NotEnoughReplicas { .. } => record.min_in_sync as usize,
+        WriteError::NotAllReplicas => record.replicas.len(),
+        _ => return false,
+    };
     let live_count = record.holders().filter(|holder| topology.is_live(holder)).count();
-    live_count >= record.min_in_sync as usize && node.protocol().has_controller()
+    live_count >= needed && node.protocol().has_controller()
 }
 
 fn needs_leader(read: ReadConsistency) -> bool {

@@ -1,13 +1,13 @@
-//! Writes that can't be repeated, such as leases of jobs, while the leader changes.
+//! Writes while the leader or the replicas of their partition change.
 
 use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit_api::kv::Write;
-use clusterkit_data::WriteError;
+use clusterkit_data::{Ack, WriteError};
 use clusterkit_services::{RequestOptions, ServiceError};
 
-use super::{NODES, cluster, leader, put};
+use super::{Cluster, NODES, cluster, leader, put, start};
 
 #[test]
 fn a_planned_stop_leaves_no_forwarded_write_with_an_unknown_outcome() {
@@ -45,4 +45,27 @@ fn a_forwarded_write_does_not_wait_for_a_frozen_leader_until_its_deadline() {
     });
     assert_eq!(written, Some(Err(WriteError::OutcomeUnknown.into())));
     assert!(cluster.elapsed() - begun < Duration::from_secs(2));
+}
+
+#[test]
+fn a_write_to_all_replicas_waits_for_a_new_replica() {
+    let mut cluster =
+        Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(1).replication_factor(1)));
+    cluster.form(NODES);
+    put(&mut cluster, 1, "first");
+    let leader = leader(&cluster).unwrap();
+    for other in (1..=NODES).filter(|other| *other != leader) {
+        cluster.delay(other, leader, Duration::from_millis(50));
+    }
+    let _change =
+        cluster.spawn_on(leader, |node| async move { node.kit.admin().set_replication_factor(2).await });
+    let written = cluster.run_on(leader, |node| async move {
+        let mut topology = node.kit.watch();
+        while topology.changed().await.unwrap().partitions[0].replicas.len() < 2 {}
+        // The leader now knows the new replica, but hasn't heard from it.
+        tokio::time::sleep(Duration::from_millis(10)).await; // tidy: the clock is simulated
+        let options = RequestOptions { ack: Ack::All, ..RequestOptions::default() };
+        node.kv.write(Write::put("key", "value"), &options).await.map(drop)
+    });
+    assert_eq!(written, Some(Ok(())));
 }
