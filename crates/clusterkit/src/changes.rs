@@ -1,10 +1,21 @@
 //! Administrative changes of the cluster: nodes, number of replicas, and lost data.
 
+use std::time::Duration;
+
 use clusterkit_core::control::{Applied, Command, manual_move};
 use clusterkit_core::id::{NodeId, PartitionId};
+use clusterkit_core::topology::MembershipStage;
+use tokio::time::{sleep, timeout};
 
 use crate::error::ChangeError;
 use crate::handle::ClusterKit;
+use crate::transport::ProbeOutcome;
+
+/// How long a removal waits for the process of a drained node. Longer than the server's default `shutdown_delay`,
+/// and short enough for the clients' timeout of 10 s.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(6);
+/// Pause between two probes of that process.
+const EXIT_PROBE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Administrative changes of a cluster. Returned by [`ClusterKit::admin`].
 ///
@@ -26,8 +37,8 @@ impl Admin<'_> {
         self.ck.shared().change(Command::Drain { node: node.clone() }).await
     }
 
-    /// Cancels the drain of `node`. A node that has already left the cluster may join again, and does so
-    /// as soon as its process runs.
+    /// Cancels the drain of `node`. A node that has already left the cluster may join again, but a process
+    /// that has begun to end must be started again.
     ///
     /// # Errors
     ///
@@ -40,11 +51,31 @@ impl Admin<'_> {
     /// partition would lose its last complete replica, or fall below a configured `min_in_sync`.
     /// Never while the control plane needs the node's vote.
     ///
+    /// Without `force`, first waits up to 6 s for the process of another, drained node to end, because a removed
+    /// node can't forward the last requests of its clients.
+    ///
     /// # Errors
     ///
     /// See [`ChangeError`].
     pub async fn remove(self, node: &NodeId, force: bool) -> Result<Applied, ChangeError> {
+        if !force && node != self.ck.node_id() {
+            timeout(EXIT_TIMEOUT, self.wait_for_exit(node)).await.ok();
+        }
         self.ck.shared().change(Command::RemoveNode { node: node.clone(), force }).await
+    }
+
+    /// Waits while `node` has left the cluster, and the process that was drained still responds.
+    async fn wait_for_exit(self, node: &NodeId) {
+        let (shared, topology) = (self.ck.shared(), self.ck.topology());
+        let Some(node) = topology.node(node).filter(|node| node.stage == MembershipStage::Left) else {
+            return;
+        };
+        let patience = shared.settings.controller.detector.probe_timeout;
+        while let ProbeOutcome::Answered(found) = shared.transport().probe(&node.node_addr, patience).await
+            && (found.store, found.incarnation) == (node.store, node.incarnation)
+        {
+            sleep(EXIT_PROBE_PAUSE).await;
+        }
     }
 
     /// Moves the leadership of `partition` to `node`. If `node` has no replica of the partition, it gets one

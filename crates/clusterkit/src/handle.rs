@@ -164,8 +164,7 @@ impl ClusterKit {
     /// that another node requested.
     fn has_left(&self, refused: &ChangeError) -> bool {
         let unknown = Rejected::UnknownNode { node: self.node_id().clone() };
-        *refused == ChangeError::Rejected(unknown)
-            || matches!(*self.shared.stop_reason.borrow(), Some(StopReason::Left))
+        *refused == ChangeError::Rejected(unknown) || self.shared.has_left()
     }
 }
 

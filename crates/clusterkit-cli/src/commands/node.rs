@@ -29,7 +29,13 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
         cli::Node::Drain(options) => drain::run(options, admin, output).await,
         cli::Node::CancelDrain(NodeName { node }) => {
             let changed = admin.cancel_drain(node).await?;
-            print_change(output, node, &changed, "stays in the cluster", "was not draining")
+            print_change(
+                output,
+                node,
+                &changed,
+                "stays in the cluster; if it had already left, its process ends and must be started again",
+                "was not draining",
+            )
         }
         // The same request as to cancel a drain, for a node that has already left.
         cli::Node::Rejoin(NodeName { node }) => {
@@ -39,7 +45,7 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
         }
         cli::Node::Remove { node, force, yes: _ } => {
             let changed = admin.remove_node(node, *force).await?;
-            print_change(output, node, &changed, "is removed", "was already removed")
+            print(output, &changed, |_| format!("{node} is removed"))
         }
         cli::Node::StopCheck { node, wait } => {
             let node = match node {

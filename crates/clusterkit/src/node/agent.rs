@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use clusterkit_core::control::DrainBlocker;
 use clusterkit_core::handoff::{Report, ReportKind};
-use clusterkit_core::id::{PartitionId, TopologyVersion};
+use clusterkit_core::id::{Incarnation, PartitionId, TopologyVersion};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::Topology;
 use clusterkit_wire::hello::TrafficClass;
@@ -283,7 +283,13 @@ pub(super) fn heartbeat(shared: &Shared) -> Heartbeat {
 /// It only records when a majority last answered it.
 fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
     let Some(target) = heartbeat_target(shared, ticks) else { return shared.note_majority() };
-    let body = message::encode(&heartbeat(shared));
+    let mut beat = heartbeat(shared);
+    if shared.has_left() {
+        // The controller answers an old incarnation, but doesn't count it as alive. Otherwise a late cancellation
+        // of the drain would give a vote and replicas to a process that is ending.
+        beat.incarnation = Incarnation(0);
+    }
+    let body = message::encode(&beat);
     let timeout = shared.patience();
     let shared = Arc::clone(shared);
     let sent = shared.now();
@@ -434,7 +440,7 @@ pub(super) fn send_to_controller(shared: &Shared, kind: u8, body: &impl Serializ
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_core::id::{Epoch, Incarnation, NodeId};
+    use clusterkit_core::id::{Epoch, NodeId};
 
     use super::*;
 

@@ -566,6 +566,7 @@ impl Shared {
     pub(crate) fn note_run_status(&self, run_status: RunStatus) {
         let reason = match run_status {
             RunStatus::Known => return,
+            _ if self.has_left() => return,
             RunStatus::Left => StopReason::Left,
             // The record may be deleted before the node learns that it has left.
             RunStatus::Removed if self.was_drained.load(Ordering::Relaxed) => StopReason::Left,
@@ -573,6 +574,11 @@ impl Shared {
             RunStatus::Replaced => StopReason::Failed(StartError::Replaced),
         };
         self.stop_reason.send_replace(Some(reason));
+    }
+
+    /// Returns true if this run is ending because the node was drained.
+    pub(crate) fn has_left(&self) -> bool {
+        matches!(*self.stop_reason.borrow(), Some(StopReason::Left))
     }
 
     /// Returns the time without contact after which a node counts as dead.

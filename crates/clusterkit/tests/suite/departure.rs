@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use clusterkit::core::control::Rejected;
 use clusterkit::testing::{Cluster, SimDisk};
-use clusterkit::{Builder, ChangeError, ClusterKit, NodeStatus, RaftRole, Route, StartError, Topology};
+use clusterkit::{
+    Builder, ChangeError, ClusterKit, NodeStatus, RaftRole, Route, ServerGuard, StartError, Topology,
+};
 use tokio::sync::mpsc;
 
 use crate::harness::{healthy, healthy_with, id, leaders, replicas, status};
@@ -414,6 +416,51 @@ async fn a_node_whose_drain_was_cancelled_is_alive_for_the_next_controller() {
         cluster.launch([number], |builder| builder).await;
     }
     cluster.until(witness, "the node is alive", status(number, NodeStatus::Alive)).await;
+}
+
+/// Returns a cluster of two nodes. Node 2 has left, and serves its clients until the guard is dropped.
+async fn left_with_open_port() -> (Cluster, ServerGuard) {
+    let mut cluster = Cluster::new();
+    cluster.launch([1, 2], |builder| builder.expect(2).replication_factor(1)).await;
+    cluster.until(1, "healthy", healthy_with(2)).await;
+    let port = cluster.node(2).register_server();
+    cluster.node(1).admin().drain(&id(2)).await.unwrap();
+    within(port.stopping()).await;
+    (cluster, port)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_cancellation_gives_no_vote_or_replica_to_a_node_that_ends() {
+    let (mut cluster, port) = left_with_open_port().await;
+    cluster.node(1).admin().cancel_drain(&id(2)).await.unwrap();
+    let mut topology = cluster.node(1).watch();
+    let revived = async { while !topology.changed().await.unwrap().is_live(&id(2)) {} };
+    tokio::time::timeout(PATIENCE, revived).await.unwrap_err();
+    drop(port);
+    cluster.stop(2).await;
+    assert_eq!(replicas(&cluster.node(1).topology(), 2), 0);
+    keeps_majority(&cluster).await;
+    cluster.launch([2], |builder| builder).await;
+    cluster.until(1, "node 2 is back", healthy_with(2)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_waits_while_the_drained_node_serves_its_last_requests() {
+    let (cluster, port) = left_with_open_port().await;
+    let node = id(2);
+    let mut removal = Box::pin(cluster.node(1).admin().remove(&node, false));
+    tokio::time::timeout(Duration::from_secs(3), &mut removal).await.unwrap_err();
+    drop(port);
+    tokio::time::timeout(Duration::from_secs(1), removal).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drained_node_that_does_not_end_cannot_prevent_its_removal() {
+    for (force, seconds) in [(false, 7), (true, 1)] {
+        let (cluster, _port) = left_with_open_port().await;
+        let patience = Duration::from_secs(seconds);
+        tokio::time::timeout(patience, cluster.node(1).admin().remove(&id(2), force)).await.unwrap().unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
