@@ -367,7 +367,7 @@ fn describe(error: &Error) -> String {
             format!("the server at {node} doesn't use TLS; check the port, or use http:// in the URL")
         }
         _ if reason.contains("certificate") => format!(
-            "cannot verify {node}: {reason}; pass the certificate of `clusterkit ca show`, or of your own CA, with --ca, and use a name or address that the node advertises"
+            "cannot verify {node}: {reason}; pass the certificate of `clusterkit ca show` (run on a node's machine), or of your own CA, with --ca, and use a name or address that the node advertises"
         ),
         _ if matches!(error, Error::OutcomeUnknown { .. }) => format!(
             "the request to {node} has failed: {reason}; if it was a write, it may have taken effect, so check the result before you repeat it"

@@ -88,6 +88,7 @@ pub(crate) fn run(options: &Recover) -> Result {
             "{node} is the only node of the new cluster {cluster}. Start it, then start the others with empty data directories \
          and its address as a seed. If cluster_id is configured, change it to {cluster} first. \
          Keep their old directories: they may have the only copy of data that this node lacks. \
+         In a secure cluster, nodes on other machines need a join token; repeat revocations and CA rotations that this node has missed. \
          Versions and job ids can repeat, so restart all clients and follow \"After a data loss\" in docs/operations.md."
         )
     })

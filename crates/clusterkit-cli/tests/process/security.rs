@@ -85,6 +85,16 @@ fn only_the_owner_has_access_to_the_data_directory() {
 }
 
 #[test]
+fn a_node_warns_that_a_new_founding_token_does_not_replace_the_old_one() {
+    let mut cluster = SecureCluster::start(1);
+    cluster.nodes[0].terminate();
+    let new = finish(clusterkit(&["token", "create", "--founding"])).stdout;
+    fs::write(cluster.home.path().join("founding"), new).expect("a file");
+    let log = cluster.plans[0].start().wait_for("ignoring the");
+    assert!(log.contains("existing tokens stay valid"), "{log}");
+}
+
+#[test]
 fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
     let cluster = SecureCluster::start(1);
     let check = |name: &str, revoke: &[&str]| {

@@ -196,7 +196,7 @@ pub enum AccessRefusal {
     InvalidName,
     /// The join token is unknown, has expired, or was used by another node.
     #[error(
-        "the join token is unknown, expired or used up; create a new one with `clusterkit token create --join`"
+        "the join token is unknown, expired or used up, or was revoked, for example by a rotation of the CA; create a new one with `clusterkit token create --join`"
     )]
     JoinToken,
     /// Another authority was added in the meantime.

@@ -5,6 +5,7 @@
 //! other nodes and authenticate clients before the control plane runs.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,19 +17,19 @@ use clusterkit_core::access::{
 use clusterkit_core::control::{Applied, Command};
 use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::{MembershipStage, RaftRole};
-use futures_util::future::{join, join_all};
+use futures_util::future::{FutureExt as _, join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 
 use super::identity::DataDir;
 use super::message::{self, EnrolRequest, EnrolResponse, kind};
 use super::notes::StoredRecord;
-use super::shared::{CONTROLLER_TIMEOUT, Shared};
+use super::shared::{CONTROLLER_TIMEOUT, Shared, StopReason};
 use crate::coordinator::raft::RaftGroup;
 use crate::error::{BoxError, ChangeError, StartError, reason_of};
 use crate::security::{
-    AUDIT_LOG, CertificateError, JoinSecret, JoinToken, RELOAD_INTERVAL, Tls, ValidTokens, create_authority,
-    hash_token, log_denial, random_secret,
+    AUDIT_LOG, CertificateError, JoinSecret, JoinToken, KeyPin, RELOAD_INTERVAL, Tls, ValidTokens,
+    create_authority, hash_token, log_denial, random_secret,
 };
 use crate::transport::{self, CallError, NotSent, Target};
 
@@ -36,6 +37,8 @@ const LOG: &str = "clusterkit::security";
 pub(crate) const ACCESS_FILE: &str = "access";
 /// Pause between two attempts to enrol, to create the CA, or to get a response from another node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause before a node that has started without its join token presents the token again.
+const ENROL_PAUSE: Duration = Duration::from_secs(2);
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node keeps trying after a seed has refused its join token. The seed may not use a new CA yet.
@@ -63,6 +66,8 @@ pub(super) struct AccessTask {
     unsaved: bool,
     /// Version in the file at the start. The adopted version can be lower if it is of another cluster.
     version_at_start: u64,
+    /// True if the data directory belonged to a cluster at the start.
+    is_member: bool,
 }
 
 impl AccessTask {
@@ -88,38 +93,45 @@ impl AccessTask {
             adopted_at: 0,
             unsaved: false,
             version_at_start: access.version,
+            is_member: data_dir.identity().membership.is_some(),
         };
         task.adopt(access)?;
         Ok(Some(task))
     }
 
     /// Gets the CA from a seed, if the node has a join token for a CA that it doesn't know.
-    pub(super) async fn enrol(&mut self, is_member: bool) -> Result<(), StartError> {
-        let Some(token) = self.tls.options.join_token.clone() else { return Ok(()) };
-        let known = self.shared.access();
-        if known.authorities.iter().any(|authority| token.is_for(authority)) {
+    pub(super) async fn enrol(&mut self) -> Result<(), StartError> {
+        let Some(token) = token_for_unknown_authority(&self.shared) else { return Ok(()) };
+        let JoinSecret::Pin(pin) = token.secret else {
+            warn!(
+                target: LOG,
+                "ignoring the founding token, because the cluster has another CA; that CA and existing tokens stay valid, so \
+                 if you meant to replace them, check `clusterkit token list` and run `clusterkit ca rotate`"
+            );
             return Ok(());
-        }
+        };
         // A member may have an outdated token in its settings, which must not keep it from starting.
-        let is_needed = known.authorities.is_empty() && !is_member;
+        let is_needed = self.shared.access().authorities.is_empty() && !self.is_member;
         let patience = if is_needed { self.shared.settings.join_timeout } else { Duration::ZERO };
-        match ask_seeds(&self.shared, &token, patience).await {
-            Ok(access) => {
-                // Without a common CA, the token may be of another cluster. A member then keeps its file until it is ready.
-                let is_common =
-                    |own: &Authority| access.authorities.iter().any(|it| it.certificate == own.certificate);
-                self.unsaved = is_member && !known.authorities.iter().any(is_common);
-                if !self.unsaved {
-                    self.file.save(Arc::clone(&access)).await?;
-                }
-                Ok(self.adopt(access)?)
-            }
+        match ask_seeds(&self.shared, token, pin, patience).await {
+            Ok(access) => self.adopt_from_seed(access).await,
             Err(reason) if is_needed => Err(StartError::JoinToken { reason }),
             Err(reason) => {
-                warn!(target: LOG, reason, "ignoring the join token, which no seed has accepted");
+                warn!(target: LOG, reason, "no seed has accepted the join token; starting without it, and asking again until this node is ready");
                 Ok(())
             }
         }
+    }
+
+    async fn adopt_from_seed(&mut self, access: Arc<Access>) -> Result<(), StartError> {
+        // Without a common CA, the token may be of another cluster. A member then keeps its file until it is ready.
+        let is_common =
+            |own: &Authority| access.authorities.iter().any(|it| it.certificate == own.certificate);
+        self.unsaved = self.is_member && !self.shared.access().authorities.iter().any(is_common);
+        if !self.unsaved {
+            self.file.save(Arc::clone(&access)).await?;
+        }
+        Ok(self.adopt(access)?)
     }
 
     /// Follows the control plane once the node has one, renews certificates, and ends the requests of expired tokens.
@@ -128,6 +140,7 @@ impl AccessTask {
         let mut phase = shared.phase.subscribe();
         let work = async {
             let (mut logged, mut expired) = (None, Vec::new());
+            let mut enrolment = pin!(repeat_enrolment(&shared).fuse());
             loop {
                 let latest = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
                 let updated = self.update(latest.clone()).await;
@@ -145,6 +158,11 @@ impl AccessTask {
                 tokio::select! {
                     Some(()) = replaced(&shared, latest) => {}
                     Ok(()) = phase.changed() => {}
+                    Some(access) = &mut enrolment => {
+                        if let Err(error) = self.adopt_from_seed(access).await {
+                            shared.stop_reason.send_replace(Some(StopReason::Failed(error)));
+                        }
+                    }
                     () = sleep(pause) => {}
                 }
             }
@@ -347,13 +365,35 @@ async fn replaced(shared: &Shared, known: Option<Arc<Access>>) -> Option<()> {
     views.wait_for(|view| !Arc::ptr_eq(&view.state.access, &known)).await.ok().map(drop)
 }
 
+/// Returns the configured join token, unless this node already has the token's CA.
+fn token_for_unknown_authority(shared: &Shared) -> Option<&JoinToken> {
+    let token = shared.tls.as_ref()?.options.join_token.as_ref()?;
+    (!shared.access().authorities.iter().any(|authority| token.is_for(authority))).then_some(token)
+}
+
+/// Presents the join token until a seed accepts it. Seeds need a controller for that, which they may not have when this
+/// node starts. Returns `None` once the node doesn't need the token.
+async fn repeat_enrolment(shared: &Shared) -> Option<Arc<Access>> {
+    let needed = || token_for_unknown_authority(shared).filter(|_| !shared.is_ready());
+    loop {
+        needed()?;
+        sleep(ENROL_PAUSE).await;
+        let token = needed()?;
+        let JoinSecret::Pin(pin) = token.secret else { return None };
+        if let Ok(access) = ask_seeds(shared, token, pin, Duration::ZERO).await {
+            // Meanwhile, the control plane may have delivered a later version.
+            return needed().map(|_| access);
+        }
+    }
+}
+
 /// Sends the join token to the seeds in turn, until one accepts it. Returns what each seed has answered otherwise.
-async fn ask_seeds(shared: &Shared, token: &JoinToken, patience: Duration) -> Result<Arc<Access>, String> {
-    let JoinSecret::Pin(pin) = token.secret else {
-        return Err(
-            "the CA has been rotated, or the cluster was founded without this token; create a join token with `clusterkit token create --join`".to_owned()
-        );
-    };
+async fn ask_seeds(
+    shared: &Shared,
+    token: &JoinToken,
+    pin: KeyPin,
+    patience: Duration,
+) -> Result<Arc<Access>, String> {
     let request =
         EnrolRequest { token: token.reveal().to_owned(), node: shared.node.clone(), store: shared.store };
     let (request, mut deadline) = (message::encode(&request), Instant::now() + patience);

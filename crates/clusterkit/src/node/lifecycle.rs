@@ -275,7 +275,7 @@ async fn become_member(
     access: Option<AccessTask>,
 ) -> Result<RaftGroup, StartError> {
     if let Some(mut access) = access {
-        access.enrol(data_dir.identity().membership.is_some()).await?;
+        access.enrol().await?;
         spawn_vital(shared, access.run());
     }
     let membership = match data_dir.identity().membership.clone() {

@@ -37,7 +37,7 @@ pub(crate) use self::tls::{Authenticated, TLS_FIRST_BYTE, Tls};
 pub(crate) use self::token::new_token;
 pub use self::token::{InvalidJoinToken, JoinToken};
 pub(crate) use self::token::{JoinSecret, hash_token};
-pub(crate) use self::verifier::{key_pin, node_of};
+pub(crate) use self::verifier::{KeyPin, key_pin, node_of};
 
 /// Default lifetime of the certificate of a node.
 pub const CERTIFICATE_LIFETIME_DEFAULT: Duration = Duration::from_hours(30 * 24);

@@ -33,8 +33,7 @@ const NODE_SERVER_NAME: &str = "node.clusterkit.invalid";
 /// Size of the read buffer of a connection between nodes, in bytes. Without it, rustls makes a system call for every 4 KiB.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-const NO_CERTIFICATE: &str =
-    "this node has no certificate; start it with a token of `clusterkit token create --join`";
+const NO_CERTIFICATE: &str = "this node has no certificate; start it with a token of `clusterkit token create --join`, or, if the cluster ran with --insecure, start all nodes with the same founding token";
 const NODE_ADVICE: &str = "check its dates and the clock, that it is valid for servers and clients, that the file includes the \
                            intermediate certificates, and that the CA file has its CA";
 const PUBLIC_ADVICE: &str = "check its dates and the clock, and that it is valid for servers";

@@ -397,17 +397,42 @@ async fn a_grpc_health_check_does_not_wait_forever_for_its_body() {
     assert!(response.headers()["grpc-message"].to_str().unwrap().contains("arrive"), "{response:?}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_forced_rotation_shuts_out_a_node_until_it_has_a_new_token() {
+/// Returns a cluster whose CA was rotated while node 3 was down.
+async fn rotated_without_node_3() -> Secure {
     let mut cluster = Secure::found().await;
     assert_eq!(status_with_token(cluster.0.node(3), cluster.1.reveal()).await, StatusCode::OK);
     cluster.0.kill(3).await;
     cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
     assert_eq!(cluster.post("/v1/ca/rotate", json!({ "force": true })).await.0, StatusCode::OK);
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_rotation_shuts_out_a_node_until_it_has_a_new_token() {
+    let mut cluster = rotated_without_node_3().await;
     assert!(timeout(Duration::from_secs(5), cluster.start(3, None)).await.is_err());
     cluster.0.kill(3).await;
     let token = cluster.join_token("join").await;
     cluster.start(3, Some(&token)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shut_out_node_repeats_its_token_until_there_is_a_controller() {
+    let mut cluster = rotated_without_node_3().await;
+    let token = cluster.join_token("join").await;
+    cluster.0.kill(2).await;
+    assert!(timeout(Duration::from_secs(10), cluster.start(3, Some(&token))).await.is_err());
+    cluster.start(2, None).await.unwrap();
+    timeout(Duration::from_secs(30), cluster.0.ready(3)).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shut_out_node_restores_the_majority_with_the_access_file_of_a_member() {
+    let mut cluster = rotated_without_node_3().await;
+    cluster.0.kill(2).await;
+    let current = read_checked(cluster.0.disk(1), Path::new("/data/access")).unwrap().unwrap();
+    write_checked(cluster.0.disk(3), Path::new("/data/access"), &current).unwrap();
+    cluster.start(3, None).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
