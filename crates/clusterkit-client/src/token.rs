@@ -51,7 +51,7 @@ impl fmt::Display for Token {
 
 /// The text isn't a valid [`Token`]. Use the text that [`Token`]'s `Display` implementation returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid token; use partitions and offsets, as in 3:17,5:9")]
+#[error("invalid session token; use the text of an earlier token, as in 3:17,5:9")]
 pub struct InvalidToken;
 
 impl FromStr for Token {

@@ -75,7 +75,9 @@ pub enum LogError {
     #[error("the log has stopped because its disk failed")]
     Disk(#[from] DiskError),
     /// An earlier call failed. Nothing changed.
-    #[error("the log has stopped because an earlier operation failed")]
+    #[error(
+        "the log has stopped because an earlier operation failed; check the disk, then open the log again"
+    )]
     Poisoned,
 }
 
@@ -189,7 +191,9 @@ pub enum ReadError {
         end: u64,
     },
     /// An earlier call failed. Stop the node.
-    #[error("the log has stopped because an earlier operation failed")]
+    #[error(
+        "the log has stopped because an earlier operation failed; check the disk, then open the log again"
+    )]
     Poisoned,
     /// The record was damaged after the log was opened. Don't retry: remove the stream and copy the partition
     /// from another node, as for [`ReadError::Damaged`].

@@ -36,7 +36,9 @@ pub enum StateError {
     #[error("the entry is not in memory; use a view that reads from disk")]
     NotInMemory,
     /// An earlier call failed. Nothing changed. Stop the node.
-    #[error("the state store has stopped because an earlier operation failed")]
+    #[error(
+        "the state store has stopped because an earlier operation failed; check the disk, then open the store again"
+    )]
     Poisoned,
 }
 
