@@ -28,7 +28,7 @@ pub struct Admin<'a> {
 impl Admin<'_> {
     /// Drains `node`: moves everything it holds to other nodes, after which the node leaves the cluster.
     /// Returns once the drain is committed; the topology shows its progress. Idempotent.
-    /// Refused if fewer nodes would hold data than a configured `min_in_sync`.
+    /// Refused if the drain would lower a configured `min_in_sync` that is in effect.
     ///
     /// # Errors
     ///

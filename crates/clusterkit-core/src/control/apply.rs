@@ -361,8 +361,8 @@ impl ControlState {
         let record = self.node_mut(node)?;
         let before = core::mem::replace(&mut record.stage, MembershipStage::Member);
         if before == MembershipStage::Left {
-            // The node may still be running. Its next heartbeat makes it alive again; after `Stopped`,
-            // heartbeats would be ignored.
+            // The node may still be running. Unless it has begun to end, its next heartbeat makes it alive again;
+            // after `Stopped`, heartbeats would be ignored.
             record.liveness = Liveness::Dead;
         }
         Ok(if before == MembershipStage::Member { Applied::Unchanged } else { Applied::Changed })

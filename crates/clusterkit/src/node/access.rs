@@ -105,7 +105,7 @@ impl AccessTask {
         let JoinSecret::Pin(pin) = token.secret else {
             warn!(
                 target: LOG,
-                "ignoring the founding token, because the cluster has another CA; that CA and existing tokens stay valid, so \
+                "ignoring the founding token, because the cluster has another CA, which is normal after several rotations; that CA and existing tokens stay valid, so \
                  if you meant to replace them, check `clusterkit token list` and run `clusterkit ca rotate`"
             );
             return Ok(());
@@ -375,14 +375,20 @@ fn token_for_unknown_authority(shared: &Shared) -> Option<&JoinToken> {
 /// node starts. Returns `None` once the node doesn't need the token.
 async fn repeat_enrolment(shared: &Shared) -> Option<Arc<Access>> {
     let needed = || token_for_unknown_authority(shared).filter(|_| !shared.is_ready());
+    let mut logged = String::new();
     loop {
         needed()?;
         sleep(ENROL_PAUSE).await;
         let token = needed()?;
         let JoinSecret::Pin(pin) = token.secret else { return None };
-        if let Ok(access) = ask_seeds(shared, token, pin, Duration::ZERO).await {
+        match ask_seeds(shared, token, pin, Duration::ZERO).await {
             // Meanwhile, the control plane may have delivered a later version.
-            return needed().map(|_| access);
+            Ok(access) => return needed().map(|_| access),
+            Err(problems) if problems != logged => {
+                warn!(target: LOG, problems, "no seed has accepted the join token yet");
+                logged = problems;
+            }
+            Err(_) => {}
         }
     }
 }
@@ -466,6 +472,8 @@ impl Shared {
             checked = Err(AccessRefusal::JoinToken);
         }
         let used = match checked {
+            // The change could be committed after the node has given up, and use up its token.
+            Ok(()) if !self.has_controller() => return EnrolResponse::TryAgain,
             Ok(()) => self.change_access(AccessChange::UseJoinToken { hash, store, now }, None).await,
             Err(refusal) => Err(ChangeError::Rejected(refusal.into())),
         };
