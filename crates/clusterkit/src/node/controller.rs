@@ -513,7 +513,10 @@ pub(super) async fn checked_propose(
     departure: &DepartureLock,
     command: Command,
 ) -> ProposeResult {
-    let _turn = if departing_node(&command).is_some() { Some(departure.lock().await) } else { None };
+    if departing_node(&command).is_none() {
+        return timed_propose(shared, raft, &[command]).await;
+    }
+    let _turn = departure.lock().await;
     if let Err(rejected) = check_departure(&raft.view().state, &raft.voter_set(), &command) {
         return Ok(vec![Err(rejected)]);
     }
