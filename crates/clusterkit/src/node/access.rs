@@ -5,7 +5,6 @@
 //! other nodes and authenticate clients before the control plane runs.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,6 +38,8 @@ pub(crate) const ACCESS_FILE: &str = "access";
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before a node that has started without its join token presents the token again.
 const ENROL_PAUSE: Duration = Duration::from_secs(2);
+/// How long such a node presents its token at most.
+const ENROL_TIMEOUT: Duration = Duration::from_hours(24);
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node keeps trying after a seed has refused its join token. The seed may not use a new CA yet.
@@ -102,7 +103,7 @@ impl AccessTask {
     /// Gets the CA from a seed, if the node has a join token for a CA that it doesn't know.
     pub(super) async fn enrol(&mut self) -> Result<(), StartError> {
         let Some(token) = token_for_unknown_authority(&self.shared) else { return Ok(()) };
-        let JoinSecret::Pin(pin) = token.secret else {
+        let JoinSecret::Pin { pin, generation } = token.secret else {
             warn!(
                 target: LOG,
                 "ignoring the founding token, because the cluster has another CA, which is normal after several rotations; that CA and existing tokens stay valid, so \
@@ -110,6 +111,9 @@ impl AccessTask {
             );
             return Ok(());
         };
+        if self.is_member && !may_trust_seeds(&self.shared, generation) {
+            return Ok(());
+        }
         // A member may have an outdated token in its settings, which must not keep it from starting.
         let is_needed = self.shared.access().authorities.is_empty() && !self.is_member;
         let patience = if is_needed { self.shared.settings.join_timeout } else { Duration::ZERO };
@@ -140,7 +144,8 @@ impl AccessTask {
         let mut phase = shared.phase.subscribe();
         let work = async {
             let (mut logged, mut expired) = (None, Vec::new());
-            let mut enrolment = pin!(repeat_enrolment(&shared).fuse());
+            let mut enrolment =
+                Box::pin(timeout(ENROL_TIMEOUT, repeat_enrolment(&shared, self.is_member)).fuse());
             loop {
                 let latest = shared.raft.get().map(|raft| Arc::clone(&raft.view().state.access));
                 let updated = self.update(latest.clone()).await;
@@ -158,7 +163,7 @@ impl AccessTask {
                 tokio::select! {
                     Some(()) = replaced(&shared, latest) => {}
                     Ok(()) = phase.changed() => {}
-                    Some(access) = &mut enrolment => {
+                    Ok(Some(access)) = &mut enrolment => {
                         if let Err(error) = self.adopt_from_seed(access).await {
                             shared.stop_reason.send_replace(Some(StopReason::Failed(error)));
                         }
@@ -371,16 +376,29 @@ fn token_for_unknown_authority(shared: &Shared) -> Option<&JoinToken> {
     (!shared.access().authorities.iter().any(|authority| token.is_for(authority))).then_some(token)
 }
 
+/// Returns true if a member may take its CAs from a seed that has the key of an unknown CA of this `generation`.
+/// The cluster forgets its oldest CAs, whose keys may have been stolen.
+fn may_trust_seeds(shared: &Shared, generation: u64) -> bool {
+    match shared.access().authorities.first() {
+        Some(oldest) => generation >= oldest.generation,
+        // The file may be lost. Only the log shows whether this member ever had a CA.
+        None => shared.logged_access.get().is_some_and(|logged| logged.authorities.is_empty()),
+    }
+}
+
 /// Presents the join token until a seed accepts it. Seeds need a controller for that, which they may not have when this
 /// node starts. Returns `None` once the node doesn't need the token.
-async fn repeat_enrolment(shared: &Shared) -> Option<Arc<Access>> {
+async fn repeat_enrolment(shared: &Shared, is_member: bool) -> Option<Arc<Access>> {
     let needed = || token_for_unknown_authority(shared).filter(|_| !shared.is_ready());
     let mut logged = String::new();
     loop {
         needed()?;
         sleep(ENROL_PAUSE).await;
         let token = needed()?;
-        let JoinSecret::Pin(pin) = token.secret else { return None };
+        let JoinSecret::Pin { pin, generation } = token.secret else { return None };
+        if is_member && !may_trust_seeds(shared, generation) {
+            continue;
+        }
         match ask_seeds(shared, token, pin, Duration::ZERO).await {
             // Meanwhile, the control plane may have delivered a later version.
             Ok(access) => return needed().map(|_| access),

@@ -3,7 +3,7 @@
 //! | prefix | kind | content |
 //! | --- | --- | --- |
 //! | `ck_` | token of a user | 256 random bits |
-//! | `ckj_` | join token | 256 random bits, and the hash of the CA's public key |
+//! | `ckj_` | join token | 256 random bits, the hash of the CA's public key, and the CA's generation |
 //! | `ckf_` | founding token | the first CA of a cluster, with its private key |
 
 use std::fmt;
@@ -37,8 +37,8 @@ pub struct JoinToken {
 /// The contents of a join token.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum JoinSecret {
-    /// The node sends the token to a member, whose certificate must lead to the CA with this key.
-    Pin(KeyPin),
+    /// The node sends the token to a member, whose certificate must lead to the CA with the key `pin`.
+    Pin { pin: KeyPin, generation: u64 },
     /// The node has the CA already.
     Authority(Authority),
 }
@@ -74,7 +74,7 @@ impl JoinToken {
     pub fn authority_pem(&self) -> Option<String> {
         match &self.secret {
             JoinSecret::Authority(authority) => Some(pem(&authority.certificate)),
-            JoinSecret::Pin(_) => None,
+            JoinSecret::Pin { .. } => None,
         }
     }
 
@@ -82,7 +82,7 @@ impl JoinToken {
     pub(crate) fn is_for(&self, authority: &Authority) -> bool {
         match &self.secret {
             JoinSecret::Authority(own) => own.certificate == authority.certificate,
-            JoinSecret::Pin(pin) => key_pin(&authority.certificate) == Some(*pin),
+            JoinSecret::Pin { pin, .. } => key_pin(&authority.certificate) == Some(*pin),
         }
     }
 }
@@ -93,7 +93,13 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<Self, InvalidJoinToken> {
         let text = text.trim();
         let bytes = |prefix| URL_SAFE_NO_PAD.decode(text.strip_prefix(prefix)?).ok();
-        let pin = || bytes(JOIN_PREFIX)?.get(SECRET_BYTES..)?.try_into().ok().map(JoinSecret::Pin);
+        let pin = || {
+            let bytes = bytes(JOIN_PREFIX)?;
+            let (&pin, rest) = bytes.get(SECRET_BYTES..)?.split_first_chunk()?;
+            // Tokens of earlier versions have no generation.
+            let generation = if rest.is_empty() { 1 } else { u64::from_be_bytes(rest.try_into().ok()?) };
+            Some(JoinSecret::Pin { pin, generation })
+        };
         let authority = || {
             let decoded = versioned::decode(&bytes(FOUNDING_PREFIX)?, FOUNDING_VERSION..=FOUNDING_VERSION);
             decoded.ok().map(JoinSecret::Authority)
@@ -114,6 +120,7 @@ pub(crate) fn new_token(joins: Option<&Authority>) -> Result<String, super::Cert
     let mut bytes = super::random_secret()?.0;
     let Some(authority) = joins else { return Ok(format!("ck_{}", URL_SAFE_NO_PAD.encode(bytes))) };
     bytes.extend(key_pin(&authority.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?);
+    bytes.extend(authority.generation.to_be_bytes());
     Ok(format!("{JOIN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
 }
 
@@ -132,6 +139,12 @@ mod tests {
         let token = JoinToken::founding().unwrap();
         assert_eq!(format!(" {}\n", token.reveal()).parse(), Ok(token.clone()));
         assert_eq!(format!("{token:?}"), "JoinToken(..)");
+    }
+
+    #[test]
+    fn a_join_token_without_a_generation_is_of_the_first_ca() {
+        let token: JoinToken = format!("ckj_{}", "A".repeat(86)).parse().unwrap();
+        assert!(matches!(token.secret, JoinSecret::Pin { generation: 1, .. }));
     }
 
     #[test]

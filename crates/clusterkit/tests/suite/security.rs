@@ -17,6 +17,7 @@ use clusterkit::recovery::Recovery;
 use clusterkit::security::{CertificateFiles, JoinToken, Security};
 use clusterkit::testing::{Cluster, PATIENCE, SimDisk};
 use clusterkit::{Builder, ClusterKit, ControllerConfig, StartError};
+use clusterkit_core::limits::AUTHORITIES_MAX;
 use clusterkit_core::time::Instant;
 use clusterkit_storage::checked::{read_checked, write_checked};
 use futures_util::future::join_all;
@@ -424,6 +425,65 @@ async fn a_shut_out_node_repeats_its_token_until_there_is_a_controller() {
     assert!(timeout(Duration::from_secs(10), cluster.start(3, Some(&token))).await.is_err());
     cluster.start(2, None).await.unwrap();
     timeout(Duration::from_secs(30), cluster.0.ready(3)).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_use_token_is_not_used_up_while_there_is_no_controller() {
+    let mut cluster = rotated_without_node_3().await;
+    let token = cluster.join_token("join_once").await;
+    cluster.0.kill(2).await;
+    sleep(Duration::from_secs(4)).await; // tidy: the clock is paused
+    assert!(timeout(Duration::from_millis(200), cluster.start(3, Some(&token))).await.is_err());
+    cluster.0.kill(3).await;
+    cluster.start(2, None).await.unwrap();
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    timeout(Duration::from_secs(30), cluster.start(3, Some(&token))).await.unwrap().unwrap();
+}
+
+/// Restarts node 4 with its old join token, and with a seed that runs on the stolen disk of node 3.
+async fn check_stolen_disk_is_not_trusted(rotations: usize, damage: impl Fn(&SimDisk)) {
+    let (mut cluster, stolen, revoke) = with_token().await;
+    let (_, created) = cluster.post("/v1/tokens", json!({ "kind": "join" })).await;
+    let old: JoinToken = created["token"].as_str().unwrap().parse().unwrap();
+    cluster.start(4, Some(&old)).await.unwrap();
+    cluster.0.kill(3).await;
+    cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
+    assert_eq!(final_status(cluster.0.node(1), &revoke, cluster.1.reveal()).await, StatusCode::OK);
+    for _ in 0..rotations {
+        assert_eq!(cluster.post("/v1/ca/rotate", json!({ "force": true })).await.0, StatusCode::OK);
+    }
+    sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
+    cluster.0.kill(4).await;
+    damage(cluster.0.disk(4));
+
+    cluster.0.net().partition(&[&["node-1", "node-2"], &["node-3", "node-4"]]);
+    let disk = Arc::new(cluster.0.disk(3).clone());
+    Recovery::open_on(disk, Path::new("/data")).unwrap().start_new_cluster().unwrap();
+    cluster.start(3, None).await.unwrap();
+    cluster.0.launch([4], |builder| secure(builder, Some(&old)).seeds(["node-3:7000"])).await;
+    check_revoked(&cluster, 4, &stolen, 5_000).await;
+    cluster.0.kill(3).await;
+    cluster.0.net().heal();
+    timeout(PATIENCE, cluster.0.ready(4)).await.expect("the node has kept its CA").unwrap();
+
+    // The token of a later CA still works.
+    cluster.0.kill(4).await;
+    damage(cluster.0.disk(4));
+    cluster.0.until(1, "node 4 is dead", |topology| !topology.is_live(&"node-4".parse().unwrap())).await;
+    assert_eq!(cluster.post("/v1/ca/rotate", json!({ "force": true })).await.0, StatusCode::OK);
+    let new = cluster.join_token("join").await;
+    timeout(PATIENCE, cluster.start(4, Some(&new))).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_ignores_the_join_token_of_a_ca_that_it_has_forgotten() {
+    check_stolen_disk_is_not_trusted(AUTHORITIES_MAX, |_| {}).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_lost_its_access_file_ignores_the_join_token_of_a_retired_ca() {
+    check_stolen_disk_is_not_trusted(1, |disk| disk.flip_bit(Path::new("/data/access"), 30, 0).unwrap())
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
