@@ -436,6 +436,26 @@ fn a_handover_refuses_writes_until_a_higher_version_is_known() {
     );
 }
 
+/// Right after the change of leader, the replica may be removed, or its process may end.
+#[test]
+fn a_leader_answers_its_writes_before_it_steps_down() {
+    let check = |leave: fn(&mut TestCluster)| {
+        let mut lab = TestCluster::led_by("a", &["a", "b"]);
+        lab.settle();
+        lab.hold_states("a");
+        let writes = [Ack::InSync, Ack::All].map(|ack| lab.write("a", "x", ack));
+        leave(&mut lab);
+        lab.settle();
+        assert!(lab.control_requests().is_empty());
+        lab.release_states("a");
+        lab.settle();
+        assert!(writes.iter().all(|write| lab.is_done(write)));
+        assert_eq!(lab.control_requests().len(), 1);
+    };
+    check(|lab| lab.record(|record| record.transfer_target = Some(node("b"))));
+    check(|lab| lab.resign("a"));
+}
+
 /// Otherwise a client would not learn the result of its write in a planned change of leader.
 #[test]
 fn committed_writes_are_acknowledged_after_a_change_of_leader() {
@@ -445,10 +465,10 @@ fn committed_writes_are_acknowledged_after_a_change_of_leader() {
         lab.hold_states("a");
         let write = lab.write("a", "x", Ack::InSync);
         leave(&mut lab);
-        lab.settle();
+        lab.pass(600);
         assert!(
             lab.control_requests().iter().all(is_expected) && !lab.control_requests().is_empty(),
-            "the request is sent without waiting for the state machine"
+            "the wait for the state machine is limited"
         );
         lab.elect("b", "a");
         lab.settle();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clusterkit::PartitionId;
 use clusterkit_api::kv::Write;
-use clusterkit_data::{Ack, WriteError};
+use clusterkit_data::{Ack, WriteError, WriteOptions};
 use clusterkit_services::{RequestOptions, ServiceError};
 
 use super::{Cluster, NODES, cluster, leader, put, start};
@@ -28,6 +28,33 @@ fn a_planned_stop_leaves_no_forwarded_write_with_an_unknown_outcome() {
         Ok::<_, ServiceError>(())
     });
     assert_eq!(written, Some(Ok(())));
+}
+
+#[test]
+fn a_move_away_from_a_slow_leader_leaves_no_write_with_an_unknown_outcome() {
+    let mut cluster =
+        Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(1).replication_factor(1)));
+    cluster.form(NODES);
+    put(&mut cluster, 1, "first");
+    for sync_ms in [20, 50, 100, 150].into_iter().flat_map(|sync_ms| [sync_ms; 3]) {
+        let old = leader(&cluster).unwrap();
+        let new = old % NODES + 1;
+        cluster.set_sync_time(old, Duration::from_millis(sync_ms));
+        let written = cluster.run_on(new, |node| async move {
+            let options = RequestOptions { repeat: false, ..RequestOptions::default() };
+            let (epoch, plain) = (node.data.epoch(PartitionId(0)), WriteOptions::default());
+            node.kit.admin().move_partition(PartitionId(0), node.kit.node_id(), &[]).await.unwrap();
+            while node.data.epoch(PartitionId(0)) == epoch {
+                // Applying a new session waits for the disk, and so delays the write after it.
+                let session = node.data.open_session(PartitionId(0), &plain);
+                tokio::join!(session, node.kv.write(Write::put("key", "value"), &options)).1?;
+            }
+            Ok::<_, ServiceError>(())
+        });
+        assert_eq!(written, Some(Ok(())), "{sync_ms} ms");
+        cluster.set_sync_time(old, Duration::ZERO);
+        cluster.run_for(Duration::from_secs(3));
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ pub(crate) enum StepDown {
     /// The leader doesn't give up its leadership.
     #[default]
     None,
-    /// The leader should resign as soon as possible. It refuses new writes and first commits the accepted
+    /// The leader should resign as soon as possible. It refuses new writes and first answers the accepted
     /// ones.
     Leaving { since: Instant },
     /// The leader resigned, but no other replica could take over. It accepts writes until it resigns again.
@@ -85,10 +85,7 @@ impl Replica {
         match leader.step_down {
             // If the proposal took effect, the resignation would refer to an outdated version.
             StepDown::Leaving { .. } if leader.proposal.is_some() => {}
-            // Pending writes may still be committed within a short time. Otherwise the clients would not learn
-            // whether their writes took effect.
-            StepDown::Leaving { since }
-                if self.commit < self.log.end && cx.now.since(since) < cx.config.drain_max => {}
+            StepDown::Leaving { since } if self.awaits_writes(cx, leader, since) => {}
             StepDown::Leaving { .. } => self.send_resignation(cx),
             StepDown::LeavingLater { until } if until <= cx.now => {
                 self.set_step_down(StepDown::Leaving { since: cx.now });
@@ -104,6 +101,13 @@ impl Replica {
             StepDown::Resigned { .. } => self.send_resignation(cx),
             StepDown::None | StepDown::Draining { .. } | StepDown::Paused { .. } => self.hand_over(cx),
         }
+    }
+
+    /// Returns true while a leader that has refused writes from `since` on waits to answer the earlier ones. After the
+    /// change of leader, the replica may be removed or its process may end, which leaves their outcome unknown.
+    fn awaits_writes(&self, cx: &Context<'_>, leader: &Leader, since: Instant) -> bool {
+        let is_pending = self.commit < self.log.end || self.applied < leader.writes_end;
+        is_pending && cx.now.since(since) < cx.config.drain_max
     }
 
     fn set_step_down(&mut self, step_down: StepDown) {
@@ -144,6 +148,7 @@ impl Replica {
         let has_all = self.commit == end && progress.is_attached && progress.matched == end;
         match leader.step_down {
             StepDown::Paused { until } if cx.now < until => {}
+            StepDown::Draining { since } if self.awaits_writes(cx, leader, since) => {}
             StepDown::Draining { .. } if has_all => self.request_handoff(cx),
             StepDown::Draining { since } if cx.now.since(since) >= cx.config.drain_max => {
                 self.set_step_down(StepDown::Paused { until: cx.now + cx.config.drain_pause });
