@@ -17,6 +17,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause between two probes of that process.
 const EXIT_PROBE_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a removal waits until the node has lost a vote that is needed. Enough for a handover and an election.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Administrative changes of a cluster. Returned by [`ClusterKit::admin`].
 ///
 /// Any node can make them: the request is forwarded to the controller.
@@ -52,16 +55,32 @@ impl Admin<'_> {
     /// Never while the control plane needs the node's vote.
     ///
     /// Without `force`, first waits up to 6 s for the process of another, drained node to end, because a removed
-    /// node can't forward the last requests of its clients.
+    /// node can't forward the last requests of its clients. If the other voters can't elect a controller on their own,
+    /// as with two voters, returns only when the node has lost its vote.
     ///
     /// # Errors
     ///
-    /// See [`ChangeError`].
+    /// [`ChangeError::UnderWay`] if the node is removed, but still has such a vote after 3 s; keep the node running.
+    /// For other errors, see [`ChangeError`].
     pub async fn remove(self, node: &NodeId, force: bool) -> Result<Applied, ChangeError> {
         if !force && node != self.ck.node_id() {
             timeout(EXIT_TIMEOUT, self.wait_for_exit(node)).await.ok();
         }
-        self.ck.shared().change(Command::RemoveNode { node: node.clone(), force }).await
+        let (shared, topology) = (self.ck.shared(), self.ck.topology());
+        let applied = shared.change(Command::RemoveNode { node: node.clone(), force }).await?;
+        if let (Some(raft), Some(node)) = (shared.raft.get(), topology.node(node))
+            && raft.voter_set().elects_only_with(node.store, &topology)
+        {
+            let mut views = raft.views.clone();
+            let has_lost_vote = views.wait_for(|view| {
+                view.state.topology.node_of_store(node.store).is_none() && !view.voters.contains(&node.store)
+            });
+            // A node that removes itself stops without receiving the new voters.
+            if timeout(VOTE_TIMEOUT, shared.stop.run_until_cancelled(has_lost_vote)).await.is_err() {
+                return Err(ChangeError::UnderWay { seconds: VOTE_TIMEOUT.as_secs() });
+            }
+        }
+        Ok(applied)
     }
 
     /// Waits while `node` has left the cluster, and the process that was drained still responds.

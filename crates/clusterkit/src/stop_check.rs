@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clusterkit_core::handoff::Stage;
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::text::counted;
-use clusterkit_core::topology::{Liveness, MembershipStage, Partition, Topology};
+use clusterkit_core::topology::{Liveness, MembershipStage, Partition, RaftRole, Topology};
 
 use crate::changes::Admin;
 
@@ -97,8 +97,11 @@ fn obstacles(topology: &Topology, voters: &BTreeSet<NodeId>, node: &NodeId) -> O
     };
     let mut found = Vec::new();
     let alive = voters.iter().filter(|voter| *voter != node && is_heard(topology, voter)).count();
-    if alive < voters.len() / 2 + 1 {
-        found.push(StopObstacle::ControlPlane { voters: voters.len(), alive });
+    // A second node that may vote can be promoted at any moment, and is needed from then on.
+    let is_second = voters.len() == 1 && alive == 1 && is_running && stopping.role == RaftRole::Voter;
+    let voters = voters.len() + usize::from(is_second);
+    if alive < voters / 2 + 1 {
+        found.push(StopObstacle::ControlPlane { voters, alive });
     }
     let mut check = |obstacle: fn(_) -> StopObstacle, is_affected: &dyn Fn(&Partition) -> bool| {
         let held = topology.partitions.iter().filter(|record| is_running && record.holds(node));
@@ -185,6 +188,12 @@ mod tests {
         let state = cluster(3, 4, 3);
         let found = obstacles(&state.topology, &voters(3), &id("n1")).expect("a node");
         assert_eq!(found, []);
+    }
+
+    #[test]
+    fn a_node_that_will_become_the_second_voter_may_not_stop() {
+        let found = obstacles(&cluster(2, 4, 2).topology, &voters(1), &id("n2")).expect("a node");
+        assert_eq!(found.first(), Some(&StopObstacle::ControlPlane { voters: 2, alive: 1 }));
     }
 
     #[test]

@@ -81,7 +81,9 @@ fn plan(node: &str, plan: &DrainPlan) -> String {
 fn result(node: &str, has_left: bool, waits_for: Option<&str>) -> String {
     match (has_left, waits_for) {
         (true, None) => format!("{node} has left the cluster; its process ends by itself"),
-        (true, Some(reason)) => format!("{node} has left the cluster; its process ends later: {reason}"),
+        (true, Some(reason)) => {
+            format!("{node} has left the cluster; keep its process running until it ends by itself: {reason}")
+        }
         (false, None) => format!("{node} stays in the cluster; its drain was cancelled"),
         (false, Some(reason)) => format!(
             "{node} cannot leave: {reason}. The drain continues as soon as this is resolved; `clusterkit node cancel-drain {node}` cancels it"
@@ -117,14 +119,18 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                 witnesses.extend(others.map(|other| first.at(&other.public_addr)).take(WITNESSES_MAX));
                 let node = status.nodes.iter().find(|node| node.id == drained);
                 let waits_for = node.and_then(|node| node.waits_for.clone());
+                let state = node.map(|node| node.status.as_str());
+                // Either the node loses its vote in a moment, or the failure of another voter is about to be noticed.
+                let still_votes = waits_for.is_none()
+                    && node.is_some_and(|node| node.status == "left" && node.raft == "voter");
+                let waits_for = waits_for.or_else(|| still_votes.then(|| "it still has a vote".to_owned()));
                 if obstacle.0 != waits_for {
                     obstacle = (waits_for.clone(), heard);
                 }
                 if waits_for.is_some() && obstacle.1.elapsed() >= OBSTACLE_TIMEOUT {
-                    return Ok((false, waits_for));
+                    return Ok((still_votes, waits_for));
                 }
-                let state = node.map(|node| node.status.as_str());
-                if (!status.ready || lags(&status)) && state != Some("left") {
+                if still_votes || (!status.ready || lags(&status)) && state != Some("left") {
                     witnesses.rotate_left(1);
                 } else if let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed()) {
                     return Ok((has_left, waits_for));

@@ -137,13 +137,19 @@ fn zone_warning(status: &Status) -> Option<String> {
     })
 }
 
-/// Lists the drained nodes that cannot leave the cluster.
+/// Lists the drained nodes that cannot leave the cluster, and the removed nodes that still vote.
 fn obstacles(status: &Status) -> String {
     let lines = status.nodes.iter().filter_map(|node| {
         let waits_for = node.waits_for.as_ref()?;
         Some(format!("\n{} was drained and cannot leave: {waits_for}\n", node.id))
     });
-    lines.collect()
+    // A starting node knows the voters before it knows any member.
+    let is_unlisted =
+        |id: &&String| !status.nodes.is_empty() && status.nodes.iter().all(|node| node.id != **id);
+    let voters = status.control_plane.voters.iter().filter(is_unlisted).map(|id| {
+        format!("\n{id} is not a member but still has a vote; if there is no controller, start {id} with its data directory\n")
+    });
+    lines.chain(voters).collect()
 }
 
 /// Lists the moves in progress.
@@ -342,6 +348,15 @@ node-2  dead    voter       22     64     127.0.0.1:8080  127.0.0.1:7000  -     
             text(&status, false).contains("zone a has")
         };
         assert_eq!(["aaabc", "aabbc", "aab", "abc"].map(warns), [true, false, false, false]);
+    }
+
+    #[test]
+    fn a_voter_that_is_no_member_is_reported() {
+        let nodes = vec![NodeStatus { id: "a".into(), ..NodeStatus::default() }];
+        let mut status = Status { nodes, ..Status::default() };
+        status.control_plane.voters = vec!["a".into(), "b".into()];
+        let text = text(&status, false);
+        assert!(text.contains("b is not a member") && !text.contains("a is not a member"), "{text}");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use clusterkit_api::cluster::{NodeStatus, Status, StopCheck};
+use clusterkit_api::cluster::{Cluster, NodeStatus, Status, StopCheck};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -476,6 +476,24 @@ fn a_drain_does_not_end_because_of_an_outdated_status() {
     let mut lagging = status(2, true, None);
     lagging.1["health"]["reasons"] = json!([{"code": "node_lags", "severity": "degraded", "message": ""}]);
     check(&[lagging, leaving(), status(6, true, Some("alive"))], "cancelled");
+}
+
+#[test]
+fn a_drain_does_not_end_silently_while_the_node_has_a_vote() {
+    let status = |waits_for| {
+        let node = NodeStatus {
+            id: "a".into(),
+            status: "left".into(),
+            raft: "voter".into(),
+            waits_for,
+            ..Default::default()
+        };
+        let cluster = Some(Cluster::default());
+        (200, json!(Status { cluster, ready: true, nodes: vec![node], ..Status::default() }))
+    };
+    let responses = vec![(200, json!({"changed": true})), status(None), status(Some("b is down".into()))];
+    let drained = run_at_scripted_node("node drain a", responses);
+    assert!(drained.stdout.contains("b is down"), "{drained:?}");
 }
 
 #[test]

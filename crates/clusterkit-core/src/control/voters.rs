@@ -55,6 +55,14 @@ impl VoterSet {
     pub fn needs(&self, store: StoreId, topology: &Topology) -> bool {
         self.voters.contains(&store) && !Voters::new(topology, self, &BTreeSet::new()).can_spare(&store)
     }
+
+    /// Returns true if the other live voters can't elect a controller while `store` counts as a voter.
+    #[must_use]
+    pub fn elects_only_with(&self, store: StoreId, topology: &Topology) -> bool {
+        let is_live = |other: &&StoreId| topology.node_of_store(**other).is_some_and(Node::is_live);
+        let others = self.voters.iter().filter(|other| **other != store).filter(is_live);
+        self.voters.contains(&store) && !self.is_majority(others.count())
+    }
 }
 
 /// A change of the Raft group by one member.
@@ -146,8 +154,9 @@ impl<'a> Voters<'a> {
         if self.set.voters.len() > self.wanted {
             return None;
         }
-        let is_fit =
-            |store: &StoreId| self.is_good(store) && self.is_live(store) && !self.set.silent.contains(store);
+        let is_fit = |store: &StoreId| {
+            self.is_good(store) && self.keeps_running(store) && !self.set.silent.contains(store)
+        };
         let fit = self.set.learners.intersection(&self.set.caught_up).filter(|store| is_fit(store));
         let best = fit.min_by_key(|store| (self.crowd(store), **store))?;
         let voters = || self.set.voters.iter();
@@ -179,14 +188,15 @@ impl<'a> Voters<'a> {
         spared.copied().map(VoterStep::Demote)
     }
 
+    fn keeps_running(&self, store: &StoreId) -> bool {
+        self.by_store.get(store).is_some_and(|node| node.is_live() && !node.is_stopping())
+    }
+
     /// Returns true if the other voters have a live majority. The liveness of `voter` doesn't matter, because a
     /// node votes before it is recorded as alive.
     fn can_spare(&self, voter: &StoreId) -> bool {
         // A node that has left still votes while it runs.
-        let votes = |store: &StoreId| {
-            self.by_store.get(store).is_some_and(|node| node.is_live() && !node.is_stopping())
-                || self.leaving.contains(store)
-        };
+        let votes = |store: &StoreId| self.keeps_running(store) || self.leaving.contains(store);
         let others =
             self.set.voters.iter().filter(|other| *other != voter && !self.set.silent.contains(other));
         2 * others.filter(|other| votes(other)).count() > self.set.voters.len() - 1
@@ -361,6 +371,12 @@ mod tests {
         leaving.stage = MembershipStage::Left;
         let gone = topology([node(1), node(2), leaving]);
         assert_eq!(next_voter_step(&gone, &all, &none), Some(VoterStep::Demote(StoreId(3))));
+    }
+
+    #[test]
+    fn a_stopping_node_gets_no_vote() {
+        let topology = topology([node(1), Node { liveness: Liveness::Stopping, ..node(2) }]);
+        assert_eq!(next_voter_step(&topology, &set(&[1], &[2]), &BTreeSet::new()), None);
     }
 
     #[test]

@@ -152,6 +152,10 @@ fn removed(outcome: Result<Applied, ChangeError>) -> JsonResult<Changed> {
         );
         return Err(Problem::new(code::UNKNOWN_NODE, detail));
     }
+    if let Err(ChangeError::UnderWay { .. }) = outcome {
+        let detail = "the node is removed, but its vote is still needed; keep its process running until it ends by itself";
+        return Err(Problem::new(code::UNDER_WAY, detail));
+    }
     Ok(Json(outcome?.into()))
 }
 

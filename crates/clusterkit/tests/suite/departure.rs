@@ -202,6 +202,39 @@ async fn a_drained_node_stops_by_itself() {
 }
 
 /// With two voters, the leaving one is needed until the other one is the only voter.
+/// Starts two voters with a slow link. Also returns the number of the controller and that of the other voter.
+async fn two_distant_voters() -> (Cluster, u32, u32) {
+    let cluster = Cluster::start(2).await;
+    for (from, to) in [("node-1", "node-2"), ("node-2", "node-1")] {
+        cluster.net().delay(from, to, Duration::from_millis(20));
+    }
+    settle().await;
+    let (controller, other) = controller_and_another(&cluster);
+    (cluster, controller, other)
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_two_voters_may_be_killed_as_soon_as_it_is_removed() {
+    for (asked, removed) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        let (mut cluster, ..) = two_distant_voters().await;
+        cluster.node(asked).admin().remove(&id(removed), true).await.unwrap();
+        cluster.kill(removed).await;
+        decides(&cluster, 3 - removed).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_node_that_keeps_its_vote_is_reported() {
+    let (cluster, controller, _) = two_distant_voters().await;
+    let node = cluster.node(controller);
+    let (removed, ()) = tokio::join!(node.admin().remove(node.node_id(), true), async {
+        cluster.until(controller, "the node is removed", |topology| topology.nodes.len() == 1).await;
+        cluster.net().partition(&[&["node-1"], &["node-2"]]);
+    });
+    assert_eq!(node.protocol().control_plane().voters, [id(1), id(2)].into());
+    assert!(matches!(removed, Err(ChangeError::UnderWay { .. })), "{removed:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn one_of_two_voters_leaves_only_after_the_other_is_the_only_voter() {
     for latency in [0, 3, 20] {

@@ -408,12 +408,18 @@ impl RaftGroup {
         let log_term_last = data.borrow_watched().last_log.map_or(0, |log_id| log_id.leader_id.term);
         let membership = metrics.membership_config.membership();
         let name = |store| topology.node_of_store(StoreId(store)).map(|node| node.id.clone());
+        // A removed node still counts until it has lost its vote. If another store has its id, the name would mislead.
+        let removed =
+            |store| membership.get_node(&store)?.node.parse().ok().filter(|id| topology.node(id).is_none());
         ControlPlaneStatus {
             state: server_state(metrics.state),
             term: metrics.current_term,
             controller: metrics.current_leader.and_then(name),
             controller_store: metrics.current_leader.map(StoreId),
-            voters: membership.voter_ids().filter_map(name).collect(),
+            voters: membership
+                .voter_ids()
+                .filter_map(|store| name(store).or_else(|| removed(store)))
+                .collect(),
             learners: membership.non_write_voter_ids().filter_map(name).collect(),
             log_index_last: metrics.last_log_index.unwrap_or(0),
             log_term_last,
