@@ -54,7 +54,8 @@ use crate::security::{TLS_FIRST_BYTE, Tls};
 /// 1,024 connections.
 ///
 /// After `stop` is cancelled, long polls and event streams end. Other running requests have
-/// [`SHUTDOWN_GRACE`](super::limits::SHUTDOWN_GRACE) to finish; then the function returns.
+/// [`SHUTDOWN_GRACE`](super::limits::SHUTDOWN_GRACE) to finish; then the function returns. A new connection may still
+/// send its first request within [`CLOSE_TIMEOUT`](super::limits::CLOSE_TIMEOUT).
 ///
 /// The future is boxed so that the HTTP server is compiled once, in this crate, and not again in every program
 /// that awaits it.
@@ -95,7 +96,7 @@ pub fn serve(
                 () = stop.cancelled() => break,
             }
         }
-        drop(listener);
+        port.take_backlog(listener, &connections).ok();
         port.tracker.close();
         if timeout(SHUTDOWN_GRACE, port.tracker.wait()).await.is_err() {
             port.abort.cancel();
@@ -130,6 +131,27 @@ impl Port {
         // Every request clones the token, which takes a lock. So each connection gets its own.
         let port = Self { stop: self.stop.child_token(), ..self.clone() };
         self.tracker.spawn(port.serve(stream, peer, activity, slot));
+    }
+
+    /// Closes the listener. Serves the connections in its backlog, because their clients may have sent a request already.
+    /// Ends with an error once the backlog is empty.
+    fn take_backlog(&self, listener: TcpListener, connections: &Connections) -> std::io::Result<()> {
+        // The runtime may not have noticed these connections yet.
+        let listener = listener.into_std()?;
+        for _ in 0..LISTEN_BACKLOG {
+            let (stream, peer) = listener.accept()?;
+            stream.set_nonblocking(true)?;
+            self.take(TcpStream::from_std(stream)?, peer, connections);
+        }
+        Ok(())
+    }
+
+    /// Returns when the port has closed, and a new connection has had time for its first request.
+    async fn closed(&self, activity: &Activity) {
+        self.stop.cancelled().await;
+        if activity.finished_count() == Some(0) {
+            tokio::time::sleep(CLOSE_TIMEOUT).await;
+        }
     }
 
     /// Performs the TLS handshake if the client begins one.
@@ -167,7 +189,7 @@ impl Port {
             },
             () = activity.silence() => return,
             () = slot.evicted.cancelled() => return,
-            () = self.stop.cancelled() => return,
+            () = self.closed(&activity) => return,
         };
         let distrusted = client.node.as_ref().map(|node| node.distrusted.clone()).unwrap_or_default();
         let io = TokioIo::new(ClientStream::new(stream, activity.clone()));
@@ -187,7 +209,7 @@ impl Port {
                 () = activity.silence() => Some(CLOSE_TIMEOUT),
                 // A request may have begun since the eviction.
                 () = slot.evicted.cancelled() => (!activity.is_idle()).then_some(SHUTDOWN_GRACE),
-                () = self.stop.cancelled() => Some(SHUTDOWN_GRACE),
+                () = self.closed(&activity) => Some(SHUTDOWN_GRACE),
                 () = distrusted.cancelled() => Some(CLOSE_TIMEOUT),
                 () = self.abort.cancelled() => None,
             }

@@ -1,6 +1,7 @@
 //! Tests of the public HTTP port of real nodes over real connections.
 
 mod client;
+mod closing;
 mod endpoints;
 mod hooks;
 mod lint;
