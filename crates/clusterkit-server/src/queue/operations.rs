@@ -17,7 +17,7 @@ use clusterkit_services::queue::{JobPage, LeaseRequest, Readiness};
 use clusterkit_services::{RequestOptions, ServiceError};
 use tokio::time::Instant;
 
-use super::wait::wait_for_job;
+use super::wait::{lease_ready, wait_for_job};
 use crate::service::{Call, CallError, Operation, OperationKind, Result, Server, invalid, operations};
 
 impl From<QueueRefusal> for CallError {
@@ -100,7 +100,7 @@ async fn lease(
 ) -> Result<Vec<(JobHandle, LeasedJob)>> {
     let mut permit = None;
     loop {
-        let leased = call.server.queue.lease(queue, &request, call.options).await;
+        let leased = lease_ready(call, queue, &request).await;
         drop(permit);
         let is_empty = match &leased {
             Ok(jobs) => jobs.is_empty(),

@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use clusterkit_api::queue::{QueueName, QueueRefusal};
+use clusterkit_api::queue::{JobHandle, LeasedJob, QueueName, QueueRefusal};
 use clusterkit_api::{Namespace, code};
 use clusterkit_data::{QueryError, ReadConsistency};
-use clusterkit_services::queue::{Readiness, ReadyWatch};
+use clusterkit_services::queue::{LeaseRequest, Readiness, ReadyWatch};
 use clusterkit_services::{RequestOptions, ServiceError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -23,6 +23,8 @@ use super::limits::{
 use crate::service::{Call, CallError, Result, Server};
 
 const UNAVAILABLE: ServiceError = ServiceError::Query(QueryError::Unavailable);
+/// Pause before a lease reads the lanes again, if none has responded.
+const LANES_PAUSE: Duration = Duration::from_millis(50);
 
 /// Permit to look for a job and lease it.
 pub(super) struct LeasePermit {
@@ -220,6 +222,26 @@ async fn until_cut_off(server: &Server) {
     sleep(CUT_OFF_INTERVAL).await;
     while has_controller(server) {
         sleep(CUT_OFF_INTERVAL).await;
+    }
+}
+
+/// Leases jobs that are ready. Reads of several lanes have a short timeout, which a handover can exceed, so they are repeated
+/// for half the timeout of the request. A node without a controller fails early, so that the client tries another node.
+pub(super) async fn lease_ready(
+    call: Call<'_>,
+    queue: &QueueName,
+    request: &LeaseRequest,
+) -> Result<Vec<(JobHandle, LeasedJob)>, ServiceError> {
+    let (since, mut options) = (Instant::now(), call.options.clone());
+    loop {
+        let leased = call.server.queue.lease(queue, request, &options).await;
+        options.deadline = call.options.deadline.saturating_sub(since.elapsed() + LANES_PAUSE);
+        // A lease with too little time would have an unknown outcome.
+        let has_time = options.deadline > call.options.deadline / 2;
+        if leased.as_ref().err() != Some(&UNAVAILABLE) || !has_time || !has_controller(call.server) {
+            return leased;
+        }
+        tokio::time::sleep(LANES_PAUSE).await;
     }
 }
 

@@ -132,6 +132,24 @@ fn a_wait_for_several_lanes_does_not_fail_before_its_timeout() {
 }
 
 #[test]
+fn a_lease_does_not_fail_because_all_lanes_respond_late() {
+    let mut cluster = with_lanes(2);
+    let leaders = [0, 1].map(|lane| lane_leader(&cluster, lane));
+    let (others, asked): (Vec<_>, Vec<_>) = (1..=NODES).partition(|node| leaders.contains(node));
+    // The node learns the number of lanes.
+    cluster.request(asked[0], request("POST", "/lease", "{}")).unwrap().unwrap();
+    send(&mut cluster, request("POST", "/enqueue", r#"{"payload":"late"}"#));
+    cluster.partition(&[&asked, &others]);
+    let mut lease = cluster.spawn_request(asked[0], request("POST", "/lease", "{}"));
+    cluster.run_for(Duration::from_millis(600));
+    cluster.heal();
+    cluster.run_for(Duration::from_secs(3));
+    let Progress::Done(response) = lease.progress() else { panic!("no response") };
+    let body = String::from_utf8(response.unwrap().into_body().into()).unwrap();
+    assert!(body.contains(r#""late""#), "{body}");
+}
+
+#[test]
 fn a_wait_does_not_fail_because_the_leases_of_other_requests_are_slow() {
     let mut cluster = with_lanes(1);
     let leader = lane_leader(&cluster, 0);
