@@ -112,6 +112,9 @@ impl AccessTask {
             return Ok(());
         };
         if self.is_member && !may_trust_seeds(&self.shared, generation) {
+            if !self.shared.access().authorities.is_empty() {
+                warn!(target: LOG, "ignoring the join token, because its CA is retired; remove the token from the settings, or create a new one if this node can't connect");
+            }
             return Ok(());
         }
         // A member may have an outdated token in its settings, which must not keep it from starting.
