@@ -1,13 +1,24 @@
 //! Checks whether a node can be stopped without making partitions or the control plane unavailable.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use clusterkit_core::handoff::Stage;
-use clusterkit_core::id::{NodeId, PartitionId};
+use clusterkit_core::id::{NodeId, PartitionId, TopologyVersion};
 use clusterkit_core::text::counted;
 use clusterkit_core::topology::{Liveness, MembershipStage, Partition, RaftRole, Topology};
+use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use crate::changes::Admin;
+use crate::node::Shared;
+use crate::node::message::kind;
+use crate::transport::Target;
+
+/// How long a check waits for the responses of other nodes, and then for their topology.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A reason against stopping a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,15 +82,67 @@ impl StopObstacle {
 }
 
 impl Admin<'_> {
-    /// Returns the reasons against stopping `node` now, based on this node's topology. Empty if it is safe.
-    /// Returns `None` if there is no such node. In a rolling restart, check again before each stop.
-    #[must_use]
-    pub fn stop_obstacles(&self, node: &NodeId) -> Option<Vec<StopObstacle>> {
-        let mut found = obstacles(&self.ck.topology(), &self.ck.protocol().control_plane().voters, node)?;
+    /// Returns the reasons against stopping `node` now. Empty if it is safe. Returns `None` if there is no such node.
+    ///
+    /// The topology shows a stop or a failure only after a moment. So before it reports a stop as safe, this node asks the
+    /// nodes that have to keep running, and catches up with their topology. That takes one round trip, and at most 4 s.
+    ///
+    /// The check reserves nothing. In a rolling restart, check before each stop, and after the previous stop has begun.
+    pub async fn stop_obstacles(&self, node: &NodeId) -> Option<Vec<StopObstacle>> {
+        let check =
+            |topology: &Topology| obstacles(topology, &self.ck.protocol().control_plane().voters, node);
+        let mut found = check(&self.ck.topology())?;
         if !self.ck.shared().is_up_to_date() {
             found.push(StopObstacle::NoController);
         }
-        Some(found)
+        if !found.is_empty() {
+            return Some(found);
+        }
+        match self.ck.shared().confirmed_topology(node).await {
+            Some(topology) => check(&topology),
+            None => Some(vec![StopObstacle::NoController]),
+        }
+    }
+}
+
+impl Shared {
+    /// Answers [`kind::RUNNING`].
+    pub(crate) fn version_if_running(&self) -> Option<TopologyVersion> {
+        let version = self.raft.get()?.view().state.topology.version;
+        (self.is_ready() && !self.asked_to_stop.is_cancelled()).then_some(version)
+    }
+
+    /// Asks the voters and the nodes that share a partition with `stopping`. Returns a topology that is as new as theirs,
+    /// and in which they are alive only if they keep running. Returns `None` if this node doesn't catch up.
+    async fn confirmed_topology(&self, stopping: &NodeId) -> Option<Topology> {
+        let (raft, known) = (self.raft.get()?, self.topology());
+        let held = known.partitions.iter().filter(|record| record.holds(stopping));
+        let mut needed = raft.status(&known).voters;
+        needed.extend(held.flat_map(|record| &record.in_sync).cloned());
+        let asked = needed.iter().filter(|id| is_heard(&known, id)).filter_map(|id| known.node(id));
+        let responses = join_all(asked.map(async |node| {
+            let version = if node.id == self.node {
+                Ok(self.version_if_running())
+            } else {
+                self.ask(&Target::from(node), kind::RUNNING, Bytes::new(), CONFIRM_TIMEOUT).await
+            };
+            (&node.id, version.ok().flatten())
+        }))
+        .await;
+
+        let newest = responses.iter().filter_map(|(_, version)| *version).max();
+        let mut views = raft.views.clone();
+        // A change of the voters that isn't applied may exist only in the log of the stopping node.
+        let voters = raft.voter_set().voters;
+        let current =
+            views.wait_for(|view| Some(view.state.topology.version) >= newest && view.voters == voters);
+        let mut topology = timeout(CONFIRM_TIMEOUT, current).await.ok()?.ok()?.state.topology.clone();
+        for (id, _) in responses.iter().filter(|(_, version)| version.is_none()) {
+            if let Some(node) = topology.nodes.get_mut(*id) {
+                Arc::make_mut(node).liveness = Liveness::Suspect;
+            }
+        }
+        (raft.voter_set().voters == voters).then_some(topology)
     }
 }
 
@@ -98,7 +161,8 @@ fn obstacles(topology: &Topology, voters: &BTreeSet<NodeId>, node: &NodeId) -> O
     let mut found = Vec::new();
     let alive = voters.iter().filter(|voter| *voter != node && is_heard(topology, voter)).count();
     // A second node that may vote can be promoted at any moment, and is needed from then on.
-    let is_second = voters.len() == 1 && alive == 1 && is_running && stopping.role == RaftRole::Voter;
+    let may_vote = stopping.role == RaftRole::Voter && (is_running || stopping.liveness == Liveness::Joining);
+    let is_second = voters.len() == 1 && alive == 1 && may_vote;
     let voters = voters.len() + usize::from(is_second);
     if alive < voters / 2 + 1 {
         found.push(StopObstacle::ControlPlane { voters, alive });
@@ -192,8 +256,12 @@ mod tests {
 
     #[test]
     fn a_node_that_will_become_the_second_voter_may_not_stop() {
-        let found = obstacles(&cluster(2, 4, 2).topology, &voters(1), &id("n2")).expect("a node");
-        assert_eq!(found.first(), Some(&StopObstacle::ControlPlane { voters: 2, alive: 1 }));
+        for liveness in [Liveness::Alive, Liveness::Joining] {
+            let mut topology = cluster(2, 4, 2).topology;
+            Arc::make_mut(topology.nodes.get_mut(&id("n2")).expect("a node")).liveness = liveness;
+            let found = obstacles(&topology, &voters(1), &id("n2")).expect("a node");
+            assert_eq!(found.first(), Some(&StopObstacle::ControlPlane { voters: 2, alive: 1 }));
+        }
     }
 
     #[test]

@@ -49,12 +49,12 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         Endpoint::delete("/v1/nodes/{node}", delete)
             .summary("Deletes the record of a node without replicas.")
             .json::<Changed>("The record is deleted.")
-            .changes(&[code::HOLDS_REPLICAS, code::UNKNOWN_NODE]),
+            .changes(&[code::HOLDS_REPLICAS, code::UNDER_WAY, code::UNKNOWN_NODE]),
         Endpoint::post("/v1/nodes/{node}/remove", remove)
             .summary("Deletes the record of a node; with `force`, even if it still holds replicas.")
             .body::<Remove>()
             .json::<Changed>("The record is deleted.")
-            .changes(&[code::HOLDS_REPLICAS, code::UNKNOWN_NODE, code::WOULD_LOSE_DATA]),
+            .changes(&[code::HOLDS_REPLICAS, code::UNDER_WAY, code::UNKNOWN_NODE, code::WOULD_LOSE_DATA]),
     ]
 }
 
@@ -72,7 +72,7 @@ async fn show(State(api): State<Api>, NodeInPath(node): NodeInPath) -> JsonResul
 
 async fn stop_check(State(api): State<Api>, NodeInPath(node): NodeInPath) -> JsonResult<StopCheck> {
     let obstacles =
-        api.ck.admin().stop_obstacles(&node).ok_or_else(|| unknown_node(&api.ck.topology(), &node))?;
+        api.ck.admin().stop_obstacles(&node).await.ok_or_else(|| unknown_node(&api.ck.topology(), &node))?;
     let mut check = StopCheck { node: node.to_string(), safe: obstacles.is_empty(), ..Default::default() };
     for obstacle in obstacles {
         check.reasons.push(StopReason { code: obstacle.code().to_owned(), message: obstacle.to_string() });

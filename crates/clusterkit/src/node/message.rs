@@ -91,6 +91,9 @@ pub(crate) mod kind {
     /// Asks any member which tokens are valid. The body is a version of the cluster's users and tokens. The response is
     /// `None` unless the receiver knows a later version.
     pub(crate) const VALID_TOKENS: u8 = 24;
+    /// Asks whether the receiver keeps running, without a body. The response is the version of its topology, or `None`
+    /// if it is starting or stopping.
+    pub(crate) const RUNNING: u8 = 25;
 }
 
 /// Codes of error responses.

@@ -201,7 +201,6 @@ async fn a_drained_node_stops_by_itself() {
     }
 }
 
-/// With two voters, the leaving one is needed until the other one is the only voter.
 /// Starts two voters with a slow link. Also returns the number of the controller and that of the other voter.
 async fn two_distant_voters() -> (Cluster, u32, u32) {
     let cluster = Cluster::start(2).await;
@@ -235,6 +234,58 @@ async fn a_removed_node_that_keeps_its_vote_is_reported() {
     assert!(matches!(removed, Err(ChangeError::UnderWay { .. })), "{removed:?}");
 }
 
+async fn may_stop(cluster: &Cluster, number: u32) -> bool {
+    cluster.node(number).admin().stop_obstacles(&id(number)).await.unwrap().is_empty()
+}
+
+/// Starts three nodes. Also returns the numbers of the controller, of a node that hears it late, and of the third node.
+async fn with_a_distant_node() -> (Cluster, [u32; 3]) {
+    let cluster = Cluster::start(3).await;
+    let (controller, distant) = controller_and_another(&cluster);
+    cluster.net().delay(id(controller).as_str(), id(distant).as_str(), Duration::from_millis(50));
+    settle().await;
+    assert!(may_stop(&cluster, distant).await);
+    (cluster, [controller, distant, 6 - controller - distant])
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_check_notices_a_node_that_was_just_killed() {
+    let (mut cluster, [controller, distant, _]) = with_a_distant_node().await;
+    cluster.kill(controller).await;
+    assert!(!may_stop(&cluster, distant).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_check_notices_a_stop_that_has_just_begun() {
+    let (cluster, [_, distant, third]) = with_a_distant_node().await;
+    assert!(!tokio::join!(cluster.node(third).stop(), may_stop(&cluster, distant)).1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_check_notices_a_minimum_that_was_just_raised() {
+    let (cluster, [controller, distant, _]) = with_a_distant_node().await;
+    cluster.node(controller).admin().set_min_in_sync(Some(3)).await.unwrap();
+    assert!(!may_stop(&cluster, distant).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_check_does_not_count_an_uncommitted_promotion() {
+    let (mut cluster, controller, _) = two_distant_voters().await;
+    cluster.net().delay(id(controller).as_str(), "node-3", Duration::from_millis(20));
+    cluster.launch([3], |builder| builder.holds_data(false)).await;
+    within(async {
+        while cluster.node(controller).protocol().control_plane().voters.len() < 3 {
+            tokio::time::sleep(Duration::from_millis(1)).await; // tidy: the clock is paused
+        }
+    })
+    .await;
+    assert!(may_stop(&cluster, controller).await);
+    cluster.net().partition(&[&[id(controller).as_str()], &[id(3 - controller).as_str(), "node-3"]]);
+    cluster.kill(controller).await;
+    cluster.until(3, "a new controller notices the failure", status(controller, NodeStatus::Dead)).await;
+}
+
+/// With two voters, the leaving one is needed until the other one is the only voter.
 #[tokio::test(start_paused = true)]
 async fn one_of_two_voters_leaves_only_after_the_other_is_the_only_voter() {
     for latency in [0, 3, 20] {

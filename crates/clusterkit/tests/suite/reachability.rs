@@ -89,7 +89,7 @@ async fn an_unreachable_node_of_an_idle_cluster_is_not_healthy_and_cannot_replac
                 "{is_controller}"
             );
             for asked in 1..=3 {
-                assert_ne!(cluster.node(asked).admin().stop_obstacles(&id(other)), Some(Vec::new()));
+                assert_ne!(cluster.node(asked).admin().stop_obstacles(&id(other)).await, Some(Vec::new()));
             }
             assert!(cluster.node(other).protocol().has_controller());
             pass_millis(300).await;
@@ -203,7 +203,7 @@ async fn a_node_that_lags_confirms_neither_a_stop_nor_a_move() {
     let (admin, record) = (lagging.admin(), lagging.topology().partitions[0].clone());
     let moved = admin.move_partition(record.id, record.leader.as_ref().unwrap(), &[]).await;
     assert_eq!(
-        (admin.stop_obstacles(&id(other)), moved),
+        (admin.stop_obstacles(&id(other)).await, moved),
         (Some(vec![StopObstacle::NoController]), Err(ChangeError::NoController))
     );
 }
