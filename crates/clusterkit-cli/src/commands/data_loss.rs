@@ -1,13 +1,20 @@
 //! `clusterkit data-loss ...`
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clusterkit_api::cluster::{Changed, DataLoss, MissingCopy};
 use clusterkit_api::text::counted;
+use clusterkit_client::Admin;
 
 use super::{admin, print, status, table};
 use crate::cli::{self, Remote, RemoteCommand};
 use crate::failure::{Failure, Result};
+
+/// Time between two requests while `dismiss` waits for elections.
+const ELECTION_PAUSE: Duration = Duration::from_millis(200);
+/// Maximum number of these requests.
+const ELECTION_POLLS_MAX: u32 = 15;
 
 pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<cli::DataLoss, Remote>) -> Result {
     match command {
@@ -37,9 +44,23 @@ fn text(DataLoss { partitions }: &DataLoss) -> String {
     table::columns(["PARTITION", "STATE", "COMPLETE REPLICA ON", "INCOMPLETE REPLICAS"], rows)
 }
 
+/// Waits a moment while partitions have no new leader, because a loss that was just accepted can be dismissed only then.
+async fn wait_for_elections(admin: &Admin) -> Result {
+    for _ in 0..ELECTION_POLLS_MAX {
+        if admin.data_loss().await?.partitions.iter().all(|loss| loss.state == "suffered") {
+            break;
+        }
+        tokio::time::sleep(ELECTION_PAUSE).await;
+    }
+    Ok(())
+}
+
 /// Accepts or dismisses the loss of the given partitions, or of all that are affected if none are given.
 async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result {
     let (admin, output) = (admin(&to.endpoint)?, to.output());
+    if !accepts {
+        wait_for_elections(&admin).await?;
+    }
     if partitions.is_empty() {
         let states = if accepts { &["waiting", "accepted"][..] } else { &["suffered"] };
         let losses = admin.data_loss().await?.partitions;

@@ -130,9 +130,11 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                 if waits_for.is_some() && obstacle.1.elapsed() >= OBSTACLE_TIMEOUT {
                     return Ok((still_votes, waits_for));
                 }
-                if still_votes || (!status.ready || lags(&status)) && state != Some("left") {
+                if (!status.ready || lags(&status)) && state != Some("left") {
                     witnesses.rotate_left(1);
-                } else if let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed()) {
+                } else if !still_votes
+                    && let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed())
+                {
                     return Ok((has_left, waits_for));
                 }
                 if let Some(node) = node.filter(|node| is_leaving(&node.status)) {

@@ -29,7 +29,7 @@ use crate::failure::{Failure, Result};
 use crate::terminal;
 
 /// Maximum time to finish open requests before the node stops: as long as a change of the cluster may take.
-/// gRPC streams end only when the node stops.
+/// With the default shutdown delay, this stays below the 10 s that `docker stop` allows.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Directory of the replicated partitions, in the data directory.
 pub(crate) const PARTITIONS_DIR: &str = "partitions";

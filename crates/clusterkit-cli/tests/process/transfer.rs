@@ -497,6 +497,17 @@ fn a_drain_does_not_end_silently_while_the_node_has_a_vote() {
 }
 
 #[test]
+fn a_loss_that_was_just_accepted_is_dismissed() {
+    let listed = |state| {
+        (200, json!({"partitions": [{"partition": 0, "state": state, "copies": [], "incomplete": []}]}))
+    };
+    let responses =
+        vec![listed("accepted"), listed("suffered"), listed("suffered"), (200, json!({"changed": true}))];
+    let dismissed = run_at_scripted_node("data-loss dismiss", responses);
+    assert!(dismissed.stdout.contains("1 partition is dismissed"), "{dismissed:?}");
+}
+
+#[test]
 fn an_outdated_node_does_not_confirm_that_no_partition_has_lost_data() {
     let responses = vec![(200, json!({"partitions": []})), (200, json!(Status::default()))];
     run_at_scripted_node("data-loss accept --yes", responses).assert_refused(1, "ask another node");
