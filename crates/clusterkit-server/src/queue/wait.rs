@@ -237,7 +237,7 @@ pub(super) async fn lease_ready(
         let leased = call.server.queue.lease(queue, request, &options).await;
         options.deadline = call.options.deadline.saturating_sub(since.elapsed() + LANES_PAUSE);
         // A lease with too little time would have an unknown outcome.
-        let has_time = options.deadline > call.options.deadline / 2;
+        let has_time = options.deadline > call.options.deadline / 2 && !call.closing.is_cancelled();
         if leased.as_ref().err() != Some(&UNAVAILABLE) || !has_time || !has_controller(call.server) {
             return leased;
         }

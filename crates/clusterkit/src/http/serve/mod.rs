@@ -181,6 +181,7 @@ impl Port {
         activity: Activity,
         slot: Slot<super::ClientId>,
     ) {
+        let mut closed = pin!(self.closed(&activity));
         let (stream, client) = tokio::select! {
             biased;
             accepted = self.accept(stream, peer) => match accepted {
@@ -189,7 +190,7 @@ impl Port {
             },
             () = activity.silence() => return,
             () = slot.evicted.cancelled() => return,
-            () = self.closed(&activity) => return,
+            () = &mut closed => return,
         };
         let distrusted = client.node.as_ref().map(|node| node.distrusted.clone()).unwrap_or_default();
         let io = TokioIo::new(ClientStream::new(stream, activity.clone()));
@@ -209,7 +210,7 @@ impl Port {
                 () = activity.silence() => Some(CLOSE_TIMEOUT),
                 // A request may have begun since the eviction.
                 () = slot.evicted.cancelled() => (!activity.is_idle()).then_some(SHUTDOWN_GRACE),
-                () = self.closed(&activity) => Some(SHUTDOWN_GRACE),
+                () = closed => Some(SHUTDOWN_GRACE),
                 () = distrusted.cancelled() => Some(CLOSE_TIMEOUT),
                 () = self.abort.cancelled() => None,
             }
