@@ -64,6 +64,12 @@ pub enum StopObstacle {
         "this check may be outdated, because the node is starting, lags or reaches no controller; retry, or ask another node"
     )]
     NoController,
+    /// The other reasons count these nodes as down, although the topology doesn't show that.
+    #[error("these nodes are stopping, or don't respond to the node that checks: {}; retry, or ask another node", nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "))]
+    Unconfirmed {
+        /// The nodes.
+        nodes: Vec<NodeId>,
+    },
 }
 
 impl StopObstacle {
@@ -77,6 +83,7 @@ impl StopObstacle {
             Self::Leaderless { .. } => "partitions_leaderless",
             Self::LosesQuorum { .. } => "partitions_losing_quorum",
             Self::NoController => "no_controller",
+            Self::Unconfirmed { .. } => "nodes_unconfirmed",
         }
     }
 }
@@ -87,7 +94,7 @@ impl Admin<'_> {
     /// The topology shows a stop or a failure only after a moment. So before it reports a stop as safe, this node asks the
     /// nodes that have to keep running, and catches up with their topology. That takes one round trip, and at most 4 s.
     ///
-    /// The check reserves nothing. In a rolling restart, check before each stop, and after the previous stop has begun.
+    /// The check reserves nothing. In a rolling restart, check before each stop, and after the previous process has ended.
     pub async fn stop_obstacles(&self, node: &NodeId) -> Option<Vec<StopObstacle>> {
         let check =
             |topology: &Topology| obstacles(topology, &self.ck.protocol().control_plane().voters, node);
@@ -98,10 +105,17 @@ impl Admin<'_> {
         if !found.is_empty() {
             return Some(found);
         }
-        match self.ck.shared().confirmed_topology(node).await {
-            Some(topology) => check(&topology),
-            None => Some(vec![StopObstacle::NoController]),
+        let Some((mut topology, nodes)) = self.ck.shared().confirm_running(node).await else {
+            return Some(vec![StopObstacle::NoController]);
+        };
+        for silent in topology.nodes.values_mut().filter(|other| nodes.contains(&other.id)) {
+            Arc::make_mut(silent).liveness = Liveness::Suspect;
         }
+        found = check(&topology)?;
+        if !found.is_empty() && !nodes.is_empty() {
+            found.push(StopObstacle::Unconfirmed { nodes });
+        }
+        Some(found)
     }
 }
 
@@ -113,8 +127,8 @@ impl Shared {
     }
 
     /// Asks the voters and the nodes that share a partition with `stopping`. Returns a topology that is as new as theirs,
-    /// and in which they are alive only if they keep running. Returns `None` if this node doesn't catch up.
-    async fn confirmed_topology(&self, stopping: &NodeId) -> Option<Topology> {
+    /// and those that didn't confirm that they keep running. Returns `None` if this node doesn't catch up.
+    async fn confirm_running(&self, stopping: &NodeId) -> Option<(Topology, Vec<NodeId>)> {
         let (raft, known) = (self.raft.get()?, self.topology());
         let held = known.partitions.iter().filter(|record| record.holds(stopping));
         let mut needed = raft.status(&known).voters;
@@ -136,13 +150,10 @@ impl Shared {
         let voters = raft.voter_set().voters;
         let current =
             views.wait_for(|view| Some(view.state.topology.version) >= newest && view.voters == voters);
-        let mut topology = timeout(CONFIRM_TIMEOUT, current).await.ok()?.ok()?.state.topology.clone();
-        for (id, _) in responses.iter().filter(|(_, version)| version.is_none()) {
-            if let Some(node) = topology.nodes.get_mut(*id) {
-                Arc::make_mut(node).liveness = Liveness::Suspect;
-            }
-        }
-        (raft.voter_set().voters == voters).then_some(topology)
+        let topology = timeout(CONFIRM_TIMEOUT, current).await.ok()?.ok()?.state.topology.clone();
+        let unconfirmed = responses.into_iter().filter(|(id, version)| version.is_none() && *id != stopping);
+        (raft.voter_set().voters == voters)
+            .then(|| (topology, unconfirmed.map(|(id, _)| id.clone()).collect()))
     }
 }
 

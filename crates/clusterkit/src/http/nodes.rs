@@ -84,7 +84,7 @@ async fn stop_check(State(api): State<Api>, NodeInPath(node): NodeInPath) -> Jso
             StopObstacle::HandingOver { partitions } => check.partitions_handing_over = numbers(partitions),
             StopObstacle::Leaderless { partitions } => check.partitions_leaderless = numbers(partitions),
             StopObstacle::LosesQuorum { partitions } => check.partitions_losing_quorum = numbers(partitions),
-            StopObstacle::NoController => {}
+            StopObstacle::NoController | StopObstacle::Unconfirmed { .. } => {}
         }
     }
     Ok(Json(check))

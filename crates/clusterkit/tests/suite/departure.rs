@@ -9,7 +9,8 @@ use std::time::Duration;
 use clusterkit::core::control::Rejected;
 use clusterkit::testing::{Cluster, SimDisk};
 use clusterkit::{
-    Builder, ChangeError, ClusterKit, NodeStatus, RaftRole, Route, ServerGuard, StartError, Topology,
+    Builder, ChangeError, ClusterKit, NodeStatus, RaftRole, Route, ServerGuard, StartError, StopObstacle,
+    Topology,
 };
 use tokio::sync::mpsc;
 
@@ -252,7 +253,8 @@ async fn with_a_distant_node() -> (Cluster, [u32; 3]) {
 async fn a_stop_check_notices_a_node_that_was_just_killed() {
     let (mut cluster, [controller, distant, _]) = with_a_distant_node().await;
     cluster.kill(controller).await;
-    assert!(!may_stop(&cluster, distant).await);
+    let found = cluster.node(distant).admin().stop_obstacles(&id(distant)).await.unwrap();
+    assert_eq!(found.last(), Some(&StopObstacle::Unconfirmed { nodes: vec![id(controller)] }));
 }
 
 #[tokio::test(start_paused = true)]
