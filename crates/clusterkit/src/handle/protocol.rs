@@ -399,7 +399,7 @@ impl Protocol<'_> {
         let node = self.ck.node_id().clone();
         if record.leader.as_ref() == Some(&node) && record.epoch == epoch {
             self.ck.shared.leases.gate(partition).give_up(epoch, version);
-            self.ck.shared.leases_changed.send_modify(|count| *count += 1);
+            self.ck.shared.leases_changed.send_replace(());
         }
         self.ck.shared.change(Command::Resign { partition, version, epoch, node }).await
     }

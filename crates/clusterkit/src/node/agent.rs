@@ -167,7 +167,7 @@ impl Agent {
         let lapsed = support.check(self.shared.now()).is_err();
         support.extend(until);
         if lapsed {
-            self.shared.leases_changed.send_modify(|count| *count += 1);
+            self.shared.leases_changed.send_replace(());
         }
     }
 

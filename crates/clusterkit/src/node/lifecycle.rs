@@ -191,7 +191,7 @@ fn share(
         storage_failure: OnceLock::new(),
         leases: Leases::new(support, adopted.subscribe())
             .with_own_protocol(settings.handler.leads_without_activate()),
-        leases_changed: watch::Sender::new(0),
+        leases_changed: watch::Sender::new(()),
         adopted,
         stages: watch::Sender::new(StageView::default()),
         stage_inbox,

@@ -123,8 +123,8 @@ pub(crate) struct Shared {
     pub(crate) storage_failure: OnceLock<StartError>,
     /// Leases of this node: which partitions it may write, and until when.
     pub(crate) leases: Leases,
-    /// Incremented whenever a lease begins, pauses or ends.
-    pub(crate) leases_changed: watch::Sender<u64>,
+    /// Notified whenever a lease begins, pauses or ends.
+    pub(crate) leases_changed: watch::Sender<()>,
     /// Newest topology for which this node has updated its leases and replicas.
     pub(crate) adopted: watch::Sender<Arc<Topology>>,
     /// Hooks in progress.

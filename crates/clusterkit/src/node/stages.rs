@@ -260,20 +260,20 @@ impl StageRunner {
         } else {
             gate.open(epoch, record.version);
         }
-        self.shared.leases_changed.send_modify(|count| *count += 1);
+        self.shared.leases_changed.send_replace(());
     }
 
     fn adopt(&self, partition: PartitionId) {
         let Some(record) = self.topology.partition(partition) else { return };
         if self.shared.leases.gate(partition).adopt(record.version) {
-            self.shared.leases_changed.send_modify(|count| *count += 1);
+            self.shared.leases_changed.send_replace(());
         }
     }
 
     fn close_lease(&self, token: Token, partition: PartitionId, epoch: Epoch) {
         let gate = self.shared.leases.gate(partition);
         gate.suspend(epoch);
-        self.shared.leases_changed.send_modify(|count| *count += 1);
+        self.shared.leases_changed.send_replace(());
         let (inbox, stop) = (self.shared.stage_inbox.clone(), self.shared.stop.clone());
         self.shared.spawn(async move {
             if stop.run_until_cancelled(gate.drained()).await.is_some() {
@@ -291,7 +291,7 @@ impl StageRunner {
         }
         let newer = self.topology.partition(partition).map(|record| record.epoch).filter(|it| *it > epoch);
         gate.close(newer.map_or(LeaseLost::NotLeader, |epoch| LeaseLost::Superseded { epoch }));
-        self.shared.leases_changed.send_modify(|count| *count += 1);
+        self.shared.leases_changed.send_replace(());
     }
 }
 

@@ -98,7 +98,7 @@ pub(super) async fn end_start(shared: Arc<Shared>) {
     // From now on, partitions no longer affect readiness, whether or not all are served.
     shared.stop.run_until_cancelled(tokio::time::timeout(PARTITIONS_TIMEOUT, served)).await;
     shared.has_served.store(true, Ordering::Relaxed);
-    shared.leases_changed.send_modify(|count| *count += 1);
+    shared.leases_changed.send_replace(());
 }
 
 /// Asks the other leaders until each of them serves its partitions.
