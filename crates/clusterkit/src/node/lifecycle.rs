@@ -429,14 +429,10 @@ async fn start_raft(
 fn initialize(shared: &Arc<Shared>, raft: &RaftGroup, membership: &Membership) {
     let founders: Vec<_> = membership.founders.iter().take(VOTERS_MAX).cloned().collect();
     let Some(place) = founders.iter().position(|founder| founder.store == shared.store) else { return };
-    let (raft, stop) = (raft.clone(), shared.stop.clone());
-    shared.spawn(async move {
-        let patience = if place == 0 { Duration::ZERO } else { INITIALIZE_DELAY };
-        let initialized = async {
-            tokio::time::sleep(patience).await;
-            raft.initialize(&founders).await
-        };
-        if let Some(Err(error)) = stop.run_until_cancelled(initialized).await {
+    let raft = raft.clone();
+    shared.spawn_until_stop(async move {
+        tokio::time::sleep(if place == 0 { Duration::ZERO } else { INITIALIZE_DELAY }).await;
+        if let Err(error) = raft.initialize(&founders).await {
             warn!(target: "clusterkit::raft", %error, "cannot initialize the Raft group");
         }
     });

@@ -186,9 +186,8 @@ impl MemberSearchTask {
         let Some(own) = self.shared.greeting.borrow().clone() else { return };
         let greeting = Greeting { claim: Some(self.core.claim()), ..own };
         let (shared, responses) = (Arc::clone(&self.shared), self.responses.clone());
-        self.shared.spawn(async move {
-            let greeted = timeout(GREETING_TIMEOUT, greet(&shared, &addr, &greeting));
-            let Some(response) = shared.stop.run_until_cancelled(greeted).await else { return };
+        self.shared.spawn_until_stop(async move {
+            let response = timeout(GREETING_TIMEOUT, greet(&shared, &addr, &greeting)).await;
             // An error means that the search is over.
             drop(responses.send((addr, response.ok().and_then(Result::ok))).await);
         });

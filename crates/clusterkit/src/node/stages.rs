@@ -274,11 +274,10 @@ impl StageRunner {
         let gate = self.shared.leases.gate(partition);
         gate.suspend(epoch);
         self.shared.leases_changed.send_replace(());
-        let (inbox, stop) = (self.shared.stage_inbox.clone(), self.shared.stop.clone());
-        self.shared.spawn(async move {
-            if stop.run_until_cancelled(gate.drained()).await.is_some() {
-                drop(inbox.send(StageInput::Drained { partition, token }).await);
-            }
+        let inbox = self.shared.stage_inbox.clone();
+        self.shared.spawn_until_stop(async move {
+            gate.drained().await;
+            drop(inbox.send(StageInput::Drained { partition, token }).await);
         });
     }
 
