@@ -16,8 +16,8 @@ use crate::error::{ChangeError, StartError};
 use crate::events::{ClusterEvent, EventId, Events};
 use crate::messages::{self, Lane, MessageError};
 use crate::net::WallTime;
+use crate::node::StartWait;
 use crate::node::message::kind;
-use crate::node::{Phase, StartWait};
 use crate::status::{ControlPlaneStatus, Stats, Status};
 
 /// Low-level state and operations of a node, beyond the methods of [`ClusterKit`]. Returned by
@@ -37,7 +37,7 @@ impl Protocol<'_> {
     /// Returns true if the node is a member of its cluster.
     #[must_use]
     pub fn is_ready(self) -> bool {
-        matches!(*self.ck.shared.phase.borrow(), Phase::Ready)
+        self.ck.shared.is_ready()
     }
 
     /// Returns why a starting node isn't ready yet. Returns `None` once the node serves the partitions that
@@ -397,7 +397,7 @@ impl Protocol<'_> {
     ) -> Result<Applied, ChangeError> {
         let record = self.record(partition)?;
         let node = self.ck.node_id().clone();
-        if record.leader.as_ref() == Some(&node) && record.epoch == epoch {
+        if record.is_led_by(&node) && record.epoch == epoch {
             self.ck.shared.leases.gate(partition).give_up(epoch, version);
             self.ck.shared.leases_changed.send_replace(());
         }

@@ -95,7 +95,8 @@ impl ReplicaReports {
     }
 
     fn leads(&self, topology: &Topology, partition: PartitionId, epoch: Epoch) -> bool {
-        let record = topology.partition(partition);
-        record.is_some_and(|record| record.epoch == epoch && record.leader.as_ref() == Some(&self.me))
+        topology
+            .partition(partition)
+            .is_some_and(|record| record.epoch == epoch && record.is_led_by(&self.me))
     }
 }

@@ -144,8 +144,7 @@ async fn adopted(shared: &Shared, asked: AdoptionRequest) -> ServiceResult {
 /// Handles the beginning or the end of a copy on another node. Returns true if the copy counts.
 fn copy_counts(shared: &Shared, peer: &Peer, notice: CopyNotice) -> bool {
     let CopyNotice { partition, copy, is_complete } = notice;
-    let leads =
-        |record: &Partition| record.leader.as_ref() == Some(&shared.node) && record.epoch == copy.epoch;
+    let leads = |record: &Partition| record.is_led_by(&shared.node) && record.epoch == copy.epoch;
     if !shared.adopted.borrow().partition(partition).is_some_and(leads) {
         return false;
     }

@@ -194,7 +194,7 @@ impl Shared {
             return None;
         }
         let topology = self.topology();
-        let led = topology.partitions.iter().filter(|record| record.leader.as_ref() == Some(&self.node));
+        let led = topology.partitions.iter().filter(|record| record.is_led_by(&self.node));
         Some(led.filter(|record| self.leases.lead(record.id).is_err()).count())
     }
 }
