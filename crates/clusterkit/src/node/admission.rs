@@ -1,7 +1,6 @@
 //! Decides whether a node may join the cluster or register again after a restart. Runs on the controller.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clusterkit_core::control::{Applied, Command, Registration, Rejected};
@@ -25,9 +24,10 @@ pub(super) async fn admit(
     departure: &DepartureLock,
     join: Join,
 ) -> JoinResponse {
-    let topology = Arc::new(raft.view().state.topology.clone());
-    let Some(cluster) = topology.cluster.clone() else { return JoinResponse::TryAgain };
-    if let Some(refusal) = refusal(&cluster, &join) {
+    let view = raft.view();
+    let topology = &view.state.topology;
+    let Some(cluster) = topology.cluster.as_deref() else { return JoinResponse::TryAgain };
+    if let Some(refusal) = refusal(cluster, &join) {
         return JoinResponse::Refused(refusal);
     }
     if join.is_rejoin && topology.node(&join.registration.node).is_none() {
@@ -38,7 +38,7 @@ pub(super) async fn admit(
     let replaced =
         topology.node(&join.registration.node).filter(|known| known.store != join.registration.store);
     if replaced.is_some_and(|known| {
-        known.stage == MembershipStage::Left && raft.voter_set().needs(known.store, &topology)
+        known.stage == MembershipStage::Left && raft.voter_set().needs(known.store, topology)
     }) {
         tracing::warn!(
             target: "clusterkit::controller", node = %join.registration.node,
@@ -46,17 +46,17 @@ pub(super) async fn admit(
         );
         return JoinResponse::TryAgain;
     }
-    let replace = match earlier_run(shared, &topology, &join.registration).await {
+    let replace = match earlier_run(shared, topology, &join.registration).await {
         Ok(replace) => replace,
         Err(response) => return response,
     };
-    if !is_reachable(shared, &topology, &join.registration).await {
+    if !is_reachable(shared, topology, &join.registration).await {
         return JoinResponse::Refused(JoinRefusal::Unreachable { addr: join.registration.node_addr });
     }
     let command = Command::RegisterNode { registration: join.registration, replace };
     match checked_propose(shared, raft, departure, command).await.map(|mut outcomes| outcomes.pop()) {
         Ok(Some(Ok(Applied::Registered { incarnation }))) => {
-            JoinResponse::Joined { cluster: cluster.as_ref().clone(), incarnation }
+            JoinResponse::Joined { cluster: cluster.clone(), incarnation }
         }
         Ok(Some(Err(Rejected::NotFormed))) => JoinResponse::TryAgain,
         Ok(Some(Err(rejected))) => JoinResponse::Refused(JoinRefusal::Rejected(rejected)),
@@ -132,9 +132,10 @@ async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -
             if other { Err(in_use(known)) } else { Ok(true) }
         }
         // A timeout doesn't show whether the old process is alive. Its heartbeats, or their absence, will.
-        ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) | ProbeOutcome::AnsweredAtStaleAddr(_)
-            if same_store =>
-        {
+        ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) | ProbeOutcome::AnsweredAtStaleAddr(_) => {
+            if !same_store {
+                return Err(in_use(known));
+            }
             tracing::warn!(
                 target: "clusterkit::controller", node = %known.id, recorded = %known.node_addr,
                 claimed = %new.node_addr,
@@ -142,9 +143,6 @@ async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -
                  once the old process is considered dead"
             );
             Err(JoinResponse::TryAgain)
-        }
-        ProbeOutcome::TimedOut | ProbeOutcome::Unreachable(_) | ProbeOutcome::AnsweredAtStaleAddr(_) => {
-            Err(in_use(known))
         }
         ProbeOutcome::Refused | ProbeOutcome::NotClusterKit | ProbeOutcome::OtherCluster(_) => Ok(true),
     }
