@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use clusterkit_core::id::{Epoch, PartitionId, PartitionVersion};
 use clusterkit_core::time::Instant;
-use clusterkit_core::topology::Topology;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
-use super::LeaseLost;
 use super::copies::Replicas;
 use super::support::ControllerSupport;
+use super::{LeaseLost, Leases};
 
 /// Write access to a partition that this node leads or has led. Knows the current epoch and all outstanding
 /// permits.
@@ -31,7 +30,7 @@ pub(crate) struct Gate {
     pub(super) support: Arc<ControllerSupport>,
     /// The replicas to which this node sends writes.
     pub(crate) replicas: Replicas,
-    /// See [`Leases::has_own_protocol`](super::Leases::has_own_protocol).
+    /// See [`Leases::has_own_protocol`].
     pub(super) has_own_protocol: bool,
     state: Mutex<LeaseGateState>,
     /// Notified when leases of the last epoch end.
@@ -70,16 +69,12 @@ struct OutstandingPermit {
 // Called by the node when the partition's record changes.
 impl Gate {
     /// Creates a closed gate, for a partition that this node has not led yet.
-    pub(crate) fn new(
-        partition: PartitionId,
-        support: Arc<ControllerSupport>,
-        topology: watch::Receiver<Arc<Topology>>,
-    ) -> Self {
+    pub(super) fn new(partition: PartitionId, leases: &Leases) -> Self {
         Self {
             partition,
-            support,
-            replicas: Replicas::new(partition, topology),
-            has_own_protocol: false,
+            support: Arc::clone(&leases.support),
+            replicas: Replicas::new(partition, leases.topology.clone()),
+            has_own_protocol: leases.has_own_protocol,
             state: Mutex::new(LeaseGateState {
                 refusal: Some(LeaseLost::NotLeader),
                 ..LeaseGateState::default()

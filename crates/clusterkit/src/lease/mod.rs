@@ -277,12 +277,7 @@ impl Leases {
     /// Returns the gate of `partition`, and creates it if it does not exist.
     pub(crate) fn gate(&self, partition: PartitionId) -> Arc<Gate> {
         let mut gates = self.gates.write();
-        let gate = gates.entry(partition).or_insert_with(|| {
-            let mut gate = Gate::new(partition, Arc::clone(&self.support), self.topology.clone());
-            gate.has_own_protocol = self.has_own_protocol;
-            Arc::new(gate)
-        });
-        Arc::clone(gate)
+        Arc::clone(gates.entry(partition).or_insert_with(|| Arc::new(Gate::new(partition, self))))
     }
 
     /// Returns the current lease of `partition`.
