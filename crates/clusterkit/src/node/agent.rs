@@ -299,11 +299,10 @@ fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
         contacts.answered_at.get_or_insert(sent);
     }
     shared.clone().spawn(async move {
-        let response = shared.ask::<HeartbeatResponse>(&target, kind::HEARTBEAT, body, timeout).await.ok();
-        if let Some(response) = &response {
-            shared.note_response(response.in_charge);
-        }
-        if let Some(response) = response.filter(|response| response.in_charge) {
+        let response = shared.ask::<HeartbeatResponse>(&target, kind::HEARTBEAT, body, timeout).await;
+        let Ok(response) = response else { return };
+        shared.note_response(response.in_charge);
+        if response.in_charge {
             shared.note_run_status(response.run_status);
             if let Some(support) = response.support.filter(|_| response.run_status == RunStatus::Known) {
                 let heard = SupportHeard { until: sent + support, version: response.version };

@@ -313,7 +313,7 @@ async fn become_member(
     shared.spawn(campaign::run(Arc::clone(shared), raft.clone()));
     shared.spawn_until_stop(clocks::run(Arc::clone(shared), raft.clone()));
     let incarnation = tokio::select! {
-        incarnation = enter(shared) => incarnation?,
+        incarnation = enter(shared, &raft) => incarnation?,
         failure = raft.failed() => return Err(failure.into()),
     };
     clocks::check_at_start(shared, &raft.view()).await;
@@ -362,8 +362,8 @@ async fn observe(shared: Arc<Shared>) {
 }
 
 /// Registers this run of the node, and waits until the node's own topology contains it.
-async fn enter(shared: &Arc<Shared>) -> Result<Incarnation, StartError> {
-    let incarnation = register::register(shared).await?;
+async fn enter(shared: &Arc<Shared>, raft: &RaftGroup) -> Result<Incarnation, StartError> {
+    let incarnation = register::register(shared, raft).await?;
     shared.identity.send_modify(|identity| identity.incarnation = incarnation);
     tokio::select! {
         visible = wait_until_visible(shared, incarnation) => visible?,

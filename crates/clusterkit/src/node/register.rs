@@ -1,7 +1,6 @@
 //! Registers a run of the node with the cluster, which assigns its incarnation. Before that, the node
 //! acknowledges and serves nothing (protocol rule R1).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -28,14 +27,14 @@ const ADDRS_MAX: usize = 16;
 
 /// Registers this run of the node. Repeats the request until the node gets its incarnation or is refused.
 /// In the meantime, the [`search`](super::search) finds members whose address has changed.
-pub(super) async fn register(shared: &Arc<Shared>) -> Result<Incarnation, StartError> {
+pub(super) async fn register(shared: &Shared, raft: &RaftGroup) -> Result<Incarnation, StartError> {
     let mut join = join_request(shared);
     loop {
-        let before = shared.raft.get().map(RaftGroup::leadership).unwrap_or_default();
+        let before = raft.leadership();
         // Stops waiting for a silent machine when there is a new controller.
         let response = tokio::select! {
             response = ask(shared, &join) => response,
-            () = other_controller(shared, before) => JoinResponse::TryAgain,
+            () = other_controller(raft, before) => JoinResponse::TryAgain,
         };
         match response {
             JoinResponse::Joined { cluster, incarnation } => {
@@ -85,7 +84,7 @@ fn warn_of_ignored(shared: &Shared, config: &ClusterConfig) {
 }
 
 /// Asks the controller if it is known, otherwise the other members.
-async fn ask(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
+async fn ask(shared: &Shared, join: &Join) -> JoinResponse {
     let mut response = shared.join(join.clone()).await;
     if response == JoinResponse::TryAgain {
         // The controller may have a new address or have been replaced, which other members know. Or it may have
@@ -103,7 +102,7 @@ async fn ask(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
 }
 
 /// Asks the known members in turn, until one has a definite answer.
-async fn ask_others(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
+async fn ask_others(shared: &Shared, join: &Join) -> JoinResponse {
     for addr in known_addrs(shared) {
         match timeout(OTHER_TIMEOUT, ask_to_join(shared, &addr, join)).await {
             Ok(JoinResponse::TryAgain) | Err(_) => {}
@@ -114,7 +113,7 @@ async fn ask_others(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
 }
 
 /// Asks the controller repeatedly, until it has a definite answer.
-async fn ask_controller(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
+async fn ask_controller(shared: &Shared, join: &Join) -> JoinResponse {
     loop {
         tokio::time::sleep(PAUSE).await;
         match shared.join(join.clone()).await {
@@ -125,8 +124,7 @@ async fn ask_controller(shared: &Arc<Shared>, join: &Join) -> JoinResponse {
 }
 
 /// Waits until this node learns of another controller.
-async fn other_controller(shared: &Shared, mut known: Leadership) {
-    let Some(raft) = shared.raft.get() else { return std::future::pending().await };
+async fn other_controller(raft: &RaftGroup, mut known: Leadership) {
     while raft.leadership_changed(known).await {
         known = raft.leadership();
         if known.leader.is_some() {
