@@ -118,7 +118,7 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
     let path = with_query.map_or(request.uri().path(), |target| target.as_str());
     let action = Action { method: request.method(), path, peer: connection.peer };
     let (principal, revoked) = authenticated.inspect_err(|problem| {
-        log_denial(Principal::default(), &action, problem.code().name());
+        log_denial(&Principal::default(), &action, &problem.code().name());
     })?;
     match (requirement, &principal.0) {
         (Requirement::Node, PrincipalKind::Node(_) | PrincipalKind::Trusted)

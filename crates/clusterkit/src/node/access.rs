@@ -504,7 +504,7 @@ impl Shared {
                 EnrolResponse::Accepted(self.access())
             }
             Err(ChangeError::Rejected(reason)) => {
-                log_denial(principal, "join", reason);
+                log_denial(&principal, &"join", &reason);
                 EnrolResponse::Refused
             }
             Err(_) => EnrolResponse::TryAgain,

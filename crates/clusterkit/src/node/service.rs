@@ -9,6 +9,7 @@ use bytes::Bytes;
 use clusterkit_core::forming::Greeting;
 use clusterkit_core::text::ErrorChain;
 use clusterkit_core::topology::{MembershipStage, Partition};
+use clusterkit_wire::versioned::DecodeError;
 use tokio::sync::oneshot;
 
 use super::controller::{ControllerInput, SupportGrant};
@@ -197,13 +198,15 @@ async fn serve_raft(shared: &Shared, peer: &Peer, raft: u8, body: &[u8]) -> Serv
 }
 
 fn decode<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, ServiceError> {
-    message::decode(body).map_err(|error| {
-        tracing::warn!(
-            target: "clusterkit::transport", %error,
-            "cannot decode a message from another node; check that all nodes run compatible versions"
-        );
-        ServiceError::of(MALFORMED)
-    })
+    message::decode(body).map_err(|error| malformed(&error))
+}
+
+fn malformed(error: &DecodeError) -> ServiceError {
+    tracing::warn!(
+        target: "clusterkit::transport", %error,
+        "cannot decode a message from another node; check that all nodes run compatible versions"
+    );
+    ServiceError::of(MALFORMED)
 }
 
 /// Decodes a list. Truncates it to the number of entries that a node sends at once; the sender repeats the

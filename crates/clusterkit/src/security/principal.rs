@@ -70,7 +70,7 @@ impl Principal {
     ) -> Result<(), Denied> {
         if !self.has_permission(service, namespace, verb) {
             let namespace = if namespace.is_empty() { "*" } else { namespace };
-            return Err(self.deny(format!("{service}:{namespace}:{verb}"), action));
+            return Err(self.deny(format!("{service}:{namespace}:{verb}"), &action));
         }
         if verb == Verb::Admin {
             tracing::info!(target: AUDIT_LOG, principal = %self, %action, namespace, "allowed");
@@ -90,7 +90,7 @@ impl Principal {
         match &self.0 {
             PrincipalKind::Trusted => Ok(()),
             PrincipalKind::User(user) if user.permissions.iter().any(allows_writes) => Ok(()),
-            _ => Err(self.deny("to write".to_owned(), action)),
+            _ => Err(self.deny("to write".to_owned(), &action)),
         }
     }
 
@@ -118,8 +118,8 @@ impl Principal {
         }
     }
 
-    fn deny(&self, permission: String, action: impl fmt::Display) -> Denied {
-        log_denial(self, action, format_args!("lacks the permission {permission}"));
+    fn deny(&self, permission: String, action: &dyn fmt::Display) -> Denied {
+        log_denial(self, action, &format_args!("lacks the permission {permission}"));
         Denied { principal: self.to_string(), permission }
     }
 }
@@ -136,7 +136,7 @@ impl fmt::Display for Principal {
 }
 
 /// Writes a denial to the audit log, unless there have been too many in this second. The next line counts those.
-pub(crate) fn log_denial(principal: impl fmt::Display, action: impl fmt::Display, reason: impl fmt::Display) {
+pub(crate) fn log_denial(principal: &dyn fmt::Display, action: &dyn fmt::Display, reason: &dyn fmt::Display) {
     static SECOND: AtomicU64 = AtomicU64::new(0);
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let second = SystemClock.now().elapsed().as_secs();
