@@ -282,7 +282,7 @@ impl ClusterKit {
         if self.shared.has_controller() && self.shared.lags() {
             health.reasons.insert(0, HealthReason::NodeLags);
         }
-        health.reasons.extend(self.shared.claims.health_warnings());
+        health.reasons.extend_from_slice(&self.shared.health_reasons.lock());
         Health::of(health.reasons)
     }
 }

@@ -246,7 +246,7 @@ impl Protocol<'_> {
     /// Replaces the reasons that the program adds to the [health](ClusterKit::health) reported by this node.
     /// Use it for problems that the topology doesn't show, such as a disk that is nearly full.
     pub fn set_health_reasons(self, reasons: Vec<HealthReason>) {
-        self.ck.shared.claims.set_health_warnings(reasons);
+        *self.ck.shared.health_reasons.lock() = reasons;
     }
 
     /// Returns why a drained node can't leave, if the obstacle won't resolve by itself. Returns `None` if

@@ -196,6 +196,7 @@ fn share(
         stages: watch::Sender::new(StageView::default()),
         stage_inbox,
         support_inbox,
+        health_reasons: Mutex::default(),
         counters: Counters::default(),
         #[cfg(feature = "http-client")]
         http: OnceLock::new(),

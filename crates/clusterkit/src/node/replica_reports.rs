@@ -1,16 +1,16 @@
-//! Facts and health warnings that the embedding program reports about the replicas of this node. Facts are
-//! kept until the control plane has acted on them.
+//! Facts that the embedding program reports about the replicas of this node. They are kept
+//! until the control plane has acted on them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clusterkit_core::handoff::ReportKind;
 use clusterkit_core::id::{Epoch, NodeId, PartitionId, ReplicaUid};
-use clusterkit_core::topology::{HealthReason, Topology};
+use clusterkit_core::topology::Topology;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-/// Facts and warnings reported by the program on one node.
+/// Facts reported by the program on one node.
 ///
 /// Invariants:
 /// - a fact is kept only while the newest topology still has the placement, or the leader and epoch, that
@@ -28,7 +28,6 @@ pub(crate) struct ReplicaReports {
 struct PendingReports {
     damaged: BTreeMap<PartitionId, ReplicaUid>,
     stalled: BTreeMap<PartitionId, Epoch>,
-    warnings: Vec<HealthReason>,
 }
 
 impl ReplicaReports {
@@ -54,15 +53,6 @@ impl ReplicaReports {
         }
     }
 
-    /// Replaces the program's health warnings.
-    pub(crate) fn set_health_warnings(&self, warnings: Vec<HealthReason>) {
-        self.pending.lock().warnings = warnings;
-    }
-
-    pub(crate) fn health_warnings(&self) -> Vec<HealthReason> {
-        self.pending.lock().warnings.clone()
-    }
-
     /// Withdraws the report that a partition makes no progress.
     pub(crate) fn withdraw_stalled(&self, partition: PartitionId) {
         self.pending.lock().stalled.remove(&partition);
@@ -78,7 +68,7 @@ impl ReplicaReports {
     }
 
     pub(super) fn facts(&self) -> Vec<(PartitionId, ReportKind)> {
-        let PendingReports { damaged, stalled, .. } = &*self.pending.lock();
+        let PendingReports { damaged, stalled } = &*self.pending.lock();
         let damaged = damaged.iter().map(|(&partition, &uid)| (partition, ReportKind::Damaged { uid }));
         let stalled = stalled.iter().map(|(&partition, &epoch)| (partition, ReportKind::Stalled { epoch }));
         stalled.chain(damaged).collect()

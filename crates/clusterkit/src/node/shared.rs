@@ -16,7 +16,7 @@ use clusterkit_core::handoff::{self, StageStatus};
 use clusterkit_core::id::{BootId, ClusterId, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId};
 use clusterkit_core::limits::DAMAGED_REPLICAS_MAX;
 use clusterkit_core::time::Instant;
-use clusterkit_core::topology::{MembershipStage, Node, Topology};
+use clusterkit_core::topology::{HealthReason, MembershipStage, Node, Topology};
 use clusterkit_wire::hello::{Identity, TrafficClass};
 use futures_util::FutureExt as _;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -133,6 +133,8 @@ pub(crate) struct Shared {
     pub(crate) support_inbox: mpsc::Sender<SupportHeard>,
     /// Facts that the program reports about its replicas.
     pub(crate) claims: ReplicaReports,
+    /// Reasons that the program adds to the health of the cluster.
+    pub(crate) health_reasons: Mutex<Vec<HealthReason>>,
     pub(crate) counters: Counters,
     /// HTTP client of the program, created on first use.
     #[cfg(feature = "http-client")]
