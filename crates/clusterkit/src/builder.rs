@@ -94,7 +94,6 @@ pub(crate) struct Settings {
     pub(crate) exposed_headers: HeaderValue,
     /// `None` if the node is insecure.
     pub(crate) security: Option<Security>,
-    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "requests arrive at the public port"))]
     pub(crate) request_memory_bytes: usize,
     pub(crate) data_dir: PathBuf,
     pub(crate) cluster_name: String,
