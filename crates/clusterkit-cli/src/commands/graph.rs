@@ -237,17 +237,10 @@ async fn export(freshness: Freshness, to: &KvRemote) -> Result {
     let mut cluster = KnownNodes::new(target.admin);
     // Nodes are exported first, since an edge can only be created if its start node exists.
     for kind in ["nodes", "edges"] {
-        let mut cursor = None::<String>;
-        loop {
-            let page = cluster
-                .request(async |admin| elements::export(admin, &path, kind, cursor.as_deref()).await)
-                .await?;
-            writer.write(&page)?;
-            cursor = page.next_cursor;
-            if cursor.is_none() {
-                break;
-            }
-        }
+        let page = async |cursor: Option<&str>| {
+            cluster.request(async |admin| elements::export(admin, &path, kind, cursor).await).await
+        };
+        writer.write_pages(page).await?;
     }
     writer.finish();
     Ok(())

@@ -58,12 +58,22 @@ impl LineWriter {
         Self { meter: StderrProgress::default(), noun, count: 0 }
     }
 
-    /// Writes the lines of a page.
-    pub(super) fn write(&mut self, page: &Page) -> Result {
-        write_export(&page.lines)?;
-        self.count += page.count;
-        self.meter.show(&self.total());
-        Ok(())
+    /// Writes all pages of a listing. `request` returns the page at a cursor, or the first page.
+    pub(super) async fn write_pages(
+        &mut self,
+        mut request: impl AsyncFnMut(Option<&str>) -> Result<Page>,
+    ) -> Result {
+        let mut cursor = None::<String>;
+        loop {
+            let page = request(cursor.as_deref()).await?;
+            write_export(&page.lines)?;
+            self.count += page.count;
+            self.meter.show(&self.total());
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     pub(super) fn finish(self) {

@@ -26,17 +26,13 @@ pub(super) async fn export(queue: &QueueName, dead: bool, freshness: Freshness, 
     warn_of_stale_export(&target.admin, freshness.read).await;
     let mut nodes = KnownNodes::new(target.admin.clone());
     let query = Query::new().set("limit", JOBS_AT_ONCE).set("read", value_name(&freshness.read));
-    let mut cursor = None::<String>;
-    loop {
-        let path = target.path(&query.clone().option("cursor", cursor.as_ref()).after(&path(queue, "/jobs")));
-        let page = nodes.request(async |admin| jobs::export(admin, &path, dead).await).await?;
-        writer.write(&page)?;
-        cursor = page.next_cursor;
-        if cursor.is_none() {
-            writer.finish();
-            return Ok(());
-        }
-    }
+    let page = async |cursor: Option<&str>| {
+        let path = target.path(&query.clone().option("cursor", cursor).after(&path(queue, "/jobs")));
+        nodes.request(async |admin| jobs::export(admin, &path, dead).await).await
+    };
+    writer.write_pages(page).await?;
+    writer.finish();
+    Ok(())
 }
 
 pub(super) async fn import(queue: &QueueName, file: &Path, to: &KvRemote) -> Result {
