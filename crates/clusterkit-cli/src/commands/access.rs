@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{EMPTY, admin, body, context, print, status, table};
-use crate::cli::{self, Remote, RemoteCommand};
+use super::{EMPTY, admin, body, context, print, show, status, table};
+use crate::cli::{self, KvRemote, Remote, RemoteCommand};
 use crate::config::environment::JOIN_TOKEN;
 use crate::config::port_of;
 use crate::failure::{Failure, Result};
@@ -24,13 +24,7 @@ const SEEDS_MAX: usize = 3;
 
 pub(crate) async fn role(RemoteCommand { command, to }: RemoteCommand<cli::Role, Remote>) -> Result {
     match command {
-        cli::Role::List => {
-            show(&to, Method::GET, "/v1/roles", EMPTY, |list: &RoleList| {
-                let rows = list.items.iter().map(|role| [role.name.clone(), role.permissions.join(" ")]);
-                table::columns(["ROLE", "PERMISSIONS"], rows)
-            })
-            .await
-        }
+        cli::Role::List => list(&to, "/v1/roles", roles_text).await,
         cli::Role::Set { name, allow } => {
             let permissions = allow.iter().map(ToString::to_string).collect();
             change(&to, "role", &name, Method::PUT, body(&RolePermissions { permissions }), "set").await
@@ -41,13 +35,7 @@ pub(crate) async fn role(RemoteCommand { command, to }: RemoteCommand<cli::Role,
 
 pub(crate) async fn user(RemoteCommand { command, to }: RemoteCommand<cli::User, Remote>) -> Result {
     match command {
-        cli::User::List => {
-            show(&to, Method::GET, "/v1/users", EMPTY, |list: &UserList| {
-                let rows = list.items.iter().map(|user| [user.name.clone(), user.roles.join(" ")]);
-                table::columns(["USER", "ROLES"], rows)
-            })
-            .await
-        }
+        cli::User::List => list(&to, "/v1/users", users_text).await,
         cli::User::Set { name, role } => {
             change(&to, "user", &name, Method::PUT, body(&UserRoles { roles: role }), "set").await
         }
@@ -57,7 +45,7 @@ pub(crate) async fn user(RemoteCommand { command, to }: RemoteCommand<cli::User,
 
 pub(crate) async fn token(RemoteCommand { command, to }: RemoteCommand<cli::Token, Remote>) -> Result {
     match command {
-        cli::Token::List => show(&to, Method::GET, "/v1/tokens", EMPTY, tokens_text).await,
+        cli::Token::List => list(&to, "/v1/tokens", tokens_text).await,
         cli::Token::Create(options) => create_token(options, &to).await,
         cli::Token::Revoke { id } => change(&to, "token", &id, Method::DELETE, EMPTY, "revoked").await,
     }
@@ -66,7 +54,8 @@ pub(crate) async fn token(RemoteCommand { command, to }: RemoteCommand<cli::Toke
 pub(crate) async fn ca(RemoteCommand { command, to }: RemoteCommand<cli::Ca, Remote>) -> Result {
     let text = |authority: &CertificateAuthority| authority.certificate.clone();
     match command {
-        cli::Ca::Show => show(&to, Method::GET, "/v1/ca", EMPTY, text).await,
+        // Unlike `list`, this reads no status: that needs a permission, but reading the CA doesn't.
+        cli::Ca::Show => show(&without_namespace(&to), Method::GET, "/v1/ca", EMPTY, text).await,
         cli::Ca::Rotate { force } => {
             let authority = admin(&to.endpoint)?.rotate_authority(force).await?;
             print(to.output(), &authority, text)?;
@@ -124,6 +113,16 @@ fn join_command(token: &str, topology: &Topology) -> String {
     format!("{JOIN_TOKEN}={token} clusterkit serve --node-id \"$(uname -n)\" {options}")
 }
 
+fn roles_text(list: &RoleList) -> String {
+    let rows = list.items.iter().map(|role| [role.name.clone(), role.permissions.join(" ")]);
+    table::columns(["ROLE", "PERMISSIONS"], rows)
+}
+
+fn users_text(list: &UserList) -> String {
+    let rows = list.items.iter().map(|user| [user.name.clone(), user.roles.join(" ")]);
+    table::columns(["USER", "ROLES"], rows)
+}
+
 fn tokens_text(list: &TokenList) -> String {
     let rows = list.items.iter().map(|token| {
         let purpose = match token.kind {
@@ -139,23 +138,18 @@ fn tokens_text(list: &TokenList) -> String {
 /// Changes the role, user or token with a name. `done` describes the result.
 async fn change(to: &Remote, noun: &str, name: &str, method: Method, body: Bytes, done: &str) -> Result {
     let path = format!("/v1/{noun}s/{}", escaped(name));
-    show(to, method, &path, body, |_: &Changed| format!("{noun} {name} is {done}")).await
+    show(&without_namespace(to), method, &path, body, |_: &Changed| format!("{noun} {name} is {done}")).await
 }
 
-async fn show<T: DeserializeOwned + Serialize>(
-    to: &Remote,
-    method: Method,
-    path: &str,
-    body: Bytes,
-    text: impl FnOnce(&T) -> String,
-) -> Result {
-    // Reading the CA needs no permission, but reading the status does.
-    let is_listing = method == Method::GET && path != "/v1/ca";
-    super::show(&cli::KvRemote { ns: None, remote: to.clone() }, method, path, body, text).await?;
-    if is_listing {
-        status::warn_if_outdated(&admin(&to.endpoint)?).await;
-    }
+/// Prints the roles, users or tokens, and warns if the list may be outdated.
+async fn list<T: DeserializeOwned + Serialize>(to: &Remote, path: &str, text: fn(&T) -> String) -> Result {
+    show(&without_namespace(to), Method::GET, path, EMPTY, text).await?;
+    status::warn_if_outdated(&admin(&to.endpoint)?).await;
     Ok(())
+}
+
+fn without_namespace(to: &Remote) -> KvRemote {
+    KvRemote { ns: None, remote: to.clone() }
 }
 
 #[cfg(test)]
