@@ -111,11 +111,7 @@ impl PartialFile {
     }
 
     fn write(&mut self, lines: &[u8]) -> Result {
-        self.part.write_all(lines).map_err(|source| Failure::File {
-            verb: "write",
-            file: beside(&self.file, ".part"),
-            source,
-        })
+        self.part.write_all(lines).map_err(Failure::file("write", &beside(&self.file, ".part")))
     }
 }
 
