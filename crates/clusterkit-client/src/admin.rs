@@ -342,7 +342,7 @@ impl Admin {
 
     /// Sends a `GET` request for an escaped path, and returns the JSON of the response. Fails as [`request`](Self::request) does.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        self.json(Request::get(path).body(Bytes::new()).map_err(invalid_request)?).await
+        self.json(Request::get(path).body(Bytes::new()).map_err(Error::invalid_request)?).await
     }
 
     /// Sends a request with a JSON body, and returns the JSON of the response. Fails as [`request`](Self::request) does.
@@ -354,7 +354,7 @@ impl Admin {
     ) -> Result<T, Error> {
         let body = serde_json::to_vec(body).expect("text and numbers make JSON");
         let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
-        self.json(request.body(body.into()).map_err(invalid_request)?).await
+        self.json(request.body(body.into()).map_err(Error::invalid_request)?).await
     }
 
     fn checked(
@@ -404,10 +404,6 @@ fn numbered(mut request: Request<Bytes>) -> (Request<Bytes>, String) {
     let value = HeaderValue::from_str(&id).expect("hexadecimal digits are a valid header");
     headers.insert("x-request-id", value);
     (request, id)
-}
-
-fn invalid_request(_: hyper::http::Error) -> Error {
-    Error::invalid("the arguments don't fit into a valid URL; use shorter arguments")
 }
 
 #[cfg(test)]

@@ -217,6 +217,10 @@ impl Error {
         Self::InvalidArgument { problem: Box::new(Problem::here(code::INVALID_VALUE, detail)) }
     }
 
+    pub(crate) fn invalid_request(_: hyper::http::Error) -> Self {
+        Self::invalid("the arguments don't fit into a valid URL; use shorter arguments")
+    }
+
     pub(crate) fn too_large(detail: impl Into<String>) -> Self {
         Self::TooLarge { problem: Box::new(Problem::here(code::TOO_LARGE, detail)) }
     }

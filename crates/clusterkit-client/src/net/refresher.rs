@@ -56,22 +56,17 @@ impl TopologyRefresher {
         loop {
             let mut foreign = None;
             for seed in &seeds {
+                foreign = None;
                 match self.poll(seed, None).await {
                     Ok(true) => {
                         self.addr = Some(seed.clone());
                         return Ok(());
                     }
                     // The node has no topology either.
-                    Ok(false) => {
-                        foreign = None;
-                        reasons.push(seed, AttemptError::NotFormed);
-                    }
+                    Ok(false) => reasons.push(seed, AttemptError::NotFormed),
                     Err(PollError::Denied(error)) => return Err(error),
                     Err(PollError::Foreign(source)) => foreign = Some(source),
-                    Err(PollError::Failed(cause)) => {
-                        foreign = None;
-                        reasons.push(seed, cause);
-                    }
+                    Err(PollError::Failed(cause)) => reasons.push(seed, cause),
                 }
             }
             if let Some(source) = foreign {

@@ -317,9 +317,7 @@ impl RunningCall<'_> {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        request
-            .body(body.clone())
-            .map_err(|_| Error::invalid("the arguments don't fit into a valid URL; use shorter arguments"))
+        request.body(body.clone()).map_err(Error::invalid_request)
     }
 
     fn handle_response(
