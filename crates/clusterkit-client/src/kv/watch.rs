@@ -148,8 +148,8 @@ impl Watch {
     fn receive(&mut self, event: StreamEvent) -> Result<(), Error> {
         let mut position = event.id;
         if let Some(data) = event.data {
-            let mut change: KvChange =
-                serde_json::from_str(&data).map_err(|_| Error::protocol(ProtocolFault::Body, ""))?;
+            let mut change: KvChange = serde_json::from_slice(data.as_bytes())
+                .map_err(|_| Error::protocol(ProtocolFault::Body, ""))?;
             position = position.or(change.position.take());
             let partition = PartitionId(change.partition);
             // A newer node may report changes of other kinds: reading the keys again shows their effect.
