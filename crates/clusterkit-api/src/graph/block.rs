@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ipld_core::ipld::Ipld;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::value::canonical;
 use super::{Cid, ElementId, Properties, PropertyValue, check_label};
@@ -79,7 +79,7 @@ pub enum ElementKind {
 /// Encodes the block of a node.
 #[must_use]
 pub fn node_block(id: &ElementId, properties: &Properties) -> Bytes {
-    write(id, properties, [])
+    write(id, properties, &[])
 }
 
 /// Encodes the block of an edge.
@@ -91,29 +91,22 @@ pub fn edge_block(
     to: &ElementId,
     properties: &Properties,
 ) -> Bytes {
-    write(id, properties, [("from", from.as_str()), ("label", label), ("to", to.as_str())])
+    write(id, properties, &[("from", from.as_str()), ("label", label), ("to", to.as_str())])
 }
 
-fn write<const N: usize>(id: &ElementId, properties: &Properties, more: [(&str, &str); N]) -> Bytes {
-    let parts = more.into_iter().map(|(name, text)| (name, BlockField::Text(text)));
+fn write(id: &ElementId, properties: &Properties, more: &[(&str, &str)]) -> Bytes {
+    let parts = more.iter().map(|&(name, text)| (name, BlockField::Text(text)));
     let own = [("id", BlockField::Text(id.as_str())), ("properties", BlockField::Properties(properties))];
     let parts: BTreeMap<&str, BlockField<'_>> = parts.chain(own).collect();
     serde_ipld_dagcbor::to_vec(&parts).expect("encoding to memory doesn't fail").into()
 }
 
 /// A value in the map of a block.
+#[derive(Serialize)]
+#[serde(untagged)]
 enum BlockField<'a> {
     Text(&'a str),
-    Properties(&'a Properties),
-}
-
-impl Serialize for BlockField<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Text(text) => serializer.serialize_str(text),
-            Self::Properties(properties) => canonical(properties, serializer),
-        }
-    }
+    Properties(#[serde(serialize_with = "canonical")] &'a Properties),
 }
 
 impl Edge {
