@@ -117,7 +117,10 @@ impl GraphStore {
         options: &RequestOptions,
     ) -> Result<()> {
         let until = self.data.now() + options.deadline;
-        let set = |partition, exists| self.set_index_in(partition, index, exists, until, options);
+        let set = async |partition, exists| {
+            let command = if exists { GraphCommand::CreateIndex } else { GraphCommand::DeleteIndex };
+            self.run(partition, &command(index.clone()), &options.until(until, &self.data)?).await.map(drop)
+        };
         set(INDEX_OWNER, exists).await?;
         // Each request compares with the owner after its last write, so the request that writes last leaves all
         // partitions in agreement.
@@ -139,18 +142,6 @@ impl GraphStore {
             }
             exists = !exists;
         }
-    }
-
-    async fn set_index_in(
-        &self,
-        partition: PartitionId,
-        index: &PropertyIndex,
-        exists: bool,
-        until: Instant,
-        options: &RequestOptions,
-    ) -> Result<()> {
-        let command = if exists { GraphCommand::CreateIndex } else { GraphCommand::DeleteIndex };
-        self.run(partition, &command(index.clone()), &options.until(until, &self.data)?).await.map(drop)
     }
 }
 
