@@ -382,14 +382,7 @@ impl Route for Endpoint<Server> {
                 let operation = read(&mut request)?;
                 let options = request.options()?;
                 let output = request.caller.call(operation, &options).await;
-                let output = output.map_err(|error| match error.code() {
-                    // A missing key is a condition that doesn't hold, and no missing resource (RFC 9110, 13.1.1).
-                    code::KEY_NOT_FOUND if request.headers.contains_key(header::IF_MATCH) => error.instead(
-                        code::VERSION_MISMATCH,
-                        "there is no such key, so `if-match` fails; read the key again, or omit `if-match`",
-                    ),
-                    _ => error,
-                })?;
+                let output = output.map_err(|error| as_failed_condition(error, &request.headers))?;
                 Ok(respond(output, &request).into_response())
             })
         }))
@@ -409,6 +402,15 @@ impl Route for Endpoint<Server> {
             },
         )
     }
+}
+
+/// With `If-Match`, a missing key is a condition that doesn't hold, and no missing resource (RFC 9110, 13.1.1).
+fn as_failed_condition(error: CallError, headers: &HeaderMap) -> CallError {
+    if error.code() != code::KEY_NOT_FOUND || !headers.contains_key(header::IF_MATCH) {
+        return error;
+    }
+    let detail = "there is no such key, so `if-match` fails; read the key again, or omit `if-match`";
+    error.instead(code::VERSION_MISMATCH, detail)
 }
 
 /// The response to a request for one partition: JSON, and the position in the log.
