@@ -574,7 +574,7 @@ impl Data {
     /// Returns the size of this node's log. `None` while the storage isn't open.
     #[must_use]
     pub fn log_size(&self) -> Option<LogSize> {
-        self.shared.storage_handles().map(|queues| queues.log_metrics.size())
+        self.shared.storage_handles().map(|queues| *queues.log_metrics.size.lock())
     }
 
     /// Returns the node that the partitions belong to. `None` before [`run`](Self::run) is called.

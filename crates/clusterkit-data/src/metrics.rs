@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use clusterkit::metrics::{Metric, MetricValue};
+use clusterkit::metrics::{DurationHistogram, Metric, MetricValue};
 use clusterkit_core::id::NodeId;
 use clusterkit_core::topology::Topology;
+use parking_lot::Mutex;
 
 use crate::limits::INBOX_MAX;
 use crate::shared::Shared;
@@ -40,22 +41,17 @@ impl Counter {
 }
 
 /// Measurements of a node's log.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LogMetrics {
     /// Durations of the syncs.
-    pub(crate) syncs: Histogram,
-    segments: AtomicU64,
-    bytes: AtomicU64,
+    pub(crate) syncs: DurationHistogram,
+    pub(crate) size: Mutex<LogSize>,
 }
 
-impl LogMetrics {
-    pub(crate) fn note_size(&self, LogSize { segments, bytes }: LogSize) {
-        self.segments.store(segments, Ordering::Relaxed);
-        self.bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    pub(crate) fn size(&self) -> LogSize {
-        LogSize { segments: self.segments.load(Ordering::Relaxed), bytes: self.bytes.load(Ordering::Relaxed) }
+impl Default for LogMetrics {
+    fn default() -> Self {
+        let syncs = DurationHistogram::new(BOUNDS_MICROS.map(Duration::from_micros));
+        Self { syncs, size: Mutex::new(LogSize { segments: 0, bytes: 0 }) }
     }
 }
 
@@ -71,32 +67,6 @@ pub struct LogSize {
 /// Upper bounds in microseconds, from a disk with a durable write cache to a disk that is hardly usable.
 const BOUNDS_MICROS: [u64; 12] =
     [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
-
-/// A histogram of durations.
-#[derive(Debug, Default)]
-pub(crate) struct Histogram {
-    buckets: [Counter; BOUNDS_MICROS.len()],
-    overflow: Counter,
-    sum_micros: Counter,
-}
-
-impl Histogram {
-    pub(crate) fn note(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
-        self.buckets.get(bucket).unwrap_or(&self.overflow).add(1);
-        self.sum_micros.add(micros);
-    }
-
-    fn value(&self) -> MetricValue {
-        let buckets = BOUNDS_MICROS.iter().zip(&self.buckets);
-        let buckets = buckets.map(|(bound, count)| (Duration::from_micros(*bound), count.get()));
-        MetricValue::Durations {
-            sum: Duration::from_micros(self.sum_micros.get()),
-            buckets: buckets.chain([(Duration::MAX, self.overflow.get())]).collect(),
-        }
-    }
-}
 
 /// Returns the metrics of this node's partitions.
 pub(crate) fn collect(shared: &Shared) -> Vec<Metric> {
@@ -119,7 +89,7 @@ pub(crate) fn collect(shared: &Shared) -> Vec<Metric> {
 }
 
 fn storage_metrics(queues: &StorageHandles) -> [Metric; 6] {
-    let (size, space) = (queues.log_metrics.size(), queues.disk.space());
+    let (size, space) = (*queues.log_metrics.size.lock(), queues.disk.space());
     let rows = vec![
         ("log".into(), queues.log.bytes() as u64),
         ("queries".into(), queues.query_queue.bytes() as u64),
@@ -214,9 +184,9 @@ mod tests {
 
     #[test]
     fn a_duration_counts_in_the_first_bucket_that_contains_it() {
-        let durations = Histogram::default();
+        let durations = LogMetrics::default().syncs;
         for micros in [0, 100, 101, 1_000_000, 1_000_001] {
-            durations.note(Duration::from_micros(micros));
+            durations.observe(Duration::from_micros(micros));
         }
         let MetricValue::Durations { sum, buckets } = durations.value() else { panic!("expected buckets") };
         let counted: Vec<_> = buckets.iter().filter(|(_, count)| *count > 0).copied().collect();

@@ -290,7 +290,7 @@ impl LogWorker {
         self.log.sync().map_err(log_failed)?;
         let durable = std::mem::take(&mut self.unsynced);
         if !durable.is_empty() {
-            self.shared.log_metrics.syncs.note(begun.elapsed());
+            self.shared.log_metrics.syncs.observe(begun.elapsed());
             self.shared.emit(StorageEvent::Durable(durable));
         }
         Ok(())
@@ -583,7 +583,7 @@ impl LogWorker {
 
     fn start_upkeep(&mut self) -> Result<(), StorageError> {
         let (segments, bytes) = (self.log.segment_count() as u64, self.log.live_bytes());
-        self.shared.log_metrics.note_size(LogSize { segments, bytes });
+        *self.shared.log_metrics.size.lock() = LogSize { segments, bytes };
         // Segments with little needed data take up space that is needed elsewhere.
         let is_low = self.shared.disk.space().level >= SpaceLevel::Low;
         if self.log.segment_count() > if is_low { 1 } else { COMPACT_SEGMENTS } {

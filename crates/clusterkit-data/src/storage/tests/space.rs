@@ -174,7 +174,7 @@ fn deleted_data_frees_disk_space() {
     // Data that one step releases is freed by the next steps.
     (0..12).for_each(|_| node.maintain());
     let left = used_bytes(&disk) - empty;
-    let (states, log) = (node.shared().store.disk_use(), node.shared().log_metrics.size());
+    let (states, log) = (node.shared().store.disk_use(), *node.shared().log_metrics.size.lock());
     assert!(left < 2 << 20, "400 empty values take up {left} bytes: {states:?}, {log:?}");
 }
 
