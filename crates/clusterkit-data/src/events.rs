@@ -2,7 +2,6 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{self, AtomicU64};
@@ -25,12 +24,12 @@ use crate::wire::PartitionEvents;
 /// - `start` is where this node began to apply commands, where a snapshot ended, or where the removed events
 ///   end;
 /// - `epochs` has the epochs of all commands from the one before `start` up to `end`.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct EventHub {
     partitions: Striped<BTreeMap<PartitionId, EventBuffer>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct EventBuffer {
     /// The replica whose events are kept. `None` if this node has no replica.
     uid: Option<ReplicaUid>,
@@ -64,12 +63,6 @@ impl Filter {
     pub(crate) fn new(is_wanted: EventPredicate) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         Self { id: NEXT_ID.fetch_add(1, atomic::Ordering::Relaxed), is_wanted, stop: Arc::default() }
-    }
-}
-
-impl fmt::Debug for Filter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Filter").field("id", &self.id).finish_non_exhaustive()
     }
 }
 

@@ -32,7 +32,7 @@ use crate::watch::WatchPosition;
 use crate::wire::{self, PartitionEvents, Request, Response};
 
 /// Events from other nodes, and the partitions that are followed there.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct RemoteEvents {
     /// Events that were received from other nodes.
     pub(crate) events: EventHub,
