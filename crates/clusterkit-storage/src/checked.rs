@@ -6,7 +6,6 @@
 //! bytes). All numbers are little-endian. The owner of a file defines the format and the version of the body.
 //! Each path must have only one writer at a time.
 
-use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -82,9 +81,7 @@ pub fn read_checked(disk: &dyn Disk, path: &Path) -> Result<Option<Bytes>, ReadF
 /// Returns the temporary path to which a file is written before it is renamed to `path`. A crash can leave
 /// the temporary file behind; the next write reuses it.
 pub fn temporary_path(path: &Path) -> PathBuf {
-    let mut name = path.file_name().map(OsString::from).unwrap_or_default();
-    name.push(".tmp");
-    path.with_file_name(name)
+    path.with_added_extension("tmp")
 }
 
 /// Error of replacing a file.
