@@ -10,7 +10,7 @@ use super::action::{
     Action, FetchToken, ProposeError, ReadConsistency, ReadError, ReadId, ReadOutcome, ReplicaKey, RequestId,
 };
 use super::config::Config;
-use super::leader::{StepDown, Write};
+use super::leader::{FollowerProgress, StepDown, Write};
 use super::log::LogChangeId;
 use super::message::{Message, ReplicaMessage, ReplicaMessageBody, SnapshotHeader};
 use super::mistake::Mistake;
@@ -354,11 +354,8 @@ impl Replicas {
     /// Handles a snapshot that was received completely. Returns true if the snapshot is needed: then
     /// `Action::Log` with `LogChange::Install` follows. Otherwise the caller has to discard the snapshot.
     pub fn handle_snapshot(&mut self, now: Instant, wall_ms: u64, header: &SnapshotHeader) -> bool {
-        let mut installs = false;
-        self.with(now, wall_ms, header.partition, |replica, cx| {
-            installs = replica.handle_snapshot(cx, header);
-        });
-        installs
+        self.with(now, wall_ms, header.partition, |replica, cx| replica.handle_snapshot(cx, header))
+            == Some(true)
     }
 
     /// Returns the header for a snapshot that is sent to `to`, or `None` if the follower doesn't need one
@@ -370,7 +367,7 @@ impl Replicas {
     /// Panics if the state contains uncommitted records.
     #[must_use]
     pub fn snapshot_header(&self, key: ReplicaKey, to: &NodeId, state_end: u64) -> Option<SnapshotHeader> {
-        let replica = self.replicas.get(&key.partition).filter(|replica| replica.key == key)?;
+        let replica = self.replica(key)?;
         let progress = replica.leader()?.followers.get(to)?;
         let ahead = self.config.mistakes.has(Mistake::SnapshotUncommitted);
         let end = if ahead { replica.log.end } else { state_end };
@@ -431,16 +428,15 @@ impl Replicas {
     /// can be aborted without a call of [`handle_snapshot_ended`](Self::handle_snapshot_ended).
     #[must_use]
     pub fn awaits_snapshot(&self, key: ReplicaKey, follower: &NodeId) -> bool {
-        let replica = self.replicas.get(&key.partition).filter(|replica| replica.key == key);
-        replica.and_then(|replica| Some(replica.leader()?.followers.get(follower)?.awaits_snapshot()))
-            == Some(true)
+        let progress = self.replica(key).and_then(|replica| replica.leader()?.followers.get(follower));
+        progress.is_some_and(FollowerProgress::awaits_snapshot)
     }
 
     /// Returns the offset of the first applied record that `follower` doesn't have yet. `None` if the
     /// follower has all of them, or if this node doesn't lead the partition.
     #[must_use]
     pub fn first_missing_offset(&self, key: ReplicaKey, follower: &NodeId) -> Option<u64> {
-        let replica = self.replicas.get(&key.partition).filter(|replica| replica.key == key)?;
+        let replica = self.replica(key)?;
         let matched = replica.leader()?.followers.get(follower)?.matched;
         (matched < replica.applied).then_some(matched)
     }
@@ -462,13 +458,12 @@ impl Replicas {
         from: ReplicaKey,
         header: &SnapshotHeader,
     ) -> bool {
-        let mut installs = false;
-        self.with_key(now, wall_ms, header.receiver(), |replica, cx| {
-            installs = replica.handle_salvaged(cx, from, header);
-        });
+        let key = header.receiver();
+        let installs =
+            self.with_key(now, wall_ms, key, |replica, cx| replica.handle_salvaged(cx, from, header));
         // If the state was unreadable, an even older replica may still have one.
         self.begin_salvages(now, wall_ms);
-        installs
+        installs == Some(true)
     }
 
     /// Does everything that has become due.
@@ -515,9 +510,9 @@ impl Replicas {
     ) -> Result<RequestId, ProposeError> {
         let request = RequestId { number: self.number_next(), partition };
         let epoch = self.topology.partition(partition).map_or(Epoch(0), |record| record.epoch);
-        let mut outcome = Err(ProposeError::NotLeader { leader: None, epoch });
-        self.with(now, write.wall_ms, partition, |replica, cx| outcome = replica.propose(cx, request, write));
-        outcome.map(|()| request)
+        let outcome =
+            self.with(now, write.wall_ms, partition, |replica, cx| replica.propose(cx, request, write));
+        outcome.unwrap_or(Err(ProposeError::NotLeader { leader: None, epoch })).map(|()| request)
     }
 
     /// Drops the pending response to a write, because no client waits for it any more. The write may still
@@ -543,14 +538,15 @@ impl Replicas {
         deadline: Instant,
     ) -> Result<ReadId, ReadError> {
         let id = ReadId(self.number_next());
-        let mut outcome = Err(ReadError::NoReplica);
         if read == ReadConsistency::Linearizable {
             self.read_at.insert(partition, now);
             self.last_read = Some(now);
         }
         // Registered before the read begins, because the read may be served at once.
         self.reads.insert(id, partition);
-        self.with(now, wall_ms, partition, |replica, cx| outcome = replica.read(cx, id, read, deadline));
+        let outcome = self
+            .with(now, wall_ms, partition, |replica, cx| replica.read(cx, id, read, deadline))
+            .unwrap_or(Err(ReadError::NoReplica));
         self.ask_support(now);
         if outcome.is_err() {
             self.reads.remove(&id);
@@ -565,8 +561,9 @@ impl Replicas {
     /// expired under the next leader.
     pub fn finish_read(&mut self, now: Instant, wall_ms: u64, read: ReadId, passed: LogTime) -> ReadOutcome {
         let Some(partition) = self.reads.get(&read).copied() else { return ReadOutcome::Gone };
-        let mut outcome = ReadOutcome::Gone;
-        self.with(now, wall_ms, partition, |replica, cx| outcome = replica.finish_read(cx, read, passed));
+        let outcome = self
+            .with(now, wall_ms, partition, |replica, cx| replica.finish_read(cx, read, passed))
+            .unwrap_or(ReadOutcome::Gone);
         if outcome != ReadOutcome::Again {
             self.reads.remove(&read);
         }
@@ -646,8 +643,7 @@ impl Replicas {
     /// Returns the epochs of a replica's log, including those before the start of the log.
     #[must_use]
     pub fn epochs(&self, key: ReplicaKey) -> Option<&EpochIndex> {
-        let replica = self.replicas.get(&key.partition).filter(|replica| replica.key == key)?;
-        Some(&replica.log.epochs)
+        Some(&self.replica(key)?.log.epochs)
     }
 
     /// Returns the size of all records that the logs keep in memory, in bytes. Checks the running total.
@@ -692,11 +688,9 @@ impl Replicas {
     /// Offers each replica that waits for its removal to its successor, the newest one first (rule D4).
     fn begin_salvages(&mut self, now: Instant, wall_ms: u64) {
         for from in self.leaving.keys().rev().copied().collect::<Vec<_>>() {
-            let mut has_begun = false;
-            self.with(now, wall_ms, from.partition, |replica, cx| {
-                has_begun = replica.begin_salvage(cx, from);
-            });
-            if has_begun {
+            let has_begun =
+                self.with(now, wall_ms, from.partition, |replica, cx| replica.begin_salvage(cx, from));
+            if has_begun == Some(true) {
                 self.leaving.remove(&from);
             }
         }
@@ -748,27 +742,30 @@ impl Replicas {
         tail_bytes_max.min(tails_bytes_max / self.timeouts.len().max(1))
     }
 
-    /// Calls `act` on a replica. If this leaves room in the window to another node, the partitions that
-    /// wait for room send next.
-    fn with(
+    /// Calls `act` on the replica of a partition, if there is one. If this leaves room in the window to another
+    /// node, the partitions that wait for room send next.
+    fn with<T>(
         &mut self,
         now: Instant,
         wall_ms: u64,
         partition: PartitionId,
-        act: impl FnOnce(&mut Replica, &Context<'_>),
-    ) {
-        self.ask(now, wall_ms, partition, act);
+        act: impl FnOnce(&mut Replica, &Context<'_>) -> T,
+    ) -> Option<T> {
+        let (mut act, mut result) = (Some(act), None);
+        self.ask(now, wall_ms, partition, &mut |replica, cx| result = act.take().map(|act| act(replica, cx)));
         while let Some(next) = self.windows.next_turn(&self.config) {
-            self.ask(now, wall_ms, next, Replica::advance);
+            self.ask(now, wall_ms, next, &mut Replica::advance);
         }
+        result
     }
 
+    /// Calls `act` at most once. Not generic, so that it is compiled only once.
     fn ask(
         &mut self,
         now: Instant,
         wall_ms: u64,
         partition: PartitionId,
-        act: impl FnOnce(&mut Replica, &Context<'_>),
+        act: &mut dyn FnMut(&mut Replica, &Context<'_>),
     ) {
         // Takes the whole map out of `self`, so that `self` can be borrowed while a replica is changed. No
         // replica is moved.
@@ -814,16 +811,19 @@ impl Replicas {
         }
     }
 
-    fn with_key(
+    fn with_key<T>(
         &mut self,
         now: Instant,
         wall_ms: u64,
         key: ReplicaKey,
-        act: impl FnOnce(&mut Replica, &Context<'_>),
-    ) {
-        if self.replicas.get(&key.partition).is_some_and(|replica| replica.key == key) {
-            self.with(now, wall_ms, key.partition, act);
-        }
+        act: impl FnOnce(&mut Replica, &Context<'_>) -> T,
+    ) -> Option<T> {
+        self.replica(key)?;
+        self.with(now, wall_ms, key.partition, act)
+    }
+
+    fn replica(&self, key: ReplicaKey) -> Option<&Replica> {
+        self.replicas.get(&key.partition).filter(|replica| replica.key == key)
     }
 }
 

@@ -11,7 +11,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use self::in_sync::Proposal;
-use self::progress::FollowerProgress;
+pub(super) use self::progress::FollowerProgress;
 pub(super) use self::read::{Barrier, Reads};
 pub(super) use self::step_down::StepDown;
 use super::action::{Ack, Action, Alarm, FetchToken, ProposeError, RequestId, WriteOutcome};
