@@ -53,93 +53,97 @@ impl ControlState {
     pub fn apply(&mut self, command: &Command) -> Result<Applied, Rejected> {
         match command {
             Command::FormCluster { cluster, members, table } => {
-                self.change_topology(|state| state.form_cluster(cluster, members, table))
+                self.change_topology(&|state| state.form_cluster(cluster, members, table))
             }
             Command::RegisterNode { registration, replace } => {
-                self.change_topology(|state| state.register_node(registration, *replace))
+                self.change_topology(&|state| state.register_node(registration, *replace))
             }
-            Command::SetLiveness { changes } => self.change_topology(|state| state.set_liveness(changes)),
+            Command::SetLiveness { changes } => self.change_topology(&|state| state.set_liveness(changes)),
             Command::Elect { partition, version, leader, by_position } => {
-                self.change_record(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, &|state, record| {
                     state.elect(record, leader, *by_position)
                 })
             }
             Command::ElectUnclean { partition, version, leader, statuses } => {
-                self.change_record(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, &|state, record| {
                     state.elect_unclean(record, leader, statuses)
                 })
             }
             Command::SetInSync(proposal) => {
-                self.change_record(proposal.partition, proposal.version, |state, record| {
+                self.change_record(proposal.partition, proposal.version, &|state, record| {
                     state.set_in_sync(record, proposal)
                 })
             }
             Command::StartMove { partition, version, movement } => {
-                self.change_record(*partition, *version, |state, record| state.start_move(record, movement))
+                self.change_record(*partition, *version, &|state, record| state.start_move(record, movement))
             }
             Command::FinishMove { partition, version } => {
-                self.change_record(*partition, *version, |state, record| state.finish_move(record))
+                self.change_record(*partition, *version, &|state, record| state.finish_move(record))
             }
             Command::AbortMove { partition, version } => {
-                self.change_record(*partition, *version, |state, record| state.abort_move(record))
+                self.change_record(*partition, *version, &|state, record| state.abort_move(record))
             }
             Command::BeginTransfer { partition, version, target } => {
-                self.change_record(*partition, *version, |state, record| state.begin_transfer(record, target))
+                self.change_record(*partition, *version, &|state, record| {
+                    state.begin_transfer(record, target)
+                })
             }
             Command::CancelTransfer { partition, version } => {
-                self.change_record(*partition, *version, |_, record| cancel_transfer(record))
+                self.change_record(*partition, *version, &|_, record| cancel_transfer(record))
             }
             Command::Handoff { partition, version, epoch, from, .. } => {
-                self.change_record(*partition, *version, |state, record| state.handoff(record, *epoch, from))
+                self.change_record(*partition, *version, &|state, record| state.handoff(record, *epoch, from))
             }
             Command::Resign { partition, version, epoch, node } => {
-                self.change_record(*partition, *version, |state, record| state.resign(record, *epoch, node))
+                self.change_record(*partition, *version, &|state, record| state.resign(record, *epoch, node))
             }
             Command::Taint { partition, version, node, incarnation } => {
-                self.change_record(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, &|state, record| {
                     state.taint(record, node, *incarnation)
                 })
             }
             Command::ReplaceReplica { partition, version, node, incarnation } => {
-                self.change_record(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, &|state, record| {
                     state.renew_replica(record, node, *incarnation)
                 })
             }
             Command::Revoke { partition, version, epoch } => {
-                self.change_record(*partition, *version, |_, record| revoke(record, *epoch))
+                self.change_record(*partition, *version, &|_, record| revoke(record, *epoch))
             }
             Command::RecordLateHook { partition, version, overrun } => {
-                self.change_record(*partition, *version, |_, record| record_late_hook(record, overrun))
+                self.change_record(*partition, *version, &|_, record| record_late_hook(record, overrun))
             }
             Command::DropReplica { partition, version, node } => {
-                self.change_record(*partition, *version, |state, record| state.drop_replica(record, node))
+                self.change_record(*partition, *version, &|state, record| state.drop_replica(record, node))
             }
-            Command::Drain { node } => self.change_topology(|state| state.drain(node)),
-            Command::CancelDrain { node } => self.change_topology(|state| state.cancel_drain(node)),
-            Command::Leave { node } => self.change_topology(|state| state.leave(node)),
+            Command::Drain { node } => self.change_topology(&|state| state.drain(node)),
+            Command::CancelDrain { node } => self.change_topology(&|state| state.cancel_drain(node)),
+            Command::Leave { node } => self.change_topology(&|state| state.leave(node)),
             Command::RemoveNode { node, force } => {
-                self.change_topology(|state| state.remove_node(node, *force))
+                self.change_topology(&|state| state.remove_node(node, *force))
             }
-            Command::SetReplicationFactor { replication_factor } => self.change_topology(|state| {
+            Command::SetReplicationFactor { replication_factor } => self.change_topology(&|state| {
                 state.change_config(|config| config.replication_factor = *replication_factor)
             }),
             Command::SetMinInSync { min_in_sync } => {
-                self.change_topology(|state| state.set_min_in_sync(*min_in_sync))
+                self.change_topology(&|state| state.set_min_in_sync(*min_in_sync))
             }
             Command::LowerMinInSync { partition, version } => {
-                self.change_record(*partition, *version, |state, record| state.lower_min_in_sync(record))
+                self.change_record(*partition, *version, &|state, record| state.lower_min_in_sync(record))
             }
             Command::RaiseMinInSync { partition, version } => {
-                self.change_record(*partition, *version, |state, record| state.raise_min_in_sync(record))
+                self.change_record(*partition, *version, &|state, record| state.raise_min_in_sync(record))
             }
             Command::RaiseMinInSyncPartly { partition, version } => {
-                self.change_record(*partition, *version, |state, record| {
+                self.change_record(*partition, *version, &|state, record| {
                     state.raise_min_in_sync_partly(record)
                 })
             }
-            Command::AcceptLoss { partitions } => self.change_topology(|state| state.accept_loss(partitions)),
+            Command::AcceptLoss { partitions } => {
+                self.change_topology(&|state| state.accept_loss(partitions))
+            }
             Command::DismissLoss { partitions } => {
-                self.change_topology(|state| state.dismiss_loss(partitions))
+                self.change_topology(&|state| state.dismiss_loss(partitions))
             }
             Command::ChangeAccess { change, by } => self.change_access(change, by.as_ref()),
             Command::SetDeadAfter { dead_after } => self.set_dead_after(*dead_after),
@@ -178,12 +182,12 @@ impl ControlState {
     /// stays as it was, unless `change` has increased its version. `change` must not change the rest of the topology.
     ///
     /// The cost doesn't depend on the number of partitions, because a failover has one command for each of
-    /// thousands of them.
+    /// thousands of them. `change` is `dyn` here and below, so that these functions are compiled only once.
     fn change_record(
         &mut self,
         partition: PartitionId,
         version: PartitionVersion,
-        change: impl FnOnce(&mut Self, &mut Partition) -> CommandResult,
+        change: &dyn Fn(&mut Self, &mut Partition) -> CommandResult,
     ) -> CommandResult {
         let mut record = self.partition_at(partition, version)?.clone();
         let outcome = change(self, &mut record);
@@ -204,7 +208,7 @@ impl ControlState {
 
     /// Applies a change that may affect any record. Increases the topology version if anything differs afterwards,
     /// and the route version if data needed for routing differs.
-    fn change_topology(&mut self, change: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
+    fn change_topology(&mut self, change: &dyn Fn(&mut Self) -> CommandResult) -> CommandResult {
         let before = self.topology.clone();
         let outcome = change(self);
         let delta = self.topology.diff(&before);
