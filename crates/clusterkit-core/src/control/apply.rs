@@ -445,13 +445,8 @@ impl ControlState {
 
 // Shared helpers.
 impl ControlState {
-    /// Rule R4: a leader must be in sync, untainted and on a live node.
-    fn can_lead(&self, record: &Partition, node: &NodeId) -> bool {
-        record.is_electable(node) && self.topology.is_live(node)
-    }
-
     fn ensure_can_lead(&self, record: &Partition, node: &NodeId) -> Result<(), Rejected> {
-        if self.can_lead(record, node) {
+        if record.can_lead(&self.topology, node) {
             return Ok(());
         }
         Err(Rejected::NotElectable { partition: record.id, node: node.clone() })
@@ -459,7 +454,7 @@ impl ControlState {
 
     /// Returns true if another replica than that on `node` can lead.
     fn has_other_candidate(&self, record: &Partition, node: &NodeId) -> bool {
-        record.in_sync.iter().any(|member| member != node && self.can_lead(record, member))
+        record.in_sync.iter().any(|member| member != node && record.can_lead(&self.topology, member))
     }
 
     /// Returns the partitions of which `node` holds a replica.

@@ -453,11 +453,10 @@ impl Round<'_> {
     fn can_postpone_move(&self, record: &Partition) -> bool {
         let topology = &self.state.topology;
         let Some(ReplicaMove { source: None, target }) = &record.replica_move else { return false };
-        let complete = record.holders().filter(|node| record.is_electable(node) && topology.is_live(node));
         let wanted = (record.replicas.len() - 1).min(topology.replication_factor_effective() as usize);
         !record.in_sync.contains(target)
             && record.leader.is_some()
-            && complete.count() >= wanted.max(record.min_in_sync as usize)
+            && record.complete_count(topology) >= wanted.max(record.min_in_sync as usize)
     }
 
     fn next_of_move(&self, record: &Partition) -> Option<Command> {
@@ -496,7 +495,7 @@ impl Round<'_> {
     /// Returns true if `node` has every acknowledged write, is alive, and hasn't recently declined to lead.
     fn can_lead(&self, record: &Partition, node: &NodeId) -> bool {
         let avoided = self.facts.leaders_avoided.contains(&(record.id, node.clone()));
-        record.is_electable(node) && self.state.topology.is_live(node) && !avoided
+        record.can_lead(&self.state.topology, node) && !avoided
     }
 
     /// Returns true if a working leader may hand over to `node`.
@@ -684,8 +683,8 @@ impl Round<'_> {
     /// Dropping that member limits a configured minimum to the factor.
     fn gone_surplus_member(&self, record: &Partition) -> Option<NodeId> {
         let topology = &self.state.topology;
-        let complete = record.holders().filter(|node| record.is_electable(node) && topology.is_live(node));
-        let has_enough = complete.count() >= topology.cluster.as_ref()?.config.replication_factor as usize;
+        let has_enough =
+            record.complete_count(topology) >= topology.cluster.as_ref()?.config.replication_factor as usize;
         record.in_sync.iter().find(|node| has_enough && self.facts.gone.contains(node)).cloned()
     }
 

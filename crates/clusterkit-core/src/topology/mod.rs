@@ -137,11 +137,8 @@ impl Topology {
     /// replica has returned or caught up. A tainted member doesn't count, because it may be empty.
     #[must_use]
     pub fn awaits_replica(&self, partition: PartitionId) -> bool {
-        self.partition(partition).is_some_and(|record| {
-            let complete =
-                record.in_sync.iter().filter(|node| record.is_electable(node) && self.is_live(node));
-            complete.count() < record.min_in_sync as usize
-        })
+        self.partition(partition)
+            .is_some_and(|record| record.complete_count(self) < record.min_in_sync as usize)
     }
 
     /// Returns the partitions that `node` leads and that another live node could lead, now or once its

@@ -124,6 +124,16 @@ impl Partition {
         self.in_sync.contains(node) && !self.tainted.contains(node)
     }
 
+    /// Rule R4: a leader must be in sync, untainted and on a live node.
+    pub(crate) fn can_lead(&self, topology: &Topology, node: &NodeId) -> bool {
+        self.is_electable(node) && topology.is_live(node)
+    }
+
+    /// Returns the number of live replicas that have every acknowledged write.
+    pub(crate) fn complete_count(&self, topology: &Topology) -> usize {
+        self.in_sync.iter().filter(|node| self.can_lead(topology, node)).count()
+    }
+
     /// Returns the nodes of all replicas except the leader.
     pub fn followers(&self) -> impl Iterator<Item = &NodeId> {
         self.replicas.iter().map(|replica| &replica.node).filter(|id| Some(*id) != self.leader.as_ref())
@@ -143,8 +153,7 @@ impl Partition {
     /// Returns true if no live replica has every acknowledged write, so that no replica can lead.
     #[must_use]
     pub fn lacks_data(&self, topology: &Topology) -> bool {
-        let is_complete = |node: &NodeId| self.is_electable(node) && topology.is_live(node);
-        !self.replicas.is_empty() && !self.in_sync.iter().any(is_complete)
+        !self.replicas.is_empty() && !self.in_sync.iter().any(|node| self.can_lead(topology, node))
     }
 
     /// Returns the replicas that have every acknowledged write but are unavailable, because their node is
