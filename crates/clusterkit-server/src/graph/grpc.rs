@@ -11,7 +11,7 @@ use clusterkit_api::graph::{
     RunQuery, SetIndex,
 };
 use clusterkit_wire::grpc::graph::v1;
-use clusterkit_wire::grpc::graph::v1::graph_service_server::{GraphService, GraphServiceServer};
+use clusterkit_wire::grpc::graph::v1::graph_service_server::SERVICE_NAME;
 
 use super::operations::{highest_offsets, new_node_id, parse_query};
 use crate::service::{
@@ -130,13 +130,11 @@ fn results(results: GraphResults) -> v1::QueryResponse {
 }
 
 grpc_service! {
-    GraphService in GraphServiceServer, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX;
-
-    {}
-
+    SERVICE_NAME, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX;
+    streams []
     |caller|
 
-    execute(ExecuteRequest { operations, namespace, options }) -> ExecuteResponse {
+    Execute(ExecuteRequest { operations, namespace, options }) -> ExecuteResponse {
         let options = grpc_write(&namespace, options)?;
         let operations = operations.into_iter().map(|message| operation(message, options.session.is_some()));
         let operations = operations.collect::<Result<_>>()?;
@@ -149,28 +147,28 @@ grpc_service! {
         v1::ExecuteResponse { changed, place: Some(grpc_position(reply.position)) }
     }
 
-    get_node(GetRequest { id, namespace, options }) -> Node {
+    GetNode(GetRequest { id, namespace, options }) -> Node {
         let options = grpc_read(&namespace, options)?;
         node(caller.call(GetNode(parse(&id)?), &options).await?.value)
     }
 
-    get_edge(GetRequest { id, namespace, options }) -> Edge {
+    GetEdge(GetRequest { id, namespace, options }) -> Edge {
         let options = grpc_read(&namespace, options)?;
         edge(caller.call(GetEdge(parse(&id)?), &options).await?.value)
     }
 
-    get_history(GetHistoryRequest { id, edge, namespace, options }) -> GetHistoryResponse {
+    GetHistory(GetHistoryRequest { id, edge, namespace, options }) -> GetHistoryResponse {
         let options = grpc_read(&namespace, options)?;
         let kind = if edge { ElementKind::Edge } else { ElementKind::Node };
         let cids = caller.call(GetHistory { kind, id: parse(&id)? }, &options).await?;
         v1::GetHistoryResponse { cids: cids.iter().map(ToString::to_string).collect() }
     }
 
-    get_block(GetBlockRequest { cid, namespace }) -> GetBlockResponse {
+    GetBlock(GetBlockRequest { cid, namespace }) -> GetBlockResponse {
         v1::GetBlockResponse { block: caller.call_in(&namespace, GetBlock(parse(&cid)?)).await? }
     }
 
-    query(QueryRequest { query, namespace, near, options, seen }) -> QueryResponse {
+    Query(QueryRequest { query, namespace, near, options, seen }) -> QueryResponse {
         let options = grpc_read_many(&namespace, options)?;
         let query = parse_query(query.as_bytes())?;
         let near = some(&near).map(parse).transpose()?;
@@ -178,21 +176,21 @@ grpc_service! {
         results(caller.call(RunQuery { query, near, seen }, &options).await?)
     }
 
-    explain(QueryRequest { query, namespace, options, .. }) -> ExplainResponse {
+    Explain(QueryRequest { query, namespace, options, .. }) -> ExplainResponse {
         let options = grpc_read_many(&namespace, options)?;
         let query = parse_query(query.as_bytes())?;
         let GraphExplained { partitions, indexes, scans } = caller.call(ExplainQuery(query), &options).await?;
         v1::ExplainResponse { partitions, indexes, scans }
     }
 
-    set_index(SetIndexRequest { index, delete, namespace }) -> SetIndexResponse {
+    SetIndex(SetIndexRequest { index, delete, namespace }) -> SetIndexResponse {
         let v1::Index { label, property, .. } = index.ok_or_else(|| missing("`index` is missing; set it"))?;
         let index = PropertyIndex { label: some(&label).map(str::to_owned), property };
         caller.call_in(&namespace, SetIndex { index, exists: !delete }).await?;
         v1::SetIndexResponse {}
     }
 
-    list_indexes(ListIndexesRequest { namespace }) -> ListIndexesResponse {
+    ListIndexes(ListIndexesRequest { namespace }) -> ListIndexesResponse {
         let states = caller.call_in(&namespace, ListIndexes).await?;
         let indexes = states
             .into_iter()
@@ -205,7 +203,7 @@ grpc_service! {
         v1::ListIndexesResponse { indexes }
     }
 
-    stats(StatsRequest { namespace }) -> StatsResponse {
+    Stats(StatsRequest { namespace }) -> StatsResponse {
         let GraphCounts { nodes, edges, waiting } = caller.call_in(&namespace, CountElements).await?;
         v1::StatsResponse { nodes, edges, waiting }
     }

@@ -11,7 +11,7 @@ use clusterkit_api::queue::{
 };
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1;
-use clusterkit_wire::grpc::queue::v1::queue_service_server::{QueueService, QueueServiceServer};
+use clusterkit_wire::grpc::queue::v1::queue_service_server::SERVICE_NAME;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT, WAIT_MAX};
 use super::{rate, settings};
@@ -114,12 +114,11 @@ async fn change(
 }
 
 grpc_service! {
-    QueueService in QueueServiceServer, BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX;
-
-    {}
+    SERVICE_NAME, BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX;
+    streams []
     |caller|
 
-    enqueue(EnqueueRequest { queue, jobs, namespace, timeout_ms }) -> EnqueueResponse {
+    Enqueue(EnqueueRequest { queue, jobs, namespace, timeout_ms }) -> EnqueueResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let jobs = jobs.into_iter().map(new_job).collect::<Result<_>>()?;
         let jobs = caller.call(Enqueue { queue: parse(&queue)?, jobs }, &options).await?.into_iter();
@@ -127,7 +126,7 @@ grpc_service! {
         v1::EnqueueResponse { jobs }
     }
 
-    lease(LeaseRequest { queue, max_jobs, visibility_ms, wait_ms, namespace, timeout_ms }) -> LeaseResponse {
+    Lease(LeaseRequest { queue, max_jobs, visibility_ms, wait_ms, namespace, timeout_ms }) -> LeaseResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let wait = Duration::from_millis(wait_ms.into());
         if wait > WAIT_MAX {
@@ -139,42 +138,42 @@ grpc_service! {
         v1::LeaseResponse { jobs: caller.call(lease, &options).await?.into_iter().map(leased_job).collect() }
     }
 
-    ack(AckRequest { jobs, namespace, timeout_ms }) -> SettleResponse {
+    Ack(AckRequest { jobs, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         settled(caller.call(Settle { jobs: held(jobs)?, action: SettleAction::Ack }, &options).await?)
     }
 
-    nack(NackRequest { jobs, reason, delay_ms, namespace, timeout_ms }) -> SettleResponse {
+    Nack(NackRequest { jobs, reason, delay_ms, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let action = SettleAction::Nack { reason, delay: delay_ms.map(Duration::from_millis) };
         settled(caller.call(Settle { jobs: held(jobs)?, action }, &options).await?)
     }
 
-    extend(ExtendRequest { jobs, visibility_ms, namespace, timeout_ms }) -> SettleResponse {
+    Extend(ExtendRequest { jobs, visibility_ms, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let action = SettleAction::Extend(Duration::from_millis(visibility_ms));
         settled(caller.call(Settle { jobs: held(jobs)?, action }, &options).await?)
     }
 
-    cancel(CancelRequest { job_ids, namespace, timeout_ms }) -> SettleResponse {
+    Cancel(CancelRequest { job_ids, namespace, timeout_ms }) -> SettleResponse {
         let options = grpc_options(&namespace, timeout_ms, 0)?;
         let jobs = job_ids.iter().map(|job| parse(job)).collect::<Result<_>>()?;
         settled(caller.call(CancelJobs(jobs), &options).await?)
     }
 
-    stats(StatsRequest { queue: name, namespace }) -> StatsResponse {
+    Stats(StatsRequest { queue: name, namespace }) -> StatsResponse {
         let name: QueueName = parse(&name)?;
         let status = caller.call_in(&namespace, GetQueue(name.clone())).await?;
         v1::StatsResponse { queue: Some(queue(&caller.server, &name, &status)) }
     }
 
-    list_queues(ListQueuesRequest { namespace }) -> ListQueuesResponse {
+    ListQueues(ListQueuesRequest { namespace }) -> ListQueuesResponse {
         let queues = caller.call_in(&namespace, ListQueues).await?;
         let queues = queues.iter().map(|(name, status)| queue(&caller.server, name, status)).collect();
         v1::ListQueuesResponse { queues }
     }
 
-    peek(PeekRequest { queue, dead, limit, cursor, namespace, all }) -> PeekResponse {
+    Peek(PeekRequest { queue, dead, limit, cursor, namespace, all }) -> PeekResponse {
         let selection = match (all, dead) {
             (true, _) => JobSelection::All,
             (false, true) => JobSelection::Dead,
@@ -188,7 +187,7 @@ grpc_service! {
         v1::PeekResponse { jobs, next_cursor: page.cursor.unwrap_or_default() }
     }
 
-    configure(ConfigureRequest { queue, paused, max_retries, visibility_ms, namespace, lanes })
+    Configure(ConfigureRequest { queue, paused, max_retries, visibility_ms, namespace, lanes })
         -> ConfigureResponse
     {
         let settings = settings(QueueSettings { lanes, max_retries, visibility_ms, paused });
@@ -196,33 +195,33 @@ grpc_service! {
         v1::ConfigureResponse {}
     }
 
-    set_rate_limit(SetRateLimitRequest { queue, rate_limit: limit, namespace }) -> SetRateLimitResponse {
+    SetRateLimit(SetRateLimitRequest { queue, rate_limit: limit, namespace }) -> SetRateLimitResponse {
         let limit = limit.map(|limit| rate(limit.capacity, limit.refill_rate)).transpose()?;
         let settings = vec![limit.unwrap_or(QueueSetting::Rate(None))];
         caller.call_in(&namespace, ConfigureQueue { queue: parse(&queue)?, settings }).await?;
         v1::SetRateLimitResponse {}
     }
 
-    get_rate_limit(GetRateLimitRequest { queue, namespace }) -> GetRateLimitResponse {
+    GetRateLimit(GetRateLimitRequest { queue, namespace }) -> GetRateLimitResponse {
         let status = caller.call_in(&namespace, GetQueue(parse(&queue)?)).await?;
         v1::GetRateLimitResponse { rate_limit: status.settings.rate.map(rate_limit) }
     }
 
-    replay_dead(DeadRequest { queue, max_jobs, namespace }) -> CountResponse {
+    ReplayDead(DeadRequest { queue, max_jobs, namespace }) -> CountResponse {
         let jobs_max = max_jobs.unwrap_or(u32::MAX);
         change(caller, &queue, &namespace, QueueAction::Replay { jobs_max }).await?
     }
 
-    purge_dead(DeadRequest { queue, max_jobs, namespace }) -> CountResponse {
+    PurgeDead(DeadRequest { queue, max_jobs, namespace }) -> CountResponse {
         let jobs_max = max_jobs.unwrap_or(u32::MAX);
         change(caller, &queue, &namespace, QueueAction::PurgeDead { jobs_max }).await?
     }
 
-    purge(QueueRequest { queue, namespace }) -> CountResponse {
+    Purge(QueueRequest { queue, namespace }) -> CountResponse {
         change(caller, &queue, &namespace, QueueAction::Purge).await?
     }
 
-    delete(QueueRequest { queue, namespace }) -> CountResponse {
+    Delete(QueueRequest { queue, namespace }) -> CountResponse {
         change(caller, &queue, &namespace, QueueAction::Delete).await?
     }
 }

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::admission::{ReadSize, TURN_MAX};
 use super::error::{CallError, Result, invalid};
 use super::options::{grpc_options, session_signature};
-use super::{GrpcResult, Server};
+use super::{GrpcMessage, GrpcMessages, GrpcResult, Server};
 use crate::monitoring::{FinishedCall, is_failure_of_cluster, unix_seconds};
 
 /// Maximum length of the details of a request in the audit log. They are logged before the request is validated.
@@ -245,11 +245,11 @@ impl Caller {
     }
 
     /// Returns a gRPC response, unless the client has no memory left for it.
-    pub(crate) fn respond<T: prost::Message>(&self, message: T) -> GrpcResult<T> {
+    pub(crate) fn respond(&self, message: impl prost::Message + 'static) -> GrpcResult<GrpcMessages> {
         if let Some(memory) = &self.memory {
             memory.add_response(message.encoded_len()).map_err(CallError::from)?;
         }
-        Ok(tonic::Response::new(message))
+        Ok(GrpcMessage::new(message).into_response())
     }
 
     /// Carries out a gRPC request that has no option except its namespace.

@@ -78,7 +78,7 @@ fn split_value(json: &[u8]) -> (&[u8], &[u8]) {
     json.split_at(if let Some(Ok(_)) = values.next() { values.byte_offset() } else { json.len() })
 }
 
-/// Checks the body of a gRPC request. tonic decodes all its messages, also if the method takes only one.
+/// Checks the body of a gRPC request. A large body must have exactly one message, because only the first is checked.
 pub(super) fn check_grpc(path: &str, body: &[u8]) -> Result<()> {
     match body.split_first_chunk::<GRPC_HEADER_BYTES>() {
         _ if body.len() <= UNCHECKED_BYTES_MAX => Ok(()),

@@ -18,14 +18,15 @@ use clusterkit_data::Data;
 use clusterkit_services::graph::GraphStore;
 use clusterkit_services::kv::KvStore;
 use clusterkit_services::queue::QueueStore;
-use futures_util::future::BoxFuture;
 
 pub(crate) use self::admission::ReadSize;
 use self::admission::{ReadTurns, SessionOpenings};
 pub(crate) use self::call::{Access, Call, CallOptions, Caller, Operation, OperationKind, operations};
 pub(crate) use self::decoded_size::check_json;
 pub(crate) use self::error::{CallError, Result, invalid, missing, parse};
-pub(crate) use self::grpc::{CheckedService, grpc_service};
+#[cfg(test)]
+pub(crate) use self::grpc::methods_in_schema;
+pub(crate) use self::grpc::{GrpcHandler, GrpcMessage, GrpcMessages, GrpcMethods, decode, grpc_service};
 pub(crate) use self::options::{
     ReadParam, grpc_options, grpc_read, grpc_read_many, grpc_write, session_name,
 };
@@ -39,8 +40,6 @@ pub(crate) type Server = Arc<Services>;
 
 /// The result of a gRPC call.
 pub(crate) type GrpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
-/// A running gRPC call.
-pub(crate) type GrpcFuture<'a, T> = BoxFuture<'a, GrpcResult<T>>;
 
 pub(crate) struct Services {
     pub(crate) ck: ClusterKit,

@@ -8,17 +8,17 @@ use clusterkit_api::kv::{
     WriteAtomic,
 };
 use clusterkit_wire::grpc::kv::v1;
-use clusterkit_wire::grpc::kv::v1::kv_service_server::{KvService, KvServiceServer};
-use futures_util::stream::{self, BoxStream, StreamExt};
-use tonic::{Request, Response, Status};
+use clusterkit_wire::grpc::kv::v1::kv_service_server::SERVICE_NAME;
+use futures_util::stream::{self, StreamExt};
+use tonic::Response;
 
 use super::follow::{Keys, WatchKeys};
 use super::limits::{BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX, PAGE_LIMIT_DEFAULT};
 use super::operations::split_places;
 use super::parse_cursor;
 use crate::service::{
-    CallError, CallOptions, Caller, GrpcResult, Result, Server, grpc_position, grpc_read, grpc_read_many,
-    grpc_service, grpc_write, invalid,
+    CallError, CallOptions, Caller, GrpcMessage, GrpcMessages, GrpcResult, Result, Server, grpc_position,
+    grpc_read, grpc_read_many, grpc_service, grpc_write, invalid,
 };
 
 /// Carries out a write of one key.
@@ -36,78 +36,73 @@ async fn write(
     })
 }
 
+async fn watch(caller: &Caller, request: v1::WatchRequest) -> GrpcResult<GrpcMessages> {
+    let v1::WatchRequest { target, partition, namespace, resume } = request;
+    let keys = match target {
+        Some(v1::watch_request::Target::Key(key)) => Keys::One(key),
+        Some(v1::watch_request::Target::Prefix(prefix)) => Keys::Prefix(prefix),
+        None => return Err(invalid("`target` is missing; set `key` or `prefix`").into()),
+    };
+    let watch = caller.call_in(&namespace, WatchKeys { keys, partition, resume }).await?;
+    // The first message tells the client that the watch has begun, and where to resume it.
+    let first = v1::WatchResponse { resume: watch.position(), ..v1::WatchResponse::default() };
+    let rest = stream::unfold(watch, |mut watch| async move {
+        let batch = watch.next().await?;
+        // Clients may keep only the `resume` of the last message. So it is left out only where it would be long.
+        let has_resume = batch.is_position_due || watch.is_small();
+        let resume = if has_resume { watch.position() } else { String::new() };
+        Some((convert::batch(batch, resume), watch))
+    });
+    Ok(Response::new(stream::iter([first]).chain(rest).map(GrpcMessage::new).map(Ok).boxed()))
+}
+
 grpc_service! {
-    KvService in KvServiceServer, BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX;
-
-    {
-        type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
-
-        async fn watch(&self, mut request: Request<v1::WatchRequest>) -> GrpcResult<Self::WatchStream> {
-            let caller = Caller::new(self.0.clone(), request.extensions_mut());
-            let v1::WatchRequest { target, partition, namespace, resume } = request.into_inner();
-            let keys = match target {
-                Some(v1::watch_request::Target::Key(key)) => Keys::One(key),
-                Some(v1::watch_request::Target::Prefix(prefix)) => Keys::Prefix(prefix),
-                None => return Err(invalid("`target` is missing; set `key` or `prefix`").into()),
-            };
-            let watch = caller.call_in(&namespace, WatchKeys { keys, partition, resume }).await?;
-            // The first message tells the client that the watch has begun, and where to resume it.
-            let first = v1::WatchResponse { resume: watch.position(), ..v1::WatchResponse::default() };
-            let rest = stream::unfold(watch, |mut watch| async move {
-                let batch = watch.next().await?;
-                // Clients may keep only the `resume` of the last message. So it is left out only where it would be long.
-                let has_resume = batch.is_position_due || watch.is_small();
-                let resume = if has_resume { watch.position() } else { String::new() };
-                Some((convert::batch(batch, resume), watch))
-            });
-            Ok(Response::new(stream::iter([first]).chain(rest).map(Ok).boxed()))
-        }
-    }
-
+    SERVICE_NAME, BATCH_BODY_BYTES_MAX, GRPC_RESPONSE_BYTES_MAX;
+    streams [Watch(WatchRequest) => watch]
     |caller|
 
-    get(ReadRequest { key, namespace, options }) -> GetResponse {
+    Get(ReadRequest { key, namespace, options }) -> GetResponse {
         let reply = caller.call(Get(key), &grpc_read(&namespace, options)?).await?;
         v1::GetResponse { value: reply.value.map(convert::value), place: Some(grpc_position(reply.position)) }
     }
 
-    exists(ReadRequest { key, namespace, options }) -> ExistsResponse {
+    Exists(ReadRequest { key, namespace, options }) -> ExistsResponse {
         let reply = caller.call(GetInfo(key), &grpc_read(&namespace, options)?).await?;
         let description = reply.value.0.map(convert::info);
         let place = Some(grpc_position(reply.position));
         v1::ExistsResponse { exists: description.is_some(), description, place }
     }
 
-    put(PutRequest { key, value, expiry, condition, namespace, options }) -> WriteResponse {
+    Put(PutRequest { key, value, expiry, condition, namespace, options }) -> WriteResponse {
         let change = Change::Put { value, expiry: convert::expiry(expiry)? };
         write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    get_set(PutRequest { key, value, expiry, condition, namespace, options }) -> WriteResponse {
+    GetSet(PutRequest { key, value, expiry, condition, namespace, options }) -> WriteResponse {
         let change = Change::GetSet { value, expiry: convert::expiry(expiry)? };
         write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    delete(DeleteRequest { key, condition, namespace, options }) -> WriteResponse {
+    Delete(DeleteRequest { key, condition, namespace, options }) -> WriteResponse {
         write(caller, Write::delete(key), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    increment(IncrementRequest { key, by, condition, namespace, options }) -> WriteResponse {
+    Increment(IncrementRequest { key, by, condition, namespace, options }) -> WriteResponse {
         let change = Change::Increment { by: by.unwrap_or(1) };
         write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    decrement(IncrementRequest { key, by, condition, namespace, options }) -> WriteResponse {
+    Decrement(IncrementRequest { key, by, condition, namespace, options }) -> WriteResponse {
         let change = Change::Decrement { by: by.unwrap_or(1) };
         write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    append(AppendRequest { key, suffix, condition, namespace, options }) -> WriteResponse {
+    Append(AppendRequest { key, suffix, condition, namespace, options }) -> WriteResponse {
         let change = Change::Append(suffix);
         write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    get_ttl(ReadRequest { key, namespace, options }) -> GetTtlResponse {
+    GetTtl(ReadRequest { key, namespace, options }) -> GetTtlResponse {
         let reply = caller.call(GetInfo(key), &grpc_read(&namespace, options)?).await?;
         let (info, now) = reply.value;
         let ttl = info.and_then(|info| info.ttl(now));
@@ -118,16 +113,16 @@ grpc_service! {
         }
     }
 
-    set_ttl(SetTtlRequest { key, expiry, condition, namespace, options }) -> WriteResponse {
+    SetTtl(SetTtlRequest { key, expiry, condition, namespace, options }) -> WriteResponse {
         let change = convert::expire(expiry)?;
         write(caller, Write::new(key, change), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    remove_ttl(RemoveTtlRequest { key, condition, namespace, options }) -> WriteResponse {
+    RemoveTtl(RemoveTtlRequest { key, condition, namespace, options }) -> WriteResponse {
         write(caller, Write::new(key, Change::Persist), condition, &grpc_write(&namespace, options)?).await?
     }
 
-    batch_get(BatchGetRequest { keys, namespace, options }) -> BatchGetResponse {
+    BatchGet(BatchGetRequest { keys, namespace, options }) -> BatchGetResponse {
         let operations = keys.into_iter().map(BatchOperation::Get).collect();
         let options = grpc_read_many(&namespace, options)?;
         let (results, places) = split_places(caller.call(Batch(operations), &options).await?);
@@ -139,7 +134,7 @@ grpc_service! {
         v1::BatchGetResponse { results: results.collect(), places: grpc_places(places) }
     }
 
-    batch_write(BatchWriteRequest { writes, namespace, options }) -> BatchWriteResponse {
+    BatchWrite(BatchWriteRequest { writes, namespace, options }) -> BatchWriteResponse {
         let options = grpc_write(&namespace, options)?;
         let operations = convert::writes(writes)?.into_iter().map(BatchOperation::Write).collect();
         let (results, places) = split_places(caller.call(Batch(operations), &options).await?);
@@ -152,11 +147,11 @@ grpc_service! {
         v1::BatchWriteResponse { results, places: grpc_places(places) }
     }
 
-    atomic_write(AtomicWriteRequest { writes, namespace, options }) -> AtomicWriteResponse {
+    AtomicWrite(AtomicWriteRequest { writes, namespace, options }) -> AtomicWriteResponse {
         let options = grpc_write(&namespace, options)?;
         let writes = convert::writes(writes)?;
         if writes.is_empty() {
-            return Ok(Response::new(v1::AtomicWriteResponse::default()));
+            return caller.respond(v1::AtomicWriteResponse::default());
         }
         let reply = caller.call(WriteAtomic(writes), &options).await?;
         v1::AtomicWriteResponse {
@@ -166,7 +161,7 @@ grpc_service! {
         }
     }
 
-    scan(ScanRequest { prefix, limit, cursor, values, namespace, options }) -> ScanResponse {
+    Scan(ScanRequest { prefix, limit, cursor, values, namespace, options }) -> ScanResponse {
         let options = grpc_read_many(&namespace, options)?;
         let (cursor, limit) = (parse_cursor(&cursor)?, limit.unwrap_or(PAGE_LIMIT_DEFAULT));
         let page = caller.call(ListKeys { prefix, cursor, limit, with_values: values }, &options).await?;
@@ -177,12 +172,12 @@ grpc_service! {
         }
     }
 
-    delete_prefix(DeletePrefixRequest { prefix, all, namespace, options }) -> DeletePrefixResponse {
+    DeletePrefix(DeletePrefixRequest { prefix, all, namespace, options }) -> DeletePrefixResponse {
         let done = caller.call(DeletePrefix { prefix, all }, &grpc_write(&namespace, options)?).await?;
         v1::DeletePrefixResponse { deleted: done.deleted, places: grpc_places(done.places) }
     }
 
-    open_session(OpenSessionRequest { key, options }) -> OpenSessionResponse {
+    OpenSession(OpenSessionRequest { key, options }) -> OpenSessionResponse {
         let options = options.map(|options| v1::WriteOptions { request: None, ..options });
         let reply = caller.call(OpenSession(key), &grpc_write("", options)?).await?;
         v1::OpenSessionResponse { session: reply.value, place: Some(grpc_position(reply.position)) }
