@@ -96,19 +96,11 @@ impl Admin {
     }
 
     /// Returns the status of the cluster, as seen by the node.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin`].
     pub async fn status(&self) -> Result<Status, Error> {
         self.get("/v1/status").await
     }
 
     /// Returns all nodes and partitions.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin`].
     pub async fn topology(&self) -> Result<Topology, Error> {
         self.get("/v1/topology").await
     }
@@ -132,10 +124,6 @@ impl Admin {
     }
 
     /// Returns the partition of a key, with its leader and its replicas.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin`].
     pub async fn route(&self, key: &[u8]) -> Result<Route, Error> {
         self.get(&Query::new().bytes("key", key).after("/v1/route")).await
     }
@@ -216,10 +204,6 @@ impl Admin {
     }
 
     /// Returns the partitions that wait for missing replicas or have lost data.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin`].
     pub async fn data_loss(&self) -> Result<DataLoss, Error> {
         self.get("/v1/data_loss").await
     }
@@ -263,10 +247,6 @@ impl Admin {
     }
 
     /// Returns the tokens that have not expired, without their secrets.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin`].
     pub async fn tokens(&self) -> Result<Vec<TokenInfo>, Error> {
         Ok(self.get::<TokenList>("/v1/tokens").await?.items)
     }
@@ -290,20 +270,12 @@ impl Admin {
     }
 
     /// Returns the recent events that the node remembers, oldest first.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin`].
     pub async fn events(&self) -> Result<Vec<Event>, Error> {
         Ok(self.get::<EventList>("/v1/events?follow=false").await?.items)
     }
 
     /// Sends a request to a route with server-sent events, such as `/v1/events`, and returns the stream. The URI has only
     /// a path.
-    ///
-    /// # Errors
-    ///
-    /// See [`Admin`].
     pub async fn stream(&self, mut request: Request<Bytes>) -> Result<EventStream, Error> {
         request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
         let (request, request_id) = numbered(request);
@@ -331,10 +303,6 @@ impl Admin {
     }
 
     /// Sends a request as [`request`](Self::request) does, and returns the JSON of the response.
-    ///
-    /// # Errors
-    ///
-    /// See [`request`](Self::request).
     pub async fn json<T: DeserializeOwned>(&self, request: Request<Bytes>) -> Result<T, Error> {
         let response = self.request(request).await?;
         serde_json::from_slice(response.body()).map_err(|error| Error::malformed(error, ""))

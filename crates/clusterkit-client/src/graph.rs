@@ -57,19 +57,11 @@ impl Graph {
     }
 
     /// Returns a node. `None` if it doesn't exist.
-    ///
-    /// # Errors
-    ///
-    /// See [`Graph`].
     pub async fn node(&self, id: &str) -> Result<Option<Node>, Error> {
         self.element("nodes", id).await
     }
 
     /// Returns an edge. `None` if it doesn't exist.
-    ///
-    /// # Errors
-    ///
-    /// See [`Graph`].
     pub async fn edge(&self, id: &str) -> Result<Option<Edge>, Error> {
         self.element("edges", id).await
     }
@@ -88,10 +80,6 @@ impl Graph {
 
     /// Compares the outgoing with the incoming edges of a namespace, to detect inconsistencies. Reads all
     /// edges, so it is expensive for large graphs.
-    ///
-    /// # Errors
-    ///
-    /// See [`Graph`].
     pub async fn check(&self) -> Result<GraphCheck, Error> {
         let kind = CallKind::Read(Read::Linearizable);
         self.scope.json(&self.call(Method::GET, "/v1/graph/check", kind, CallTarget::Any)).await

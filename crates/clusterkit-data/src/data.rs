@@ -452,10 +452,6 @@ impl Data {
     /// survives every failure that leaves one in-sync replica. If a write may have taken effect, the library
     /// repeats it only if it has a session request, which this node assigns by default (see
     /// [`WriteOptions::repeat`]).
-    ///
-    /// # Errors
-    ///
-    /// See [`WriteError`].
     pub async fn write(
         &self,
         partition: PartitionId,
@@ -482,10 +478,6 @@ impl Data {
     }
 
     /// Queries the state of a partition.
-    ///
-    /// # Errors
-    ///
-    /// See [`QueryError`].
     pub async fn query(
         &self,
         partition: PartitionId,

@@ -176,10 +176,6 @@ impl Watch {
 
     /// Like [`next`](Self::next), but also returns an empty list when the position has passed commands without events.
     /// Use it to keep a saved position recent: a node that has restarted can't continue from an old one.
-    ///
-    /// # Errors
-    ///
-    /// See [`next`](Self::next).
     pub async fn progress(&mut self) -> Option<Result<Events, EventsLost>> {
         loop {
             if let Some(mut result) = self.step().await? {

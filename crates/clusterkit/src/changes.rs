@@ -32,20 +32,12 @@ impl Admin<'_> {
     /// Drains `node`: moves everything it holds to other nodes, after which the node leaves the cluster.
     /// Returns once the drain is committed; the topology shows its progress. Idempotent.
     /// Refused if the drain would lower a configured `min_in_sync` that is in effect.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
     pub async fn drain(self, node: &NodeId) -> Result<Applied, ChangeError> {
         self.ck.shared().change(Command::Drain { node: node.clone() }).await
     }
 
     /// Cancels the drain of `node`. A node that has already left the cluster may join again, but a process
     /// that has begun to end must be started again.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
     pub async fn cancel_drain(self, node: &NodeId) -> Result<Applied, ChangeError> {
         self.ck.shared().change(Command::CancelDrain { node: node.clone() }).await
     }
@@ -103,10 +95,6 @@ impl Admin<'_> {
     /// To preserve the balance, `node` gives up another leadership or replica in return, but none of the
     /// partitions in `kept`. Otherwise the controller would move `partition` back. Returns once the move is
     /// committed; the topology shows its progress.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
     pub async fn move_partition(
         self,
         partition: PartitionId,
@@ -130,20 +118,12 @@ impl Admin<'_> {
     }
 
     /// Sets the number of replicas of every partition, including the leader.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
     pub async fn set_replication_factor(self, replicas: u32) -> Result<Applied, ChangeError> {
         self.ck.shared().change(Command::SetReplicationFactor { replication_factor: replicas }).await
     }
 
     /// Sets how many replicas must have a write before it is acknowledged. `None` means half of the replicas,
     /// rounded up.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
     pub async fn set_min_in_sync(self, replicas: Option<u32>) -> Result<Applied, ChangeError> {
         self.ck.shared().change(Command::SetMinInSync { min_in_sync: replicas }).await
     }
@@ -168,10 +148,6 @@ impl Admin<'_> {
     }
 
     /// Acknowledges the data loss of `partitions`, so that the health of the cluster no longer reports it.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
     pub async fn acknowledge_loss(self, partitions: &[PartitionId]) -> Result<Applied, ChangeError> {
         let partitions = partitions.iter().copied().collect();
         self.ck.shared().change(Command::DismissLoss { partitions }).await

@@ -50,10 +50,6 @@ impl Recovery {
     }
 
     /// Like [`open`](Self::open), but on another disk, for tests.
-    ///
-    /// # Errors
-    ///
-    /// See [`open`](Self::open).
     pub fn open_on(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, RecoveryError> {
         let mut data_dir = DataDir::open_existing(Arc::clone(&disk), dir)?;
         if data_dir.identity().membership.is_none() {

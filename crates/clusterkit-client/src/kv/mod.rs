@@ -114,10 +114,6 @@ impl Kv {
     }
 
     /// Returns the value of `key`. `None` if the key doesn't exist.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>, Error> {
         let call = self.read_call(Method::GET, key.as_ref(), "")?;
         let Some(reply) = self.scope.run(&call).await?.unless_missing() else { return Ok(None) };
@@ -126,20 +122,12 @@ impl Kv {
     }
 
     /// Returns true if `key` exists.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let call = self.read_call(Method::HEAD, key.as_ref(), "")?;
         Ok(self.scope.run(&call).await?.unless_missing().is_some())
     }
 
     /// Returns the remaining time to live of `key`.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Ttl, Error> {
         let call = self.read_call(Method::GET, key.as_ref(), "/ttl")?;
         let Some(reply) = self.scope.run(&call).await?.unless_missing() else {

@@ -79,10 +79,6 @@ impl PutOptions {
 impl Kv {
     /// Sets the value of `key`, and returns the new version. Replaces an existing value, and removes its
     /// expiry.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Version, Error> {
         self.put_with(key, value, &PutOptions::default()).await
     }
@@ -130,10 +126,6 @@ impl Kv {
 
     /// Sets the value of `key` without waiting for replication. The write may be lost if the leader fails. It
     /// isn't retried if it may have arrived.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn put_unconfirmed(
         &self,
         key: impl AsRef<[u8]>,
@@ -163,10 +155,6 @@ impl Kv {
     }
 
     /// Deletes `key`. Returns true if it existed.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.delete_on(key.as_ref(), PutCondition::Any).await
     }
@@ -226,10 +214,6 @@ impl Kv {
     }
 
     /// Sets the time to live of `key`. Returns false if the key doesn't exist.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error> {
         let query = self.write_query(None).set("ttl", format_duration(ttl));
         let call = self.write_call(Method::POST, key.as_ref(), "/expire", &query)?;
@@ -237,10 +221,6 @@ impl Kv {
     }
 
     /// Removes the expiry of `key`. Returns false if the key had no expiry or doesn't exist.
-    ///
-    /// # Errors
-    ///
-    /// See [`Kv`].
     pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let call = self.write_call(Method::POST, key.as_ref(), "/persist", &self.write_query(None))?;
         let Some(reply) = self.scope.run(&call).await?.unless_missing() else { return Ok(false) };

@@ -191,10 +191,6 @@ impl Queue {
     }
 
     /// Returns the number of jobs in each state.
-    ///
-    /// # Errors
-    ///
-    /// See [`Queue`].
     pub async fn stats(&self) -> Result<QueueStats, Error> {
         let call = self.call(Method::GET, &self.path("/stats"), CallKind::Read(Read::Linearizable));
         self.scope.json(&call).await

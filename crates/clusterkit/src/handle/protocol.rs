@@ -343,10 +343,6 @@ impl Protocol<'_> {
     /// records up to `log_end`. The node does this automatically when the `seal` hook returns `Ok`; call it
     /// only in programs with their own handover protocol. The change applies only if the partition's record
     /// is still at `version`.
-    ///
-    /// # Errors
-    ///
-    /// See [`ChangeError`].
     pub async fn handoff(
         self,
         partition: PartitionId,
