@@ -338,6 +338,7 @@ pub fn decode_for_fuzzing(bytes: &[u8]) {
         Propose
     );
     decode_as!(ProposeResponse, AdoptionRequest, CopyNotice, Vec<Report>, Vec<Command>, Access);
+    decode_as!(Positions, Vec<(PartitionId, PartitionVersion)>, Option<security::ValidTokens>);
     raft::decode_for_fuzzing(bytes);
     let _ = (security::node_of(&bytes.into(), ""), security::key_pin(bytes));
 }
