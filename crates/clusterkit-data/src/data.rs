@@ -373,7 +373,7 @@ impl Data {
         // Requests may arrive as soon as the node listens. They wait until the engine runs. `node` is set
         // only here.
         drop(shared.node.set(node.clone()));
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let starting = inboxes.into_iter().map(async |mut inbox| {
                 let own = recovered.iter().filter(|(key, _)| inbox.shard.contains(key.partition));
                 let own = own.map(|(key, replica)| (*key, replica.clone())).collect();
@@ -586,9 +586,9 @@ impl Data {
 /// Runs the engines of all shards, until the node stops or one of them ends.
 async fn run_engines(shared: &Arc<Shared>, node: &ClusterKit, engines: Vec<Engine>) {
     shared.running.send_replace(true);
-    shared.tracker.spawn(relay::run(shared.clone(), node.clone()));
+    shared.spawn(relay::run(shared.clone(), node.clone()));
     for engine in engines {
-        shared.tracker.spawn(run_shard(shared.clone(), engine.run()));
+        shared.spawn(run_shard(shared.clone(), engine.run()));
     }
     let router = Router::new(shared);
     tokio::select! {

@@ -731,7 +731,7 @@ impl Engine {
             Action::Reply { request, outcome } => self.reply(request, outcome),
             Action::Salvage { from, header } => {
                 let salvage = snapshots::salvage(self.shared.clone(), from, header);
-                self.shared.tracker.spawn(self.shared.stop.clone().run_until_cancelled_owned(salvage));
+                self.shared.spawn(self.shared.stop.clone().run_until_cancelled_owned(salvage).map(drop));
             }
             Action::Send { to, message } => self.enqueue(&to, &message),
             Action::SendSnapshot { replica, to } => self.send_snapshot(replica, to),
@@ -800,7 +800,7 @@ impl Engine {
         let aborted = self.shared.stop.child_token();
         self.sending.insert((key, to.clone()), (number, aborted.clone().drop_guard()));
         let (shared, node) = (self.shared.clone(), self.node.clone());
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             let sent = snapshots::send(&shared, &node, key, &to);
             // A panic, for example of the store, counts as a failed transfer, so that the next one can begin.
             let sent = AssertUnwindSafe(sent.boxed()).catch_unwind();
@@ -834,7 +834,7 @@ impl Engine {
             return;
         }
         let (shared, node) = (self.shared.clone(), self.node.clone());
-        self.shared.tracker.spawn(async move {
+        self.shared.spawn(async move {
             control_plane::send(&shared, &node, request).await;
             shared.send_input(key.0, Input::ControlRequestEnded { key }).await;
         });

@@ -593,7 +593,7 @@ impl Router<'_> {
         for peer in topology.nodes.keys().filter(|peer| topology.is_live(peer) || Some(*peer) == target) {
             if detours.is_silent(now, peer) && detours.is_probe_due(now, peer) {
                 let (shared, node, peer) = (self.shared.clone(), node.clone(), peer.clone());
-                self.shared.tracker.spawn(async move { Router::new(&shared).probe(&node, &peer, now).await });
+                self.shared.spawn(async move { Router::new(&shared).probe(&node, &peer, now).await });
             }
         }
         if !self.makes_detours {

@@ -8,6 +8,7 @@ use clusterkit::net::{BoxFuture, Clock};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::time::Instant;
 use clusterkit_storage::worker::IoMode;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -84,6 +85,12 @@ impl Storage {
 }
 
 impl Shared {
+    /// Starts a task that the stop of the node waits for.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // With a box, tokio's code for tasks is compiled once, and not for each caller.
+        self.tracker.spawn(task.boxed());
+    }
+
     /// Returns the handles of the storage. `None` before the storage is opened and once it is closed.
     pub(crate) fn storage_handles(&self) -> Option<StorageHandles> {
         self.storage.get()?.running.lock().as_ref().map(|running| running.handles.clone())

@@ -71,7 +71,7 @@ impl DiskSpaces {
         let others = topology.nodes.keys().filter(|id| **id != self.me && topology.is_live(id));
         for to in others {
             let (to, stop, node, body) = (to.clone(), shared.stop.clone(), node.clone(), body.clone());
-            shared.tracker.spawn(async move {
+            shared.spawn(async move {
                 let report = node.request(&to, Lane::Data, body, SPACE_REPORT_TIMEOUT);
                 // A lost report is repeated later.
                 drop(stop.run_until_cancelled(report).await);

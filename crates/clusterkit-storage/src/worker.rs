@@ -2,6 +2,7 @@
 
 use std::io;
 use std::panic::resume_unwind;
+use std::pin::Pin;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -73,6 +74,15 @@ impl IoMode {
         &self,
         name: &str,
         worker: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<Option<JoinHandle<()>>> {
+        self.spawn_boxed(name, Box::pin(worker))
+    }
+
+    /// Not generic, so that the code for threads, runtimes and tasks is compiled once, and not for each worker.
+    fn spawn_boxed(
+        &self,
+        name: &str,
+        worker: Pin<Box<dyn Future<Output = ()> + Send>>,
     ) -> io::Result<Option<JoinHandle<()>>> {
         match self {
             IoMode::Tasks { .. } => {

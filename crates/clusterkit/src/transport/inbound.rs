@@ -43,7 +43,7 @@ fn admit(shared: &Arc<Shared>, connection: Connection) {
     let own_max = shared.options.limits.handshakes_per_host_max;
     // A node sends its hello at once, so every connection that still waits for one is idle.
     if let Some(slot) = shared.handshakes.admit(host, own_max, || true) {
-        shared.options.tracker.spawn(serve(shared.clone(), connection, slot));
+        shared.spawn(serve(shared.clone(), connection, slot));
     }
 }
 
@@ -72,7 +72,7 @@ async fn run_connection(
     let (queue, responses) = mpsc::channel(shared.options.limits.in_flight_max);
     let writing = write_responses(shared.clone(), writer, responses);
     let writer_closed = closed.clone();
-    shared.options.tracker.spawn(async move {
+    shared.spawn(async move {
         if let Some(Err(error)) = writer_closed.run_until_cancelled(writing).await {
             debug!(%error, "could not send responses to a node");
         }

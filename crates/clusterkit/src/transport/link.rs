@@ -9,6 +9,7 @@ use bytes::Bytes;
 use clusterkit_core::id::Epoch;
 use clusterkit_wire::frame::{CallId, Frame, MessageType, kind};
 use clusterkit_wire::hello::{Identity, Refusal, TrafficClass};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
@@ -156,7 +157,7 @@ impl Link {
             heard: heard.clone(),
         };
         let stop = shared.options.stop.clone();
-        shared.options.tracker.spawn(stop.run_until_cancelled_owned(link.run()));
+        shared.spawn(stop.run_until_cancelled_owned(link.run()).map(drop));
         let window = Arc::new(Semaphore::new(BODY_BYTES_MAX));
         let request_bytes_min = (BODY_BYTES_MAX / shared.options.limits.in_flight_max) as u32;
         LinkHandle { calls: sender, room, window, request_bytes_min, heard }
@@ -230,7 +231,7 @@ impl Link {
         let waiting = Arc::new(PendingCalls::default());
         let reading = read_responses(self.shared.clone(), reader, waiting.clone());
         let (addr, reader_closed) = (self.addr.clone(), closed.clone());
-        self.shared.options.tracker.spawn(async move {
+        self.shared.spawn(async move {
             if let Some(Err(error)) = reader_closed.run_until_cancelled(reading).await {
                 debug!(addr, %error, "outgoing connection ended");
             }
@@ -248,7 +249,7 @@ impl Link {
         let written = closed.run_until_cancelled(self.write_calls(&mut sender, &distrusted)).await;
         if matches!(written, Some(Ok(()))) && distrusted.is_cancelled() {
             // New calls use a new connection at once, while those in flight complete on this one.
-            self.shared.options.tracker.spawn(async move {
+            self.shared.spawn(async move {
                 closed.run_until_cancelled(tokio::time::sleep(DISTRUST_GRACE)).await;
                 drop(timeout(DISTRUST_GRACE, closed.run_until_cancelled(sender.send(kind::BYE))).await);
                 closed.cancel();

@@ -39,6 +39,7 @@ use bytes::Bytes;
 use clusterkit_core::id::{ClusterId, NodeId, StoreId};
 use clusterkit_core::topology::Node;
 pub use clusterkit_wire::hello::{Identity, TrafficClass};
+use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -101,7 +102,7 @@ impl Transport {
             frame_memory: TrafficClass::ALL.map(|_| FrameMemory::new(Arc::clone(&options.memory))),
             options,
         });
-        shared.options.tracker.spawn(inbound::accept(shared.clone(), listener));
+        shared.spawn(inbound::accept(shared.clone(), listener));
         Ok(Self { shared })
     }
 
@@ -243,6 +244,11 @@ struct Shared {
 }
 
 impl Shared {
+    /// Starts a task of a connection. With a box, tokio's code for tasks is compiled once, and not for each caller.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.options.tracker.spawn(task.boxed());
+    }
+
     fn own(&self) -> Identity {
         self.options.identity.borrow().clone()
     }
