@@ -56,7 +56,8 @@ pub(super) async fn run(options: &Drain, admin: Admin, output: Output) -> Result
     let (has_left, waits_for) = ended?;
     let response = json!({ "node": node, "left": has_left, "waits_for": waits_for });
     print(output, &response, |_| result(node, has_left, waits_for.as_deref()))?;
-    if has_left { Ok(()) } else { Err(Failure::Negative(EXIT_FAILED)) }
+    // Scripts end the process after a success, so its vote must not be needed.
+    if has_left && waits_for.is_none() { Ok(()) } else { Err(Failure::Negative(EXIT_FAILED)) }
 }
 
 fn plan(node: &str, plan: &DrainPlan) -> String {
@@ -91,7 +92,7 @@ fn result(node: &str, has_left: bool, waits_for: Option<&str>) -> String {
     }
 }
 
-/// Waits until the node has left, the drain was cancelled, or the node cannot leave. Returns whether the node has
+/// Waits until the node has left and lost its vote, the drain was cancelled, or the node cannot leave. Returns whether the node has
 /// left, and the reason why it cannot leave or why its process cannot end yet.
 async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool, Option<String>)> {
     let (mut progress, begun) = (StdoutProgress::default(), Instant::now());
@@ -120,9 +121,9 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                 let node = status.nodes.iter().find(|node| node.id == drained);
                 let waits_for = node.and_then(|node| node.waits_for.clone());
                 let state = node.map(|node| node.status.as_str());
-                // Either the node loses its vote in a moment, or the failure of another voter is about to be noticed.
-                let still_votes = waits_for.is_none()
-                    && node.is_some_and(|node| node.status == "left" && node.raft == "voter");
+                // Without a reason, the node loses its vote in a moment, or the failure of another voter is about to be noticed.
+                let still_votes = state == Some("left")
+                    && (waits_for.is_some() || node.is_some_and(|node| node.raft == "voter"));
                 let waits_for = waits_for.or_else(|| still_votes.then(|| "it still has a vote".to_owned()));
                 if obstacle.0 != waits_for {
                     obstacle = (waits_for.clone(), heard);

@@ -134,6 +134,31 @@ fn a_drain_that_cannot_finish_reports_the_reason() {
     nodes[1].wait_for("this node is drained but cannot leave: ");
 }
 
+/// Scripts, such as that of the Helm chart, end the process as soon as `drain` has succeeded.
+#[test]
+fn a_drain_does_not_succeed_while_the_vote_of_the_node_is_needed() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut plans =
+        plans(&home, 3, &["--partitions", "8", "--replication-factor", "2", "--gone-after", "1h"]);
+    plans[1].more.push("--no-data".to_owned());
+    let mut nodes = formed(&plans);
+    nodes[2].kill();
+    eventually("node-3 is dead", || {
+        let shown = plans[0].ask(&["node", "show", "node-3", "-o", "json"]).json();
+        (shown["status"] == "dead").then_some(())
+    });
+    let drained = plans[0].ask(&["node", "drain", "node-2"]);
+    assert!(drained.stdout.contains("keep its process running"), "{drained:?}");
+    assert_eq!(drained.code, Some(1), "{drained:?}");
+
+    nodes[2] = plans[2].start();
+    eventually("the drain succeeds", || {
+        (plans[0].ask(&["node", "drain", "node-2"]).code == Some(0)).then_some(())
+    });
+    nodes[1].kill();
+    plans[0].wait_until("healthy");
+}
+
 #[test]
 fn the_last_node_cannot_be_drained() {
     let home = tempfile::tempdir().expect("a directory");
