@@ -52,7 +52,8 @@ impl Admin<'_> {
     ///
     /// # Errors
     ///
-    /// [`ChangeError::UnderWay`] if the node is removed, but still has such a vote after 3 s; keep the node running.
+    /// [`ChangeError::UnderWay`] if the node is removed, but may still have such a vote after 3 s, or when this node stops.
+    /// Keep the removed node running.
     /// For other errors, see [`ChangeError`].
     pub async fn remove(self, node: &NodeId, force: bool) -> Result<Applied, ChangeError> {
         if !force && node != self.ck.node_id() {
@@ -67,8 +68,14 @@ impl Admin<'_> {
             let has_lost_vote = views.wait_for(|view| {
                 view.state.topology.node_of_store(node.store).is_none() && !view.voters.contains(&node.store)
             });
-            // A node that removes itself stops without receiving the new voters.
-            if timeout(VOTE_TIMEOUT, shared.stop.run_until_cancelled(has_lost_vote)).await.is_err() {
+            let is_confirmed =
+                match timeout(VOTE_TIMEOUT, shared.stop.run_until_cancelled(has_lost_vote)).await {
+                    Ok(Some(Ok(_))) => true,
+                    // This node has stopped. If it has removed itself, it does so without receiving the new voters.
+                    Ok(_) => node.id == shared.node,
+                    Err(_) => false,
+                };
+            if !is_confirmed {
                 return Err(ChangeError::UnderWay { seconds: VOTE_TIMEOUT.as_secs() });
             }
         }

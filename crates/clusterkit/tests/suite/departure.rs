@@ -235,6 +235,18 @@ async fn a_removed_node_that_keeps_its_vote_is_reported() {
     assert!(matches!(removed, Err(ChangeError::UnderWay { .. })), "{removed:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_removal_does_not_succeed_because_the_asked_node_fails() {
+    let (mut cluster, controller, other) = two_distant_voters().await;
+    let (node, controller) = (cluster.node(other).clone(), id(controller));
+    let (removed, ()) = tokio::join!(node.admin().remove(&controller, true), async {
+        cluster.until(other, "the node is removed", |topology| topology.nodes.len() == 1).await;
+        cluster.kill(other).await;
+    });
+    assert_eq!(node.protocol().control_plane().voters, [id(1), id(2)].into());
+    assert!(matches!(removed, Err(ChangeError::UnderWay { .. })), "{removed:?}");
+}
+
 async fn may_stop(cluster: &Cluster, number: u32) -> bool {
     cluster.node(number).admin().stop_obstacles(&id(number)).await.unwrap().is_empty()
 }
