@@ -143,8 +143,9 @@ async fn change(to: &Remote, noun: &str, name: &str, method: Method, body: Bytes
 
 /// Prints the roles, users or tokens, and warns if the list may be outdated.
 async fn list<T: DeserializeOwned + Serialize>(to: &Remote, path: &str, text: fn(&T) -> String) -> Result {
-    show(&without_namespace(to), Method::GET, path, EMPTY, text).await?;
-    status::warn_if_outdated(&admin(&to.endpoint)?).await;
+    let admin = admin(&to.endpoint)?;
+    print(to.output(), &admin.get(path).await?, text)?;
+    status::warn_if_outdated(&admin).await;
     Ok(())
 }
 

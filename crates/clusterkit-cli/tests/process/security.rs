@@ -256,6 +256,27 @@ fn the_token_of_the_current_context_is_private_and_not_sent_to_another_url() {
     run(&["queue", "worker", "mail", "--exec", " "]).assert_refused(2, "the value is empty");
 }
 
+/// A shell passes `--token-file <(command)` as a pipe, which can be read only once.
+#[test]
+fn listings_read_their_token_only_once() {
+    let cluster = SecureCluster::start(1);
+    let (home, url) = (cluster.home.path(), format!("https://{}", cluster.plans[0].http));
+    let Credential::Token(token) = cluster.user("ann", "*:*:admin") else {
+        unreachable!("users have tokens")
+    };
+    fs::write(home.join("ca.pem"), cluster.admin(&["ca", "show"]).stdout).expect("a file");
+    for noun in ["role", "user", "token"] {
+        let (reader, mut writer) = std::io::pipe().expect("a pipe");
+        writer.write_all(token.as_bytes()).expect("written");
+        drop(writer);
+        let mut list =
+            clusterkit(&[noun, "list", "--url", &url, "--ca", "ca.pem", "--token-file", "/dev/stdin"]);
+        list.current_dir(home).stdin(reader);
+        let listed = finish(list);
+        assert_eq!(listed.code, Some(0), "{listed:?}");
+    }
+}
+
 #[test]
 fn unread_responses_use_up_only_the_share_of_their_client() {
     let home = tempfile::tempdir().expect("a directory");
