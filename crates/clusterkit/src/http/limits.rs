@@ -94,6 +94,8 @@ pub const SEND_CHUNK_BYTES: usize = 256 * 1024;
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long running requests may take to finish when the port closes.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+/// Pause between two checks whether a new connection of a closing port has begun its first request.
+pub(crate) const FIRST_REQUEST_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest pause between two checks whether a connection has been silent for too long. At most the shortest
 /// of the timeouts that the checks enforce.
 pub(crate) const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use hyper::Version;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::http::limits::{
-    FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT, SEND_TIMEOUT, SILENCE_CHECK_INTERVAL,
+    CLOSE_TIMEOUT, FIRST_REQUEST_CHECK_INTERVAL, FIRST_REQUEST_TIMEOUT, HEADER_TIMEOUT, IDLE_TIMEOUT,
+    SEND_TIMEOUT, SILENCE_CHECK_INTERVAL,
 };
 
 /// Activity of one connection. Clones share it.
@@ -70,6 +71,14 @@ impl Activity {
     pub(super) fn finished_count(&self) -> Option<u64> {
         let state = self.0.lock();
         state.requests.is_empty().then_some(state.next_number)
+    }
+
+    /// Returns when the first request has begun, or after [`CLOSE_TIMEOUT`].
+    pub(super) async fn first_request(&self) {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        while self.finished_count() == Some(0) && Instant::now() < deadline {
+            sleep(FIRST_REQUEST_CHECK_INTERVAL).await;
+        }
     }
 
     /// Returns when the client has been silent, or has not read a response, for too long.
@@ -145,6 +154,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connection_without_a_request_times_out() {
         assert_eq!(silent_after(&Activity::new()).await, FIRST_REQUEST_TIMEOUT);
+    }
+
+    /// Otherwise a closing port would keep taking requests on this connection.
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_the_first_request_ends_with_that_request() {
+        let (activity, start) = (Activity::new(), Instant::now());
+        activity.first_request().await;
+        assert_eq!(start.elapsed(), CLOSE_TIMEOUT);
+        tokio::join!(biased; activity.first_request(), async { activity.begin(Version::HTTP_11) });
+        assert!(start.elapsed() < CLOSE_TIMEOUT + CLOSE_TIMEOUT / 10);
     }
 
     #[tokio::test(start_paused = true)]

@@ -149,9 +149,7 @@ impl Port {
     /// Returns when the port has closed, and a new connection has had time for its first request.
     async fn closed(&self, activity: &Activity) {
         self.stop.cancelled().await;
-        if activity.finished_count() == Some(0) {
-            tokio::time::sleep(CLOSE_TIMEOUT).await;
-        }
+        activity.first_request().await;
     }
 
     /// Performs the TLS handshake if the client begins one.
