@@ -156,6 +156,10 @@ impl DiskGauge {
         if !*has_spare && self.space().level < SpaceLevel::Low {
             // The file doesn't have to survive a crash. If it can't be written now, a later call tries again.
             *has_spare = self.write_spare().is_ok();
+            if !*has_spare {
+                // Nothing else would remove the part that was written.
+                self.disk.remove(&self.dir.join(SPARE_NAME)).ok();
+            }
         }
     }
 
@@ -205,7 +209,22 @@ fn log_level_change(space: &DiskSpace, before: SpaceLevel) {
 
 #[cfg(test)]
 mod tests {
+    use clusterkit_sim_disk::SimDisk;
+    use clusterkit_storage::disk::Operation;
+
     use super::*;
+
+    #[test]
+    fn an_incomplete_spare_file_takes_no_space() {
+        let disk = Arc::new(SimDisk::new());
+        let gauge = DiskGauge::new(disk.clone(), Path::new(""), 0);
+        disk.fail(Operation::Write, 1);
+        gauge.keep_spare();
+        assert!(!disk.will_fail(Operation::Write), "the file was written in part");
+        assert!(!disk.exists(Path::new(SPARE_NAME)).unwrap());
+        gauge.keep_spare();
+        assert!(disk.exists(Path::new(SPARE_NAME)).unwrap());
+    }
 
     #[test]
     fn a_level_is_left_only_with_more_free_space_than_it_was_entered_with() {
