@@ -208,7 +208,7 @@ impl Error {
             Self::OutcomeUnknown { reasons }
             | Self::Overloaded { reasons, .. }
             | Self::Unavailable { reasons } => Some(reasons.request_id()),
-            Self::Protocol { request_id, .. } => Some(request_id),
+            Self::Protocol { request_id, .. } => Some(request_id.as_str()).filter(|id| !id.is_empty()),
             _ => self.problem()?.request_id(),
         }
     }
@@ -433,6 +433,12 @@ mod tests {
         check(code::NODE_STOPPED, true);
         check(code::REFUSED, false);
         check(code::NO_CONTROLLER, false);
+    }
+
+    #[test]
+    fn an_unknown_request_id_is_not_reported_as_empty() {
+        assert_eq!(Error::protocol(ProtocolFault::Body, "").request_id(), None);
+        assert_eq!(Error::protocol(ProtocolFault::Body, "r").request_id(), Some("r"));
     }
 
     #[test]
