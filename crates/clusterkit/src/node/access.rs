@@ -124,7 +124,7 @@ impl AccessTask {
             Ok(access) => self.adopt_from_seed(access).await,
             Err(reason) if is_needed => Err(StartError::JoinToken { reason }),
             Err(reason) => {
-                warn!(target: LOG, reason, "no seed has accepted the join token; starting without it, and asking again until this node is ready");
+                warn!(target: LOG, reason, "no seed has accepted the join token; starting without it, and asking again until this node is ready, for at most 24 hours");
                 Ok(())
             }
         }
