@@ -17,7 +17,9 @@ pub enum CopyError {
     Channel(#[from] ChannelError),
     /// The received entries differed from the sent ones in every attempt. Retry. If it happens again, check
     /// the network.
-    #[error("entries were damaged in transit; repeat the copy")]
+    #[error(
+        "entries were damaged in transit in every attempt; check the network between the two nodes, then repeat the copy"
+    )]
     Damaged(#[from] StreamError),
     /// The other node did not respond, or refused the copy. The status says why, and whether to retry.
     #[error("the copy was refused or interrupted ({:?}): {}; if the node gave no reason, check that it is reachable and serves `MigrationService`", .0.code(), .0.message())]
