@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -202,7 +203,11 @@ impl Builder {
     /// names, because a web page could make its own name resolve to the node (DNS rebinding). The certificate of the node is
     /// valid for the same names.
     pub fn allowed_hosts<S: Into<String>>(mut self, hosts: impl IntoIterator<Item = S>) -> Self {
-        self.settings.allowed_hosts = hosts.into_iter().map(Into::into).collect();
+        // Without brackets, the last group of an IPv6 address would be read as a port.
+        let hosts = hosts.into_iter().map(Into::into);
+        self.settings.allowed_hosts = hosts
+            .map(|host| if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host })
+            .collect();
         self
     }
 

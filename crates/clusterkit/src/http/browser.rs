@@ -176,6 +176,15 @@ mod tests {
         assert!(matches("*", "any.example"));
     }
 
+    /// The certificate of the node is valid for these hosts.
+    #[test]
+    fn the_last_group_of_an_allowed_ipv6_address_is_no_port() {
+        for host in ["2001:db8::1", "[2001:db8::1]", "[2001:db8::1]:8080"] {
+            let settings = ClusterKit::builder("node-1", "a:1").allowed_hosts([host]).settings;
+            assert_eq!(host_of(&settings.allowed_hosts[0]), "2001:db8::1");
+        }
+    }
+
     #[test]
     fn other_names_are_refused() {
         for host in [

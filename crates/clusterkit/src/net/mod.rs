@@ -162,8 +162,6 @@ pub(crate) fn is_loopback(authority: &str) -> bool {
 /// Returns the host of `host` or `host:port`, without the brackets of an IPv6 address and the final dot of a name.
 pub(crate) fn host_of(authority: &str) -> &str {
     let host = match authority.rsplit_once(':') {
-        // An IPv6 address needs brackets to have a port.
-        Some((host, _)) if host.contains(':') && !host.starts_with('[') => authority,
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => authority,
     };
@@ -198,17 +196,5 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.writer).poll_shutdown(cx)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_last_group_of_an_ipv6_address_is_no_port() {
-        for authority in ["2001:db8::1", "[2001:db8::1]", "[2001:db8::1]:8080"] {
-            assert_eq!(host_of(authority), "2001:db8::1");
-        }
     }
 }

@@ -170,6 +170,14 @@ mod tests {
     use super::*;
     use crate::testing::Cluster;
 
+    /// The resolver takes the text after the last colon as the port, also without brackets.
+    #[test]
+    fn forbidden_ipv6_addresses_are_recognized_without_brackets() {
+        for addr in ["::ffff:169.254.169.254:80", ":::7000"] {
+            assert!(!is_dialable(addr), "{addr}");
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_node_cannot_make_the_members_connect_to_a_link_local_address() {
         let cluster = Cluster::start(1).await;
