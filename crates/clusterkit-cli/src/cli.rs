@@ -335,7 +335,7 @@ pub(crate) enum Node {
     #[command(after_help = "\
 Ctrl-C stops this command, but the node continues to drain. Use cancel-drain to stop the drain.
 
-Exit code: 0 the node has left, 1 the drain was refused, cancelled or cannot finish, 130 interrupted while the drain continues.
+Exit code: 0 the node has left, 1 the drain was refused, cancelled or cannot finish, or the vote of the node is still needed, 130 interrupted while the drain continues.
 
 Examples:
   clusterkit node drain node-2 --dry-run

@@ -129,7 +129,9 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     obstacle = (waits_for.clone(), heard);
                 }
                 if waits_for.is_some() && obstacle.1.elapsed() >= OBSTACLE_TIMEOUT {
-                    return Ok((still_votes, waits_for));
+                    // A vote that isn't needed can remain while the learner that takes it over is down.
+                    let may_end = still_votes && has_majority_without(&status, drained);
+                    return Ok((still_votes, waits_for.filter(|_| !may_end)));
                 }
                 if (!status.ready || lags(&status)) && state != Some("left") {
                     witnesses.rotate_left(1);
@@ -151,6 +153,13 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns true if the live voters other than `node` are a majority of all voters.
+fn has_majority_without(status: &Status, node: &str) -> bool {
+    let voters = &status.control_plane.voters;
+    let others = status.nodes.iter().filter(|other| other.id != node && voters.contains(&other.id));
+    2 * others.filter(|other| other.status == "alive").count() > voters.len()
 }
 
 /// Returns true for all states of a node that drains. A node that fails during its drain is still draining: other
@@ -200,9 +209,32 @@ fn waits(status: &Status, node: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_api::cluster::{Hook, Movement, Overrun, PlannedMove};
+    use clusterkit_api::cluster::{Hook, Movement, NodeStatus, Overrun, PlannedMove};
 
     use super::*;
+
+    #[test]
+    fn a_vote_is_needed_unless_the_other_live_voters_are_a_majority() {
+        let check = |others: &[&str], expect: bool| {
+            let nodes = (0..).zip(["left"].iter().chain(others)).map(|(number, state)| NodeStatus {
+                id: format!("n{number}"),
+                status: (*state).to_owned(),
+                ..NodeStatus::default()
+            });
+            let mut status = Status { nodes: nodes.collect(), ..Status::default() };
+            status.control_plane.voters = status.nodes.iter().map(|node| node.id.clone()).collect();
+            status.nodes.push(NodeStatus {
+                id: "learner".into(),
+                status: "alive".into(),
+                ..NodeStatus::default()
+            });
+            assert_eq!(has_majority_without(&status, "n0"), expect, "{others:?}");
+        };
+        check(&["alive"], false);
+        check(&["alive", "alive"], true);
+        check(&["alive", "suspect"], false);
+        check(&["alive", "alive", "alive", "dead"], true);
+    }
 
     #[test]
     fn progress_counts_replicas_that_are_handed_over() {
