@@ -479,11 +479,11 @@ fn a_drain_does_not_end_because_of_an_outdated_status() {
 }
 
 #[test]
-fn a_drain_does_not_end_silently_while_the_node_has_a_vote() {
-    let status = |waits_for| {
+fn a_drain_keeps_waiting_while_the_node_has_a_vote() {
+    let status = |state: &str, waits_for| {
         let node = NodeStatus {
             id: "a".into(),
-            status: "left".into(),
+            status: state.into(),
             raft: "voter".into(),
             waits_for,
             ..Default::default()
@@ -491,9 +491,16 @@ fn a_drain_does_not_end_silently_while_the_node_has_a_vote() {
         let cluster = Some(Cluster::default());
         (200, json!(Status { cluster, ready: true, nodes: vec![node], ..Status::default() }))
     };
-    let responses = vec![(200, json!({"changed": true})), status(None), status(Some("b is down".into()))];
+    let responses = vec![
+        (200, json!({"changed": true})),
+        status("leaving", None),
+        status("left", None),
+        status("left", Some("b is down".into())),
+        // Only a command that is still waiting reports this cancellation.
+        status("alive", None),
+    ];
     let drained = run_at_scripted_node("node drain a", responses);
-    assert!(drained.stdout.contains("b is down"), "{drained:?}");
+    assert!(drained.stdout.contains("cancelled"), "{drained:?}");
 }
 
 #[test]
