@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clusterkit_sim_disk::SimDisk;
+use clusterkit_storage::checked::{read_checked, write_checked};
 use clusterkit_storage::disk::{Disk, OpenMode};
 use clusterkit_storage::limits::PAGE_BYTES;
 use clusterkit_storage::state_store::{
@@ -347,4 +348,17 @@ fn a_damaged_page_is_reported_with_file_replica_and_key() {
         }
     }
     assert!(named > 10, "{named} pages have entries");
+}
+
+/// An earlier build would take the checksums of new pages for damage.
+#[test]
+fn opening_a_store_of_version_1_marks_it_as_version_2() {
+    let (Sample { disk, held, .. }, path) = (sample(), Path::new(DIR).join("manifest"));
+    let read = || read_checked(&disk, &path).unwrap().unwrap();
+    let current = read();
+    assert_eq!(current[..2], [2, 0]);
+    write_checked(&disk, &path, &[&[1, 0], &current[2..]].concat()).unwrap();
+    let store = reopen(&disk);
+    assert_eq!(read(), current);
+    assert_eq!(contents(&store), held);
 }

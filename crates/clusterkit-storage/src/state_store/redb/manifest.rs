@@ -7,12 +7,15 @@ use bytes::Buf;
 use crate::checked::{FileDamage, ReadFileError, read_checked, write_checked};
 use crate::disk::{Disk, DiskError};
 
-const VERSION: u16 = 1;
+/// Version 2 has the same layout as version 1, but its page files can have checksums that earlier builds take for damage.
+pub(super) const VERSION: u16 = 2;
 const FIXED_BYTES: usize = 20;
 
 /// The files of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
+    /// The version that was read. [`write`](Self::write) always writes [`VERSION`].
+    pub(super) version: u16,
     pub(super) store: u128,
     /// Number of each file's last sync at the last checkpoint. 0 for a file that was never part of a
     /// checkpoint; opening creates such a file again.
@@ -29,7 +32,7 @@ impl Manifest {
             return Err(damaged());
         }
         let version = body.get_u16_le();
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             return Err(ReadFileError::Unsupported { path: path.clone(), version });
         }
         let files = usize::from(body.get_u16_le());
@@ -37,7 +40,7 @@ impl Manifest {
         if body.len() != files * 4 {
             return Err(damaged());
         }
-        Ok(Some(Manifest { store, synced: (0..files).map(|_| body.get_u32_le()).collect() }))
+        Ok(Some(Manifest { version, store, synced: (0..files).map(|_| body.get_u32_le()).collect() }))
     }
 
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {

@@ -469,6 +469,10 @@ fn manifest_of(disk: &dyn Disk, dir: &Path, options: &Options) -> Result<Manifes
     }
     match found {
         Some(manifest) if manifest.store == options.store => {
+            if manifest.version < manifest::VERSION {
+                // Before any page is written, so that an earlier build refuses the store instead of discarding it as damaged.
+                manifest.write(disk, dir)?;
+            }
             // An earlier process may have ended before it synced the name of the manifest.
             disk.sync_dir(dir).map_err(StateError::from)?;
             Ok(manifest)
@@ -483,7 +487,11 @@ fn new_manifest(disk: &dyn Disk, dir: &Path, options: &Options) -> Result<Manife
     if names.iter().any(|name| Path::new(name).extension().is_some_and(|extension| extension == EXTENSION)) {
         return Err(OpenError::ManifestMissing { dir: dir.to_path_buf() });
     }
-    let manifest = Manifest { store: options.store, synced: vec![0; usize::from(options.file_count)] };
+    let manifest = Manifest {
+        version: manifest::VERSION,
+        store: options.store,
+        synced: vec![0; usize::from(options.file_count)],
+    };
     manifest.write(disk, dir)?;
     Ok(manifest)
 }

@@ -4,7 +4,7 @@
 //! # Layout
 //!
 //! The file starts with two header slots of two pages each. Groups follow: one page of checksums and the 512
-//! pages that they cover. A checksum entry has 8 bytes: the CRC-32C of (store, file, page, epoch, contents),
+//! pages that they cover. A checksum entry has 8 bytes: a 32-bit hash of (store, file, page, epoch, contents),
 //! and the epoch. So no entry crosses a sector boundary. The epoch of a page is the number of the first sync
 //! after the page was written. redb overwrites its page 0 in place, so that page is stored in the header
 //! slots, together with the length of redb's file and the number of the sync. The slots are written
@@ -52,6 +52,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Health;
 use super::header::{self, HEADERS_BYTES, Header};
@@ -109,7 +110,7 @@ struct PagesState {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PageChecksum {
-    crc: u32,
+    sum: u32,
     epoch: u32,
 }
 
@@ -357,7 +358,7 @@ impl Pages {
         self.file.write_at(physical(first), bytes).map_err(|error| self.poison(error))?;
         for (page, contents) in (first..).zip(bytes.chunks_exact(PAGE_BYTES)) {
             let entry = PageChecksum {
-                crc: checksum(self.identity, page, state.epoch, contents),
+                sum: checksum(self.identity, page, state.epoch, contents),
                 epoch: state.epoch,
             };
             let before = mem::replace(&mut state.entries[page as usize], entry);
@@ -497,8 +498,10 @@ impl PagesState {
     }
 
     fn matches(&self, identity: Identity, page: u64, contents: &[u8]) -> bool {
-        let PageChecksum { crc, epoch } = self.entry(page);
-        epoch != 0 && crc == checksum(identity, page, epoch, contents)
+        let PageChecksum { sum, epoch } = self.entry(page);
+        epoch != 0
+            && (sum == checksum(identity, page, epoch, contents)
+                || sum == checksum_v1(identity, page, epoch, contents))
     }
 
     fn is_verified(&self, page: u64) -> bool {
@@ -518,11 +521,11 @@ impl PagesState {
 impl PageChecksum {
     fn decode(bytes: &[u8]) -> Self {
         let word = u64::from_le_bytes(bytes.try_into().expect("a chunk has the size of an entry"));
-        PageChecksum { crc: word as u32, epoch: (word >> 32) as u32 }
+        PageChecksum { sum: word as u32, epoch: (word >> 32) as u32 }
     }
 
     fn encode(self, bytes: &mut [u8]) {
-        let word = u64::from(self.epoch) << 32 | u64::from(self.crc);
+        let word = u64::from(self.epoch) << 32 | u64::from(self.sum);
         bytes.copy_from_slice(&word.to_le_bytes());
     }
 }
@@ -531,13 +534,24 @@ fn written_count(entries: &[PageChecksum]) -> u64 {
     entries.iter().filter(|entry| **entry != PageChecksum::default()).count() as u64
 }
 
+/// Not a CRC: rows end with their own CRC-32C, so all rows of one length would have the same effect on it, and an
+/// outdated page of rows would pass.
 fn checksum(identity: Identity, page: u64, epoch: u32, contents: &[u8]) -> u32 {
+    xxh3_64_with_seed(contents, xxh3_64(&checksum_prefix(identity, page, epoch))) as u32
+}
+
+/// The checksum of pages that were last written under version 1 of the manifest.
+fn checksum_v1(identity: Identity, page: u64, epoch: u32, contents: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&checksum_prefix(identity, page, epoch)), contents)
+}
+
+fn checksum_prefix(identity: Identity, page: u64, epoch: u32) -> [u8; 30] {
     let mut prefix = [0; 30];
     prefix[..16].copy_from_slice(&identity.store.to_le_bytes());
     prefix[16..18].copy_from_slice(&identity.file.to_le_bytes());
     prefix[18..26].copy_from_slice(&page.to_le_bytes());
     prefix[26..].copy_from_slice(&epoch.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&prefix), contents)
+    prefix
 }
 
 fn physical(page: u64) -> u64 {
@@ -616,5 +630,42 @@ impl ::redb::StorageBackend for Backend {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.put(offset, bytes)
+    }
+}
+
+#[cfg(test)]
+mod checksum_tests {
+    use super::super::record::{Generation, Row};
+    use super::*;
+    use crate::state_store::{Digest, ReplicaKey};
+
+    const IDENTITY: Identity = Identity { store: 1, file: 2 };
+
+    fn page_with_row(applied_offset: u64) -> Vec<u8> {
+        let row = Row { generation: Generation(1), digest: Digest { applied_offset, entries: 0, sum: 0 } };
+        let mut page = row.encode(ReplicaKey(1)).to_vec();
+        page.resize(PAGE_BYTES, 0);
+        page
+    }
+
+    fn state_with(sum: u32) -> PagesState {
+        let header =
+            Header { synced: 1, length: 2 * PAGE_BYTES as u64, first_page: Box::new([0; PAGE_BYTES]) };
+        let mut state = PagesState::of(header, 0);
+        state.entries[1] = PageChecksum { sum, epoch: 1 };
+        state
+    }
+
+    #[test]
+    fn a_page_with_an_outdated_row_is_damaged() {
+        let state = state_with(checksum(IDENTITY, 1, 1, &page_with_row(4)));
+        assert!(state.matches(IDENTITY, 1, &page_with_row(4)));
+        assert!(!state.matches(IDENTITY, 1, &page_with_row(2)));
+    }
+
+    #[test]
+    fn a_page_of_version_1_is_still_read() {
+        let page = page_with_row(4);
+        assert!(state_with(checksum_v1(IDENTITY, 1, 1, &page)).matches(IDENTITY, 1, &page));
     }
 }
