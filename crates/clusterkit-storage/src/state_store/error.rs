@@ -138,7 +138,8 @@ pub enum OpenError {
         /// Id of the store that owns the files.
         found: u128,
     },
-    /// The manifest is damaged or has an unsupported version. Nothing changed. Set the directory aside and
+    /// The manifest is damaged or has an unsupported version. Nothing changed. For an unsupported version, use the release
+    /// that wrote it. Otherwise set the directory aside and
     /// copy the replicas from other nodes.
     #[error("the manifest of the state store cannot be used")]
     Manifest(#[source] ReadFileError),

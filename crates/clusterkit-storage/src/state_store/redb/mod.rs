@@ -120,7 +120,7 @@ impl Default for Options {
 }
 
 /// Invariants:
-/// - The manifest on disk equals `manifest`, unless the store is poisoned.
+/// - The manifest on disk equals `manifest`, except for its version, unless the store is poisoned.
 /// - A replica is only in the file that its key selects.
 #[derive(Debug)]
 struct Inner {

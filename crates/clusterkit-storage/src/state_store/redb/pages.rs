@@ -663,6 +663,13 @@ mod checksum_tests {
         assert!(!state.matches(IDENTITY, 1, &page_with_row(2)));
     }
 
+    /// Otherwise existing files would count as damaged.
+    #[test]
+    fn the_checksums_never_change() {
+        assert_eq!(checksum_v1(IDENTITY, 3, 4, &[5; PAGE_BYTES]), 0xab14_e70c);
+        assert_eq!(checksum(IDENTITY, 3, 4, &[5; PAGE_BYTES]), 0x7f52_b978);
+    }
+
     #[test]
     fn a_page_of_version_1_is_still_read() {
         let page = page_with_row(4);
