@@ -278,7 +278,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, HelloError> {
 #[non_exhaustive]
 pub enum HelloError {
     /// The bytes are not a valid record.
-    #[error(transparent)]
+    #[error("{0}; run compatible releases")]
     Decode(#[from] DecodeError),
     /// The lowest protocol version is higher than the highest.
     #[error("invalid range of protocol versions: {min} to {max}; check that the sender is a ClusterKit node")]

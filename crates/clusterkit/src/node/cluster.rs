@@ -16,7 +16,7 @@ use clusterkit_core::forming::{
 use clusterkit_core::id::ClusterId;
 use clusterkit_core::limits::EXPECT_MAX;
 use clusterkit_core::time::Instant;
-use clusterkit_wire::hello::{Refusal, TrafficClass};
+use clusterkit_wire::hello::{HelloError, Refusal, TrafficClass};
 use tokio::sync::mpsc;
 
 use super::identity::{DataDir, Membership};
@@ -279,7 +279,14 @@ async fn greet_node(shared: &Shared, addr: &str, greeting: &Greeting) -> Result<
         let target = Target { addr: addr.to_owned(), node: None };
         transport.call(&target, TrafficClass::Control, kind::GREETING, body, GREETING_TIMEOUT).await?
     };
-    message::decode(&response).map_err(|_| CallError::TimedOut)
+    decode_greeting(&response)
+}
+
+/// Reports an invalid greeting like an invalid handshake, because the remedy is the same.
+fn decode_greeting(response: &[u8]) -> Result<Greeting, CallError> {
+    message::decode(response).map_err(|error| {
+        NotSent::InvalidHandshake(Arc::new(io::Error::other(HelloError::Decode(error)))).into()
+    })
 }
 
 /// Returns why no node at an address could answer a greeting. Returns a refusal if the node there has the same
@@ -293,7 +300,9 @@ fn unreachable(error: CallError) -> Result<Unreachable, JoinRefusal> {
         }
         NotSent::Refused { reason: Refusal::OtherCluster { name, .. } } => Unreachable::OtherCluster { name },
         NotSent::Refused { reason } => Unreachable::Declined { reason: reason.to_string() },
-        NotSent::Tls(error) => Unreachable::Declined { reason: error.to_string() },
+        NotSent::InvalidHandshake(error) | NotSent::Tls(error) => {
+            Unreachable::Declined { reason: error.to_string() }
+        }
         NotSent::Unreachable(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             Unreachable::Refused
         }
@@ -321,6 +330,12 @@ mod tests {
             unreachable(error.into()),
             Ok(Unreachable::ConnectFailed { reason: "unknown name".into() })
         );
+    }
+
+    #[test]
+    fn a_seed_with_an_invalid_greeting_is_not_reported_as_silent() {
+        let reason = "the record is empty; run compatible releases".to_owned();
+        assert_eq!(unreachable(decode_greeting(&[]).unwrap_err()), Ok(Unreachable::Declined { reason }));
     }
 
     #[test]

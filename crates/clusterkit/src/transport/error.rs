@@ -57,6 +57,10 @@ pub enum NotSent {
     /// The connection was closing during every attempt. Retry.
     #[error("the connection was closing; retry")]
     Closing,
+    /// A ClusterKit node responded to the handshake, but the response was damaged or can't be decoded by this release. A retry
+    /// helps only after damage.
+    #[error("invalid response to the handshake: {0}")]
+    InvalidHandshake(Arc<io::Error>),
     /// The receiver's address does not belong to a ClusterKit node. Retry when the topology has changed.
     #[error("no ClusterKit node responds at the address; check the address")]
     NotClusterKit,

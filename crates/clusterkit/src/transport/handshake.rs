@@ -1,5 +1,6 @@
 //! The handshake at the beginning of a connection, for both sides.
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use clusterkit_wire::versioned::DecodeError;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 use super::Shared;
 use super::limits::{CONNECT_TIMEOUT, HELLO_TIMEOUT};
@@ -35,6 +37,8 @@ pub(super) struct EstablishedConnection {
 /// A connection could not be established. Nothing but a hello was sent.
 #[derive(Debug, Clone)]
 pub(super) enum DialError {
+    /// A ClusterKit node responded, but its response is damaged or of a newer release.
+    InvalidResponse(Arc<io::Error>),
     Io(Arc<io::Error>),
     NotClusterKit,
     Refused(Box<Refused>),
@@ -203,14 +207,20 @@ async fn read_hello(reader: &mut FrameReader) -> Result<Result<Hello, Refusal>, 
         Ok(frame) if (frame.kind, frame.exchange) == (kind::HELLO, MessageType::Request) => {
             Ok(Hello::decode(&frame.body).map_err(|error| match error {
                 HelloError::Decode(DecodeError::Version { .. }) => protocols_known(),
-                _ => Refusal::Malformed,
+                error => malformed(&error),
             }))
         }
-        Ok(_) => Ok(Err(Refusal::Malformed)),
+        Ok(frame) => Ok(Err(malformed(&ConnectionError::Unexpected { kind: frame.kind }))),
         Err(ReadError::Frame(FrameError::TooLarge { .. })) => Ok(Err(Refusal::MessageTooLarge)),
-        Err(ReadError::Frame(_)) => Ok(Err(Refusal::Malformed)),
+        Err(ReadError::Frame(error)) => Ok(Err(malformed(&error))),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Logs the cause, which the refusal doesn't carry. The level is low, because strangers can send such hellos.
+fn malformed(error: &dyn Error) -> Refusal {
+    debug!(%error, "invalid hello message");
+    Refusal::Malformed
 }
 
 fn protocols_known() -> Refusal {
@@ -243,15 +253,16 @@ impl From<ReadError> for DialError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Ended => Self::from(io::Error::from(io::ErrorKind::UnexpectedEof)),
-            ReadError::Frame(_) | ReadError::Stranger => Self::NotClusterKit,
+            ReadError::Frame(error) => Self::InvalidResponse(Arc::new(io::Error::other(error))),
             ReadError::Io(error) => Self::from(error),
             ReadError::Silent | ReadError::TooSlow => Self::TimedOut,
+            ReadError::Stranger => Self::NotClusterKit,
         }
     }
 }
 
 impl From<HelloError> for DialError {
-    fn from(_: HelloError) -> Self {
-        Self::NotClusterKit
+    fn from(error: HelloError) -> Self {
+        Self::InvalidResponse(Arc::new(io::Error::other(error)))
     }
 }

@@ -410,6 +410,7 @@ pub(super) enum ConnectionError {
 impl From<DialError> for CallError {
     fn from(error: DialError) -> Self {
         let reason = match error {
+            DialError::InvalidResponse(error) => NotSent::InvalidHandshake(error),
             DialError::Io(error) => NotSent::Unreachable(error),
             DialError::NotClusterKit => NotSent::NotClusterKit,
             DialError::Refused(refused) => NotSent::Refused { reason: refused.reason },

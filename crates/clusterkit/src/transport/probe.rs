@@ -34,8 +34,8 @@ pub enum ProbeOutcome {
     Refused,
     /// No response in time: the node is slow, suspended or disconnected, or its machine is down.
     TimedOut,
-    /// Connecting failed for another reason, such as an unknown host name, or the connection ended during the
-    /// handshake. This says nothing about the state of the node.
+    /// Connecting failed for another reason, such as an unknown host name, or the handshake ended early or had an
+    /// invalid response. This says nothing about the state of the node.
     Unreachable(io::ErrorKind),
 }
 
@@ -110,6 +110,7 @@ async fn call_once(shared: &Shared, addr: &str, message: OutgoingMessage) -> Cal
 impl From<DialError> for ProbeOutcome {
     fn from(error: DialError) -> Self {
         match error {
+            DialError::InvalidResponse(_) => Self::Unreachable(io::ErrorKind::InvalidData),
             DialError::Io(error) => match error.kind() {
                 io::ErrorKind::BrokenPipe
                 | io::ErrorKind::ConnectionAborted

@@ -136,6 +136,43 @@ async fn closed_connection_does_not_prove_that_a_node_is_dead() {
     assert_matches!(a.probe("stranger:7000").await, ProbeOutcome::Unreachable(_));
 }
 
+/// Probes a node that responds to each hello with `response`. Returns the error of a call to this node.
+async fn probe_says_nothing(response: Vec<u8>) -> String {
+    let net = MemNet::new();
+    let mut listener = net.host("stranger").listen(":7000").await.unwrap();
+    tokio::spawn(async move {
+        while let Ok(mut connection) = listener.accept().await {
+            connection.write_all(&[&PREFACE[..], &response].concat()).await.unwrap();
+            bytes_until_closed(&mut connection).await;
+        }
+    });
+    let a = node(&net, "a").await;
+    assert_eq!(a.probe("stranger:7000").await, ProbeOutcome::Unreachable(std::io::ErrorKind::InvalidData));
+    a.echo("stranger").await.unwrap_err().to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_with_an_unknown_reason_does_not_prove_that_a_node_is_dead() {
+    let mut body = Refused { reason: Refusal::Busy, identity: identity("stranger") }.encode();
+    // The byte after the version is the number of the reason.
+    body[1] = 100;
+    let refused = frame(kind::REFUSED, MessageType::ErrorResponse, body).encode(HELLO_BYTES_MAX).unwrap();
+    assert_eq!(
+        probe_says_nothing(refused.to_vec()).await,
+        "the message was not sent: invalid response to the handshake: the record is malformed; run compatible releases"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_welcome_does_not_prove_that_a_node_is_dead() {
+    let body = Welcome { protocol: 1, identity: identity("stranger") }.encode();
+    let mut welcome =
+        frame(kind::WELCOME, MessageType::Response, body).encode(HELLO_BYTES_MAX).unwrap().to_vec();
+    welcome[20] ^= 1;
+    let error = probe_says_nothing(welcome).await;
+    assert!(error.contains("invalid response to the handshake: the frame has checksum"), "{error}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn connection_without_preface_is_closed_without_a_response() {
     let net = MemNet::new();
