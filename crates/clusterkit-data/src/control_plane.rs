@@ -36,8 +36,9 @@ async fn execute(node: &ClusterKit, request: ControlPlaneRequest) {
 mod tests {
     use std::sync::Arc;
 
-    use clusterkit::net::{TokioClock, WallTime};
+    use clusterkit::testing::Cluster;
     use clusterkit_sim_disk::SimDisk;
+    use tokio::time::Instant;
 
     use super::*;
     use crate::storage::tests::Registers;
@@ -45,10 +46,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unanswered_request_to_the_control_plane_times_out() {
-        let clock = Arc::new(TokioClock::new(WallTime(0)));
-        let options = Options::new("partitions").environment(clock, Arc::new(SimDisk::new()));
-        let data = Data::new(options, Registers);
-        let made = data.shared().within(CONTROL_TIMEOUT, std::future::pending::<()>());
-        tokio::time::timeout(2 * CONTROL_TIMEOUT, made).await.expect("the request times out");
+        let mut cluster = Cluster::start(3).await;
+        cluster.kill(2).await;
+        cluster.kill(3).await;
+        let options = Options::new("partitions").environment(cluster.clock(), Arc::new(SimDisk::new()));
+        let (data, node) = (Data::new(options, Registers), cluster.node(1));
+        let record = node.topology().partitions[0].clone();
+        let (partition, version, epoch) = (record.id, record.version, record.epoch);
+        let start = Instant::now();
+        send(data.shared(), node, ControlPlaneRequest::Resign { partition, version, epoch }).await;
+        assert_eq!(start.elapsed(), CONTROL_TIMEOUT);
     }
 }
