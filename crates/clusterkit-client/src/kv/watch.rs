@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::scan::checked_prefix;
 use super::{Kv, Version};
-use crate::error::{Error, ProtocolFault};
+use crate::error::Error;
 use crate::limits::BACKOFF_FIRST;
 use crate::net::{EventStream, StreamEvent};
 use crate::wire::{optional, time};
@@ -148,8 +148,8 @@ impl Watch {
     fn receive(&mut self, event: StreamEvent) -> Result<(), Error> {
         let mut position = event.id;
         if let Some(data) = event.data {
-            let mut change: KvChange = serde_json::from_slice(data.as_bytes())
-                .map_err(|_| Error::protocol(ProtocolFault::Body, ""))?;
+            let mut change: KvChange =
+                serde_json::from_str(&data).map_err(|error| Error::malformed(error, ""))?;
             position = position.or(change.position.take());
             let partition = PartitionId(change.partition);
             // A newer node may report changes of other kinds: reading the keys again shows their effect.
