@@ -29,13 +29,13 @@ type poll struct {
 	err      error
 }
 
-// connect asks the seeds in turn until one returns a topology.
+// connect asks the seeds in turn until one returns a topology. It fails at once if no seed is a ClusterKit node.
 func (f *follower) connect(ctx context.Context, timeout time.Duration, partitions int) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	log := newAttemptLog()
 	for {
-		var last error
+		foreignCount := 0
 		for i, seed := range f.router.seeds {
 			patience := remaining(ctx)
 			if i+1 < len(f.router.seeds) {
@@ -44,7 +44,7 @@ func (f *follower) connect(ctx context.Context, timeout time.Duration, partition
 			seedCtx, cancelSeed := context.WithTimeoutCause(ctx, patience, errTimedOut)
 			p := f.fetch(seedCtx, seed, 0)
 			cancelSeed()
-			switch last = p.err; {
+			switch {
 			case p.topology != nil && partitions != 0 && partitions != p.topology.count:
 				return invalid("the cluster has %d partitions, not %d; correct the option, or leave it out",
 					p.topology.count, partitions)
@@ -52,15 +52,17 @@ func (f *follower) connect(ctx context.Context, timeout time.Duration, partition
 				f.addr, f.failures = seed, 0
 				f.router.adopt(p.topology)
 				return nil
-			case errors.Is(last, ErrDenied):
-				return last
-			case last == nil:
-				last = errNotFormed
+			case errors.Is(p.err, ErrDenied):
+				return p.err
+			case errors.Is(p.err, ErrProtocol):
+				if foreignCount++; foreignCount == len(f.router.seeds) {
+					return p.err
+				}
+				p.err = errors.New(p.err.Error()) // The error of connect must not match ErrProtocol.
+			case p.err == nil:
+				p.err = errNotFormed
 			}
-			log.add(seed, last)
-		}
-		if errors.Is(last, ErrProtocol) {
-			return last
+			log.add(seed, p.err)
 		}
 		if f.failures++; !pause(ctx, f.interval()) {
 			return log.failure(ErrUnavailable, contextError(ctx))

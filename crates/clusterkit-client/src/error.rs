@@ -230,9 +230,9 @@ impl Error {
     }
 
     /// Reports that the body of a response doesn't have the expected format.
-    pub(crate) fn malformed(error: impl StdError + Send + Sync + 'static, request_id: &str) -> Self {
+    pub(crate) fn malformed(error: impl Into<Box<dyn StdError + Send + Sync>>, request_id: &str) -> Self {
         let (fault, request_id) = (ProtocolFault::Body, request_id.to_owned());
-        Self::Protocol { fault, request_id, source: Some(Arc::new(error)) }
+        Self::Protocol { fault, request_id, source: Some(error.into().into()) }
     }
 }
 
@@ -393,6 +393,9 @@ pub enum AttemptError {
     /// The node refused the request.
     #[error("{0}")]
     Refused(Box<Problem>),
+    /// A seed responded with something other than a topology that this client can read.
+    #[error("the response is not a valid topology")]
+    InvalidTopology(#[source] Arc<dyn StdError + Send + Sync>),
     /// The connection broke before the response arrived. The node may have executed the request.
     #[error("the connection broke before the response arrived")]
     Lost(#[source] Arc<dyn StdError + Send + Sync>),

@@ -38,26 +38,29 @@ export class Follower {
     this.#closed = closed;
   }
 
-  /** Asks the seeds in turn until one returns a topology. `signal` is aborted at `deadline` at the latest. */
+  /**
+   * Asks the seeds in turn until one returns a topology. Fails at once if no seed is a ClusterKit node.
+   * `signal` is aborted at `deadline` at the latest.
+   */
   async load(deadline: number, signal: AbortSignal): Promise<Topology> {
     const seeds = this.#routes.addresses;
     const log = new AttemptLog();
     for (let round = 1; ; round++) {
-      let fetched: Fetched | undefined;
+      let foreignCount = 0;
       for (const seed of seeds) {
         // A seed that hangs leaves half of the time for the others.
         const shareMs = (deadline - performance.now()) / (seed === seeds.at(-1) ? 1 : 2);
         const timeoutMs = Math.min(limits.TOPOLOGY_TIMEOUT_MS, Math.max(shareMs, limits.SEED_TIMEOUT_MIN_MS));
-        fetched = await this.#fetch(seed, signal, { timeoutMs });
+        const fetched = await this.#fetch(seed, signal, { timeoutMs });
         if (fetched instanceof Topology) {
           this.#address = seed;
           return fetched;
         }
         if (fetched instanceof DeniedError) throw fetched;
+        if (fetched instanceof ProtocolError && ++foreignCount === seeds.length) throw fetched;
         if (fetched === "unchanged") log.note(seed, "the node has no topology yet");
         else log.note(seed, "failure" in fetched ? fetched.failure : fetched.message);
       }
-      if (fetched instanceof ProtocolError) throw fetched;
       if (signal.aborted && signal.reason !== TIMED_OUT) throw signal.reason;
       const pauseMs = pauseAfter(round);
       if (signal.aborted || performance.now() + pauseMs >= deadline) throw log.unavailable();

@@ -26,9 +26,9 @@ class Follower:
         self._foreign: tuple[float, Topology] | None = None
 
     async def load(self, attempts: FailedAttempts, until: float) -> Topology:
-        """Asks the seeds in turn until one returns a topology."""
+        """Asks the seeds in turn until one returns a topology. Fails at once if no seed is a ClusterKit node."""
         while not self._http.is_closed:
-            invalid = None
+            foreign_count = 0
             for seed in self._router.addresses:
                 if (rest := until - monotonic()) <= 0:
                     break
@@ -40,13 +40,12 @@ class Follower:
                         self._address, self._failures = seed, 0
                         return topology
                 except ProtocolError as error:
-                    invalid = error
+                    foreign_count += 1
+                    if foreign_count == len(self._router.addresses):
+                        raise
                     attempts.add(seed, error)
                 except AttemptError as error:
-                    invalid = None
                     attempts.add(seed, error)
-            if invalid:
-                raise invalid
             self._failures += 1
             if monotonic() + (pause := self._pause()) >= until:
                 break

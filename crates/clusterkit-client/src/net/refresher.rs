@@ -16,7 +16,7 @@ use super::http::Http;
 use super::nodes::Nodes;
 use super::reply::problem;
 use super::{new_request_id, random};
-use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
+use crate::error::{AttemptError, Error, FailedAttempts};
 use crate::limits::{
     CLUSTER_SWITCH_DELAY, REFRESH_GRACE, REFRESH_WAIT, TOPOLOGY_GRACE, TOPOLOGY_INTERVAL_MIN,
     TOPOLOGY_TIMEOUT, TOPOLOGY_WAIT,
@@ -49,14 +49,13 @@ impl TopologyRefresher {
         Self { cache, http, nodes, addr: None, failures: 0, foreign: Mutex::default() }
     }
 
-    /// Asks the seeds in turn until one returns a topology.
+    /// Asks the seeds in turn until one returns a topology. Fails at once if no seed is a ClusterKit node.
     pub(super) async fn first(&mut self, deadline: Duration) -> Result<(), Error> {
         let (seeds, started) = (self.cache.addrs(), Instant::now());
         let mut reasons = FailedAttempts::new(new_request_id());
         loop {
-            let mut foreign = None;
+            let mut foreign_count = 0;
             for seed in &seeds {
-                foreign = None;
                 match self.poll(seed, None).await {
                     Ok(true) => {
                         self.addr = Some(seed.clone());
@@ -65,13 +64,15 @@ impl TopologyRefresher {
                     // The node has no topology either.
                     Ok(false) => reasons.push(seed, AttemptError::NotFormed),
                     Err(PollError::Denied(error)) => return Err(error),
-                    Err(PollError::Foreign(source)) => foreign = Some(source),
+                    Err(PollError::Foreign(source)) => {
+                        foreign_count += 1;
+                        if foreign_count == seeds.len() {
+                            return Err(Error::malformed(source, reasons.request_id()));
+                        }
+                        reasons.push(seed, AttemptError::InvalidTopology(source.into()));
+                    }
                     Err(PollError::Failed(cause)) => reasons.push(seed, cause),
                 }
-            }
-            if let Some(source) = foreign {
-                let (fault, request_id) = (ProtocolFault::Body, reasons.request_id().to_owned());
-                return Err(Error::Protocol { fault, request_id, source: Some(source.into()) });
             }
             self.failures += 1;
             let pause = self.pause();

@@ -33,6 +33,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     keys_are_hashed_as_in_the_shared_vectors,
     responses_become_the_errors_of_the_shared_vectors,
     invalid_unreachable_and_foreign_seeds_are_different_errors,
+    a_foreign_seed_does_not_end_the_wait_for_another_seed,
     seeds_that_hang_leave_time_for_the_others,
     a_node_without_a_cluster_does_not_count_as_connected,
     a_token_is_not_sent_to_another_machine_without_tls,
@@ -205,6 +206,16 @@ async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: La
     client
         .fails("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": DEADLINE_MS}), "protocol")
         .await;
+}
+
+async fn a_foreign_seed_does_not_end_the_wait_for_another_seed(language: Language) {
+    let (starting, foreign) = (Cluster::playing([]).await, Cluster::playing([]).await);
+    starting.publish(0, "crc16-slots", &[]);
+    foreign.publish_text("<html>");
+    let (client, starting, foreign) = (language.driver(), &starting.addrs["n1"], &foreign.addrs["n1"]);
+    for seeds in [[starting, foreign], [foreign, starting]] {
+        client.fails("connect", json!({"seeds": seeds, "deadline_ms": 500}), "unavailable").await;
+    }
 }
 
 async fn a_node_without_a_cluster_does_not_count_as_connected(language: Language) {
