@@ -142,7 +142,10 @@ pub enum ServiceError {
     LimitReached(ReachedLimit),
     /// One partition refused its part of an enqueue or of a change of an index, and others may have carried out theirs.
     /// Repeat an enqueue only in a session, or if the jobs have idempotency keys.
-    #[error("other partitions may have carried out their part, but one refused: {0}")]
+    #[error(
+        "one partition refused its part: {0}; other partitions may have carried out theirs, so repeat an \
+         enqueue only if its jobs have idempotency keys"
+    )]
     PartlyRefused(Box<Self>),
     /// The read failed.
     #[error(transparent)]

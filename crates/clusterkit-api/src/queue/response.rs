@@ -68,7 +68,7 @@ pub enum QueueRefusal {
     /// already has several lanes.
     #[error(
         "cannot change the queue's {0} lane(s): the number changes only once, from one to several, while the \
-         queue is empty and remembers no idempotency keys; use a new queue"
+         queue is empty and remembers no idempotency keys; use a queue with another name"
     )]
     LanesFixed(u32),
     /// The number of lanes is 0, above [`LANES_MAX`], or above the number of partitions.

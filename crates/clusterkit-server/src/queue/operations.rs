@@ -210,7 +210,7 @@ fn check_settled(outcome: SettleOutcome) -> Result<()> {
         )),
         SettleOutcome::Unknown => Err(CallError::new(
             code::JOB_NOT_FOUND,
-            "there is no such job; check the id and the namespace, unless it was acknowledged, cancelled or purged",
+            "there is no such job; check the id and the namespace, unless the job was acknowledged, cancelled or purged",
         )),
     }
 }
