@@ -48,7 +48,7 @@ func newTransport(scheme string, config *config) (*transport, error) {
 	var roots *x509.CertPool
 	if config.ca != nil {
 		if roots = x509.NewCertPool(); !roots.AppendCertsFromPEM(config.ca) {
-			return nil, invalid("the CA has no certificate in PEM format; use that of `clusterkit ca show`")
+			return nil, invalid("the CA has no certificate in PEM format; use the output of `clusterkit ca show`")
 		}
 	}
 	t := &transport{scheme: scheme, connections: &http.Transport{

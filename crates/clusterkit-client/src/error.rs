@@ -217,8 +217,8 @@ impl Error {
         Self::InvalidArgument { problem: Box::new(Problem::here(code::INVALID_VALUE, detail)) }
     }
 
-    pub(crate) fn invalid_request(_: hyper::http::Error) -> Self {
-        Self::invalid("the arguments don't fit into a valid URL; use shorter arguments")
+    pub(crate) fn invalid_request(error: impl fmt::Display) -> Self {
+        Self::invalid(format!("cannot build the request: {error}; use shorter arguments, and escape paths"))
     }
 
     pub(crate) fn too_large(detail: impl Into<String>) -> Self {

@@ -152,7 +152,7 @@ fn tls_config(is_tls: bool, ca_certificates: Option<&[u8]>) -> Result<ClientConf
             roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).flatten());
             if roots.is_empty() {
                 return Err(Error::invalid(
-                    "the CA has no certificate in PEM format; use that of `clusterkit ca show`",
+                    "the CA has no certificate in PEM format; use the output of `clusterkit ca show`",
                 ));
             }
             builder.with_root_certificates(roots)

@@ -74,7 +74,7 @@ impl Shared {
         let found = cache.routes().partition_count();
         if let Some(expected) = options.partitions.filter(|expected| *expected as usize != found) {
             let detail =
-                format!("the cluster has {found} partitions, not {expected}; correct or remove the option");
+                format!("the cluster has {found} partitions, not {expected}; correct `Options::partitions`");
             return Err(Error::invalid(detail));
         }
         Ok(Arc::new(Self {
