@@ -182,10 +182,12 @@ pub(crate) enum Failure {
     #[error("the server of the public port has failed; see the log and restart the node")]
     PublicPortEnded,
     /// The program of a sidecar has closed its stream, or no longer responds.
-    #[error("the program has ended or hangs, so this node has no data; restart both")]
+    #[error("the program has ended or hangs, so this node has no data; restart the program and its sidecar")]
     ProgramEnded,
     /// The runtime, a signal handler or a process cannot be started.
-    #[error("cannot start: {0}; check the limits of processes and open files")]
+    #[error(
+        "cannot manage threads, signals or child processes: {0}; check the limits of processes and open files"
+    )]
     Runtime(io::Error),
     /// The node could not start or join its cluster.
     #[error("{0}")]
@@ -203,7 +205,7 @@ pub(crate) enum Failure {
     TooFewNodes { least: u32 },
     /// `--raw-clients` was combined with another service than `kv`.
     #[error(
-        "--raw-clients can't run this service or scenario; omit it, or use --service kv and another scenario"
+        "--raw-clients can't run this service or scenario; omit --raw-clients, or use --service kv and a scenario other than rotate-credentials"
     )]
     RawClientsOfKeys,
     /// A benchmark combines batches with `--ack leader`, which the client does not support.
@@ -231,7 +233,7 @@ pub(crate) enum Failure {
     WritesUnchecked(Box<Failure>),
     /// The cluster did not reach the awaited state in time.
     #[error(
-        "not {wanted} after {waited}: {last}; if the cluster still runs, check it with clusterkit status"
+        "the cluster is not {wanted} after {waited}: {last}; if the cluster still runs, check it with clusterkit status"
     )]
     WaitTimedOut { wanted: &'static str, waited: String, last: String, exit: u8 },
 }

@@ -72,7 +72,7 @@ pub(crate) fn security(settings: &Layer) -> Result<Option<Security>, ConfigError
         || settings.trust_local == Some(false)
     {
         return Err(ConfigError::Security(
-            "--insecure conflicts with certificates, a join token and --trust-local=false; omit it or them",
+            "--insecure conflicts with certificates, a join token and --trust-local=false; omit --insecure or those settings",
         ));
     }
     Ok(None)

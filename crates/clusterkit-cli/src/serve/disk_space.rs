@@ -36,7 +36,7 @@ pub(super) async fn restart_if_full(
         Err(failure) if can_restart(&failure, config) => failure,
         outcome => return outcome,
     };
-    tracing::error!(error = %failure, "the node has stopped because its disk is full; unless it is asked to stop, it restarts when there is free space");
+    tracing::error!(error = %failure, "the node has stopped because its disk is full; delete other files from the disk, and the node restarts by itself unless it is asked to stop");
     tokio::select! {
         _ = stop_requests.first() => return Err(failure),
         () = wait_for_room(&config.data_dir) => {}

@@ -175,7 +175,8 @@ fn waiting_for_health_continues_while_the_node_cannot_check_the_token() {
     let url = format!("http://{}", plan.http);
     let mut command = clusterkit(&["status", "--wait", "healthy", "--timeout", "1s", "--url", &url]);
     command.env("CK_TOKEN", "not-known-yet");
-    finish(command).assert_refused(2, "not healthy after 1s: this node doesn't know the token");
+    finish(command)
+        .assert_refused(2, "the cluster is not healthy after 1s: this node doesn't know the token");
     assert_eq!(plan.ask(&["ready"]).code, Some(1));
 }
 
