@@ -77,7 +77,8 @@ impl AccessTask {
         let Some(tls) = shared.tls.clone() else { return Ok(None) };
         let file = StoredRecord::<Arc<Access>>::new(&shared.settings, data_dir, ACCESS_FILE);
         let mut access = file.load().unwrap_or_else(|error| {
-            warn!(target: LOG, %error, "taking certificates and tokens from the log of the control plane; the node rewrites the file, so keep the data directory");
+            // The message of the error would advise an empty data directory.
+            warn!(target: LOG, ?error, "cannot read the file of certificates and tokens; taking them from the log of the control plane; the node rewrites the file, so keep the data directory");
             Arc::default()
         });
         if let Some(JoinSecret::Authority(authority)) =
