@@ -139,7 +139,7 @@ pub enum ChangeError {
     },
     /// The log has the maximum number of segments. Nothing changed. Release records or remove streams,
     /// compact, then retry.
-    #[error("the log is full (limit {SHARED_SEGMENTS_MAX} segments)")]
+    #[error("the log is full (limit {SHARED_SEGMENTS_MAX} segments); release records, then compact")]
     SegmentsFull,
     /// All streams and their notes together exceed the space that a segment has for them. Nothing changed.
     /// Remove streams or shorten notes, then retry.

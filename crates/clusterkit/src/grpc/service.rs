@@ -114,7 +114,7 @@ impl ClusterService for ClusterApi {
         };
         if let Some(number) = statuses.iter().find(is_invalid) {
             return Err(Status::invalid_argument(format!(
-                "invalid status {number} in `statuses`; see the .proto file"
+                "invalid status {number} in `statuses`; use a value of `NodeStatus` other than NODE_STATUS_UNSPECIFIED"
             )));
         }
         let is_wanted =

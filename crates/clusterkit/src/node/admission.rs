@@ -140,7 +140,7 @@ async fn earlier_run(shared: &Shared, topology: &Topology, new: &Registration) -
                 target: "clusterkit::controller", node = %known.id, recorded = %known.node_addr,
                 claimed = %new.node_addr,
                 "a node registers from a new address while its old address does not answer; it can register \
-                 once the old process is considered dead"
+                 once the old process is considered dead; if the old process still runs, stop it"
             );
             Err(JoinResponse::TryAgain)
         }

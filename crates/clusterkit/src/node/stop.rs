@@ -159,7 +159,7 @@ async fn hand_over_control(shared: &Shared, raft: &RaftGroup) {
     if timeout(HAND_OVER_TIMEOUT, handed_over).await.is_err() {
         warn!(
             target: LOG,
-            "handover of the control plane timed out; the other nodes will elect a controller"
+            "handover of the control plane timed out; the other nodes will elect a controller; if this repeats, check the network and the disks of the voters"
         );
     }
 }
@@ -185,7 +185,7 @@ async fn announce_stopped(shared: &Shared) {
     if timeout(ANNOUNCE_STOPPED_TIMEOUT, noted).await.is_err() {
         warn!(
             target: LOG,
-            "the control plane did not record in time that this node stops; other nodes will detect it"
+            "the control plane did not record in time that this node stops; other nodes will detect the stop; if this repeats, check that a majority of the voters is reachable"
         );
     }
 }

@@ -506,7 +506,7 @@ pub(crate) enum ProposeError {
     )]
     Stopped(String),
     /// This node is not the leader. Nothing was written.
-    #[error("this node is no longer the controller; the next controller takes over")]
+    #[error("this node is no longer the controller; the next controller takes over, so no action is needed")]
     NotController,
     /// The leadership changed, or the timeout expired, before the entry was committed. It may still be
     /// committed.

@@ -264,7 +264,7 @@ mod tests {
     async fn every_request_fails_after_the_first_error() {
         let (worker, _) = LogWorkerHandle::on_disk(&SimDisk::new());
         let error = worker.change(Box::new(|_| Err(ChangeError::SegmentsFull))).await.unwrap_err();
-        assert_eq!(error.to_string(), "the log is full (limit 512 segments)");
+        assert_eq!(error.to_string(), "the log is full (limit 512 segments); release records, then compact");
         assert!(worker.change(Box::new(|_| Ok(()))).await.is_err());
         assert!(worker.save_snapshot(Bytes::new()).await.is_err());
     }
