@@ -292,8 +292,8 @@ async fn retire_before(
     let lagging =
         api.ck.shared().until_authority_is_used(authority.generation, Instant::now() + timeout).await;
     if !lagging.is_empty() && !force {
-        let detail = "the previous CA is still trusted, because not all nodes use the new one; start or remove them and \
-                      repeat the request, or force it, after which they need a join token";
+        let detail = "the previous CA is still trusted, because not all nodes use the new one; start or remove the \
+                      nodes that don't and repeat the request, or force the rotation, after which those nodes need a join token";
         let reasons = lagging.iter().map(|node| format!("{node} has not confirmed the new CA"));
         return Err(Problem::new(code::UNDER_WAY, detail).reasons(reasons));
     }

@@ -168,7 +168,7 @@ pub enum NotReplicated {
     /// The handler sets `leads_without_activate`, so the leader doesn't know which replicas are being copied. Nothing
     /// was sent. Don't retry.
     #[error(
-        "`replicate` doesn't work with `leads_without_activate`; unset it, or replicate with your own protocol"
+        "`replicate` doesn't work with `leads_without_activate`; return false from that method, or replicate with your own protocol"
     )]
     Unsupported,
 }

@@ -99,13 +99,13 @@ fn classify(error: DialError) -> DialError {
             return DialError::NotClusterKit;
         }
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
-            "its certificate is of another CA; check the seeds and any CA file, or use a new join token"
+            "the other node's certificate is of another CA; check the seeds and any CA file, or use a new join token"
         }
         Some(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA)) => {
-            "this node's CA is retired or unknown there; use a new join token, or check that node's CA file"
+            "this node's CA is retired or unknown to the other node; use a new join token, or check that node's CA file"
         }
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidForName)) => {
-            "its certificate names no node of this cluster; check the cluster name"
+            "the other node's certificate names no node of this cluster; check the cluster name"
         }
         _ if cause.kind() == io::ErrorKind::InvalidData => return DialError::Tls(cause),
         _ => return DialError::Io(cause),
