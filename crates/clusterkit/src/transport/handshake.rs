@@ -121,7 +121,9 @@ async fn read_welcome(reader: &mut FrameReader) -> Result<Identity, DialError> {
         (kind::REFUSED, MessageType::ErrorResponse) => {
             Err(DialError::Refused(Box::new(Refused::decode(&frame.body)?)))
         }
-        _ => Err(DialError::NotClusterKit),
+        // A server that echoes its input.
+        (kind::HELLO, _) => Err(DialError::NotClusterKit),
+        (kind, _) => Err(DialError::invalid(ConnectionError::Unexpected { kind })),
     }
 }
 
@@ -243,6 +245,12 @@ fn check_hello(shared: &Shared, own: &Identity, hello: Hello) -> Result<Accepted
     Ok((protocol, hello, permit))
 }
 
+impl DialError {
+    fn invalid(error: impl Error + Send + Sync + 'static) -> Self {
+        Self::InvalidResponse(Arc::new(io::Error::other(error)))
+    }
+}
+
 impl From<io::Error> for DialError {
     fn from(error: io::Error) -> Self {
         Self::Io(Arc::new(error))
@@ -253,7 +261,7 @@ impl From<ReadError> for DialError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Ended => Self::from(io::Error::from(io::ErrorKind::UnexpectedEof)),
-            ReadError::Frame(error) => Self::InvalidResponse(Arc::new(io::Error::other(error))),
+            ReadError::Frame(error) => Self::invalid(error),
             ReadError::Io(error) => Self::from(error),
             ReadError::Silent | ReadError::TooSlow => Self::TimedOut,
             ReadError::Stranger => Self::NotClusterKit,
@@ -263,6 +271,6 @@ impl From<ReadError> for DialError {
 
 impl From<HelloError> for DialError {
     fn from(error: HelloError) -> Self {
-        Self::InvalidResponse(Arc::new(io::Error::other(error)))
+        Self::invalid(error)
     }
 }

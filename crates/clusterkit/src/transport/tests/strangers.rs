@@ -164,6 +164,13 @@ async fn refusal_with_an_unknown_reason_does_not_prove_that_a_node_is_dead() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unknown_response_to_a_hello_does_not_prove_that_a_node_is_dead() {
+    let unknown = frame(7, MessageType::Response, "").encode(HELLO_BYTES_MAX).unwrap();
+    let error = probe_says_nothing(unknown.to_vec()).await;
+    assert!(error.contains("invalid response to the handshake: unexpected frame of kind 7"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn damaged_welcome_does_not_prove_that_a_node_is_dead() {
     let body = Welcome { protocol: 1, identity: identity("stranger") }.encode();
     let mut welcome =
