@@ -446,7 +446,10 @@ async fn ask_seeds(
             let problem = match response {
                 Ok(Ok(EnrolResponse::Accepted(access))) => return Ok(access),
                 Ok(Ok(EnrolResponse::Refused)) => AccessRefusal::JoinToken.to_string(),
-                Ok(_) => "the node has no controller, or lags behind it; retry later".to_owned(),
+                Ok(Ok(EnrolResponse::TryAgain)) => {
+                    "the node has no controller, or lags behind it; retry later".to_owned()
+                }
+                Ok(Err(error)) => format!("invalid response: {error}; run compatible releases"),
                 Err(error @ CallError::NotSent { reason: NotSent::Tls(_) }) => {
                     format!("{}; check that the token is for the cluster of this seed", reason_of(&error))
                 }

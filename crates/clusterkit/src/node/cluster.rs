@@ -292,7 +292,13 @@ fn decode_greeting(response: &[u8]) -> Result<Greeting, CallError> {
 /// Returns why no node at an address could answer a greeting. Returns a refusal if the node there has the same
 /// id as this node, but another data directory.
 fn unreachable(error: CallError) -> Result<Unreachable, JoinRefusal> {
-    let CallError::NotSent { reason } = error else { return Ok(Unreachable::TimedOut) };
+    let reason = match error {
+        CallError::NotSent { reason } => reason,
+        CallError::Remote { code: message::code::MALFORMED, .. } => {
+            NotSent::Refused { reason: Refusal::Malformed }
+        }
+        _ => return Ok(Unreachable::TimedOut),
+    };
     Ok(match reason {
         NotSent::NotClusterKit => Unreachable::NotClusterKit,
         NotSent::Refused { reason: Refusal::NodeIdClash { node, addr } } => {
@@ -336,6 +342,12 @@ mod tests {
     fn a_seed_with_an_invalid_greeting_is_not_reported_as_silent() {
         let reason = "the record is empty; run compatible releases".to_owned();
         assert_eq!(unreachable(decode_greeting(&[]).unwrap_err()), Ok(Unreachable::Declined { reason }));
+    }
+
+    #[test]
+    fn a_seed_that_cannot_decode_the_greeting_is_not_reported_as_silent() {
+        let error = CallError::Remote { code: message::code::MALFORMED, body: Vec::new().into() };
+        assert_eq!(unreachable(error), Ok(Unreachable::Declined { reason: Refusal::Malformed.to_string() }));
     }
 
     #[test]
