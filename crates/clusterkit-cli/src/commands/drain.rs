@@ -10,7 +10,7 @@ use clusterkit_client::Admin;
 use serde_json::json;
 
 use super::node::print_change;
-use super::status::lags;
+use super::status::{is_current, lags};
 use super::{print, table};
 use crate::cli::{Drain, Output};
 use crate::failure::{EXIT_FAILED, EXIT_INTERRUPTED, Failure, Result, is_unreachable};
@@ -155,11 +155,12 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
     }
 }
 
-/// Returns true if the live voters other than `node` are a majority of all voters.
+/// Returns true if the live voters other than `node` are a majority of all voters. Returns false for an outdated
+/// status, which can show failed voters as alive.
 fn has_majority_without(status: &Status, node: &str) -> bool {
     let voters = &status.control_plane.voters;
     let others = status.nodes.iter().filter(|other| other.id != node && voters.contains(&other.id));
-    2 * others.filter(|other| other.status == "alive").count() > voters.len()
+    is_current(status) && 2 * others.filter(|other| other.status == "alive").count() > voters.len()
 }
 
 /// Returns true for all states of a node that drains. A node that fails during its drain is still draining: other
@@ -209,26 +210,36 @@ fn waits(status: &Status, node: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_api::cluster::{Hook, Movement, NodeStatus, Overrun, PlannedMove};
+    use clusterkit_api::cluster::{Cluster, Hook, Movement, NodeStatus, Overrun, PlannedMove, Reason};
 
     use super::*;
+
+    /// Returns a status in which the voter `n0` has left, and the other voters have these states.
+    fn status_with_voters(others: &[&str]) -> Status {
+        let node =
+            |id: String, state: &str| NodeStatus { id, status: state.to_owned(), ..NodeStatus::default() };
+        let nodes =
+            (0..).zip(["left"].iter().chain(others)).map(|(number, state)| node(format!("n{number}"), state));
+        let mut status =
+            Status { cluster: Some(Cluster::default()), nodes: nodes.collect(), ..Status::default() };
+        status.control_plane.voters = status.nodes.iter().map(|node| node.id.clone()).collect();
+        status.nodes.push(node("learner".into(), "alive"));
+        status
+    }
+
+    #[test]
+    fn an_outdated_status_does_not_show_that_a_vote_can_be_spared() {
+        for code in ["no_controller", "node_lags"] {
+            let mut status = status_with_voters(&["alive", "alive"]);
+            status.health.reasons.push(Reason { code: code.to_owned(), ..Reason::default() });
+            assert!(!has_majority_without(&status, "n0"), "{code}");
+        }
+    }
 
     #[test]
     fn a_vote_is_needed_unless_the_other_live_voters_are_a_majority() {
         let check = |others: &[&str], expect: bool| {
-            let nodes = (0..).zip(["left"].iter().chain(others)).map(|(number, state)| NodeStatus {
-                id: format!("n{number}"),
-                status: (*state).to_owned(),
-                ..NodeStatus::default()
-            });
-            let mut status = Status { nodes: nodes.collect(), ..Status::default() };
-            status.control_plane.voters = status.nodes.iter().map(|node| node.id.clone()).collect();
-            status.nodes.push(NodeStatus {
-                id: "learner".into(),
-                status: "alive".into(),
-                ..NodeStatus::default()
-            });
-            assert_eq!(has_majority_without(&status, "n0"), expect, "{others:?}");
+            assert_eq!(has_majority_without(&status_with_voters(others), "n0"), expect, "{others:?}");
         };
         check(&["alive"], false);
         check(&["alive", "alive"], true);
