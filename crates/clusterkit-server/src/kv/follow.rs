@@ -209,6 +209,18 @@ struct PartitionEvents {
     position: WatchPosition,
 }
 
+impl PartitionEvents {
+    /// Returns the changes, and whether some are lost. A change that only a newer release can decode counts as lost,
+    /// so that the client reads its keys again.
+    fn changes(&self) -> (Vec<KvEvent>, bool) {
+        let Ok(events) = &self.events else { return (Vec::new(), true) };
+        let decoded = events.iter().filter_map(|(_, event)| KvEvent::decode(event).ok());
+        let changes: Vec<_> = decoded.map(|(_, event)| event).collect();
+        let is_lost = changes.len() < events.len();
+        (changes, is_lost)
+    }
+}
+
 /// The watch of one client.
 pub(crate) struct KeyWatch {
     batches: SelectAll<BoxStream<'static, (PartitionId, PartitionEvents)>>,
@@ -285,9 +297,7 @@ impl KeyWatch {
     fn decode(&mut self, partition: PartitionId, found: &PartitionEvents) -> WatchBatch {
         self.positions.insert(partition, found.position);
         let is_last_loss = self.losses_due.remove(&partition) && self.losses_due.is_empty();
-        let events = found.events.iter().flatten().filter_map(|(_, event)| KvEvent::decode(event).ok());
-        let changes: Vec<_> = events.map(|(_, event)| event).collect();
-        let is_lost = found.events.is_err();
+        let (changes, is_lost) = found.changes();
         let change_count = changes.len() + usize::from(is_lost);
         let is_position_due =
             self.unreported.add(partition, change_count, self.positions.len()) || is_last_loss;
@@ -327,7 +337,22 @@ fn partition_events(
 
 #[cfg(test)]
 mod tests {
+    use clusterkit_api::Namespace;
+    use clusterkit_api::kv::{KvEventKind, Version};
+
     use super::*;
+
+    #[test]
+    fn a_change_of_an_unknown_kind_is_reported_as_lost() {
+        let known = KvEvent { key: "a".into(), version: Version(1), kind: KvEventKind::Deleted };
+        let encoded = known.encode(&Namespace::default());
+        let mut unknown = encoded.to_vec();
+        *unknown.last_mut().unwrap() = 100;
+        assert!(KvEvent::peek(&unknown).is_some());
+        let changes = |events| PartitionEvents { events: Ok(events), position: 2.into() }.changes();
+        assert_eq!(changes(vec![(0, encoded.clone())]), (vec![known.clone()], false));
+        assert_eq!(changes(vec![(0, encoded), (1, unknown.into())]), (vec![known], true));
+    }
 
     #[test]
     fn positions_are_parsed_as_they_are_formatted() {
