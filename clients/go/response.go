@@ -70,6 +70,9 @@ func (r *response) retryOutcome() (outcome, bool) {
 		return sessionExpired, true
 	case r.status == http.StatusMisdirectedRequest:
 		return leaderUnknown, code != "unknown_host"
+	case r.status == http.StatusNotFound:
+		// Only a node can know that something doesn't exist. A proxy or another server lacks the route.
+		return notExecuted, r.header.Get("ck-topology") == ""
 	case r.status == http.StatusRequestTimeout, r.status == http.StatusTooManyRequests:
 		return notExecuted, true
 	case r.status == http.StatusServiceUnavailable &&

@@ -114,6 +114,8 @@ export class Reply {
   setback(): Setback | undefined {
     if (this.problem === undefined) return undefined;
     const { status, code } = this.problem;
+    // Only a node can know that something doesn't exist. A proxy or another server lacks the route.
+    if (status === 404 && !("ck-topology" in this.response.headers)) return { type: "failed" };
     if (status === 410) return { type: "session_expired" };
     if (status === 421 && code !== "unknown_host") return { type: "misdirected" };
     // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped can't know.

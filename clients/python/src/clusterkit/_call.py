@@ -239,7 +239,7 @@ class RunningCall:
     def _handle_problem(self, address: str, reply: Reply, problem: Problem) -> Failure | None:
         """Returns None if the response ends the call."""
         is_sweep, is_unknown = self._call.kind is CallKind.SWEEP, self._policy.is_unknown
-        match failure := problem.failure():
+        match failure := reply.failure():
             case None:
                 # These refusals say nothing about earlier attempts, or about the earlier steps of a deletion.
                 error = problem.error()

@@ -78,7 +78,7 @@ class Problem:
         return self.status >= 400 and self.code in (_NO_CODE, "unknown_host")
 
     def failure(self) -> Failure | None:
-        """Returns the result of the attempt. None if the response is final."""
+        """Returns the result of an attempt with this status and code. None if they are final."""
         match self.status:
             case 410:
                 return Failure.SESSION_OVER
@@ -122,6 +122,13 @@ class Reply:
     def is_missing(self) -> bool:
         """True if the key, queue, node or edge doesn't exist."""
         return self.response.status == 404
+
+    def failure(self) -> Failure | None:
+        """Returns the result of the attempt. None if the response is final."""
+        # Only a node can know that something doesn't exist. A proxy or another server lacks the route.
+        if self.is_missing and "ck-topology" not in self.response.headers:
+            return Failure.NOT_DONE
+        return self.problem.failure() if self.problem else None
 
     def refusal(self, *, must_be_absent: bool = False) -> errors.ClusterKitError | None:
         """Returns the error of a final response. None for a success, and if something doesn't exist."""

@@ -160,7 +160,7 @@ class AsyncWatch:
         self._cluster.router.breakers[address].answered()
         if stream.status != 200:
             reply = Reply(await stream.collect(), request_id)
-            if reply.problem and reply.problem.failure():
+            if reply.problem and reply.failure():
                 raise AttemptError(Failure.NOT_DONE, reply.problem.detail)
             raise reply.refusal() or protocol_error(f"unexpected status {stream.status}", request_id)
         self._disconnect()

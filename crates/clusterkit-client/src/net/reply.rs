@@ -59,6 +59,8 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
         StatusCode::MISDIRECTED_REQUEST if problem.code() != code::UNKNOWN_HOST.name() => {
             Some(AttemptResult::Misdirected { is_leader_named: problem.body.leader.is_some() })
         }
+        // Only a node can know that something doesn't exist. A proxy or another server lacks the route.
+        StatusCode::NOT_FOUND if !response.headers().contains_key("ck-topology") => Some(not_done),
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Some(not_done),
         StatusCode::SERVICE_UNAVAILABLE => {
             // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped in
@@ -227,6 +229,7 @@ mod tests {
         };
         let not_done =
             |seconds: Option<u64>| AttemptResult::NotDone { retry_after: seconds.map(Duration::from_secs) };
+        check(404, "", &[], not_done(None));
         check(410, "session_expired", &[], AttemptResult::SessionOver);
         check(421, "not_leader", &[], AttemptResult::Misdirected { is_leader_named: true });
         check(421, "", &[], AttemptResult::Misdirected { is_leader_named: false });
@@ -242,7 +245,7 @@ mod tests {
     #[test]
     fn final_responses_become_errors_by_status_and_code() {
         let check = |status, code, must_be_missing, expect: &str| match classify(
-            response(status, code, &[]),
+            response(status, code, &[("ck-topology", "1")]),
             must_be_missing,
             "r",
         ) {

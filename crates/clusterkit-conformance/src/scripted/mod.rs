@@ -84,6 +84,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     the_deadlines_of_unavailable_keys_in_a_batch_do_not_add_up,
     batches_of_large_values_fit_into_the_limits,
     a_refusal_without_a_body_is_denied,
+    a_404_of_another_server_does_not_mean_that_a_key_is_missing,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
     a_worker_pauses_if_its_queue_is_missing_at_once,
     a_scan_continues_with_the_cursor_after_an_error,
@@ -843,7 +844,16 @@ async fn a_refusal_without_a_body_is_denied(language: Language) {
     }
 }
 
-/// A node holds `ready` for a missing queue, but a proxy may respond at once.
+async fn a_404_of_another_server_does_not_mean_that_a_key_is_missing(language: Language) {
+    let foreign = || Reaction::Respond(404, Vec::new(), String::new());
+    let cluster = Cluster::playing([foreign(), Reaction::put(9), foreign()]).await;
+    let client = connect(&language, &cluster).await;
+    get_a(&client).await;
+    assert_eq!(client.ok("exists", json!({"key": "a"})).await, true);
+    assert_eq!(cluster.lines().len(), 4);
+}
+
+/// A node holds `ready` for a missing queue, but the worker must not rely on that.
 async fn a_worker_pauses_if_its_queue_is_missing_at_once(language: Language) {
     let cluster = Cluster::start(|_, _| Reaction::problem(404, "", "")).await;
     let (client, started) = (connect(&language, &cluster).await, Instant::now());

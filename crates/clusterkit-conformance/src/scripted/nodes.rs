@@ -43,7 +43,7 @@ impl Reaction {
 
     pub(crate) fn problem(status: u16, code: &str, more: &str) -> Self {
         let body = format!(r#"{{"code":"{code}","detail":"it is {code}","request_id":"r1"{more}}}"#);
-        Self::Respond(status, Vec::new(), body)
+        Self::Respond(status, Vec::new(), body).with("ck-topology", "1")
     }
 
     pub(crate) fn put(version: u64) -> Self {
