@@ -251,7 +251,7 @@ pub enum ProtocolFault {
     ResultCount,
     /// The node doesn't have the requested route, because its version is too old or it doesn't run this
     /// service.
-    #[error("the node is too old for this request, or doesn't run this service")]
+    #[error("the node doesn't know this request, so upgrade the node or use one that runs the service")]
     RouteMissing,
     /// The route never returns this status.
     #[error("unexpected status {0}")]

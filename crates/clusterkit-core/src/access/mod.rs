@@ -200,7 +200,9 @@ pub enum AccessRefusal {
     )]
     JoinToken,
     /// Another authority was added in the meantime.
-    #[error("the certificate authority has just been replaced; read it again")]
+    #[error(
+        "another rotation has just replaced the CA, so this rotation was refused; repeat it only if you need yet another CA"
+    )]
     OtherAuthority,
     /// A user has the role.
     #[error("the role is still in use by the user {0}; change or delete the user first")]

@@ -143,7 +143,9 @@ pub enum ChangeError {
     SegmentsFull,
     /// All streams and their notes together exceed the space that a segment has for them. Nothing changed.
     /// Remove streams or shorten notes, then retry.
-    #[error("too many streams or too large notes (limit {bytes_max} bytes in total)")]
+    #[error(
+        "too many streams or too large notes (limit {bytes_max} bytes in total); use fewer streams or shorter notes"
+    )]
     TableFull {
         /// Maximum size of all streams and notes, in bytes.
         bytes_max: usize,
