@@ -35,8 +35,8 @@ pub enum WatchEvent {
         /// The version of the removal.
         version: Version,
     },
-    /// Changes in a partition were missed, because they are no longer available or a failover undid them. Read the
-    /// watched keys of this partition again.
+    /// Changes in a partition were missed, because they are no longer available, a failover undid them, or only a newer
+    /// release knows their kind. Read the watched keys of this partition again.
     Lost {
         /// The partition.
         partition: PartitionId,
