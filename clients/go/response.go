@@ -70,16 +70,18 @@ func (r *response) retryOutcome() (outcome, bool) {
 		return sessionExpired, true
 	case r.status == http.StatusMisdirectedRequest:
 		return leaderUnknown, code != "unknown_host"
-	case r.status == http.StatusNotFound:
-		// Only a node can know that something doesn't exist. A proxy or another server lacks the route.
-		return notExecuted, r.header.Get("ck-topology") == ""
-	case r.status == http.StatusRequestTimeout, r.status == http.StatusTooManyRequests:
+	case r.status == http.StatusRequestTimeout, r.status == http.StatusTooManyRequests, r.isForeign404():
 		return notExecuted, true
 	case r.status == http.StatusServiceUnavailable &&
 		code != noCode && code != "node_stopped" && code != "outcome_unknown":
 		return notExecuted, true
 	}
 	return maybeExecuted, r.status >= 500 && r.problem.Code != "no_space"
+}
+
+// isForeign404 reports whether a proxy or another server lacks the route. Only a node can know that a key doesn't exist.
+func (r *response) isForeign404() bool {
+	return r.status == http.StatusNotFound && r.header.Get("ck-topology") == ""
 }
 
 // missing reports whether the key, queue, job, node or edge doesn't exist, as opposed to the route.

@@ -166,6 +166,9 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 	}
 	node.breaker.sent(time.Now())
 	r, err := rc.client.transport.send(attemptCtx, addr, rc.newRequest(direct, patience))
+	if err == nil && r.isForeign404() {
+		err = notSentError{errors.New("the server isn't a ClusterKit node")}
+	}
 	if err == nil {
 		node.breaker.answered()
 		return rc.handleResponse(addr, r)

@@ -114,8 +114,6 @@ export class Reply {
   setback(): Setback | undefined {
     if (this.problem === undefined) return undefined;
     const { status, code } = this.problem;
-    // Only a node can know that something doesn't exist. A proxy or another server lacks the route.
-    if (status === 404 && !("ck-topology" in this.response.headers)) return { type: "failed" };
     if (status === 410) return { type: "session_expired" };
     if (status === 421 && code !== "unknown_host") return { type: "misdirected" };
     // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped can't know.
@@ -132,7 +130,7 @@ export class Reply {
     if (this.problem === undefined) return undefined;
     if (!this.isMissing) return refusal(this.problem, this.integer("etag"));
     if (this.problem.code !== "not_found" || "ck-partition" in this.response.headers) return undefined;
-    const fault = "the node is too old for this request, or doesn't run this service";
+    const fault = "the node doesn't know this request, so upgrade the node or use one that runs the service";
     return new errors.ProtocolError(fault, { requestId: this.requestId });
   }
 

@@ -167,7 +167,12 @@ export class RunningCall {
     try {
       const result = await (needsPermit ? routes.peer(address).permits.run(send, signal) : send());
       if (result === undefined) return { type: "redirected" };
-      return "failure" in result ? this.#handleFailure(address, result, signal) : this.#handleResponse(address, result);
+      if ("failure" in result) return this.#handleFailure(address, result, signal);
+      // A proxy or another server lacks the route. Only a node can know that a key doesn't exist.
+      if (result.status === 404 && !("ck-topology" in result.headers)) {
+        return this.#handleFailure(address, { failure: "the server isn't a ClusterKit node", wasSent: false }, signal);
+      }
+      return this.#handleResponse(address, result);
     } catch (error) {
       if (hasBegun) throw error;
       if (error === TIMED_OUT) this.#overload = {};

@@ -11,7 +11,7 @@ from typing import Literal, TypeAlias
 from . import errors, limits
 from ._cluster import Cluster, closed_error
 from ._http import Request, Response, abandon, result_of
-from ._reply import Problem, Reply
+from ._reply import Problem, Reply, refuse_foreign_404
 from ._retry import RANDOM, AttemptError, FailedAttempts, Failure, RetryPolicy
 from ._sessions import RequestNumber
 from ._wire import Query, with_query
@@ -166,7 +166,7 @@ class RunningCall:
             if is_blocked or (changed.done() and self._is_superseded(address, is_leader)):
                 return Failure.REDIRECTED
             try:
-                response = await self._send(address, is_leader, is_direct)
+                response = refuse_foreign_404(await self._send(address, is_leader, is_direct))
             except AttemptError as error:
                 return self._handle_failure(address, error)
         return self._handle_response(address, response)
@@ -239,7 +239,7 @@ class RunningCall:
     def _handle_problem(self, address: str, reply: Reply, problem: Problem) -> Failure | None:
         """Returns None if the response ends the call."""
         is_sweep, is_unknown = self._call.kind is CallKind.SWEEP, self._policy.is_unknown
-        match failure := reply.failure():
+        match failure := problem.failure():
             case None:
                 # These refusals say nothing about earlier attempts, or about the earlier steps of a deletion.
                 error = problem.error()

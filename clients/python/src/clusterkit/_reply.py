@@ -7,7 +7,7 @@ from typing import Any, Self, TypeVar
 
 from . import errors
 from ._http import Response
-from ._retry import Failure
+from ._retry import AttemptError, Failure
 from ._wire import MALFORMED, typed
 
 T = TypeVar("T")
@@ -78,7 +78,7 @@ class Problem:
         return self.status >= 400 and self.code in (_NO_CODE, "unknown_host")
 
     def failure(self) -> Failure | None:
-        """Returns the result of an attempt with this status and code. None if they are final."""
+        """Returns the result of the attempt. None if the response is final."""
         match self.status:
             case 410:
                 return Failure.SESSION_OVER
@@ -104,6 +104,13 @@ class Problem:
         return error
 
 
+def refuse_foreign_404(response: Response) -> Response:
+    """Fails the attempt if a proxy or another server lacks the route. Only a node can know that a key doesn't exist."""
+    if response.status == 404 and "ck-topology" not in response.headers:
+        raise AttemptError(Failure.NOT_DONE, "the server isn't a ClusterKit node")
+    return response
+
+
 class Reply:
     """A response, with its problem unless it is a success."""
 
@@ -123,13 +130,6 @@ class Reply:
         """True if the key, queue, node or edge doesn't exist."""
         return self.response.status == 404
 
-    def failure(self) -> Failure | None:
-        """Returns the result of the attempt. None if the response is final."""
-        # Only a node can know that something doesn't exist. A proxy or another server lacks the route.
-        if self.is_missing and "ck-topology" not in self.response.headers:
-            return Failure.NOT_DONE
-        return self.problem.failure() if self.problem else None
-
     def refusal(self, *, must_be_absent: bool = False) -> errors.ClusterKitError | None:
         """Returns the error of a final response. None for a success, and if something doesn't exist."""
         if (problem := self.problem) is None:
@@ -138,7 +138,7 @@ class Reply:
             return protocol_error(f"unexpected status {problem.status}", self.request_id)
         if self.is_missing:
             lacks_route = problem.code == "not_found" and "ck-partition" not in self.response.headers
-            fault = "the node is too old for this request, or doesn't run this service"
+            fault = "the node doesn't know this request, so upgrade the node or use one that runs the service"
             return protocol_error(fault, self.request_id) if lacks_route else None
         error = problem.error(errors.AlreadyExistsError if must_be_absent and problem.status == 412 else None)
         if isinstance(error, errors.ConflictError):

@@ -12,7 +12,7 @@ from typing import Any, Literal, Self
 from . import limits
 from ._cluster import Cluster, closed_error
 from ._http import Request, Stream, abandon
-from ._reply import Reply, protocol_error
+from ._reply import Reply, protocol_error, refuse_foreign_404
 from ._retry import RANDOM, AttemptError, FailedAttempts, Failure, backoff
 from ._scope import Scope
 from ._sse import EventParser, StreamEvent
@@ -159,8 +159,8 @@ class AsyncWatch:
         stream = await self._cluster.http.open(address, request)
         self._cluster.router.breakers[address].answered()
         if stream.status != 200:
-            reply = Reply(await stream.collect(), request_id)
-            if reply.problem and reply.failure():
+            reply = Reply(refuse_foreign_404(await stream.collect()), request_id)
+            if reply.problem and reply.problem.failure():
                 raise AttemptError(Failure.NOT_DONE, reply.problem.detail)
             raise reply.refusal() or protocol_error(f"unexpected status {stream.status}", request_id)
         self._disconnect()

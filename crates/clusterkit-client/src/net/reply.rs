@@ -59,8 +59,7 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
         StatusCode::MISDIRECTED_REQUEST if problem.code() != code::UNKNOWN_HOST.name() => {
             Some(AttemptResult::Misdirected { is_leader_named: problem.body.leader.is_some() })
         }
-        // Only a node can know that something doesn't exist. A proxy or another server lacks the route.
-        StatusCode::NOT_FOUND if !response.headers().contains_key("ck-topology") => Some(not_done),
+        _ if is_foreign_404(response) => Some(not_done),
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Some(not_done),
         StatusCode::SERVICE_UNAVAILABLE => {
             // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped in
@@ -74,6 +73,11 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
         status if status.is_server_error() => Some(AttemptResult::Unknown),
         _ => None,
     }
+}
+
+/// Returns true if a proxy or another server lacks the route. Only a node can know that a key doesn't exist.
+pub(super) fn is_foreign_404(response: &Response<Bytes>) -> bool {
+    response.status() == StatusCode::NOT_FOUND && !response.headers().contains_key("ck-topology")
 }
 
 /// Returns the problem if the request was refused before it reached a partition: by a proxy, by another server, or

@@ -13,7 +13,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::call::{Call, CallKind, CallTarget};
-use super::reply::{AttemptOutcome, Reply, classify, foreign_refusal};
+use super::reply::{AttemptOutcome, Reply, classify, foreign_refusal, is_foreign_404};
 use super::sessions::RequestNumber;
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, Problem};
@@ -276,6 +276,9 @@ impl RunningCall<'_> {
         };
         drop(permit);
         match response {
+            Ok(response) if is_foreign_404(&response) => {
+                Err(self.handle_failure(&addr, AttemptError::NotClusterKit))
+            }
             Ok(response) => self.handle_response(&addr, response),
             Err(cause) => Err(self.handle_failure(&addr, cause)),
         }
@@ -411,7 +414,9 @@ impl RunningCall<'_> {
 
     fn handle_failure(&mut self, addr: &str, cause: AttemptError) -> AttemptResult {
         let result = match cause {
-            AttemptError::Unreachable(_) => AttemptResult::NotDone { retry_after: None },
+            AttemptError::NotClusterKit | AttemptError::Unreachable(_) => {
+                AttemptResult::NotDone { retry_after: None }
+            }
             AttemptError::Moved => AttemptResult::Replaced,
             _ => AttemptResult::Unknown,
         };

@@ -85,6 +85,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     batches_of_large_values_fit_into_the_limits,
     a_refusal_without_a_body_is_denied,
     a_404_of_another_server_does_not_mean_that_a_key_is_missing,
+    a_404_of_another_server_leaves_no_doubt_about_a_prefix_delete,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
     a_worker_pauses_if_its_queue_is_missing_at_once,
     a_scan_continues_with_the_cursor_after_an_error,
@@ -846,11 +847,17 @@ async fn a_refusal_without_a_body_is_denied(language: Language) {
 
 async fn a_404_of_another_server_does_not_mean_that_a_key_is_missing(language: Language) {
     let foreign = || Reaction::Respond(404, Vec::new(), String::new());
-    let cluster = Cluster::playing([foreign(), Reaction::put(9), foreign()]).await;
+    let cluster =
+        Cluster::start(move |seen, _| if seen.node == "n1" { foreign() } else { Reaction::put(9) }).await;
     let client = connect(&language, &cluster).await;
     get_a(&client).await;
     assert_eq!(client.ok("exists", json!({"key": "a"})).await, true);
-    assert_eq!(cluster.lines().len(), 4);
+}
+
+async fn a_404_of_another_server_leaves_no_doubt_about_a_prefix_delete(language: Language) {
+    let foreign = Reaction::Respond(404, Vec::new(), String::new());
+    let cluster = Cluster::playing([foreign, Reaction::problem(403, "permission_denied", "")]).await;
+    connect(&language, &cluster).await.fails("delete_prefix", json!({"prefix": "u:"}), "denied").await;
 }
 
 /// A node holds `ready` for a missing queue, but the worker must not rely on that.
