@@ -133,7 +133,7 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     let may_end = still_votes && has_majority_without(&status, drained);
                     return Ok((still_votes, waits_for.filter(|_| !may_end)));
                 }
-                if (!status.ready || lags(&status)) && (state != Some("left") || still_votes) {
+                if (!status.ready || lags(&status)) && state != Some("left") {
                     witnesses.rotate_left(1);
                 } else if !still_votes
                     && let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed())
