@@ -149,7 +149,7 @@ pub(crate) enum Failure {
     Interrupted,
     /// A benchmark could not remove its keys.
     #[error(
-        "the keys of the benchmark could not be removed; remove them with clusterkit kv del --ns {namespace} --prefix {prefix}, and the same connection options"
+        "the keys of the benchmark could not be removed; remove them with `clusterkit kv del --ns {namespace} --prefix {prefix}` and the same connection options"
     )]
     KeysLeft { namespace: &'static str, prefix: String },
     /// A request to a cluster that the command has started failed. Advice about `--url` and `--ca` doesn't apply.

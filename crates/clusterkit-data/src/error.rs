@@ -146,7 +146,7 @@ pub enum QueryError {
     Stopped,
     /// No replica could answer before the deadline. Retry.
     #[error(
-        "no replica could answer in time; try again, and check that a minimum position of the read is from this cluster"
+        "no replica answered the read in time; try again, and check the health of the cluster; for a session read, check that `min_index` or the token is from this cluster"
     )]
     Unavailable,
     /// Another node has to answer, but the query or its response doesn't fit into a message of 16 MiB. A retry fails, too.

@@ -393,7 +393,7 @@ pub(super) fn remote(body: &Bytes) -> Result<CallError, ConnectionError> {
 /// The reason why a connection was refused or ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
-    #[error("the other end has no certificate; it can connect once its join token is accepted")]
+    #[error("the other node has no certificate yet; if this lasts, check its join token")]
     Enrolment,
     #[error("an error response has no code; check that all nodes run compatible versions")]
     NoCode,
