@@ -27,6 +27,9 @@ pub(super) const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
 pub(super) const MISDIRECTED_MAX: Duration = Duration::from_secs(1);
 /// Number of consecutive failed TLS handshakes, about 5 s, that causes a warning. A starting or busy node fails a few.
 pub(super) const TLS_FAILURES_BEFORE_WARNING: u32 = 10;
+/// Number of connections on which a probe must find another kind of server. A single response with damaged first bytes
+/// looks like one, and would count as the death of a node.
+pub(super) const STRANGER_PROBES: u32 = 2;
 /// Pause after the first failed attempt to connect. Doubles with each further failure.
 pub(super) const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Longest pause between two attempts to connect, and so the maximum delay until a returning node is noticed.

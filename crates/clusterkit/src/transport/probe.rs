@@ -10,7 +10,7 @@ use clusterkit_wire::hello::{Hello, Identity, Refusal, TrafficClass};
 
 use super::call::OutgoingMessage;
 use super::handshake::{DialError, EstablishedConnection, connect, dial, shake_hands};
-use super::limits::SILENCE_MAX;
+use super::limits::{SILENCE_MAX, STRANGER_PROBES};
 use super::link::remote;
 use super::stream::own_frame;
 use super::{CallError, CallResult, Shared, Target, Transport};
@@ -25,7 +25,7 @@ pub enum ProbeOutcome {
     /// A living node at the last known address of a host whose name DNS didn't resolve. The host may have moved, so this
     /// says nothing about any other process.
     AnsweredAtStaleAddr(Identity),
-    /// Something other than a ClusterKit node.
+    /// Something other than a ClusterKit node has responded on two connections in a row.
     NotClusterKit,
     /// A node of another cluster.
     OtherCluster(Identity),
@@ -42,8 +42,16 @@ pub enum ProbeOutcome {
 impl Transport {
     /// Finds out which node responds at `addr`, on a separate connection. Returns within `timeout`.
     pub async fn probe(&self, addr: &str, timeout: Duration) -> ProbeOutcome {
-        let found = tokio::time::timeout(timeout, probe(&self.shared, addr));
-        found.await.unwrap_or(Err(DialError::TimedOut)).unwrap_or_else(ProbeOutcome::from)
+        let probing = async {
+            for _ in 0..STRANGER_PROBES {
+                match probe(&self.shared, addr).await.unwrap_or_else(ProbeOutcome::from) {
+                    ProbeOutcome::NotClusterKit => {}
+                    outcome => return outcome,
+                }
+            }
+            ProbeOutcome::NotClusterKit
+        };
+        tokio::time::timeout(timeout, probing).await.unwrap_or(ProbeOutcome::TimedOut)
     }
 
     /// Sends a request to the node at `addr`, which may belong to another cluster. Opens a new connection,

@@ -181,6 +181,25 @@ async fn damaged_welcome_does_not_prove_that_a_node_is_dead() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn damaged_preface_does_not_prove_that_a_node_is_dead() {
+    let net = MemNet::new();
+    let mut listener = net.host("stranger").listen(":7000").await.unwrap();
+    let body = Welcome { protocol: 1, identity: identity("stranger") }.encode();
+    let welcome = frame(kind::WELCOME, MessageType::Response, body).encode(HELLO_BYTES_MAX).unwrap();
+    tokio::spawn(async move {
+        for flipped_bits in [1, 0] {
+            let mut response = [&PREFACE[..], &welcome].concat();
+            response[0] ^= flipped_bits;
+            let mut connection = listener.accept().await.unwrap();
+            connection.write_all(&response).await.unwrap();
+            bytes_until_closed(&mut connection).await;
+        }
+    });
+    let a = node(&net, "a").await;
+    assert_eq!(a.probe("stranger:7000").await, ProbeOutcome::Answered(identity("stranger")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn connection_without_preface_is_closed_without_a_response() {
     let net = MemNet::new();
     let _b = node(&net, "b").await;
