@@ -14,7 +14,7 @@ use bytes::Bytes;
 use clusterkit::{Epoch, PartitionId};
 use clusterkit_api::kv::limits::KEY_BYTES_MAX;
 use clusterkit_api::kv::{KvEvent, KvLimit, KvRefusal};
-use clusterkit_api::{ServiceRequest, code};
+use clusterkit_api::{Namespace, RequestError, ServiceRequest, code};
 use clusterkit_data::{Data, EventPredicate, EventsLost, Watch, WatchFilter, WatchPosition};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
@@ -55,6 +55,14 @@ impl Keys {
             Self::Prefix(prefix) => key.starts_with(prefix),
         }
     }
+
+    /// Returns true if an encoded event changes one of these keys in `namespace`, or has the encoding of a newer release.
+    fn may_be_changed_by(&self, event: &[u8], namespace: &Namespace) -> bool {
+        match KvEvent::peek(event) {
+            Some((name, key)) => self.contains(key) && name == namespace.as_str().as_bytes(),
+            None => matches!(KvEvent::decode(event), Err(RequestError::VersionUnknown(_))),
+        }
+    }
 }
 
 /// Begins a watch. Waits until it has a position in each partition.
@@ -79,10 +87,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     let positions: Positions =
         watches.iter().map(|(partition, position, _)| (*partition, *position)).collect();
     let (namespace, mut filters) = (call.options.namespace.clone(), Vec::new());
-    let is_wanted: EventPredicate = Arc::new(move |event| {
-        KvEvent::peek(event)
-            .is_some_and(|(name, key)| keys.contains(key) && name == namespace.as_str().as_bytes())
-    });
+    let is_wanted: EventPredicate = Arc::new(move |event| keys.may_be_changed_by(event, &namespace));
     let batches = watches.into_iter().map(|(partition, position, mut watch)| {
         filters.push((partition, watch.filter(is_wanted.clone())));
         let lost = EventsLost { partition, from: 0, next: position.offset };
@@ -337,8 +342,8 @@ fn partition_events(
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_api::Namespace;
     use clusterkit_api::kv::{KvEventKind, Version};
+    use clusterkit_api::queue::{QueueEvent, QueueName};
 
     use super::*;
 
@@ -352,6 +357,18 @@ mod tests {
         let changes = |events| PartitionEvents { events: Ok(events), position: 2.into() }.changes();
         assert_eq!(changes(vec![(0, encoded.clone())]), (vec![known.clone()], false));
         assert_eq!(changes(vec![(0, encoded), (1, unknown.into())]), (vec![known], true));
+    }
+
+    #[test]
+    fn an_event_in_a_newer_encoding_is_reported_as_lost() {
+        let (keys, namespace) = (Keys::One("a".into()), Namespace::default());
+        let ready = QueueEvent::Ready(QueueName::new("a").unwrap()).encode(&namespace);
+        assert!(!keys.may_be_changed_by(&ready, &namespace));
+        let mut newer = ready.to_vec();
+        newer[0] += 1;
+        assert!(keys.may_be_changed_by(&newer, &namespace));
+        let events = PartitionEvents { events: Ok(vec![(0, newer.into())]), position: 1.into() };
+        assert_eq!(events.changes(), (Vec::new(), true));
     }
 
     #[test]
