@@ -4,11 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::thread;
 
-use crate::harness::{NodePlan, clusterkit, finish, free_addr, run};
+use bytes::BytesMut;
+use clusterkit_wire::frame::{Frame, MessageType, kind};
+use clusterkit_wire::hello::{Hello, PREFACE, Refusal, Refused};
+use clusterkit_wire::limits::HELLO_BYTES_MAX;
+
+use crate::harness::{NodePlan, clusterkit, finish, formed, free_addr, plans, run};
 
 /// Directory of the replicated partitions in a data directory.
 const PARTITIONS: &str = "/partitions/";
@@ -222,6 +227,39 @@ fn a_second_node_with_the_same_id_cannot_join() {
     finish(stranger.command()).assert_refused(1, "the cluster has 64 partitions, which is fixed");
     let after = plan.wait_until("healthy");
     assert_eq!(after["nodes"], before["nodes"]);
+}
+
+/// Responds to a hello like a release without a common protocol version. Returns `None` if the connection breaks.
+fn refuse_as_newer_release(mut connection: TcpStream) -> Option<()> {
+    connection.read_exact(&mut [0; PREFACE.len()]).ok()?;
+    let (mut received, mut byte) = (BytesMut::new(), [0]);
+    let hello = loop {
+        connection.read_exact(&mut byte).ok()?;
+        received.extend(byte);
+        if let Some(frame) = Frame::take_from(&mut received, HELLO_BYTES_MAX).ok()? {
+            break frame;
+        }
+    };
+    let identity = Hello::decode(&hello.body).ok()?.identity;
+    let body = Refused { reason: Refusal::ProtocolUnknown { min: 100, max: 101 }, identity }.encode().into();
+    let refusal = Frame { kind: kind::REFUSED, exchange: MessageType::ErrorResponse, body, ..hello };
+    connection.write_all(&[&PREFACE[..], &refusal.encode(HELLO_BYTES_MAX).ok()?].concat()).ok()
+}
+
+#[test]
+fn a_node_warns_if_a_member_runs_an_incompatible_release() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plans = plans(&home, 2, &["--replication-factor=2"]);
+    let mut nodes = formed(&plans);
+    nodes[1].kill();
+    let listener = TcpListener::bind(&plans[1].node).expect("the address of the killed node");
+    thread::spawn(move || {
+        for connection in listener.incoming().flatten() {
+            refuse_as_newer_release(connection);
+        }
+    });
+    let log = nodes[0].wait_for("handshakes with a node keep failing");
+    assert!(log.contains("the node supports 100 to 101; run compatible releases"), "{log}");
 }
 
 #[test]

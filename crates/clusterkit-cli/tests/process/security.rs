@@ -345,7 +345,7 @@ fn a_node_warns_if_tls_handshakes_with_a_member_keep_failing() {
     let options = ["--bootstrap", "--trust-local=false", "--replication-factor=1"];
     let stranger = NodePlan::new(cluster.home.path(), "stranger", &options);
     let _stranger = NodePlan { node: cluster.plans[1].node.clone(), ..stranger }.start();
-    let log = cluster.nodes[0].wait_for("TLS handshakes with a node keep failing");
+    let log = cluster.nodes[0].wait_for("handshakes with a node keep failing");
     assert!(log.contains("the other node's certificate is of another CA"), "{log}");
 }
 

@@ -25,8 +25,8 @@ pub(super) const LINK_IDLE_MAX: Duration = Duration::from_secs(60);
 /// A connection whose calls were all for other nodes is closed after this time, because its host name may have resolved
 /// to an outdated address. The next call connects again.
 pub(super) const MISDIRECTED_MAX: Duration = Duration::from_secs(1);
-/// Number of consecutive failed TLS handshakes, about 5 s, that causes a warning. A starting or busy node fails a few.
-pub(super) const TLS_FAILURES_BEFORE_WARNING: u32 = 10;
+/// Number of consecutive failed handshakes, about 5 s, that causes a warning. A starting or busy node fails a few.
+pub(super) const HANDSHAKE_FAILURES_BEFORE_WARNING: u32 = 10;
 /// Number of connections on which a probe must find another kind of server. A single response with damaged first bytes
 /// looks like one, and would count as the death of a node.
 pub(super) const STRANGER_PROBES: u32 = 2;

@@ -21,7 +21,7 @@ use super::call::{Call, OutgoingMessage, PendingCalls, SendClaim, permits};
 use super::handshake::{DialError, DialResult, EstablishedConnection, dial, differ};
 use super::limits::{
     BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN, DISTRUST_GRACE,
-    LINK_ADDRS_MAX, LINK_IDLE_MAX, MISDIRECTED_MAX, SILENCE_MAX, TLS_FAILURES_BEFORE_WARNING,
+    HANDSHAKE_FAILURES_BEFORE_WARNING, LINK_ADDRS_MAX, LINK_IDLE_MAX, MISDIRECTED_MAX, SILENCE_MAX,
 };
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use super::{CallError, CallResult, NotSent, Shared};
@@ -135,8 +135,8 @@ struct Link {
     held: Option<Call>,
     /// Failed attempts to connect since the last success, or since the other node connected to this one.
     failures: u32,
-    /// Consecutive attempts to connect that failed in the TLS handshake.
-    tls_failures: u32,
+    /// Consecutive attempts to connect whose handshake failed because of TLS or incompatible releases.
+    handshake_failures: u32,
     heard: Arc<Notify>,
 }
 
@@ -153,7 +153,7 @@ impl Link {
             calls,
             held,
             failures: 0,
-            tls_failures: 0,
+            handshake_failures: 0,
             heard: heard.clone(),
         };
         let stop = shared.options.stop.clone();
@@ -166,7 +166,7 @@ impl Link {
     async fn run(mut self) {
         while self.has_call().await {
             let dialed = dial(&self.shared, &self.addr, self.class, self.shared.own()).await;
-            self.warn_of_tls_failures(&dialed);
+            self.warn_of_handshake_failures(&dialed);
             match dialed {
                 Ok(connection) => {
                     let is_idle = self.run_connection(connection).await;
@@ -182,14 +182,20 @@ impl Link {
         self.shared.links.forget_ended(&self.addr, self.class);
     }
 
-    /// Warns once if TLS handshakes keep failing. Otherwise the other node would only appear to be dead.
-    fn warn_of_tls_failures(&mut self, dialed: &DialResult) {
-        let Err(DialError::Tls(error)) = dialed else { return self.tls_failures = 0 };
-        self.tls_failures = self.tls_failures.saturating_add(1);
-        if self.tls_failures == TLS_FAILURES_BEFORE_WARNING && self.class == TrafficClass::Control {
+    /// Warns once if handshakes keep failing because of TLS or incompatible releases. Otherwise the other node would only
+    /// appear to be dead.
+    fn warn_of_handshake_failures(&mut self, dialed: &DialResult) {
+        let error: &dyn std::error::Error = match dialed {
+            Err(DialError::InvalidResponse(error) | DialError::Tls(error)) => error,
+            Err(DialError::Refused(refused)) if is_incompatibility(&refused.reason) => &refused.reason,
+            _ => return self.handshake_failures = 0,
+        };
+        self.handshake_failures = self.handshake_failures.saturating_add(1);
+        if self.handshake_failures == HANDSHAKE_FAILURES_BEFORE_WARNING && self.class == TrafficClass::Control
+        {
             warn!(
                 target: "clusterkit::security", addr = self.addr, %error,
-                "TLS handshakes with a node keep failing; check the TLS settings and clocks of both nodes"
+                "handshakes with a node keep failing; check the TLS settings, clocks and releases of both nodes"
             );
         }
     }
@@ -388,6 +394,17 @@ async fn read_responses(
 pub(super) fn remote(body: &Bytes) -> Result<CallError, ConnectionError> {
     let code = *body.first().ok_or(ConnectionError::NoCode)?;
     Ok(CallError::Remote { code, body: body.slice(1..) })
+}
+
+/// Returns true if the releases or the TLS settings of the two nodes don't fit together.
+fn is_incompatibility(refusal: &Refusal) -> bool {
+    matches!(
+        refusal,
+        Refusal::Malformed
+            | Refusal::MessageTooLarge
+            | Refusal::ProtocolUnknown { .. }
+            | Refusal::Unauthenticated
+    )
 }
 
 /// The reason why a connection was refused or ended.
