@@ -250,7 +250,8 @@ pub enum Refusal {
     /// The connection comes from another machine without TLS, or its certificate is that of another node. The identity in
     /// the refusal says nothing about the refusing node.
     #[error(
-        "the node requires TLS with the certificate of this node; start this node with a join token or its own certificate, and without --insecure"
+        "the node requires TLS with the certificate of this node; start this node with a join token or its own certificate, \
+         without --insecure, and with the same --trust-local as that node"
     )]
     Unauthenticated,
 }

@@ -1,5 +1,5 @@
 //! Invalid settings and data directories are refused with one error line and an exit code, and nothing
-//! changes.
+//! changes. A running node warns if a member refuses its connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -229,7 +229,8 @@ fn a_second_node_with_the_same_id_cannot_join() {
     assert_eq!(after["nodes"], before["nodes"]);
 }
 
-/// Responds to a hello like a release without a common protocol version. Returns `None` if the connection breaks.
+/// Refuses a hello for lack of a common protocol version. The identity in the refusal is that of the hello.
+/// Returns `None` if the connection breaks.
 fn refuse_as_newer_release(mut connection: TcpStream) -> Option<()> {
     connection.read_exact(&mut [0; PREFACE.len()]).ok()?;
     let (mut received, mut byte) = (BytesMut::new(), [0]);
