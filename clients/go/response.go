@@ -70,7 +70,7 @@ func (r *response) retryOutcome() (outcome, bool) {
 		return sessionExpired, true
 	case r.status == http.StatusMisdirectedRequest:
 		return leaderUnknown, code != "unknown_host"
-	case r.status == http.StatusRequestTimeout, r.status == http.StatusTooManyRequests, r.isForeign404():
+	case r.status == http.StatusRequestTimeout, r.status == http.StatusTooManyRequests:
 		return notExecuted, true
 	case r.status == http.StatusServiceUnavailable &&
 		code != noCode && code != "node_stopped" && code != "outcome_unknown":
@@ -79,9 +79,11 @@ func (r *response) retryOutcome() (outcome, bool) {
 	return maybeExecuted, r.status >= 500 && r.problem.Code != "no_space"
 }
 
+var errForeignServer = notSentError{errors.New("the server isn't a ClusterKit node")}
+
 // isForeign404 reports whether a proxy or another server lacks the route. Only a node can know that a key doesn't exist.
-func (r *response) isForeign404() bool {
-	return r.status == http.StatusNotFound && r.header.Get("ck-topology") == ""
+func isForeign404(status int, header http.Header) bool {
+	return status == http.StatusNotFound && header.Get("ck-topology") == ""
 }
 
 // missing reports whether the key, queue, job, node or edge doesn't exist, as opposed to the route.

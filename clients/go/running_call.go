@@ -166,8 +166,8 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 	}
 	node.breaker.sent(time.Now())
 	r, err := rc.client.transport.send(attemptCtx, addr, rc.newRequest(direct, patience))
-	if err == nil && r.isForeign404() {
-		err = notSentError{errors.New("the server isn't a ClusterKit node")}
+	if err == nil && isForeign404(r.status, r.header) {
+		err = errForeignServer
 	}
 	if err == nil {
 		node.breaker.answered()

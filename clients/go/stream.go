@@ -60,6 +60,10 @@ func (c *call) tryStream(ctx context.Context, addr string, patience time.Duratio
 	}()
 	breaker, requestID := &c.client.router.node(addr).breaker, c.header["x-request-id"]
 	head, err := c.client.transport.open(streamCtx, addr, c.request)
+	if err == nil && isForeign404(head.StatusCode, head.Header) {
+		head.Body.Close()
+		err = errForeignServer
+	}
 	if err != nil {
 		if ctx.Err() == nil {
 			breaker.failed(time.Now())

@@ -157,9 +157,10 @@ class AsyncWatch:
         request = Request("POST", self._target, headers, ",".join(self._positions.values()).encode())
         self._address, self._was_dead, self._has_died = address, address in self._cluster.router.dead, False
         stream = await self._cluster.http.open(address, request)
+        refusal = refuse_foreign_404(await stream.collect()) if stream.status != 200 else None
         self._cluster.router.breakers[address].answered()
-        if stream.status != 200:
-            reply = Reply(refuse_foreign_404(await stream.collect()), request_id)
+        if refusal is not None:
+            reply = Reply(refusal, request_id)
             if reply.problem and reply.problem.failure():
                 raise AttemptError(Failure.NOT_DONE, reply.problem.detail)
             raise reply.refusal() or protocol_error(f"unexpected status {stream.status}", request_id)

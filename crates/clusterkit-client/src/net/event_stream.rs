@@ -10,7 +10,7 @@ use hyper::{Request, StatusCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::http::collect;
-use super::reply::{AttemptOutcome, classify};
+use super::reply::{AttemptOutcome, classify, refuse_foreign_404};
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
 use crate::limits::{
@@ -139,7 +139,8 @@ impl Shared {
         request: Request<Bytes>,
         request_id: &str,
     ) -> Result<Result<(EventStream, StreamEvent), Error>, AttemptError> {
-        let response = self.http.open(addr, request).await.inspect_err(|_| self.nodes.failed(addr))?;
+        let response = self.http.open(addr, request).await.and_then(refuse_foreign_404);
+        let response = response.inspect_err(|_| self.nodes.failed(addr))?;
         self.nodes.responded(addr);
         if response.status() == StatusCode::OK {
             let mut stream = EventStream::new(response.into_body());

@@ -8,7 +8,7 @@ use hyper::header::{ETAG, RETRY_AFTER};
 use hyper::{HeaderMap, Response, StatusCode};
 use serde::de::DeserializeOwned;
 
-use crate::error::{Error, Problem, ProtocolFault};
+use crate::error::{AttemptError, Error, Problem, ProtocolFault};
 use crate::kv::Version;
 use crate::plan::AttemptResult;
 use crate::wire::{self, ProblemBody};
@@ -29,7 +29,8 @@ pub(super) enum AttemptOutcome {
     Final(Result<Reply, Error>),
 }
 
-/// Interprets a response. `must_be_missing` is true if the request required that the key doesn't exist.
+/// Interprets a response that has passed [`refuse_foreign_404`]. `must_be_missing` is true if the request required
+/// that the key doesn't exist.
 pub(super) fn classify(response: Response<Bytes>, must_be_missing: bool, request_id: &str) -> AttemptOutcome {
     let (status, request_id) = (response.status(), request_id.to_owned());
     if status.is_success() {
@@ -59,7 +60,6 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
         StatusCode::MISDIRECTED_REQUEST if problem.code() != code::UNKNOWN_HOST.name() => {
             Some(AttemptResult::Misdirected { is_leader_named: problem.body.leader.is_some() })
         }
-        _ if is_foreign_404(response) => Some(not_done),
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => Some(not_done),
         StatusCode::SERVICE_UNAVAILABLE => {
             // Only an error code of ClusterKit proves that nothing was executed. A node that has stopped in
@@ -75,9 +75,12 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
     }
 }
 
-/// Returns true if a proxy or another server lacks the route. Only a node can know that a key doesn't exist.
-pub(super) fn is_foreign_404(response: &Response<Bytes>) -> bool {
-    response.status() == StatusCode::NOT_FOUND && !response.headers().contains_key("ck-topology")
+/// Fails the attempt if a proxy or another server lacks the route. Only a node can know that a key doesn't exist.
+pub(super) fn refuse_foreign_404<B>(response: Response<B>) -> Result<Response<B>, AttemptError> {
+    if response.status() == StatusCode::NOT_FOUND && !response.headers().contains_key("ck-topology") {
+        return Err(AttemptError::NotClusterKit);
+    }
+    Ok(response)
 }
 
 /// Returns the problem if the request was refused before it reached a partition: by a proxy, by another server, or
@@ -214,6 +217,12 @@ mod tests {
     }
 
     #[test]
+    fn only_the_404_of_a_node_is_accepted() {
+        assert!(matches!(refuse_foreign_404(response(404, "", &[])), Err(AttemptError::NotClusterKit)));
+        assert!(refuse_foreign_404(response(404, "", &[("ck-topology", "1")])).is_ok());
+    }
+
+    #[test]
     fn an_unknown_host_is_not_retried() {
         assert!(matches!(
             classify(response(421, "unknown_host", &[]), false, "r"),
@@ -233,7 +242,6 @@ mod tests {
         };
         let not_done =
             |seconds: Option<u64>| AttemptResult::NotDone { retry_after: seconds.map(Duration::from_secs) };
-        check(404, "", &[], not_done(None));
         check(410, "session_expired", &[], AttemptResult::SessionOver);
         check(421, "not_leader", &[], AttemptResult::Misdirected { is_leader_named: true });
         check(421, "", &[], AttemptResult::Misdirected { is_leader_named: false });

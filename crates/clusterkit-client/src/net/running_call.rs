@@ -13,7 +13,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::call::{Call, CallKind, CallTarget};
-use super::reply::{AttemptOutcome, Reply, classify, foreign_refusal, is_foreign_404};
+use super::reply::{AttemptOutcome, Reply, classify, foreign_refusal, refuse_foreign_404};
 use super::sessions::RequestNumber;
 use super::{Shared, new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts, Problem};
@@ -275,10 +275,7 @@ impl RunningCall<'_> {
             }
         };
         drop(permit);
-        match response {
-            Ok(response) if is_foreign_404(&response) => {
-                Err(self.handle_failure(&addr, AttemptError::NotClusterKit))
-            }
+        match response.and_then(refuse_foreign_404) {
             Ok(response) => self.handle_response(&addr, response),
             Err(cause) => Err(self.handle_failure(&addr, cause)),
         }

@@ -1,5 +1,7 @@
 //! Cases in which a client or a node reaches only a part of the cluster.
 
+use std::time::Instant;
+
 use futures_util::future::join_all;
 use serde_json::json;
 
@@ -45,6 +47,20 @@ pub(super) async fn requests_that_wait_for_the_limit_respect_the_circuit_breaker
         cluster.seen().iter().filter(|seen| seen.node == "n1").count() < 10
     })
     .await;
+}
+
+pub(super) async fn watches_at_another_server_open_the_circuit_breaker(language: Language) {
+    let cluster = Cluster::start(|seen, _| match seen.node {
+        "n1" => Reaction::Respond(404, Vec::new(), String::new()),
+        _ => Reaction::problem(403, "permission_denied", ""),
+    })
+    .await;
+    let (client, started) = (connect(&language, &cluster).await, Instant::now());
+    for _ in 0..60 {
+        client.fails("watch", json!({"prefix": ""}), "denied").await;
+    }
+    let count = cluster.seen().iter().filter(|seen| seen.node == "n1").count();
+    assert!(count <= 3 + started.elapsed().as_millis() as usize / 250, "{count} requests");
 }
 
 pub(super) async fn the_end_of_a_stream_refreshes_the_topology(language: Language) {

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use self::cuts::{
     a_dead_node_is_asked_if_no_other_node_responds, calls_with_short_deadlines_open_the_circuit_breaker,
     requests_that_wait_for_the_limit_respect_the_circuit_breaker, the_end_of_a_stream_refreshes_the_topology,
+    watches_at_another_server_open_the_circuit_breaker,
 };
 use self::nodes::{Cluster, Reaction, Seen};
 use crate::driver::{Driver, Language, latin1};
@@ -65,6 +66,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_dead_node_is_asked_if_no_other_node_responds,
     calls_with_short_deadlines_open_the_circuit_breaker,
     requests_that_wait_for_the_limit_respect_the_circuit_breaker,
+    watches_at_another_server_open_the_circuit_breaker,
     the_end_of_a_stream_refreshes_the_topology,
     a_hanging_write_is_sent_to_the_new_leader,
     a_client_of_a_cut_off_node_learns_the_new_topology_from_others,
