@@ -29,10 +29,11 @@ inlining='-Ccodegen-units=1 -Cllvm-args=-inline-threshold=25 -Cpasses=function(s
 case " $* " in *" opt-level="* | *" incremental="*) inlining= ;; esac
 
 # Libraries are compiled by rustc itself, because Clippy generates slower code. Clippy sees them with their unit tests.
+# Optimized libraries get the same passes as in a release build.
 # Other targets aren't optimized, which would take longer than they run.
 # `lto = "off"` in the profile would make cargo build most crates again for the tests.
 case " $* " in
-*" --crate-type lib --emit="*) "$rustc" "$@" -D warnings -C lto=off $inlining ;;
+*" --crate-type lib --emit="*) "${0%/*}/rustc-with-fewer-passes.sh" "$rustc" "$@" -D warnings -C lto=off $inlining ;;
 *" --emit="*) "${rustc%rustc}clippy-driver" "$rustc" "$@" -D warnings -C opt-level=0 ;;
 *) exec "$rustc" "$@" ;;
 esac

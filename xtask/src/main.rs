@@ -82,13 +82,14 @@ const BUILD_PROGRAMS: &str = "build --workspace --all-features --bins --examples
 const TEST: &str = "test --workspace --all-features";
 
 /// Integration tests with no deadline below an hour of real time, which can therefore run at the lowest priority.
-const UNTIMED_TESTS: [&str; 13] = [
+const UNTIMED_TESTS: [&str; 14] = [
     "forming",
     "handoff",
     "lints",
     "member",
     "model",
     "nodes",
+    "passes",
     "shared_log",
     "sim",
     "simulated",
