@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # Usage: rustc-with-fewer-passes.sh RUSTC ARGUMENTS...
 # Cargo compiles the crates of this workspace through this script (.cargo/config.toml). In the profile `release`, it replaces
-# LLVM's pipeline of optimizations with a shorter one. ARCHITECTURE.md has the reasons and the measurements.
+# LLVM's pipeline of optimizations with a shorter one. ARCHITECTURE.md has the reasons, and docs/performance.md the figures.
 # To build without it, set RUSTC_WORKSPACE_WRAPPER to an empty string. Cargo doesn't notice changes of this file, so
-# run `cargo clean --release` after one.
+# run `cargo clean` after one.
 set -eu
 
 # The names and options of passes differ between releases of LLVM. Other releases use their own pipeline.
 llvm_release=22
 
-# Only optimized builds with `lto = "off"` trade speed for build time. The fuzzer has passes of its own.
-if [[ " $* " != *" opt-level="[123]" "* || " $* " != *" lto=off "* || " $* " == *passes=* ]] ||
+# Only optimized builds with `lto = "off"` trade speed for build time. Fuzzers, sanitizers and profile-guided
+# optimization add passes to LLVM's pipeline.
+adds_passes='passes=|sanitizer|profile-generate|profile-use'
+if [[ " $* " != *" opt-level="[123]" "* || " $* " != *" lto=off "* || $* =~ $adds_passes ]] ||
     [[ $("$1" -vV) != *"LLVM version: $llvm_release."* ]]; then
     exec "$@"
 fi

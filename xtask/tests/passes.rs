@@ -46,4 +46,5 @@ fn other_builds_keep_their_pipeline() {
     assert_eq!(pipeline(&["lto=off"]), Pipeline::Unoptimized);
     assert_eq!(pipeline(&["opt-level=3"]), Pipeline::Full);
     assert_eq!(pipeline(&["opt-level=3", "lto=off", "passes=verify"]), Pipeline::Full);
+    assert_eq!(pipeline(&["opt-level=3", "lto=off", "profile-generate"]), Pipeline::Full);
 }
