@@ -59,6 +59,7 @@ func (c *call) tryStream(ctx context.Context, addr string, patience time.Duratio
 		}
 	}()
 	breaker, requestID := &c.client.router.node(addr).breaker, c.header["x-request-id"]
+	breaker.sent(time.Now())
 	head, err := c.client.transport.open(streamCtx, addr, c.request)
 	if err == nil && isForeign404(head.StatusCode, head.Header) {
 		head.Body.Close()

@@ -139,6 +139,7 @@ class AsyncWatch:
             address = router.any_address(failed)
             # Half of the remaining time, so that a node that hangs leaves some for others.
             patience = min((until - monotonic()) / 2, limits.STREAM_OPEN_TIMEOUT)
+            router.breakers[address].sent(monotonic())
             try:
                 return await http.within(patience, self._open(address, attempts.request_id))
             except AttemptError as error:

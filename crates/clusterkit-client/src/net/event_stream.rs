@@ -139,6 +139,7 @@ impl Shared {
         request: Request<Bytes>,
         request_id: &str,
     ) -> Result<Result<(EventStream, StreamEvent), Error>, AttemptError> {
+        self.nodes.sent(addr);
         let response = self.http.open(addr, request).await.and_then(refuse_foreign_404);
         let response = response.inspect_err(|_| self.nodes.failed(addr))?;
         self.nodes.responded(addr);

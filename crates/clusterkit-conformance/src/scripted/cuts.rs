@@ -1,6 +1,6 @@
 //! Cases in which a client or a node reaches only a part of the cluster.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -56,11 +56,12 @@ pub(super) async fn watches_at_another_server_open_the_circuit_breaker(language:
     })
     .await;
     let (client, started) = (connect(&language, &cluster).await, Instant::now());
-    for _ in 0..60 {
+    // Three failures open the breaker. Three probes follow, each after twice the pause.
+    while cluster.seen().iter().filter(|seen| seen.node == "n1").count() < 6 {
         client.fails("watch", json!({"prefix": ""}), "denied").await;
     }
-    let count = cluster.seen().iter().filter(|seen| seen.node == "n1").count();
-    assert!(count <= 3 + started.elapsed().as_millis() as usize / 250, "{count} requests");
+    let elapsed = started.elapsed();
+    assert!(elapsed >= Duration::from_millis(250 + 500 + 1_000), "six requests in {elapsed:?}");
 }
 
 pub(super) async fn the_end_of_a_stream_refreshes_the_topology(language: Language) {
