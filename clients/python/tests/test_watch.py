@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import clusterkit as ck
 from clusterkit import limits
+from clusterkit._breaker import CircuitBreaker
 from clusterkit._cluster import Cluster
 from clusterkit._settings import Settings
 from clusterkit._topology import Node, Topology
@@ -17,9 +18,10 @@ def change(key: str) -> bytes:
     return f'data: {{"kind": "put", "partition": 0, "key": "{key}", "version": 1}}\n'.encode()
 
 
-class DeadNodeTest(unittest.IsolatedAsyncioTestCase):
+class FailingNodeTest(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self) -> None:
         self.positions: list[bytes] = []
+        self.failures: list[bytes] = []  # all that the next connections receive before they are closed
         self.streams: list[asyncio.StreamWriter] = []
         node = await asyncio.start_server(self.serve, "127.0.0.1")
         self.addCleanup(node.close)
@@ -38,6 +40,10 @@ class DeadNodeTest(unittest.IsolatedAsyncioTestCase):
         self.addCleanup(writer.close)
         is_resumed = b"content-length: 3" in (await reader.readuntil(b"\r\n\r\n")).lower()
         self.positions.append(await reader.readexactly(len("0:1") if is_resumed else 0))
+        if self.failures:
+            writer.write(self.failures.pop(0))
+            writer.close()
+            return
         writer.write(b"HTTP/1.1 200 OK\r\n\r\nid: 0:1\n\n" + change("a") + (b"id: 0:2\n\n" if is_resumed else b"\n"))
         self.streams.append(writer)
 
@@ -71,3 +77,11 @@ class DeadNodeTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.next_key(), b"a")
         self.assertEqual(self.positions, [b"", b"", b"0:1"])
         self.assertEqual(await self.next_key(), b"b")
+
+    async def test_only_an_attempt_without_a_response_counts_against_the_circuit_breaker(self) -> None:
+        breaker = self.cluster.router.breakers[self.address] = Mock(wraps=CircuitBreaker())
+        busy, empty_stream = b"HTTP/1.1 429 Too Many Requests\r\n\r\n", b"HTTP/1.1 200 OK\r\n\r\n"
+        self.failures = [busy, b"", empty_stream]
+        await self.start_watch()
+        outcomes = [call[0] for call in breaker.method_calls if call[0] in ("answered", "failed")]
+        self.assertEqual(outcomes, ["answered", "failed", "answered", "answered"])

@@ -56,6 +56,7 @@ class AsyncWatch:
         self._stream: Stream | None = None
         self._address, self._was_dead = "", False  # the node of the stream, and its state when it was last checked
         self._has_died = False  # True if that node was newly shown as dead since the stream was opened
+        self._has_answered = False  # True once that node has responded to the request for the stream
         self._parser = EventParser()
         self._pending: list[Change] = []  # of a command whose last change hasn't arrived yet
         self._ready: deque[Change] = deque()  # filled only while it is empty, from one chunk of the stream
@@ -140,11 +141,13 @@ class AsyncWatch:
             # Half of the remaining time, so that a node that hangs leaves some for others.
             patience = min((until - monotonic()) / 2, limits.STREAM_OPEN_TIMEOUT)
             router.breakers[address].sent(monotonic())
+            self._has_answered = False
             try:
                 return await http.within(patience, self._open(address, attempts.request_id))
             except AttemptError as error:
                 self._disconnect()
-                router.breakers[address].failed(monotonic())
+                if not self._has_answered:
+                    router.breakers[address].failed(monotonic())
                 attempts.add(address, error)
                 failed.add(address)
             if http.is_closed:
@@ -160,6 +163,7 @@ class AsyncWatch:
         stream = await self._cluster.http.open(address, request)
         refusal = refuse_foreign_404(await stream.collect()) if stream.status != 200 else None
         self._cluster.router.breakers[address].answered()
+        self._has_answered = True
         if refusal is not None:
             reply = Reply(refusal, request_id)
             if reply.problem and reply.problem.failure():
