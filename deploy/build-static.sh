@@ -4,6 +4,9 @@
 set -eu
 cd "$(dirname "$0")/.."
 
+# Cargo hashes the absolute path of a compiler wrapper into symbols, and this profile doesn't need the wrapper.
+export RUSTC_WORKSPACE_WRAPPER=
+
 target=$(rustc --print host-tuple)
 # With --target, the flag doesn't apply to procedural macros, which can't be static.
 RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --package clusterkit-cli --target "$target"
