@@ -127,8 +127,8 @@ fn strike(
         let begun = Instant::now();
         let struck = fault.strike(stage);
         thread::sleep(stage.random.duration(&rhythm.lasts));
-        fault.lift(stage)?;
-        struck?;
+        // The first error counts: it can be a finding, and lifting a fault that wasn't injected can fail.
+        struck.and(fault.lift(stage))?;
         report.strikes += 1;
         thread::sleep(stage.random.duration(&rhythm.rests));
         let gap = stage.traffic.take_gap().as_secs_f64();
@@ -225,5 +225,45 @@ fn judge_load(floor: f64, report: &mut Report) {
             report.writes_per_second
         );
         report.set_worse_verdict(Verdict::Invalid, reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::faults::FaultTiming;
+    use crate::load::LoadState;
+
+    /// A fault that finds a node ended, and then can't be lifted.
+    struct FailsTwice;
+
+    impl Fault for FailsTwice {
+        fn rhythm(&self) -> FaultTiming {
+            let brief = Duration::ZERO..Duration::from_millis(1);
+            FaultTiming { lasts: brief.clone(), rests: brief }
+        }
+
+        fn strike(&mut self, _: &mut FaultContext<'_>) -> Result<(), Failure> {
+            Err(Failure::Ended { node: "node-1".to_owned(), words: "a panic".to_owned() })
+        }
+
+        fn lift(&mut self, _: &mut FaultContext<'_>) -> Result<(), Failure> {
+            Err(Failure::Command { command: "umount".to_owned(), said: "target is busy".to_owned() })
+        }
+    }
+
+    #[test]
+    fn a_failure_to_lift_a_fault_does_not_hide_a_finding() {
+        let home = tempfile::tempdir().expect("a folder");
+        let mut stage = FaultContext {
+            cluster: &mut Cluster::plan(Path::new("none"), home.path(), 1, 1).expect("planned"),
+            random: &mut Random::new(1),
+            traffic: &LoadState::new(&[], 1),
+            story: &mut FaultLog::new(&home.path().join("story.txt"), false).expect("a file"),
+        };
+        let result = strike(1, &mut FailsTwice, &mut stage, &mut Report::new(FaultKind::Crash, 1, 1));
+        assert!(matches!(result, Err(Failure::Ended { .. })), "{result:?}");
     }
 }

@@ -98,7 +98,7 @@ impl Violations {
 }
 
 impl LoadState {
-    fn new(addrs: &[SocketAddr], partitions: u32) -> Self {
+    pub(crate) fn new(addrs: &[SocketAddr], partitions: u32) -> Self {
         let node =
             |addr: &SocketAddr| Node { addr: *addr, silent: AtomicU64::new(0), direct: AtomicU64::new(0) };
         Self {
