@@ -43,7 +43,15 @@ pub(super) struct EntryReader<'a> {
     /// Unreadable pages: index of the segment and position of the page.
     unreadable: BTreeMap<(usize, u64), Arc<DiskError>>,
     /// The contents of the segment that was read last, with its index.
-    contents: Option<(usize, Bytes)>,
+    contents: Option<(usize, SegmentContents)>,
+}
+
+#[derive(Clone, Debug)]
+struct SegmentContents {
+    bytes: Bytes,
+    /// End of the last byte that is not zero. Computed once, because a damaged segment can have thousands of gaps,
+    /// and the search after each gap needs this position.
+    written_end: u64,
 }
 
 /// Result of one step.
@@ -146,9 +154,7 @@ impl<'a> EntryReader<'a> {
 
     /// Returns the end of the last byte that is not zero in a segment, starting at `from`.
     pub(super) fn written_end(&mut self, at: usize, from: u64) -> Result<u64, DiskError> {
-        let bytes = self.contents(at)?;
-        let last = bytes.get(from as usize..).and_then(last_written);
-        Ok(last.map_or(from, |last| from + last as u64 + 1))
+        Ok(self.contents(at)?.written_end.max(from))
     }
 
     /// Returns the payload of the table at the start of a segment, or `None` if there is no valid table.
@@ -160,9 +166,9 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Returns the contents of a segment, or nothing if its file is missing.
-    fn contents(&mut self, at: usize) -> Result<Bytes, DiskError> {
-        if let Some((_, bytes)) = self.contents.as_ref().filter(|(held, _)| *held == at) {
-            return Ok(bytes.clone());
+    fn contents(&mut self, at: usize) -> Result<SegmentContents, DiskError> {
+        if let Some((_, contents)) = self.contents.as_ref().filter(|(held, _)| *held == at) {
+            return Ok(contents.clone());
         }
         // Frees the previous segment before memory for the next one is allocated.
         self.contents = None;
@@ -174,9 +180,10 @@ impl<'a> EntryReader<'a> {
                 Err(_) => self.read_by_page(at, segment, &mut bytes)?,
             }
         }
-        let bytes = Bytes::from(bytes);
-        self.contents = Some((at, bytes.clone()));
-        Ok(bytes)
+        let written_end = last_written(&bytes).map_or(0, |last| last as u64 + 1);
+        let contents = SegmentContents { bytes: Bytes::from(bytes), written_end };
+        self.contents = Some((at, contents.clone()));
+        Ok(contents)
     }
 
     /// Replaces unreadable pages with bytes that are neither a valid entry nor blank.
@@ -200,7 +207,7 @@ impl<'a> EntryReader<'a> {
     }
 
     fn read_entry(&mut self, at: usize, position: u64) -> Result<Read, DiskError> {
-        let bytes = self.contents(at)?;
+        let bytes = self.contents(at)?.bytes;
         let bytes = bytes.slice((position as usize).min(bytes.len())..);
         let key = self.sources[at].segment.as_ref().map(|segment| segment.key);
         let Some(header) = key.and_then(|key| EntryHeader::decode(key, &bytes)) else {
@@ -273,7 +280,7 @@ impl<'a> EntryReader<'a> {
         from: u64,
         number: u64,
     ) -> Result<Option<(u64, EntryHeader)>, DiskError> {
-        let bytes = self.contents(at)?;
+        let bytes = self.contents(at)?.bytes;
         // Most of a prepared segment is blank, so only the written part is searched.
         let written_end = self.written_end(at, from)?;
         let searched_end = (written_end as usize + HEADER_BYTES).min(bytes.len());
@@ -322,12 +329,13 @@ fn last_written(bytes: &[u8]) -> Option<usize> {
     Some(number * PAGE_BYTES + last)
 }
 
-/// Returns true if all bytes are zero. Compares blocks of bytes, because opening a log scans all its
-/// allocated space.
-fn is_zero(bytes: &[u8]) -> bool {
-    let (blocks, rest) = bytes.as_chunks::<64>();
-    let is_block_zero = |block: &[u8; 64]| block.iter().fold(0, |all, byte| all | byte) == 0;
-    blocks.iter().all(is_block_zero) && rest.iter().all(|byte| *byte == 0)
+/// Returns true if at most a page of bytes are all zero. Opening a log scans all its allocated space, and a
+/// comparison of slices is fast even if the compiler doesn't vectorize loops.
+fn is_zero(page: &[u8]) -> bool {
+    static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+    #[cfg(test)]
+    tests::SCANNED_BYTES.set(tests::SCANNED_BYTES.get() + page.len());
+    *page == ZEROS[..page.len()]
 }
 
 fn is_candidate(bytes: &[u8], number: u64) -> bool {
@@ -338,7 +346,44 @@ fn is_candidate(bytes: &[u8], number: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::fs;
+
     use super::*;
+    use crate::disk::RealDisk;
+    use crate::shared_log::{Options, SharedLog, StreamId};
+
+    thread_local! {
+        /// Number of bytes that this thread has passed to `is_zero`.
+        pub(super) static SCANNED_BYTES: Cell<usize> = const { Cell::new(0) };
+    }
+
+    #[test]
+    fn many_gaps_do_not_multiply_the_scans_of_blank_space() {
+        const SEGMENT_BYTES: usize = 4 << 20;
+        const RECORD_COUNT: usize = 200;
+        let directory = tempfile::tempdir().unwrap();
+        let options = Options { segment_bytes: SEGMENT_BYTES as u64, ..Options::new(1) };
+        let open = || SharedLog::open(Arc::new(RealDisk::default()), directory.path(), &options).unwrap();
+        let (mut log, _) = open();
+        log.create(StreamId(1), 0).unwrap();
+        log.append(StreamId(1), 0, &vec![Bytes::from("payload"); RECORD_COUNT]).unwrap();
+        log.sync().unwrap();
+        log.close().unwrap();
+
+        let segment = directory.path().join("0000000001.seg");
+        let mut bytes = fs::read(&segment).unwrap();
+        let payloads: Vec<usize> =
+            (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"payload")).collect();
+        assert_eq!(payloads.len(), RECORD_COUNT);
+        payloads.iter().step_by(2).for_each(|at| bytes[at - HEADER_BYTES] ^= 1);
+        fs::write(&segment, bytes).unwrap();
+
+        SCANNED_BYTES.set(0);
+        assert!(open().1.damage.is_some());
+        let scan_count = SCANNED_BYTES.get() / SEGMENT_BYTES;
+        assert!(scan_count < 20, "the blank space was scanned {scan_count} times");
+    }
 
     #[test]
     fn last_written_finds_the_last_byte_that_is_not_zero() {
