@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::faults::{self, Fault, FaultContext, FaultKind};
 use crate::limits::{REST_MEASURED, REST_PERCENT_MAX, REST_TIMEOUT, STRIKES_TELLING};
-use crate::load::{Load, LoadConfig, Operation, RecordedResponses};
+use crate::load::{LedgerResult, Load, LoadConfig, LoadState, Operation, RecordedResponses};
 use crate::report::{Report, Verdict};
 use crate::story::FaultLog;
 use clusterkit_random::Random;
@@ -86,8 +86,10 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     report.direct = traffic.all_answered_directly();
     let mut recorded = load.stop();
     report.notes.extend(fault.remarks());
-    let settled = struck.and_then(|()| settle(&mut cluster, &mut story, &mut recorded, report));
-    // Histories are also checked if the run has stopped early.
+    let mut sum = LedgerResult::default();
+    let settled = struck.and_then(|()| settle(&mut cluster, &mut story, &mut recorded, &mut sum, report));
+    // Findings and histories also count if the run has stopped early.
+    judge_findings(sum, &traffic, report);
     let history = judge_histories(recorded.operations, report);
     // A few faults may have had no effect by chance.
     if let Some(why) =
@@ -127,8 +129,11 @@ fn strike(
         let begun = Instant::now();
         let struck = fault.strike(stage);
         thread::sleep(stage.random.duration(&rhythm.lasts));
-        // The first error counts: it can be a finding, and lifting a fault that wasn't injected can fail.
-        struck.and(fault.lift(stage))?;
+        // Lifting a fault that wasn't injected can fail too, which must not hide a finding.
+        let failures = [struck.err(), fault.lift(stage).err()].into_iter().flatten();
+        if let Some(failure) = failures.min_by_key(|failure| !failure.is_finding()) {
+            return Err(failure);
+        }
         report.strikes += 1;
         thread::sleep(stage.random.duration(&rhythm.rests));
         let gap = stage.traffic.take_gap().as_secs_f64();
@@ -155,15 +160,22 @@ fn settle(
     cluster: &mut Cluster,
     story: &mut FaultLog,
     recorded: &mut RecordedResponses,
+    sum: &mut LedgerResult,
     report: &mut Report,
 ) -> Result<(), Failure> {
     report.healed_seconds = cluster.wait_until_recovered()?.as_secs_f64();
     story.tell("all replicas are in sync");
-    let sum = recorded.check_ledger(report.fault.asks_copies())?;
-    report.copies = sum.copies;
+    recorded.check_ledger(report.fault.asks_copies(), sum)?;
     if report.fault.asks_copies() && sum.copies == 0 {
         report.set_worse_verdict(Verdict::Invalid, "no node could be asked for its own replicas");
     }
+    Ok(())
+}
+
+/// Reports the comparison with the ledger, and the violations that clients and faults have noted.
+fn judge_findings(mut sum: LedgerResult, traffic: &LoadState, report: &mut Report) {
+    sum.findings.extend(traffic.take_findings());
+    report.copies = sum.copies;
     report.acknowledged = sum.acknowledged;
     report.refused = sum.refused;
     report.unknown = sum.unknown;
@@ -174,7 +186,6 @@ fn settle(
         report.verdict = Verdict::Failed;
         report.notes.extend(sum.findings.texts);
     }
-    Ok(())
 }
 
 /// Checks the operations on each register for linearizability, and returns them as a history.
@@ -234,10 +245,9 @@ mod tests {
 
     use super::*;
     use crate::faults::FaultTiming;
-    use crate::load::LoadState;
 
-    /// A fault that finds a node ended, and then can't be lifted.
-    struct FailsTwice;
+    /// A fault that fails with the first of its errors when it is injected, and with the second when it is lifted.
+    struct FailsTwice(Vec<Failure>);
 
     impl Fault for FailsTwice {
         fn rhythm(&self) -> FaultTiming {
@@ -246,16 +256,16 @@ mod tests {
         }
 
         fn strike(&mut self, _: &mut FaultContext<'_>) -> Result<(), Failure> {
-            Err(Failure::Ended { node: "node-1".to_owned(), words: "a panic".to_owned() })
+            Err(self.0.remove(0))
         }
 
         fn lift(&mut self, _: &mut FaultContext<'_>) -> Result<(), Failure> {
-            Err(Failure::Command { command: "umount".to_owned(), said: "target is busy".to_owned() })
+            Err(self.0.remove(0))
         }
     }
 
     #[test]
-    fn a_failure_to_lift_a_fault_does_not_hide_a_finding() {
+    fn a_failed_command_does_not_hide_a_finding() {
         let home = tempfile::tempdir().expect("a folder");
         let mut stage = FaultContext {
             cluster: &mut Cluster::plan(Path::new("none"), home.path(), 1, 1).expect("planned"),
@@ -263,7 +273,12 @@ mod tests {
             traffic: &LoadState::new(&[], 1),
             story: &mut FaultLog::new(&home.path().join("story.txt"), false).expect("a file"),
         };
-        let result = strike(1, &mut FailsTwice, &mut stage, &mut Report::new(FaultKind::Crash, 1, 1));
-        assert!(matches!(result, Err(Failure::Ended { .. })), "{result:?}");
+        let finding = || Failure::Ended { node: "node-1".to_owned(), words: "a panic".to_owned() };
+        let command = || Failure::Command { command: "umount".to_owned(), said: "target is busy".to_owned() };
+        for failures in [vec![finding(), command()], vec![command(), finding()]] {
+            let mut report = Report::new(FaultKind::Crash, 1, 1);
+            let result = strike(1, &mut FailsTwice(failures), &mut stage, &mut report);
+            assert!(matches!(result, Err(Failure::Ended { .. })), "{result:?}");
+        }
     }
 }

@@ -145,6 +145,11 @@ impl LoadState {
         self.findings.lock().unwrap_or_else(PoisonError::into_inner).add(text);
     }
 
+    /// Removes and returns the violations that were noted so far.
+    pub(crate) fn take_findings(&self) -> Violations {
+        std::mem::take(&mut *self.findings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Returns the number of acknowledged writes and of successful reads so far.
     pub(crate) fn answered(&self) -> (u64, u64) {
         (self.written.load(Ordering::Relaxed), self.read.load(Ordering::Relaxed))
@@ -304,22 +309,18 @@ impl Load {
 impl RecordedResponses {
     /// Checks everything that was written, once the cluster has recovered. Registers are read once more for
     /// their histories, and all other keys are compared with the ledger. If `asks_copies` is true, some
-    /// keys are also read from each node's own replicas.
-    pub(crate) fn check_ledger(&mut self, asks_copies: bool) -> Result<LedgerResult, Failure> {
+    /// keys are also read from each node's own replicas. After an error, `sum` has the results so far.
+    pub(crate) fn check_ledger(&mut self, asks_copies: bool, sum: &mut LedgerResult) -> Result<(), Failure> {
         let process = self.operations.iter().map(|one| one.process.0).max().map_or(0, |last| last + 1);
         let client = Client::new(self.traffic.clone(), self.random.fork());
         let reader = Registers::new(client, self.keys.clone(), process);
         self.operations.extend(reader.read_all());
         let mut client = Client::new(self.traffic.clone(), self.random.fork());
-        let mut sum = LedgerResult::default();
-        puts::check(&mut client, &self.puts, &mut sum)?;
-        counters::check(&mut client, &self.counters, &mut sum)?;
+        puts::check(&mut client, &self.puts, sum)?;
+        counters::check(&mut client, &self.counters, sum)?;
         if asks_copies {
-            puts::check_copies(&self.traffic, &self.puts, &mut sum);
+            puts::check_copies(&self.traffic, &self.puts, sum);
         }
-        let found =
-            std::mem::take(&mut *self.traffic.findings.lock().unwrap_or_else(PoisonError::into_inner));
-        sum.findings.extend(found);
-        Ok(sum)
+        Ok(())
     }
 }

@@ -155,8 +155,10 @@ fn recorded(mistake: Mistake, seed: u64) -> Result<Case, Failure> {
     let load = Load::start(&[store.addr()], &shape, &mut random)?;
     until_asked(&store, &load.traffic)?;
     store.behave();
-    let mut responses = load.stop();
-    let sum = responses.check_ledger(false)?;
+    let traffic = load.traffic.clone();
+    let (mut responses, mut sum) = (load.stop(), LedgerResult::default());
+    responses.check_ledger(false, &mut sum)?;
+    sum.findings.extend(traffic.take_findings());
     let history = History::new(responses.operations).map_err(std::io::Error::other)?;
     let (planted, found) = (store.planted(), noticed(mistake, &sum, &history));
     let is_well = match mistake {
