@@ -16,6 +16,7 @@ use crate::limits::TRAIL_BYTES;
 /// Invariants:
 /// - `trail` starts at or before the first entry that may not be synced, and continues with positions at
 ///   distances of about [`TRAIL_BYTES`].
+/// - `unattributed_losses` and `lost` are in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub(super) index: Index,
@@ -158,9 +159,14 @@ impl Replay {
     /// hole is fully explained and affects no other stream.
     fn attribute_loss(&mut self, header: &EntryHeader) {
         let previous = header.previous();
-        let explained = previous..previous + 1;
-        self.unattributed_losses.retain(|lost| *lost != explained);
-        self.lost.retain(|lost| *lost != explained);
+        // This runs for each later entry of a broken stream, and there can be thousands of holes.
+        for losses in [&mut self.unattributed_losses, &mut self.lost] {
+            if let Ok(index) =
+                losses.binary_search_by_key(&(previous, previous + 1), |lost| (lost.start, lost.end))
+            {
+                losses.remove(index);
+            }
+        }
     }
 
     /// Handles an entry whose payload is lost but whose header is valid.
