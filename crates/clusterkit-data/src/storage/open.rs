@@ -197,7 +197,9 @@ impl NodeStorage {
         };
         let (mut log, recovery) =
             SharedLog::open(Arc::clone(disk), &dir.join(LOG_NAME), &options.log).map_err(OpenError::Log)?;
-        if recovery != shared_log::Recovery::default() {
+        if let Some(shared_log::LogDamage { places, streams, .. }) = &recovery.damage {
+            warn!(count = places.len(), first = ?places.first(), ?streams, "found damaged entries in the log; check the disk");
+        } else if recovery != shared_log::Recovery::default() {
             info!(?recovery, "the log was not closed properly and was recovered");
         }
         let store = open_states(disk, dir, &options.state, identity.id)?;

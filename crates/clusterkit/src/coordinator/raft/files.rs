@@ -189,7 +189,8 @@ fn open_log(disk: &Arc<dyn Disk>, dir: &Path, store: StoreId) -> DirResult<Share
         source => DataDirError::LogDamaged { dir: dir.to_owned(), source },
     })?;
     if let Some(damage) = recovery.damage {
-        warn!(target: LOG, ?damage, "found damaged entries in the control-plane log; check the disk");
+        let (count, first) = (damage.places.len(), damage.places.first());
+        warn!(target: LOG, count, ?first, streams = ?damage.streams, "found damaged entries in the control-plane log; check the disk");
     }
     if let Some(torn) = recovery.torn {
         warn!(target: LOG, ?torn, "removed incomplete entries from the end of the control-plane log; this is normal after a crash");
