@@ -198,7 +198,8 @@ impl NodeStorage {
         let (mut log, recovery) =
             SharedLog::open(Arc::clone(disk), &dir.join(LOG_NAME), &options.log).map_err(OpenError::Log)?;
         if let Some(shared_log::LogDamage { places, streams, .. }) = &recovery.damage {
-            warn!(count = places.len(), first = ?places.first(), ?streams, "found damaged entries in the log; check the disk");
+            let (count, first, torn) = (places.len(), places.first(), &recovery.torn);
+            warn!(count, ?first, ?streams, ?torn, "found damaged entries in the log; check the disk");
         } else if recovery != shared_log::Recovery::default() {
             info!(?recovery, "the log was not closed properly and was recovered");
         }
