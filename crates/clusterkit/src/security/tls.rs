@@ -359,10 +359,10 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
 
 fn read_roots(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let roots = read_certificates(file)?;
-    root_store(&roots).map_err(|_| CertificateError::Pem {
-        file: file.to_owned(),
-        what: "valid list of CA certificates",
-    })?;
+    for (position, root) in (1..).zip(&roots) {
+        let added = RootCertStore::empty().add(root.clone());
+        added.map_err(|source| CertificateError::Root { file: file.to_owned(), position, source })?;
+    }
     Ok(roots)
 }
 

@@ -722,6 +722,17 @@ async fn a_key_of_another_certificate_is_reported_with_its_file() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_damaged_ca_certificate_is_reported_with_its_position() {
+    let (dir, own) = (tempfile::tempdir().unwrap(), authority("own"));
+    let security = own_certificate(dir.path(), 1, "spiffe://clusterkit-cluster/node/node-1", &own, &[&own]);
+    let (file, damaged) =
+        (dir.path().join("ca-1.pem"), "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + damaged).unwrap();
+    let error = Cluster::new().builder(1).security(security).start().await.unwrap_err().to_string();
+    assert!(error.contains(&format!("certificate 2 in {}", file.display())), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_start_with_the_token_of_another_cluster_does_not_lock_a_member_out() {
     let (mut cluster, founding) = (Secure::found().await, JoinToken::founding().unwrap());
     let own = |builder| secure(builder, Some(&founding)).seeds(["node-4:7000", "node-5:7000"]).expect(2);
