@@ -133,7 +133,12 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     let may_end = still_votes && has_majority_without(&status, drained);
                     return Ok((still_votes, waits_for.filter(|_| !may_end)));
                 }
-                if (!status.ready || lags(&status)) && state != Some("left") {
+                // A node that lags can miss the end of the drain, or the loss of the vote.
+                let asks_another = match state {
+                    Some("left") => still_votes && lags(&status),
+                    _ => !status.ready || lags(&status),
+                };
+                if asks_another {
                     witnesses.rotate_left(1);
                 } else if !still_votes
                     && let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed())

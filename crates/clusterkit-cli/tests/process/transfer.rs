@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use clusterkit_api::cluster::{Cluster, NodeStatus, Status, StopCheck};
+use clusterkit_api::cluster::{Cluster, NodeStatus, Reason, Status, StopCheck};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -428,10 +428,10 @@ fn a_long_request_waits_as_long_as_its_node_responds() {
     assert_eq!(busy.wait().code(), Some(0), "{}", busy.stderr());
 }
 
-/// Runs a command at a node that sends these responses. For status 0, the node closes the connection instead.
-fn run_at_scripted_node(command: &str, responses: Vec<(u16, Value)>) -> Finished {
+/// Starts a node that sends these responses, and returns its address. For status 0, the node closes the connection instead.
+fn scripted_node(responses: Vec<(u16, Value)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let line = format!("{command} --url {}", listener.local_addr().expect("an address"));
+    let addr = listener.local_addr().expect("an address").to_string();
     thread::spawn(move || {
         for (status, body) in responses {
             let (stream, _) = listener.accept()?;
@@ -442,6 +442,11 @@ fn run_at_scripted_node(command: &str, responses: Vec<(u16, Value)>) -> Finished
         }
         io::Result::Ok(())
     });
+    addr
+}
+
+fn run_at_scripted_node(command: &str, responses: Vec<(u16, Value)>) -> Finished {
+    let line = format!("{command} --url {}", scripted_node(responses));
     run(&line.split(' ').collect::<Vec<_>>())
 }
 
@@ -501,6 +506,28 @@ fn a_drain_keeps_waiting_while_the_node_has_a_vote() {
     ];
     let drained = run_at_scripted_node("node drain a", responses);
     assert!(drained.stdout.contains("cancelled"), "{drained:?}");
+}
+
+#[test]
+fn a_drain_asks_another_node_if_a_lagging_node_still_shows_the_vote() {
+    let cluster = Some(Cluster::default());
+    let drained = NodeStatus { id: "a".into(), status: "left".into(), ..Default::default() };
+    let current = Status { cluster, ready: true, nodes: vec![drained], ..Status::default() };
+    let public_addr = scripted_node(vec![(200, json!(current))]);
+    let mut lagging = current;
+    lagging.nodes[0].raft = "voter".into();
+    lagging.nodes.push(NodeStatus {
+        id: "b".into(),
+        status: "alive".into(),
+        public_addr,
+        ..Default::default()
+    });
+    lagging.health.reasons.push(Reason { code: "node_lags".into(), ..Reason::default() });
+    let mut responses = vec![(200, json!({"changed": true}))];
+    // The node responds for longer than the command waits for the vote.
+    responses.resize(100, (200, json!(lagging)));
+    let drained = run_at_scripted_node("node drain a", responses);
+    assert_eq!(drained.code, Some(0), "{drained:?}");
 }
 
 #[test]
