@@ -157,9 +157,13 @@ impl<'a> EntryReader<'a> {
         Ok(self.contents(at)?.written_end.max(from))
     }
 
-    /// Returns the payload of the table at the start of a segment, or `None` if there is no valid table.
+    /// Returns the payload of the table at the start of a segment, or `None` if there is no valid table. Doesn't
+    /// read the rest of the segment.
     pub(super) fn table(&mut self, at: usize) -> Result<Option<Bytes>, DiskError> {
-        Ok(match self.read_entry(at, 0)? {
+        let start = self.read_start(at, vec![0; HEADER_BYTES])?;
+        let (Read::Torn(header) | Read::Valid(header, _)) = self.decode(at, &start) else { return Ok(None) };
+        let entry = self.read_start(at, vec![0; self.length(at).min(header.bytes() as usize)])?;
+        Ok(match self.decode(at, &entry) {
             Read::Valid(header, payload) if header.kind == EntryKind::Table => Some(payload),
             _ => None,
         })
@@ -170,20 +174,32 @@ impl<'a> EntryReader<'a> {
         if let Some((_, contents)) = self.contents.as_ref().filter(|(held, _)| *held == at) {
             return Ok(contents.clone());
         }
-        // Frees the previous segment before memory for the next one is allocated.
-        self.contents = None;
-        let segment = self.sources[at].segment.as_ref();
-        let mut bytes = vec![0; segment.map_or(0, |segment| segment.capacity.min(FILE_BYTES_MAX) as usize)];
-        if let Some(segment) = segment {
-            match segment.file.read_at(0, &mut bytes) {
-                Ok(filled) => bytes.truncate(filled),
-                Err(_) => self.read_by_page(at, segment, &mut bytes)?,
-            }
-        }
+        // Reuses the memory of the previous segment: the page faults of new memory cost more than the read.
+        let length = self.length(at);
+        let previous = self.contents.take().map(|(_, contents)| contents.bytes);
+        let reusable = previous.filter(|bytes| bytes.len() == length && bytes.is_unique());
+        let bytes = self.read_start(at, reusable.map_or_else(|| vec![0; length], Vec::from))?;
         let written_end = last_written(&bytes).map_or(0, |last| last as u64 + 1);
-        let contents = SegmentContents { bytes: Bytes::from(bytes), written_end };
+        let contents = SegmentContents { bytes, written_end };
         self.contents = Some((at, contents.clone()));
         Ok(contents)
+    }
+
+    /// Returns the number of bytes of a segment that can hold entries.
+    fn length(&self, at: usize) -> usize {
+        self.sources[at].segment.as_ref().map_or(0, |segment| segment.capacity.min(FILE_BYTES_MAX) as usize)
+    }
+
+    /// Reads the start of a segment into `buffer`, and returns the bytes that were read.
+    fn read_start(&mut self, at: usize, mut buffer: Vec<u8>) -> Result<Bytes, DiskError> {
+        let Some(segment) = &self.sources[at].segment else { return Ok(Bytes::new()) };
+        if let Ok(filled) = segment.file.read_at(0, &mut buffer) {
+            buffer.truncate(filled);
+        } else {
+            buffer.fill(0);
+            self.read_by_page(at, segment, &mut buffer)?;
+        }
+        Ok(Bytes::from(buffer))
     }
 
     /// Replaces unreadable pages with bytes that are neither a valid entry nor blank.
@@ -208,13 +224,17 @@ impl<'a> EntryReader<'a> {
 
     fn read_entry(&mut self, at: usize, position: u64) -> Result<Read, DiskError> {
         let bytes = self.contents(at)?.bytes;
-        let bytes = bytes.slice((position as usize).min(bytes.len())..);
+        Ok(self.decode(at, &bytes.slice((position as usize).min(bytes.len())..)))
+    }
+
+    /// Decodes the entry at the start of `bytes`, which are from the segment with index `at`.
+    fn decode(&self, at: usize, bytes: &Bytes) -> Read {
         let key = self.sources[at].segment.as_ref().map(|segment| segment.key);
-        let Some(header) = key.and_then(|key| EntryHeader::decode(key, &bytes)) else {
-            return Ok(Read::Nothing);
+        let Some(header) = key.and_then(|key| EntryHeader::decode(key, bytes)) else {
+            return Read::Nothing;
         };
         let payload = bytes.slice(HEADER_BYTES..(header.bytes() as usize).min(bytes.len()));
-        Ok(if header.fits(&payload) { Read::Valid(header, payload) } else { Read::Torn(header) })
+        if header.fits(&payload) { Read::Valid(header, payload) } else { Read::Torn(header) }
     }
 
     /// Returns true if this can be the next entry. A table is the first entry of each segment, and occurs
@@ -349,23 +369,44 @@ mod tests {
     use std::cell::Cell;
     use std::fs;
 
+    use tempfile::TempDir;
+
     use super::*;
     use crate::disk::RealDisk;
-    use crate::shared_log::{Options, SharedLog, StreamId};
+    use crate::shared_log::{Options, Recovery, SharedLog, StreamId};
 
     thread_local! {
         /// Number of bytes that this thread has passed to `is_zero`.
         pub(super) static SCANNED_BYTES: Cell<usize> = const { Cell::new(0) };
     }
 
+    const SEGMENT_BYTES: usize = 4 << 20;
+
+    fn open(directory: &TempDir) -> (SharedLog, Recovery) {
+        let options = Options { segment_bytes: SEGMENT_BYTES as u64, ..Options::new(1) };
+        SharedLog::open(Arc::new(RealDisk::default()), directory.path(), &options).unwrap()
+    }
+
+    #[test]
+    fn opening_scans_each_segment_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut log, _) = open(&directory);
+        log.prepare_next().unwrap();
+        log.close().unwrap();
+        let paths = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
+        let segment_count = paths.filter(|path| path.extension() == Some("seg".as_ref())).count();
+        assert!(segment_count > 1);
+
+        SCANNED_BYTES.set(0);
+        assert_eq!(open(&directory).1, Recovery::default());
+        assert_eq!(SCANNED_BYTES.get() / SEGMENT_BYTES, segment_count);
+    }
+
     #[test]
     fn many_gaps_do_not_multiply_the_scans_of_blank_space() {
-        const SEGMENT_BYTES: usize = 4 << 20;
         const RECORD_COUNT: usize = 200;
         let directory = tempfile::tempdir().unwrap();
-        let options = Options { segment_bytes: SEGMENT_BYTES as u64, ..Options::new(1) };
-        let open = || SharedLog::open(Arc::new(RealDisk::default()), directory.path(), &options).unwrap();
-        let (mut log, _) = open();
+        let (mut log, _) = open(&directory);
         log.create(StreamId(1), 0).unwrap();
         log.append(StreamId(1), 0, &vec![Bytes::from("payload"); RECORD_COUNT]).unwrap();
         log.sync().unwrap();
@@ -380,7 +421,7 @@ mod tests {
         fs::write(&segment, bytes).unwrap();
 
         SCANNED_BYTES.set(0);
-        assert!(open().1.damage.is_some());
+        assert!(open(&directory).1.damage.is_some());
         let scan_count = SCANNED_BYTES.get() / SEGMENT_BYTES;
         assert!(scan_count < 20, "the blank space was scanned {scan_count} times");
     }
