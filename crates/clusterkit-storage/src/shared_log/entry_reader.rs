@@ -162,7 +162,7 @@ impl<'a> EntryReader<'a> {
     pub(super) fn table(&mut self, at: usize) -> Result<Option<Bytes>, DiskError> {
         let start = self.read_start(at, vec![0; HEADER_BYTES])?;
         let (Read::Torn(header) | Read::Valid(header, _)) = self.decode(at, &start) else { return Ok(None) };
-        let entry = self.read_start(at, vec![0; self.length(at).min(header.bytes() as usize)])?;
+        let entry = self.read_start(at, vec![0; self.capacity_bytes(at).min(header.bytes() as usize)])?;
         Ok(match self.decode(at, &entry) {
             Read::Valid(header, payload) if header.kind == EntryKind::Table => Some(payload),
             _ => None,
@@ -175,7 +175,7 @@ impl<'a> EntryReader<'a> {
             return Ok(contents.clone());
         }
         // Reuses the memory of the previous segment: the page faults of new memory cost more than the read.
-        let length = self.length(at);
+        let length = self.capacity_bytes(at);
         let previous = self.contents.take().map(|(_, contents)| contents.bytes);
         let reusable = previous.filter(|bytes| bytes.len() == length && bytes.is_unique());
         let bytes = self.read_start(at, reusable.map_or_else(|| vec![0; length], Vec::from))?;
@@ -186,7 +186,7 @@ impl<'a> EntryReader<'a> {
     }
 
     /// Returns the number of bytes of a segment that can hold entries.
-    fn length(&self, at: usize) -> usize {
+    fn capacity_bytes(&self, at: usize) -> usize {
         self.sources[at].segment.as_ref().map_or(0, |segment| segment.capacity.min(FILE_BYTES_MAX) as usize)
     }
 

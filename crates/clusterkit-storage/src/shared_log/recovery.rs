@@ -237,15 +237,18 @@ fn newest_table(
     all: &[ExpectedSegment],
     base_max: SegmentId,
 ) -> Result<Option<(usize, SegmentTable)>, OpenError> {
-    let mut failure = None;
-    for at in (0..all.len()).rev().filter(|at| all[*at].id <= base_max) {
-        let mut reader = EntryReader::new(all, at);
+    let candidates = (0..all.len()).rev().filter(|at| all[*at].id <= base_max);
+    let mut reader = EntryReader::new(all, 0);
+    for at in candidates.clone() {
         if let Some(table) = reader.table(at)?.and_then(SegmentTable::decode) {
             return Ok(Some((at, table)));
         }
-        failure = failure.or(reader.unreadable_from(at, 0));
     }
-    failure.map_or(Ok(None), |error| Err(unreadable(&error)))
+    // Callers set a log without tables aside, which is wrong if the disk is failing. So all pages are read first.
+    for at in candidates {
+        reader.written_end(at, 0)?;
+    }
+    reader.unreadable_from(0, 0).map_or(Ok(None), |error| Err(unreadable(&error)))
 }
 
 fn unreadable(error: &Arc<DiskError>) -> OpenError {

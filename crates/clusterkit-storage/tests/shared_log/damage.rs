@@ -9,7 +9,9 @@ use clusterkit_random::Random;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation};
 use clusterkit_storage::limits::PAGE_BYTES;
-use clusterkit_storage::shared_log::{ChangeError, OpenError, ReadError, Recovery, SharedLog, StreamId};
+use clusterkit_storage::shared_log::{
+    ChangeError, OpenError, Options, ReadError, Recovery, SharedLog, StreamId,
+};
 
 use crate::model::{DIR, Streams, contents, open, options, reopen};
 use crate::support::{bytes, length};
@@ -950,5 +952,16 @@ fn an_unreadable_table_is_not_reported_as_a_missing_segment() {
     reopen(&disk).close().unwrap();
     let bad = BadPage { disk, path: Path::new(DIR).join("0000000001.seg"), page: 0 };
     let opened = SharedLog::open(Arc::new(bad), Path::new(DIR), &options());
+    assert!(matches!(opened, Err(OpenError::Unreadable(_))), "{opened:?}");
+}
+
+#[test]
+fn a_log_without_a_valid_table_reports_an_unreadable_page_instead_of_missing_segments() {
+    let (disk, path) = (SimDisk::new(), Path::new(DIR).join("0000000001.seg"));
+    let options = Options { segment_bytes: 4 * PAGE_BYTES as u64, ..options() };
+    SharedLog::open(Arc::new(disk.clone()), Path::new(DIR), &options).unwrap().0.close().unwrap();
+    disk.flip_bit(&path, 0, 0).unwrap();
+    let bad = BadPage { disk, path, page: PAGE_BYTES as u64 };
+    let opened = SharedLog::open(Arc::new(bad), Path::new(DIR), &options);
     assert!(matches!(opened, Err(OpenError::Unreadable(_))), "{opened:?}");
 }
