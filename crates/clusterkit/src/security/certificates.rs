@@ -50,8 +50,8 @@ pub(crate) enum CertificateError {
     Random(#[from] getrandom::Error),
     #[error("{} is not a certificate of this node; use one with the subject alternative name URI:{uri}", file.display())]
     Role { file: PathBuf, uri: String },
-    #[error("cannot use certificate {position} in {} as a CA: {source}; remove or replace that certificate", file.display())]
-    Root { file: PathBuf, position: usize, source: rustls::Error },
+    #[error("certificate {position} in {} is not a valid X.509 certificate; remove or replace it", file.display())]
+    Root { file: PathBuf, position: usize },
     #[error("cannot use a certificate or key: {0}; check that they match, and that all TLS files are valid")]
     Tls(#[from] rustls::Error),
 }

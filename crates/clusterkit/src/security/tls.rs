@@ -359,11 +359,10 @@ fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
 
 fn read_roots(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let roots = read_certificates(file)?;
-    for (position, root) in (1..).zip(&roots) {
-        let added = RootCertStore::empty().add(root.clone());
-        added.map_err(|source| CertificateError::Root { file: file.to_owned(), position, source })?;
+    match roots.iter().position(|root| RootCertStore::empty().add(root.clone()).is_err()) {
+        Some(index) => Err(CertificateError::Root { file: file.to_owned(), position: index + 1 }),
+        None => Ok(roots),
     }
-    Ok(roots)
 }
 
 fn root_store(roots: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>> {
