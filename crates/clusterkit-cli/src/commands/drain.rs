@@ -7,6 +7,7 @@ use clusterkit_api::cluster::{DrainPlan, Move, Status};
 use clusterkit_api::code;
 use clusterkit_api::text::counted;
 use clusterkit_client::Admin;
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::node::print_change;
@@ -130,15 +131,10 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                 }
                 if waits_for.is_some() && obstacle.1.elapsed() >= OBSTACLE_TIMEOUT {
                     // A vote that isn't needed can remain while the learner that takes it over is down.
-                    let may_end = still_votes && has_majority_without(&status, drained);
+                    let may_end = still_votes && is_vote_spare(drained, &status, &witnesses).await;
                     return Ok((still_votes, waits_for.filter(|_| !may_end)));
                 }
-                // A node that lags can miss the end of the drain, or the loss of the vote.
-                let asks_another = match state {
-                    Some("left") => still_votes && lags(&status),
-                    _ => !status.ready || lags(&status),
-                };
-                if asks_another {
+                if (!status.ready || lags(&status)) && state != Some("left") {
                     witnesses.rotate_left(1);
                 } else if !still_votes
                     && let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed())
@@ -158,6 +154,16 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns true if the cluster doesn't need the vote of `node`. `status` is from the first of `witnesses`. If it is
+/// outdated, the others are asked, because the vote may be gone.
+async fn is_vote_spare(node: &str, status: &Status, witnesses: &VecDeque<Admin>) -> bool {
+    if is_current(status) {
+        return has_majority_without(status, node);
+    }
+    let others = join_all(witnesses.iter().skip(1).map(Admin::status)).await;
+    others.iter().flatten().any(|other| other.version >= status.version && has_majority_without(other, node))
 }
 
 /// Returns true if the live voters other than `node` are a majority of all voters. Returns false for an outdated

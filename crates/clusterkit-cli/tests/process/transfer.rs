@@ -509,23 +509,21 @@ fn a_drain_keeps_waiting_while_the_node_has_a_vote() {
 }
 
 #[test]
-fn a_drain_asks_another_node_if_a_lagging_node_still_shows_the_vote() {
-    let cluster = Some(Cluster::default());
-    let drained = NodeStatus { id: "a".into(), status: "left".into(), ..Default::default() };
-    let current = Status { cluster, ready: true, nodes: vec![drained], ..Status::default() };
-    let public_addr = scripted_node(vec![(200, json!(current))]);
-    let mut lagging = current;
-    lagging.nodes[0].raft = "voter".into();
-    lagging.nodes.push(NodeStatus {
-        id: "b".into(),
-        status: "alive".into(),
-        public_addr,
-        ..Default::default()
-    });
-    lagging.health.reasons.push(Reason { code: "node_lags".into(), ..Reason::default() });
+fn a_drain_asks_other_nodes_if_an_outdated_node_still_shows_the_vote() {
+    let node =
+        |id: &str, status: &str| NodeStatus { id: id.into(), status: status.into(), ..Default::default() };
+    let nodes = vec![node("a", "left"), node("b", "alive"), node("c", "alive")];
+    let mut current = Status { cluster: Some(Cluster::default()), ready: true, nodes, ..Status::default() };
+    current.control_plane.voters = vec!["c".into()];
+    let mut outdated = current.clone();
+    outdated.nodes[0].raft = "voter".into();
+    outdated.control_plane.voters.push("a".into());
+    outdated.health.reasons.push(Reason { code: "no_controller".into(), ..Reason::default() });
+    outdated.nodes[1].public_addr = scripted_node(vec![(200, json!(outdated))]);
+    outdated.nodes[2].public_addr = scripted_node(vec![(200, json!(current))]);
     let mut responses = vec![(200, json!({"changed": true}))];
     // The node responds for longer than the command waits for the vote.
-    responses.resize(100, (200, json!(lagging)));
+    responses.resize(100, (200, json!(outdated)));
     let drained = run_at_scripted_node("node drain a", responses);
     assert_eq!(drained.code, Some(0), "{drained:?}");
 }
