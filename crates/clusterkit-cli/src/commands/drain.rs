@@ -100,19 +100,19 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
     // The process of the drained node ends when the node has left, so another node has to report that. Requests
     // go to the first node, and to the next one if there is no response.
     let (mut witnesses, mut heard) = (VecDeque::from([admin]), begun);
-    let (mut replicas_first, mut version_seen) = (None, 0);
+    let (mut replicas_first, mut last_seen) = (None, Status::default());
     let mut obstacle: (Option<String>, Instant) = (None, begun);
     loop {
         match witnesses[0].status().await {
             // A starting node first has an empty topology, and then an old one.
-            Ok(status) if status.cluster.is_none() || status.version < version_seen => {
+            Ok(status) if !follows(&status, &last_seen) => {
                 if heard.elapsed() >= SILENCE_MAX {
                     return Err(Failure::Outdated { addr: witnesses[0].addr().to_owned() });
                 }
                 witnesses.rotate_left(1);
             }
             Ok(status) => {
-                (heard, version_seen) = (Instant::now(), status.version);
+                (heard, last_seen) = (Instant::now(), status.clone());
                 let others = status.nodes.iter().filter(|other| {
                     other.status == "alive" && other.id != drained && other.id != status.node
                 });
@@ -163,7 +163,25 @@ async fn is_vote_spare(node: &str, status: &Status, witnesses: &VecDeque<Admin>)
         return has_majority_without(status, node);
     }
     let others = join_all(witnesses.iter().skip(1).map(Admin::status)).await;
-    others.iter().flatten().any(|other| other.version >= status.version && has_majority_without(other, node))
+    confirm_spare_vote(node, status, others.iter().flatten())
+}
+
+/// Returns true if the newest of `others` shows that `node` has left, and that its vote isn't needed.
+fn confirm_spare_vote<'a>(node: &str, outdated: &Status, others: impl Iterator<Item = &'a Status>) -> bool {
+    let newest = others
+        .filter(|other| follows(other, outdated) && is_current(other))
+        .max_by_key(|other| other.version);
+    newest.is_some_and(|newest| {
+        let is_member = newest.nodes.iter().any(|member| member.id == node && member.status != "left");
+        !is_member && has_majority_without(newest, node)
+    })
+}
+
+/// Returns true if `status` is from the same cluster as `earlier`, and isn't older. The address of a node that is down
+/// can belong to another cluster by now.
+fn follows(status: &Status, earlier: &Status) -> bool {
+    let [id, earlier_id] = [status, earlier].map(|status| status.cluster.as_ref().map(|cluster| &cluster.id));
+    id.is_some() && (earlier_id.is_none() || id == earlier_id) && status.version >= earlier.version
 }
 
 /// Returns true if the live voters other than `node` are a majority of all voters. Returns false for an outdated
@@ -256,6 +274,24 @@ mod tests {
         check(&["alive", "alive"], true);
         check(&["alive", "suspect"], false);
         check(&["alive", "alive", "alive", "dead"], true);
+    }
+
+    #[test]
+    fn only_the_newest_status_of_the_same_cluster_confirms_a_spare_vote() {
+        let status = |version, others: &[&str]| Status { version, ..status_with_voters(others) };
+        let spare = |version| status(version, &["alive", "alive"]);
+        let check = |others: &[Status], expect: bool| {
+            assert_eq!(confirm_spare_vote("n0", &spare(5), others.iter()), expect, "{others:?}");
+        };
+        check(&[], false);
+        check(&[spare(4)], false);
+        check(&[spare(5)], true);
+        check(&[spare(5), status(6, &["alive", "dead"])], false);
+        let mut cancelled = spare(6);
+        cancelled.nodes[0].status = "alive".to_owned();
+        check(&[cancelled], false);
+        let cluster = Some(Cluster { id: "another".to_owned(), ..Cluster::default() });
+        check(&[Status { cluster, ..spare(6) }], false);
     }
 
     #[test]

@@ -481,6 +481,9 @@ fn a_drain_does_not_end_because_of_an_outdated_status() {
     let mut lagging = status(2, true, None);
     lagging.1["health"]["reasons"] = json!([{"code": "node_lags", "severity": "degraded", "message": ""}]);
     check(&[lagging, leaving(), status(6, true, Some("alive"))], "cancelled");
+    let mut foreign = status(9, true, None);
+    foreign.1["cluster"]["id"] = json!("another");
+    check(&[leaving(), foreign, status(6, true, Some("alive"))], "cancelled");
 }
 
 #[test]
