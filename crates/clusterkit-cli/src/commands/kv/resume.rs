@@ -4,8 +4,12 @@ use crate::cli::{Endpoint, KvRemote};
 use crate::failure::Failure;
 use crate::terminal::typed;
 
-/// Adds the command that continues the work to `failure`, if `resume` returns one.
+/// Adds the command that continues the work to `failure`, if `resume` returns one. Work can't be continued in
+/// another cluster, where offsets, cursors and positions mean something else.
 pub(super) fn resumable(failure: Failure, resume: impl FnOnce(&Failure) -> Option<String>) -> Failure {
+    if matches!(failure, Failure::ClusterReplaced { .. }) {
+        return failure;
+    }
     match resume(&failure) {
         Some(resume) => Failure::Resumable { resume, source: Box::new(failure) },
         None => failure,
@@ -58,6 +62,15 @@ mod tests {
         check("-x", &[], &[], " -- -x");
         check("-", &["--offset", "7"], &[], " --offset 7 -");
         check("a", &[], &["--url", "http://b:1", "--ns", "t1"], " --ns t1 --url http://b:1 a");
+    }
+
+    /// With `--offset`, an import would skip keys that only the previous cluster has.
+    #[test]
+    fn work_is_not_continued_in_another_cluster() {
+        let shown = |failure| resumable(failure, |_| Some("`--offset 7`".to_owned())).to_string();
+        assert_eq!(shown(Failure::Interrupted), "interrupted; continue with `--offset 7`");
+        let replaced = shown(Failure::ClusterReplaced { addr: "a:1".to_owned() });
+        assert!(replaced.ends_with("start the command again from the beginning"), "{replaced}");
     }
 
     /// Without the URL, `CK_URL` or the current context would choose the cluster.

@@ -35,8 +35,7 @@ struct Watch<'a> {
 pub(super) async fn watch(options: &KvWatch, to: &KvRemote) -> Result {
     let mut watch = Watch::new(options, to)?;
     let Err(failure) = unless_ctrl_c(watch.follow()).await;
-    let is_final = failure.is_invalid_argument() || matches!(failure, Failure::ClusterReplaced { .. });
-    Err(resumable(failure, |_| watch.resume().filter(|_| !is_final)))
+    Err(resumable(failure, |failure| watch.resume().filter(|_| !failure.is_invalid_argument())))
 }
 
 impl<'a> Watch<'a> {
