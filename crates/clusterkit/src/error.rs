@@ -198,9 +198,7 @@ fn unreachable_text(reason: &Unreachable) -> Cow<'static, str> {
         Unreachable::Refused => "nothing listens there".into(),
         Unreachable::Declined { reason } => format!("the handshake failed: {reason}").into(),
         Unreachable::TimedOut => "no response".into(),
-        Unreachable::NotClusterKit => {
-            "not a ClusterKit node; a seed must be the address of a node, such as 10.0.0.1:7000".into()
-        }
+        Unreachable::NotClusterKit => "not a ClusterKit node".into(),
         Unreachable::OtherCluster { name } => format!("the node belongs to another cluster, {name:?}").into(),
     }
 }
@@ -210,11 +208,15 @@ fn in_one_line(problems: &[FormingProblem]) -> String {
     if problems.is_empty() {
         return format!("waiting for more nodes; {ADVICE}");
     }
-    let is_distinct = |problem: &&FormingProblem| match (*problem).clone() {
-        FormingProblem::Unreachable { addr, reason: Unreachable::Declined { reason } } => {
-            !problems.contains(&FormingProblem::Candidates(SearchProblem::Declined { addr, reason }))
-        }
-        _ => true,
+    let is_distinct = |problem: &&FormingProblem| {
+        let FormingProblem::Unreachable { addr, reason } = (*problem).clone() else { return true };
+        let same = match reason {
+            Unreachable::Declined { reason } => SearchProblem::Declined { addr, reason },
+            Unreachable::NotClusterKit => SearchProblem::NotClusterKit { addr },
+            Unreachable::OtherCluster { name } => SearchProblem::ClusterNameDiffers { addr, theirs: name },
+            Unreachable::ConnectFailed { .. } | Unreachable::Refused | Unreachable::TimedOut => return true,
+        };
+        !problems.contains(&same.into())
     };
     let line = problems.iter().filter(is_distinct).map(ToString::to_string).collect::<Vec<_>>().join("; ");
     // A problem of the search has its own advice. An address that responds wrongly always causes such a problem.
@@ -572,10 +574,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_handshake_is_listed_once() {
-        let (addr, reason) = ("a:1".to_owned(), "too old".to_owned());
-        let of_search = SearchProblem::Declined { addr: addr.clone(), reason: reason.clone() };
-        let of_address = FormingProblem::Unreachable { addr, reason: Unreachable::Declined { reason } };
-        assert_eq!(in_one_line(&[of_address, of_search.clone().into()]), of_search.to_string());
+    fn an_address_that_responds_wrongly_is_listed_once() {
+        let check = |reason: Unreachable, of_search: SearchProblem| {
+            let of_address = FormingProblem::Unreachable { addr: "a:1".into(), reason };
+            assert_eq!(in_one_line(&[of_address, of_search.clone().into()]), of_search.to_string());
+        };
+        check(
+            Unreachable::Declined { reason: "too old".into() },
+            SearchProblem::Declined { addr: "a:1".into(), reason: "too old".into() },
+        );
+        check(Unreachable::NotClusterKit, SearchProblem::NotClusterKit { addr: "a:1".into() });
+        check(
+            Unreachable::OtherCluster { name: "other".into() },
+            SearchProblem::ClusterNameDiffers { addr: "a:1".into(), theirs: "other".into() },
+        );
     }
 }

@@ -199,7 +199,7 @@ fn a_seed_that_is_not_a_clusterkit_node_is_reported() {
     let home = tempfile::tempdir().expect("a directory");
     let stranger = web_server();
     let plan = NodePlan::new(home.path(), "node-1", &["--seeds", &stranger, "--join-timeout", "2s"]);
-    let part = format!("found no cluster within 2 s: {stranger}: not a ClusterKit node");
+    let part = format!("found no cluster within 2 s: the service at {stranger} is not a ClusterKit node");
     finish(plan.command()).assert_refused(1, &part);
     let part = format!("the server at {stranger} is not a ClusterKit node");
     run(&["status", "--url", &stranger]).assert_refused(3, &part);

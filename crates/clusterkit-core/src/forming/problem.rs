@@ -79,8 +79,11 @@ pub enum SearchProblem {
         /// Addresses of the nodes.
         addrs: Vec<String>,
     },
-    /// Another service listens at this address. Correct the seed.
-    #[error("the service at {addr} is not ClusterKit; correct the seeds")]
+    /// Another service listens at this address. Correct the seed, or the address that another node advertises.
+    #[error(
+        "the service at {addr} is not a ClusterKit node; correct the seeds, or the advertised address of the node that \
+         uses this address"
+    )]
     NotClusterKit {
         /// Address of the node.
         addr: String,
