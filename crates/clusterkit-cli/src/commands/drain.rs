@@ -19,7 +19,7 @@ use crate::terminal::{self, StdoutProgress};
 
 /// Time between two status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Maximum time without any response before the command gives up.
+/// Maximum time without a response, or with only outdated ones, before the command gives up.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Maximum time that the same reason may prevent the node from leaving before the command stops waiting.
 /// Longer than the restart of another node takes.
@@ -34,15 +34,19 @@ pub(super) async fn run(options: &Drain, admin: Admin, output: Output) -> Result
     if *dry_run {
         return print(output, &admin.drain_plan(node).await?, |found| plan(node, found));
     }
-    let changed = match admin.drain(node).await {
+    match admin.drain(node).await {
         Err(error) if *ignore_not_found && error.code() == code::UNKNOWN_NODE.name() => {
-            let response = json!({ "node": node, "left": true, "waits_for": null });
-            return print(output, &response, |_| format!("{node} is not a member of the cluster"));
+            // A node that was just removed can still have a vote.
+            if *no_wait || !is_voter(&admin.status().await?, node) {
+                let response = json!({ "node": node, "left": true, "waits_for": null });
+                return print(output, &response, |_| format!("{node} is not a member of the cluster"));
+            }
         }
-        changed => changed?,
-    };
-    if *no_wait {
-        return print_change(output, node, &changed, "is leaving", "is already leaving");
+        Err(error) => return Err(error.into()),
+        Ok(changed) if *no_wait => {
+            return print_change(output, node, &changed, "is leaving", "is already leaving");
+        }
+        Ok(_) => {}
     }
     let ended = tokio::select! {
         ended = until_left(node, admin, output) => Some(ended),
@@ -99,7 +103,8 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
     let (mut progress, begun) = (StdoutProgress::default(), Instant::now());
     // The process of the drained node ends when the node has left, so another node has to report that. Requests
     // go to the first node, and to the next one if there is no response.
-    let (mut witnesses, mut heard) = (VecDeque::from([admin]), begun);
+    let mut witnesses = VecDeque::from([admin]);
+    let (mut heard, mut heard_current) = (begun, begun);
     let (mut replicas_first, mut last_seen) = (None, Status::default());
     let mut obstacle: (Option<String>, Instant) = (None, begun);
     loop {
@@ -113,6 +118,9 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
             }
             Ok(status) => {
                 (heard, last_seen) = (Instant::now(), status.clone());
+                if is_current(&status) {
+                    heard_current = heard;
+                }
                 let others = status.nodes.iter().filter(|other| {
                     other.status == "alive" && other.id != drained && other.id != status.node
                 });
@@ -122,9 +130,7 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                 let node = status.nodes.iter().find(|node| node.id == drained);
                 let waits_for = node.and_then(|node| node.waits_for.clone());
                 let state = node.map(|node| node.status.as_str());
-                // Without a reason, the node loses its vote in a moment, or the failure of another voter is about to be noticed.
-                let still_votes = state == Some("left")
-                    && (waits_for.is_some() || node.is_some_and(|node| node.raft == "voter"));
+                let still_votes = has_left_with_vote(&status, drained);
                 let waits_for = waits_for.or_else(|| still_votes.then(|| "it still has a vote".to_owned()));
                 if obstacle.0 != waits_for {
                     obstacle = (waits_for.clone(), heard);
@@ -134,11 +140,13 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     let may_end = still_votes && is_vote_spare(drained, &status, &witnesses).await;
                     return Ok((still_votes, waits_for.filter(|_| !may_end)));
                 }
-                if (!status.ready || lags(&status)) && state != Some("left") {
+                let was_leaving = replicas_first.is_some();
+                if !still_votes && !is_conclusive(&status, state, was_leaving) {
+                    if heard_current.elapsed() >= SILENCE_MAX {
+                        return Err(Failure::Outdated { addr: witnesses[0].addr().to_owned() });
+                    }
                     witnesses.rotate_left(1);
-                } else if !still_votes
-                    && let Some(has_left) = outcome(state, replicas_first.is_some(), begun.elapsed())
-                {
+                } else if !still_votes && let Some(has_left) = outcome(state, was_leaving, begun.elapsed()) {
                     return Ok((has_left, waits_for));
                 }
                 if let Some(node) = node.filter(|node| is_leaving(&node.status)) {
@@ -153,6 +161,30 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
             Err(error) => return Err(error.into()),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns true if `status` shows that `drained` has left or was removed, but still has a vote.
+fn has_left_with_vote(status: &Status, drained: &str) -> bool {
+    match status.nodes.iter().find(|node| node.id == drained) {
+        // Without a reason, the node loses its vote in a moment, or the failure of another voter is about to be noticed.
+        Some(node) => node.status == "left" && (node.waits_for.is_some() || node.raft == "voter"),
+        // An old topology also lacks the voters that have joined since.
+        None => status.ready && !lags(status) && is_voter(status, drained),
+    }
+}
+
+fn is_voter(status: &Status, node: &str) -> bool {
+    status.control_plane.voters.iter().any(|voter| voter == node)
+}
+
+/// Returns true if `status`, in which the drained node has `state`, is recent enough to tell how the drain has ended.
+/// `was_leaving` is true if the drain was visible before.
+fn is_conclusive(status: &Status, state: Option<&str>, was_leaving: bool) -> bool {
+    match state {
+        // A lagging node can still show the result of an earlier drain.
+        Some("left") => was_leaving || !lags(status),
+        _ => status.ready && is_current(status),
     }
 }
 

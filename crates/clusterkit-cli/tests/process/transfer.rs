@@ -481,6 +481,10 @@ fn a_drain_does_not_end_because_of_an_outdated_status() {
     let mut lagging = status(2, true, None);
     lagging.1["health"]["reasons"] = json!([{"code": "node_lags", "severity": "degraded", "message": ""}]);
     check(&[lagging, leaving(), status(6, true, Some("alive"))], "cancelled");
+    // The node was drained once before, and has joined again.
+    let mut lagging = status(2, true, Some("left"));
+    lagging.1["health"]["reasons"] = json!([{"code": "node_lags", "severity": "degraded", "message": ""}]);
+    check(&[lagging, leaving(), status(6, true, Some("alive"))], "cancelled");
     let mut foreign = status(9, true, None);
     foreign.1["cluster"]["id"] = json!("another");
     check(&[leaving(), foreign, status(6, true, Some("alive"))], "cancelled");
@@ -529,6 +533,52 @@ fn a_drain_asks_other_nodes_if_an_outdated_node_still_shows_the_vote() {
     responses.resize(100, (200, json!(outdated)));
     let drained = run_at_scripted_node("node drain a", responses);
     assert_eq!(drained.code, Some(0), "{drained:?}");
+}
+
+/// Returns a response that ends the command, and shows that the command has sent another request to the node.
+fn asked_again() -> (u16, Value) {
+    (403, json!({"code": "permission_denied", "detail": "asked again"}))
+}
+
+#[test]
+fn a_drain_keeps_waiting_while_a_removed_node_has_a_vote() {
+    let mut removed = Status { cluster: Some(Cluster::default()), ready: true, ..Status::default() };
+    removed.control_plane.voters = vec!["a".into(), "b".into()];
+    for response in [(200, json!({"changed": true})), (404, json!({"code": "unknown_node"}))] {
+        let responses = vec![response, (200, json!(removed)), (200, json!(removed)), asked_again()];
+        run_at_scripted_node("node drain a --ignore-not-found", responses).assert_refused(1, "asked again");
+    }
+}
+
+/// Returns the status of a node without a controller, in which node `a` is leaving.
+fn status_without_controller() -> Status {
+    let node = NodeStatus { id: "a".into(), status: "leaving".into(), ..Default::default() };
+    let mut status =
+        Status { cluster: Some(Cluster::default()), ready: true, nodes: vec![node], ..Status::default() };
+    status.health.reasons.push(Reason { code: "no_controller".into(), ..Reason::default() });
+    status
+}
+
+#[test]
+fn a_drain_asks_another_node_if_the_first_one_has_no_controller() {
+    let mut cut_off = status_without_controller();
+    let finished = Status { cluster: Some(Cluster::default()), ready: true, ..Status::default() };
+    let public_addr = scripted_node(vec![(200, json!(finished))]);
+    let other = NodeStatus { id: "b".into(), status: "alive".into(), public_addr, ..Default::default() };
+    cut_off.nodes.push(other);
+    let responses = vec![(200, json!({"changed": true})), (200, json!(cut_off)), asked_again()];
+    let drained = run_at_scripted_node("node drain a", responses);
+    assert_eq!(drained.code, Some(0), "{drained:?}");
+}
+
+#[test]
+fn a_drain_stops_waiting_if_no_node_has_a_controller() {
+    let mut responses = vec![(200, json!({"changed": true}))];
+    // The node responds for longer than the command waits.
+    responses.resize(100, (200, json!(status_without_controller())));
+    let drained = run_at_scripted_node("node drain a", responses);
+    assert_eq!(drained.code, Some(1), "{drained:?}");
+    assert!(drained.stderr.contains("doesn't know the current state"), "{drained:?}");
 }
 
 #[test]
