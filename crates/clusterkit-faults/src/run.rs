@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::faults::{self, Fault, FaultContext, FaultKind};
 use crate::limits::{REST_MEASURED, REST_PERCENT_MAX, REST_TIMEOUT, STRIKES_TELLING};
-use crate::load::{LedgerResult, Load, LoadConfig, LoadState, Operation, RecordedResponses};
+use crate::load::{LedgerResult, Load, LoadConfig, LoadState, Operation, RecordedResponses, WriteGap};
 use crate::report::{Report, Verdict};
 use crate::story::FaultLog;
 use clusterkit_random::Random;
@@ -122,7 +122,7 @@ fn strike(
 ) -> Result<(), Failure> {
     let rhythm = fault.rhythm();
     thread::sleep(rhythm.rests.end);
-    report.quiet_gap = stage.traffic.take_gap().as_secs_f64();
+    report.quiet_gap = stage.traffic.take_gap().length.as_secs_f64();
     // The variant of the fault during which the last gap began.
     let mut cause = None;
     for _ in 0..strikes {
@@ -136,10 +136,11 @@ fn strike(
         }
         report.strikes += 1;
         thread::sleep(stage.random.duration(&rhythm.rests));
-        let gap = stage.traffic.take_gap().as_secs_f64();
+        let WriteGap { length, age } = stage.traffic.take_gap();
+        let gap = length.as_secs_f64();
         stage.story.tell(format!("longest time without an acknowledged write in a partition: {gap:.2} s"));
-        // A longer gap began during an earlier fault.
-        let is_own = gap <= begun.elapsed().as_secs_f64() + 1.0;
+        // An older gap began during an earlier fault.
+        let is_own = age.as_secs_f64() <= begun.elapsed().as_secs_f64() + 1.0;
         cause = cause.filter(|_| !is_own).or(fault.variant());
         report.note_gap(cause, gap);
         let longest = fault.write_gap_max(stage.cluster.sites.len()).filter(|_| is_own);

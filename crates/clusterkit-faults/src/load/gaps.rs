@@ -4,7 +4,8 @@
 //! last, and uses a short timeout. So a gap shows how long the partition had no leader that clients could
 //! find, and does not include client timeouts.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -23,41 +24,62 @@ const TRIES_PER_PARTITION: usize = 200;
 /// The gaps of all partitions.
 #[derive(Debug)]
 pub(super) struct Gaps {
-    partitions: Vec<Gap>,
+    partitions: Vec<Mutex<PartitionGaps>>,
 }
 
 /// The gaps of a partition. All times are in microseconds.
 #[derive(Debug, Default)]
-struct Gap {
+struct PartitionGaps {
     /// Time of the last acknowledged write.
-    last: AtomicU64,
-    longest: AtomicU64,
+    last: Option<u64>,
+    longest: Range<u64>,
+}
+
+impl PartitionGaps {
+    /// Counts the gap from the last acknowledged write to `now`.
+    fn extend_to(&mut self, now: u64) {
+        if let Some(last) = self.last.filter(|last| now.saturating_sub(*last) > length(&self.longest)) {
+            self.longest = last..now;
+        }
+    }
+}
+
+/// A time without an acknowledged write in a partition.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct WriteGap {
+    pub(crate) length: Duration,
+    /// Time since the start of the gap.
+    pub(crate) age: Duration,
 }
 
 impl Gaps {
     pub(super) fn new(partitions: u32) -> Self {
-        Self { partitions: (0..partitions).map(|_| Gap::default()).collect() }
+        Self { partitions: (0..partitions).map(|_| Mutex::default()).collect() }
     }
 
     /// Notes that a write of a partition was acknowledged at the time `now`.
     fn note(&self, partition: usize, now: u64) {
-        let gap = &self.partitions[partition];
-        let last = gap.last.swap(now, Ordering::Relaxed);
-        if last > 0 {
-            gap.longest.fetch_max(now.saturating_sub(last), Ordering::Relaxed);
-        }
+        let mut gaps = self.partitions[partition].lock().unwrap_or_else(PoisonError::into_inner);
+        gaps.extend_to(now);
+        gaps.last = Some(now);
     }
 
     /// Returns the longest gap of all partitions since the last call, including gaps that are still open at
     /// the time `now`.
-    pub(super) fn take(&self, now: u64) -> Duration {
-        let longest = |gap: &Gap| {
-            let last = gap.last.load(Ordering::Relaxed);
-            let open = if last > 0 { now.saturating_sub(last) } else { 0 };
-            gap.longest.swap(0, Ordering::Relaxed).max(open)
+    pub(super) fn take(&self, now: u64) -> WriteGap {
+        let take_longest = |gaps: &Mutex<PartitionGaps>| {
+            let mut gaps = gaps.lock().unwrap_or_else(PoisonError::into_inner);
+            gaps.extend_to(now);
+            std::mem::replace(&mut gaps.longest, now..now)
         };
-        Duration::from_micros(self.partitions.iter().map(longest).max().unwrap_or_default())
+        let longest = self.partitions.iter().map(take_longest).max_by_key(length).unwrap_or_default();
+        let age = Duration::from_micros(now.saturating_sub(longest.start));
+        WriteGap { length: Duration::from_micros(length(&longest)), age }
     }
+}
+
+fn length(gap: &Range<u64>) -> u64 {
+    gap.end - gap.start
 }
 
 /// Returns a key for each partition. All replicas of the cluster must be in sync.
@@ -116,7 +138,7 @@ mod tests {
     #[test]
     fn a_closed_gap_is_reported_once_and_an_open_gap_each_time() {
         let gaps = Gaps::new(2);
-        let check = |now, expect| assert_eq!(gaps.take(now), Duration::from_micros(expect), "{now}");
+        let check = |now, expect| assert_eq!(gaps.take(now).length, Duration::from_micros(expect), "{now}");
         check(5, 0);
         gaps.note(0, 10);
         gaps.note(1, 10);
@@ -124,5 +146,14 @@ mod tests {
         gaps.note(0, 55);
         check(60, 45);
         check(62, 12);
+    }
+
+    /// The length alone would attribute the gap to a fault that was injected at the time 40.
+    #[test]
+    fn a_gap_that_has_ended_still_reports_when_it_began() {
+        let gaps = Gaps::new(1);
+        [10, 50, 70, 90].into_iter().for_each(|now| gaps.note(0, now));
+        let expected = WriteGap { length: Duration::from_micros(40), age: Duration::from_micros(90) };
+        assert_eq!(gaps.take(100), expected);
     }
 }

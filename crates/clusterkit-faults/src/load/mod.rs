@@ -26,6 +26,7 @@ use client::Client;
 use clusterkit_random::Random;
 use counters::Counter;
 use gaps::Gaps;
+pub(crate) use gaps::WriteGap;
 use puts::Puts;
 pub(crate) use registers::Operation;
 use registers::{Keys, Registers};
@@ -156,7 +157,7 @@ impl LoadState {
     }
 
     /// Returns the longest time without an acknowledged write in any partition since the last call.
-    pub(crate) fn take_gap(&self) -> Duration {
+    pub(crate) fn take_gap(&self) -> WriteGap {
         self.gaps.take(self.micros())
     }
 
