@@ -323,7 +323,7 @@ impl ControlState {
     }
 
     /// Returns how many in-sync replicas must remain after a planned removal. That is more than a crash may
-    /// leave: at least a majority of the remaining replicas.
+    /// leave: at least a majority of the remaining replicas, or of the replication factor if that is lower.
     pub(super) fn copies_kept_min(&self, record: &Partition) -> u32 {
         let left = u32::try_from(record.replicas.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let majority = self.topology.replication_factor_effective().min(left) / 2 + 1;
