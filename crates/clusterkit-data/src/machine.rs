@@ -121,9 +121,9 @@ impl<'a> QueryRequest<'a> {
         Self { logged, ..self }
     }
 
-    /// Returns true if the current time is `at` or later. Anything that a response shows as expired because
-    /// of this stays expired. If only the leader's clock has reached `at`, the leader commits a record with
-    /// that time before it responds, which costs as much as a write.
+    /// Returns true if the current time is `at` or later. Anything that a linearizable read shows as expired
+    /// because of this stays expired, provided that the leader can commit. If only the leader's clock has reached `at`,
+    /// the leader commits a record with that time before it responds, which costs as much as a write.
     #[must_use]
     pub fn has_passed(&self, at: LogTime) -> bool {
         let has_passed = at <= self.now;
