@@ -397,7 +397,7 @@ pub(crate) struct Drain {
     /// Show where each partition would move, and change nothing
     #[arg(long, conflicts_with = "no_wait")]
     pub(crate) dry_run: bool,
-    /// Succeed if the node is not a member, because it has never joined or was removed
+    /// Succeed if the node is not a member, because it has never joined, or was removed and has no vote
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) ignore_not_found: bool,
 }

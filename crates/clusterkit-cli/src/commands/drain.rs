@@ -1,9 +1,10 @@
 //! `clusterkit node drain`: starts a drain, and waits until the node has left the cluster.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::iter::once;
 use std::time::{Duration, Instant};
 
-use clusterkit_api::cluster::{DrainPlan, Move, Status};
+use clusterkit_api::cluster::{DrainPlan, Move, NodeStatus, Status};
 use clusterkit_api::code;
 use clusterkit_api::text::counted;
 use clusterkit_client::Admin;
@@ -11,7 +12,7 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::node::print_change;
-use super::status::{is_current, lags};
+use super::status::{is_current, is_starting, lags};
 use super::{print, table};
 use crate::cli::{Drain, Output};
 use crate::failure::{EXIT_FAILED, EXIT_INTERRUPTED, Failure, Result, is_unreachable};
@@ -121,12 +122,10 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                 if is_current(&status) {
                     heard_current = heard;
                 }
-                let others = status.nodes.iter().filter(|other| {
-                    other.status == "alive" && other.id != drained && other.id != status.node
-                });
-                witnesses.truncate(1);
-                let first = witnesses[0].clone();
-                witnesses.extend(others.map(|other| first.at(&other.public_addr)).take(WITNESSES_MAX));
+                // Two outdated nodes that list each other first would hide all other nodes.
+                if is_current(&status) || witnesses.len() == 1 {
+                    witnesses = listed_witnesses(&witnesses[0], &status, drained);
+                }
                 let node = status.nodes.iter().find(|node| node.id == drained);
                 let waits_for = node.and_then(|node| node.waits_for.clone());
                 let state = node.map(|node| node.status.as_str());
@@ -141,7 +140,7 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     return Ok((still_votes, waits_for.filter(|_| !may_end)));
                 }
                 let was_leaving = replicas_first.is_some();
-                if !still_votes && !is_conclusive(&status, state, was_leaving) {
+                if !still_votes && !is_conclusive(&status, node, was_leaving) {
                     if heard_current.elapsed() >= SILENCE_MAX {
                         return Err(Failure::Outdated { addr: witnesses[0].addr().to_owned() });
                     }
@@ -157,11 +156,25 @@ async fn until_left(drained: &str, admin: Admin, output: Output) -> Result<(bool
                     }
                 }
             }
-            Err(error) if is_unreachable(&error) && heard.elapsed() < SILENCE_MAX => witnesses.rotate_left(1),
+            Err(error)
+                if (is_unreachable(&error) || is_starting(&error)) && heard.elapsed() < SILENCE_MAX =>
+            {
+                witnesses.rotate_left(1);
+            }
             Err(error) => return Err(error.into()),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the node `first`, followed by the other live nodes in its `status`, apart from `drained`.
+fn listed_witnesses(first: &Admin, status: &Status, drained: &str) -> VecDeque<Admin> {
+    let others = status
+        .nodes
+        .iter()
+        .filter(|other| other.status == "alive" && other.id != drained && other.id != status.node);
+    let others = others.map(|other| first.at(&other.public_addr)).take(WITNESSES_MAX);
+    once(first.clone()).chain(others).collect()
 }
 
 /// Returns true if `status` shows that `drained` has left or was removed, but still has a vote.
@@ -178,12 +191,14 @@ fn is_voter(status: &Status, node: &str) -> bool {
     status.control_plane.voters.iter().any(|voter| voter == node)
 }
 
-/// Returns true if `status`, in which the drained node has `state`, is recent enough to tell how the drain has ended.
-/// `was_leaving` is true if the drain was visible before.
-fn is_conclusive(status: &Status, state: Option<&str>, was_leaving: bool) -> bool {
-    match state {
-        // A lagging node can still show the result of an earlier drain.
-        Some("left") => was_leaving || !lags(status),
+/// Returns true if `status` is recent enough to tell how the drain has ended. `drained` is the drained node in
+/// `status`. `was_leaving` is true if the drain was visible before.
+fn is_conclusive(status: &Status, drained: Option<&NodeStatus>, was_leaving: bool) -> bool {
+    match drained {
+        // An outdated node can still show the result of an earlier drain. A node that has left has no controller.
+        Some(node) if node.status == "left" => {
+            was_leaving || is_current(status) || (node.id == status.node && !lags(status))
+        }
         _ => status.ready && is_current(status),
     }
 }
@@ -271,7 +286,7 @@ fn waits(status: &Status, node: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clusterkit_api::cluster::{Cluster, Hook, Movement, NodeStatus, Overrun, PlannedMove, Reason};
+    use clusterkit_api::cluster::{Cluster, Hook, Movement, Overrun, PlannedMove, Reason};
 
     use super::*;
 

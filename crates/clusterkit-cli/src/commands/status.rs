@@ -89,7 +89,7 @@ async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<S
 }
 
 /// Returns true if the node can't check the token yet, because it lags or has no contact with a controller.
-fn is_starting(error: &Error) -> bool {
+pub(super) fn is_starting(error: &Error) -> bool {
     error.problem().is_some_and(|problem| problem.code() == code::NO_CONTROLLER.name())
 }
 

@@ -482,9 +482,11 @@ fn a_drain_does_not_end_because_of_an_outdated_status() {
     lagging.1["health"]["reasons"] = json!([{"code": "node_lags", "severity": "degraded", "message": ""}]);
     check(&[lagging, leaving(), status(6, true, Some("alive"))], "cancelled");
     // The node was drained once before, and has joined again.
-    let mut lagging = status(2, true, Some("left"));
-    lagging.1["health"]["reasons"] = json!([{"code": "node_lags", "severity": "degraded", "message": ""}]);
-    check(&[lagging, leaving(), status(6, true, Some("alive"))], "cancelled");
+    for code in ["node_lags", "no_controller"] {
+        let mut outdated = status(2, true, Some("left"));
+        outdated.1["health"]["reasons"] = json!([{"code": code, "severity": "degraded", "message": ""}]);
+        check(&[outdated, leaving(), status(6, true, Some("alive"))], "cancelled");
+    }
     let mut foreign = status(9, true, None);
     foreign.1["cluster"]["id"] = json!("another");
     check(&[leaving(), foreign, status(6, true, Some("alive"))], "cancelled");
@@ -569,6 +571,32 @@ fn a_drain_asks_another_node_if_the_first_one_has_no_controller() {
     let responses = vec![(200, json!({"changed": true})), (200, json!(cut_off)), asked_again()];
     let drained = run_at_scripted_node("node drain a", responses);
     assert_eq!(drained.code, Some(0), "{drained:?}");
+}
+
+#[test]
+fn a_drain_does_not_alternate_between_two_nodes_without_a_controller() {
+    let alive = |id: &str, public_addr| NodeStatus {
+        id: id.into(),
+        status: "alive".into(),
+        public_addr,
+        ..Default::default()
+    };
+    let finished = Status { cluster: Some(Cluster::default()), ready: true, ..Status::default() };
+    let current = alive("d", scripted_node(vec![(200, json!(finished))]));
+    let mut of_c = Status { node: "c".into(), ..status_without_controller() };
+    of_c.nodes.extend([alive("b", scripted_node(vec![asked_again()])), current.clone()]);
+    let mut of_b = Status { node: "b".into(), ..status_without_controller() };
+    of_b.nodes.extend([alive("c", scripted_node(vec![(200, json!(of_c))])), current]);
+    let responses = vec![(200, json!({"changed": true})), (200, json!(of_b))];
+    let drained = run_at_scripted_node("node drain a", responses);
+    assert_eq!(drained.code, Some(0), "{drained:?}");
+}
+
+#[test]
+fn a_drain_keeps_waiting_if_a_node_cannot_check_the_token() {
+    let no_controller = (503, json!({"code": "no_controller", "retryable": true}));
+    let responses = vec![(200, json!({"changed": true})), no_controller, asked_again()];
+    run_at_scripted_node("node drain a", responses).assert_refused(1, "asked again");
 }
 
 #[test]
