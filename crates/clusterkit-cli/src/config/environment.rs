@@ -80,7 +80,8 @@ pub(super) fn read(lookup: impl Fn(&str) -> Option<String>) -> Result<(Layer, Ve
     }
     let mut layer = parse(&command, &arguments).expect("each variable is valid");
     if let Some(name) = lookup(DISPLAY_NAME) {
-        layer.metadata.push(("name".to_owned(), name));
+        // Later entries win, and `CK_METADATA` has precedence.
+        layer.metadata.insert(0, ("name".to_owned(), name));
         used.push(DISPLAY_NAME.to_owned());
     }
     Ok((layer, used))
@@ -162,6 +163,12 @@ mod tests {
         let sources =
             ["NODE_ID", "HTTP_ADDR", "CK_LISTEN", "DATA_DIR", "JOIN_ADDR", "BOOTSTRAP", "NODE_NAME"];
         assert_eq!(used, sources);
+    }
+
+    #[test]
+    fn the_older_name_does_not_override_the_name_in_the_metadata() {
+        let (layer, _) = read_from(&[("NODE_NAME", "old"), ("CK_METADATA", "name=new")]).expect("valid");
+        assert_eq!(layer.metadata.last(), Some(&("name".to_owned(), "new".to_owned())));
     }
 
     #[test]
