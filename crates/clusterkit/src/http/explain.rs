@@ -91,18 +91,21 @@ fn why_incomplete(topology: &Topology, record: &Partition) -> Vec<String> {
         false => format!("{} has a complete copy but is {}", copy.node, node_state(topology, &copy.node)),
     });
     let mut sentences: Vec<_> = copies.collect();
+    // Without the number, the command accepts the loss of all waiting partitions.
+    let accept = format!("`clusterkit data-loss accept {}`", record.id.0);
     let advice = match sentences.is_empty() {
         _ if record.loss == DataLoss::Accepted => {
             "the loss is accepted; start a complete copy if possible, or else any node of this partition"
+                .to_owned()
         }
-        true => "no complete copy is left; to use the best one, run `clusterkit data-loss accept`",
-        false => "waiting for a complete copy; to do without, run `clusterkit data-loss accept`",
+        true => format!("no complete copy is left; to use the best one, run {accept}"),
+        false => format!("waiting for a complete copy; to do without, run {accept}"),
     };
     let tainted = record
         .tainted
         .iter()
         .map(|node| format!("{node} lacks acknowledged writes ({})", node_state(topology, node)));
-    sentences.extend(tainted.chain([advice.to_owned()]));
+    sentences.extend(tainted.chain([advice]));
     sentences
 }
 
@@ -320,7 +323,7 @@ mod tests {
             &record(None, &["c"]),
             &[
                 "c has a complete copy but is dead",
-                "waiting for a complete copy; to do without, run `clusterkit data-loss accept`",
+                "waiting for a complete copy; to do without, run `clusterkit data-loss accept 0`",
                 "a is catching up",
                 "b is catching up",
             ],
@@ -362,7 +365,7 @@ mod tests {
         let expect = [
             "c has a complete copy but is dead",
             "a lacks acknowledged writes (alive)",
-            "waiting for a complete copy; to do without, run `clusterkit data-loss accept`",
+            "waiting for a complete copy; to do without, run `clusterkit data-loss accept 0`",
             "b is catching up",
         ];
         check(&lost, &expect);
