@@ -125,13 +125,27 @@ func (l *attemptLog) add(addr string, cause error) {
 // failure returns the error of a call without a final response. ended is the error of its context, or nil.
 func (l *attemptLog) failure(kind ErrorKind, ended error) *Error {
 	summary := "no node could execute the request (%s); retry later; if no node responds, check the addresses and the CA"
-	switch kind {
-	case ErrOutcomeUnknown:
-		summary = "the write may or may not have taken effect (%s); read the data before you write again"
-	case ErrOverloaded:
+	if kind == ErrOverloaded {
 		summary = "too many requests (%s); retry later"
 	}
-	reasons := l.reasons
+	return l.summarize(kind, summary, l.reasons, ended)
+}
+
+// outcomeUnknown is like failure, for a write that may have taken effect.
+func (l *attemptLog) outcomeUnknown(call callKind, ended error) *Error {
+	advice := "read the data before you write again"
+	if call == sweepCall {
+		advice = "the deletion may still be under way, so use a new prefix or name for new data"
+	}
+	// The advice of the nodes is to retry, which could apply the write twice.
+	reasons := make([]string, len(l.reasons))
+	for i, reason := range l.reasons {
+		reasons[i], _, _ = strings.Cut(reason, "; ")
+	}
+	return l.summarize(ErrOutcomeUnknown, "the write may or may not have taken effect (%s); "+advice, reasons, ended)
+}
+
+func (l *attemptLog) summarize(kind ErrorKind, summary string, reasons []string, ended error) *Error {
 	if ended != nil {
 		reasons = append(reasons, ended.Error())
 	}

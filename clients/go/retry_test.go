@@ -3,6 +3,7 @@ package clusterkit
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 )
@@ -83,4 +84,13 @@ func TestCancelledWriteMatchesItsKindAndTheContext(t *testing.T) {
 	expect(t, "is ErrOutcomeUnknown", errors.Is(err, ErrOutcomeUnknown), true)
 	expect(t, "is context.Canceled", errors.Is(err, context.Canceled), true)
 	expect(t, "is ErrUnavailable", errors.Is(err, ErrUnavailable), false)
+}
+
+func TestUnknownOutcomeDoesNotAdviseARetry(t *testing.T) {
+	log := newAttemptLog()
+	log.add("a:1", errors.New("no leader; try again"))
+	for call, advice := range map[callKind]string{writeCall: "read the data", sweepCall: "the deletion may still"} {
+		message := log.outcomeUnknown(call, nil).Error()
+		expect(t, message, strings.Contains(message, "(a:1: no leader); "+advice), true)
+	}
 }

@@ -97,7 +97,7 @@ func (rc *runningCall) backOff(ctx context.Context) bool {
 func (rc *runningCall) failure(ctx context.Context) error {
 	switch {
 	case rc.policy.uncertain && rc.kind != readCall && rc.kind != openCall:
-		return rc.log.failure(ErrOutcomeUnknown, contextError(ctx))
+		return rc.log.outcomeUnknown(rc.kind, contextError(ctx))
 	case rc.overloaded:
 		err := rc.log.failure(ErrOverloaded, contextError(ctx))
 		err.RetryAfter = rc.retryAfter

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { BUDGET_RETRIES_MAX, SESSION_WINDOW, SESSIONS_PER_PARTITION_MAX } from "../src/limits.js";
+import { AttemptLog } from "../src/net/attempt-log.js";
 import { SessionPool } from "../src/net/session-pool.js";
 import { CircuitBreaker } from "../src/plan/breaker.js";
 import { RetryBudget } from "../src/plan/budget.js";
@@ -100,4 +101,11 @@ test("a write waits while the windows of all sessions are full", async () => {
   pool.release(first!);
   const { session, number } = await waiting;
   assert.deepEqual([opened, session.name, number], [SESSIONS_PER_PARTITION_MAX, "1.1", SESSION_WINDOW + 1]);
+});
+
+test("an unknown outcome does not advise a retry", () => {
+  const log = new AttemptLog();
+  log.note("a:1", "no leader; try again");
+  assert.match(log.outcomeUnknown({ isSweep: false }).message, /a:1: no leader; read the data/);
+  assert.match(log.outcomeUnknown({ isSweep: true }).message, /a:1: no leader; the deletion may still/);
 });

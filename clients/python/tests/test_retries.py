@@ -6,12 +6,21 @@ from itertools import count
 
 from clusterkit._breaker import CircuitBreaker
 from clusterkit._budget import RetryBudget
+from clusterkit._retry import FailedAttempts
 from clusterkit._sessions import RequestNumber, SessionPool
 from clusterkit.limits import BUDGET_RETRIES_MAX, SESSION_WINDOW, SESSIONS_PER_PARTITION_MAX
 
 
 def drain(budget: RetryBudget, now: float) -> int:
     return next(taken for taken in count() if budget.try_take(now))
+
+
+class FailedAttemptsTest(unittest.TestCase):
+    def test_an_unknown_outcome_does_not_advise_a_retry(self) -> None:
+        attempts = FailedAttempts()
+        attempts.add("a:1", "no leader; try again")
+        self.assertIn("a:1: no leader; read the data", str(attempts.outcome_unknown(is_sweep=False)))
+        self.assertIn("a:1: no leader; the deletion may still", str(attempts.outcome_unknown(is_sweep=True)))
 
 
 class BudgetTest(unittest.TestCase):

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clusterkit::StartError;
+use clusterkit_api::code;
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::kv::limits::VALUE_BYTES_MAX;
 use clusterkit_api::queue::limits::JOB_BYTES_MAX;
 use clusterkit_bulk::transfer::InvalidLine;
 use clusterkit_client::{AttemptError, Error, FailedAttempt};
-use clusterkit_core::text::ErrorChain;
+use clusterkit_core::text::{ErrorChain, without_advice};
 use clusterkit_data::StorageError;
 use clusterkit_server::logging::InvalidLevel;
 
@@ -36,6 +37,9 @@ pub(crate) enum Failure {
     /// it.
     #[error("{}; continue with {resume}", interruption(source))]
     Resumable { resume: String, source: Box<Failure> },
+    /// A request may have taken effect, and the command has better advice than the error of the request.
+    #[error("{}; {advice}", without_advice(&source.to_string()))]
+    OutcomeUnknown { advice: &'static str, source: Box<Failure> },
     /// A request to a node failed or was refused.
     #[error("{}", describe(.0))]
     Client(#[from] Error),
@@ -252,6 +256,22 @@ impl Failure {
         }
     }
 
+    /// Replaces the advice to check the result, if the outcome of a request is unknown.
+    pub(crate) fn advise_if_unknown(self, advice: &'static str) -> Self {
+        if self.is_outcome_unknown() { Self::OutcomeUnknown { advice, source: Box::new(self) } } else { self }
+    }
+
+    /// Warns that a deletion by prefix, or of all jobs, can still remove new data if its outcome is unknown.
+    pub(crate) fn of_deletion(self) -> Self {
+        self.advise_if_unknown(
+            "the deletion may have taken effect or still be under way, so use a new prefix or name for new data",
+        )
+    }
+
+    fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Self::Client(error) if error.code() == code::OUTCOME_UNKNOWN.name())
+    }
+
     /// Returns true if the same arguments would be refused again.
     pub(crate) fn is_invalid_argument(&self) -> bool {
         matches!(self, Self::Client(Error::InvalidArgument { .. }))
@@ -277,7 +297,7 @@ impl Failure {
             | Self::UnconfirmedBatch
             | Self::UnknownContext { .. }
             | Self::Start(StartError::Settings(_)) => EXIT_USAGE,
-            Self::Resumable { source, .. } => source.exit_code(),
+            Self::OutcomeUnknown { source, .. } | Self::Resumable { source, .. } => source.exit_code(),
             // The argument was refused before a request was sent.
             Self::Client(Error::InvalidArgument { problem }) if problem.request_id().is_none() => EXIT_USAGE,
             Self::Client(error) if is_unreachable(error) => EXIT_UNREACHABLE,
@@ -323,6 +343,7 @@ pub(crate) fn is_unreachable(error: &Error) -> bool {
 fn interruption(failure: &Failure) -> String {
     match failure {
         Failure::ImportLine { line, what, source, .. } => invalid_line(*line, what, source),
+        _ if failure.is_outcome_unknown() => without_advice(&failure.to_string()).to_owned(),
         _ => failure.to_string(),
     }
 }
@@ -365,6 +386,9 @@ fn describe(error: &Error) -> String {
         _ if reason.contains("certificate expired") || reason.contains("certificate not valid yet") => {
             format!("cannot verify {node}: {reason}; check the clocks, or renew the node's certificate")
         }
+        _ if error.to_string().contains("needs TLS") => format!(
+            "a token is sent to {node} only with TLS; use https:// in the URL, or omit the token if the cluster is insecure"
+        ),
         _ if reason.contains("corrupt message") => {
             format!("the server at {node} doesn't use TLS; check the port, or use http:// in the URL")
         }
@@ -395,7 +419,7 @@ mod tests {
     use std::time::Duration;
 
     use axum::http::StatusCode;
-    use clusterkit_client::{Client, Options};
+    use clusterkit_client::{Admin, Client, Options};
 
     use super::*;
 
@@ -424,5 +448,31 @@ mod tests {
         // On a slow machine, the deadline can end the last attempt.
         let is_timed_out = matches!(reasons.iter().last().expect("an attempt").cause, AttemptError::TimedOut);
         assert_eq!(describe(&error).starts_with("cannot reach"), is_timed_out, "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_token_for_an_address_without_tls_is_not_reported_as_a_missing_node() {
+        let options = Options::default().bearer_token("secret");
+        let admin = Admin::with_options("http://192.0.2.1:1", &options).expect("an address");
+        let error = admin.status().await.expect_err("no request is sent");
+        assert!(describe(&error).contains("use https:// in the URL"), "{}", describe(&error));
+    }
+
+    #[tokio::test]
+    async fn an_import_with_an_unknown_outcome_has_only_the_advice_to_continue() {
+        let Err(Error::Unavailable { reasons }) =
+            Admin::new("127.0.0.1:1").expect("an address").status().await
+        else {
+            panic!("nothing listens on port 1")
+        };
+        let unknown = || Failure::Client(Error::OutcomeUnknown { reasons: reasons.clone() });
+        let failed = "the request to 127.0.0.1:1 has failed: connection refused";
+        let resumable = Failure::Resumable { resume: "`x`".into(), source: Box::new(unknown()) };
+        assert_eq!(resumable.to_string(), format!("{failed}; continue with `x`"));
+        let advised = unknown().advise_if_unknown("repeat it");
+        assert_eq!(
+            (advised.to_string(), advised.exit_code()),
+            (format!("{failed}; repeat it"), EXIT_UNREACHABLE)
+        );
     }
 }

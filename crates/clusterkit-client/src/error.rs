@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clusterkit_api::code::{self, Code};
 use clusterkit_core::id::PartitionId;
+use clusterkit_core::text::without_advice;
 
 use crate::Version;
 use crate::limits::REASONS_MAX;
@@ -79,7 +80,7 @@ pub enum Error {
     },
     /// The write may or may not have taken effect, and may still take effect later. Read the data before you
     /// write again.
-    #[error("the write may or may not have taken effect: {reasons}; read the data before you write again")]
+    #[error("the write may or may not have taken effect: {reasons:#}; {}", reasons.unknown_outcome_advice())]
     OutcomeUnknown {
         /// The errors of the attempts.
         reasons: Box<FailedAttempts>,
@@ -313,16 +314,25 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The errors of the latest eight attempts of a call, oldest first.
+/// The errors of the latest eight attempts of a call, oldest first. `{:#}` displays them without their advice.
 #[derive(Debug, Clone)]
 pub struct FailedAttempts {
     request_id: String,
     reasons: Vec<FailedAttempt>,
+    /// True for a deletion by prefix, or of a queue.
+    pub(crate) is_sweep: bool,
 }
 
 impl FailedAttempts {
     pub(crate) fn new(request_id: String) -> Self {
-        Self { request_id, reasons: Vec::new() }
+        Self { request_id, reasons: Vec::new(), is_sweep: false }
+    }
+
+    fn unknown_outcome_advice(&self) -> &'static str {
+        match self.is_sweep {
+            true => "the deletion may still be under way, so use a new prefix or name for new data",
+            false => "read the data before you write again",
+        }
     }
 
     pub(crate) fn push(&mut self, node: &str, cause: AttemptError) {
@@ -352,6 +362,7 @@ impl fmt::Display for FailedAttempts {
         }
         let mut shown: Vec<(String, usize)> = Vec::new();
         for reason in self.reasons.iter().map(ToString::to_string) {
+            let reason = if f.alternate() { without_advice(&reason).to_owned() } else { reason };
             match shown.iter_mut().find(|(known, _)| *known == reason) {
                 Some((_, count)) => *count += 1,
                 None => shown.push((reason, 1)),
@@ -459,5 +470,19 @@ mod tests {
             reasons.push(node, AttemptError::TimedOut);
         }
         assert_eq!(reasons.to_string(), "a:1: no response in time (2 times); b:1: no response in time");
+    }
+
+    /// A new call has a new request number, so it could apply the write twice.
+    #[test]
+    fn an_unknown_outcome_does_not_advise_a_retry() {
+        let check = |is_sweep, advice: &str| {
+            let mut reasons = Box::new(FailedAttempts { is_sweep, ..FailedAttempts::new("1".into()) });
+            let refusal = Problem::here(code::UNAVAILABLE, "no leader; try again");
+            reasons.push("a:1", AttemptError::Refused(Box::new(refusal)));
+            let expect = format!("the write may or may not have taken effect: a:1: no leader; {advice}");
+            assert_eq!(Error::OutcomeUnknown { reasons }.to_string(), expect);
+        };
+        check(false, "read the data before you write again");
+        check(true, "the deletion may still be under way, so use a new prefix or name for new data");
     }
 }

@@ -12,6 +12,13 @@ pub fn counted(count: impl Display, noun: &str) -> String {
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
+/// Returns an error message up to its first semicolon: what failed, without what to do next. Use it in an error that
+/// contains the message and has other advice.
+#[must_use]
+pub fn without_advice(message: &str) -> &str {
+    message.split_once("; ").map_or(message, |(failure, _)| failure)
+}
+
 /// Displays an error followed by all of its sources, in one line. `{:#}` labels each source, for errors that end with advice.
 ///
 /// Use it in log lines too: the JSON format of `tracing-subscriber` leaves out the sources of a `&dyn Error`.

@@ -11,6 +11,7 @@ use clusterkit_api::queue::QueueRefusal;
 use clusterkit_api::{LogPosition, Namespace, Reply, ResponseError, ServiceRequest, ServiceResponse};
 use clusterkit_core::id::PartitionId;
 use clusterkit_core::replica::{Ack, SessionRequest};
+use clusterkit_core::text::without_advice;
 use clusterkit_core::time::Instant;
 use clusterkit_data::{Data, QueryError, ReadConsistency, ReadOptions, WriteError, WriteOptions};
 use futures_util::stream::{self, StreamExt};
@@ -143,8 +144,9 @@ pub enum ServiceError {
     /// One partition refused its part of an enqueue or of a change of an index, and others may have carried out theirs.
     /// Repeat an enqueue only in a session, or if the jobs have idempotency keys.
     #[error(
-        "one partition refused its part: {0}; other partitions may have carried out theirs, so repeat an \
-         enqueue only if its jobs have idempotency keys"
+        "one partition refused its part: {}; other partitions may have carried out theirs, so repeat an \
+         enqueue only if its jobs have idempotency keys",
+        without_advice(&.0.to_string())
     )]
     PartlyRefused(Box<Self>),
     /// The read failed.

@@ -544,7 +544,7 @@ pub enum ChangeError {
     NoController,
     /// The response was lost, so the change may or may not have been made. Check the topology, then try
     /// again: repeating the change does no harm.
-    #[error("the outcome of the change is unknown; check the topology, then try again")]
+    #[error("the outcome of the change is unknown; check whether it has taken effect before you repeat it")]
     OutcomeUnknown,
     /// The change was accepted, but did not complete in time. It continues in the background.
     #[error("not finished after {seconds} s; the change continues in the background; watch the topology")]

@@ -1,4 +1,4 @@
-import { UnavailableError } from "../errors.js";
+import { OutcomeUnknownError, UnavailableError } from "../errors.js";
 import { REASONS_MAX } from "../limits.js";
 
 /** Returns 16 random hexadecimal digits. Security doesn't depend on them, and `randomBytes` is slow. */
@@ -17,7 +17,17 @@ export class AttemptLog {
   }
 
   toString(): string {
-    return [...new Set(this.#reasons)].join("; ") || "the deadline has passed";
+    return listed(this.#reasons);
+  }
+
+  outcomeUnknown({ isSweep, cause }: { isSweep: boolean; cause?: unknown }): OutcomeUnknownError {
+    // The advice of the nodes is to retry, which could apply the write twice.
+    const reasons = listed(this.#reasons.map((reason) => reason.split("; ")[0]!));
+    const remedy = isSweep
+      ? "the deletion may still be under way, so use a new prefix or name for new data"
+      : "read the data before you write again";
+    const message = `the write may or may not have taken effect: ${reasons}; ${remedy}`;
+    return new OutcomeUnknownError(message, { requestId: this.requestId, cause });
   }
 
   unavailable(): UnavailableError {
@@ -25,4 +35,8 @@ export class AttemptLog {
     const message = `no node could execute the request before the deadline: ${this}; ${remedy}`;
     return new UnavailableError(message, { requestId: this.requestId });
   }
+}
+
+function listed(reasons: string[]): string {
+  return [...new Set(reasons)].join("; ") || "the deadline has passed";
 }

@@ -1,5 +1,5 @@
 import { sleep, TIMED_OUT, withAbort } from "../abort.js";
-import { AlreadyExistsError, OutcomeUnknownError, OverloadedError } from "../errors.js";
+import { AlreadyExistsError, OverloadedError } from "../errors.js";
 import { NODE_TIMEOUT_MAX_MS, SLOW_AFTER_MS, SLOW_CHECK_INTERVAL_MS } from "../limits.js";
 import { type Choice, choose } from "../plan/choice.js";
 import { RetryPolicy, type Setback } from "../plan/retry-policy.js";
@@ -103,10 +103,7 @@ export class RunningCall {
     const { requestId } = this.#log;
     const isCancelled = this.#signal.aborted && this.#signal.reason !== TIMED_OUT;
     const cause: unknown = isCancelled ? this.#signal.reason : undefined;
-    if (this.#isOutcomeUnknown) {
-      const message = `the write may or may not have taken effect: ${this.#log}; read the data before you write again`;
-      return new OutcomeUnknownError(message, { requestId, cause });
-    }
+    if (this.#isOutcomeUnknown) return this.#log.outcomeUnknown({ isSweep: this.#call.kind === "sweep", cause });
     if (isCancelled) return cause;
     if (this.#overload === undefined) return this.#log.unavailable();
     return new OverloadedError(`too many requests: ${this.#log}; retry later`, { ...this.#overload, requestId });

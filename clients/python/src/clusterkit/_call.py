@@ -129,8 +129,7 @@ class RunningCall:
     def _give_up(self) -> errors.ClusterKitError:
         attempts = self._attempts
         if self._policy.is_unknown and self._call.kind not in (CallKind.OPEN, CallKind.READ):
-            message = f"the write may or may not have taken effect: {attempts}; read the data before you write again"
-            return errors.OutcomeUnknownError(message, request_id=attempts.request_id)
+            return attempts.outcome_unknown(is_sweep=self._call.kind is CallKind.SWEEP)
         if self._cluster.http.is_closed:
             return closed_error()
         if not self._is_overload:

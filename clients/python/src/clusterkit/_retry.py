@@ -2,10 +2,11 @@
 
 import random
 from collections import Counter, deque
+from collections.abc import Iterable
 from enum import Enum, auto
 
 from . import limits
-from .errors import UnavailableError
+from .errors import OutcomeUnknownError, UnavailableError
 
 RANDOM = random.SystemRandom()
 """Independent of `random.seed` and of forks, so that clients don't retry in lockstep."""
@@ -93,7 +94,19 @@ class FailedAttempts:
         message = f"no node could execute the request before the deadline: {self}; {remedy}"
         return UnavailableError(message, request_id=self.request_id)
 
+    def outcome_unknown(self, *, is_sweep: bool) -> OutcomeUnknownError:
+        # The advice of the nodes is to retry, which could apply the write twice.
+        reasons = _listed(reason.partition("; ")[0] for reason in self._reasons)
+        remedy = "read the data before you write again"
+        if is_sweep:
+            remedy = "the deletion may still be under way, so use a new prefix or name for new data"
+        message = f"the write may or may not have taken effect: {reasons}; {remedy}"
+        return OutcomeUnknownError(message, request_id=self.request_id)
+
     def __str__(self) -> str:
-        counted = Counter(self._reasons).items()
-        reasons = (reason if count == 1 else f"{reason} ({count} times)" for reason, count in counted)
-        return "; ".join(reasons) or "the deadline has passed"
+        return _listed(self._reasons)
+
+
+def _listed(reasons: Iterable[str]) -> str:
+    counted = (reason if count == 1 else f"{reason} ({count} times)" for reason, count in Counter(reasons).items())
+    return "; ".join(counted) or "the deadline has passed"

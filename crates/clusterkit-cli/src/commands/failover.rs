@@ -10,6 +10,7 @@ use axum::http::header::IF_NONE_MATCH;
 use bytes::Bytes;
 use clusterkit_api::cluster::Topology;
 use clusterkit_client::{Admin, EventStream};
+use clusterkit_core::text::without_advice;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::EMPTY;
@@ -31,6 +32,8 @@ pub(super) struct KnownNodes {
     pub(super) current: Admin,
     /// The address that the user gave. It may be a load balancer, which the topology doesn't list.
     first: String,
+    /// True if `first` belonged to another cluster when it last responded.
+    is_first_foreign: bool,
     /// Addresses to try next, in this order.
     others: VecDeque<String>,
     /// The id of the cluster, and the route version of the addresses.
@@ -42,7 +45,14 @@ pub(super) struct KnownNodes {
 impl KnownNodes {
     pub(super) fn new(current: Admin) -> Self {
         let first = current.addr().to_owned();
-        Self { first, current, others: VecDeque::new(), known: None, discovered_at: None }
+        Self {
+            first,
+            is_first_foreign: false,
+            current,
+            others: VecDeque::new(),
+            known: None,
+            discovered_at: None,
+        }
     }
 
     /// Updates the addresses. If the topology is unchanged or can't be read, the known ones stay.
@@ -96,7 +106,12 @@ impl KnownNodes {
             Err(failure) if failure.is_temporary() && self.known.is_some() => failure,
             result => return result,
         };
-        let text = format!("trying again for up to {} s after this error: {failure}", PATIENCE.as_secs());
+        let error = failure.to_string();
+        let text = format!(
+            "trying again for up to {} s after this error: {}",
+            PATIENCE.as_secs(),
+            without_advice(&error)
+        );
         let mut repeating = pin!(self.repeat(send, Some(failure), PATIENCE));
         if let Ok(result) = timeout(NOTE_DELAY, &mut repeating).await {
             return result;
@@ -125,7 +140,13 @@ impl KnownNodes {
             sleep(PAUSE).await;
             self.current = self.current.at(&addr);
             let may_retry = begun.elapsed() < patience;
-            let result = match self.current.topology().await.map(|topology| topology.cluster) {
+            let cluster = self.current.topology().await.map(|topology| topology.cluster);
+            if addr == self.first
+                && let Ok(Some(cluster)) = &cluster
+            {
+                self.is_first_foreign = self.is_foreign(&cluster.id);
+            }
+            let result = match cluster {
                 // In another cluster, the same positions, cursors and event ids mean something else. Its address is forgotten.
                 Ok(Some(cluster)) if self.is_foreign(&cluster.id) => continue,
                 Ok(None) if may_retry => None,
@@ -141,7 +162,9 @@ impl KnownNodes {
                 None => {}
             }
             if let Some(reason) = reason.take_if(|_| !may_retry) {
-                return Err(reason);
+                // After other errors, the user is advised to continue at the first address.
+                let replaced = Failure::ClusterReplaced { addr: self.first.clone() };
+                return Err(if self.is_first_foreign { replaced } else { reason });
             }
             self.others.push_back(addr);
         }
@@ -166,5 +189,23 @@ mod tests {
         let failure =
             nodes.repeat(async |_| Ok(()), Some(refused), 2 * PAUSE).await.expect_err("no node responds");
         assert!(failure.to_string().ends_with("no leader"), "{failure}");
+    }
+
+    /// After any other error, an import advises to skip the lines that only the previous cluster has.
+    #[tokio::test]
+    async fn a_replaced_first_node_is_reported_although_other_nodes_are_down() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let addr = listener.local_addr().expect("an address").to_string();
+        let topology = Topology { cluster: Some(Default::default()), ..Topology::default() };
+        let response = ([("ck-topology", "1")], serde_json::to_string(&topology).expect("JSON"));
+        tokio::spawn(
+            axum::serve(listener, axum::Router::new().fallback(async move || response)).into_future(),
+        );
+        let mut nodes = KnownNodes::new(Admin::new("127.0.0.1:1").expect("an address"));
+        (nodes.first, nodes.others) = (addr.clone(), [addr].into());
+        nodes.known = Some(("previous".into(), 1));
+        let failure =
+            nodes.repeat(async |_| Ok(()), None, Duration::ZERO).await.expect_err("no node is left");
+        assert!(matches!(failure, Failure::ClusterReplaced { .. }), "{failure}");
     }
 }

@@ -262,7 +262,10 @@ async fn load(to: &KvRemote, input: LineReader) -> Result {
         Ok(stored)
     };
     import_lines(input, LINES_AT_ONCE, Line::parse, create, "line", "already existed", to.remote.output())
-        .await?;
+        .await
+        .map_err(|failure| {
+            failure.advise_if_unknown("run the import again; existing nodes and edges stay unchanged")
+        })?;
     left_out.map_or(Ok(()), |(first, count)| Err(Failure::ElementsLeftOut { first, count }))
 }
 

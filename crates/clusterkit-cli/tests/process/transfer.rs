@@ -450,6 +450,14 @@ fn run_at_scripted_node(command: &str, responses: Vec<(u16, Value)>) -> Finished
     run(&line.split(' ').collect::<Vec<_>>())
 }
 
+/// New data that is written after a check of the result could still be deleted.
+#[test]
+fn a_deletion_with_a_lost_response_warns_that_it_may_continue() {
+    for command in ["kv del --prefix k", "queue purge q --yes", "queue delete q --yes"] {
+        run_at_scripted_node(command, vec![(0, Value::Null)]).assert_refused(3, "or still be under way");
+    }
+}
+
 #[test]
 fn a_stop_check_keeps_waiting_after_a_failed_request() {
     let check = |safe| (200, json!(StopCheck { safe, ..StopCheck::default() }));

@@ -208,7 +208,8 @@ impl RunningCall<'_> {
 
     /// Returns the error of a call that ended without a final response.
     fn end(self) -> Error {
-        let reasons = Box::new(self.reasons);
+        let mut reasons = Box::new(self.reasons);
+        reasons.is_sweep = self.call.kind == CallKind::Sweep;
         let is_write = !matches!(self.call.kind, CallKind::Open | CallKind::Read(_));
         if is_write && (self.is_under_way || self.policy.is_unknown) {
             return Error::OutcomeUnknown { reasons };

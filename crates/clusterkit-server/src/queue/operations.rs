@@ -9,9 +9,9 @@ use clusterkit_api::code;
 use clusterkit_api::queue::limits::JOBS_MAX;
 use clusterkit_api::queue::{
     CancelJobs, ChangeQueue, ConfigureQueue, CreateQueue, Enqueue, GetJob, GetQueue, GetQueueAttributes,
-    GetVisibility, HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAttributes,
-    QueueLimit, QueueName, QueueRefusal, QueueSetting, QueueStatus, SetQueueAttributes, Settle, SettleAction,
-    SettleOutcome, WaitForJob,
+    GetVisibility, HeldJob, JobHandle, JobInfo, Lease, LeasedJob, ListJobs, ListQueues, Pop, QueueAction,
+    QueueAttributes, QueueLimit, QueueName, QueueRefusal, QueueSetting, QueueStatus, SetQueueAttributes,
+    Settle, SettleAction, SettleOutcome, WaitForJob,
 };
 use clusterkit_services::queue::{JobPage, LeaseRequest, Readiness};
 use clusterkit_services::{RequestOptions, ServiceError};
@@ -68,7 +68,7 @@ operations! {
         |GetVisibility(queue), call| call.server.queue.visibility(&queue, call.options);
     // Returns the number of jobs.
     ChangeQueue => u64: "queue.change", needs Admin audits (|it| format!("{} {:?}", it.queue, it.action)), Write [queue],
-        |change, call| call.server.queue.change(&change.queue, change.action, call.options);
+        |request, call| change(request, call);
     GetJob => JobInfo: "queue.get_job", needs Read, Read (|GetJob(job), _| Some(job.partition)),
         |GetJob(handle), call| job(handle, call);
     GetQueue => QueueStatus: "queue.get", needs Read, Read [0],
@@ -153,11 +153,31 @@ async fn configure(ConfigureQueue { queue, settings }: ConfigureQueue, call: Cal
         let is_unchanged = position == 0 && (is_refusal || error.code() == code::NOT_LEADER);
         return Err(if is_unchanged {
             error
-        } else {
+        } else if is_refusal {
             error.partial("some settings or lanes may already have changed")
+        } else {
+            error.partial("some settings or lanes may already have changed; send the same request again")
         });
     }
     Ok(())
+}
+
+async fn change(ChangeQueue { queue, action }: ChangeQueue, call: Call<'_>) -> Result<u64> {
+    call.server
+        .queue
+        .change(&queue, action, call.options)
+        .await
+        .map_err(|error| change_error(action, error.into()))
+}
+
+/// Warns that a deletion with an unknown outcome can still remove jobs that are added later.
+fn change_error(action: QueueAction, error: CallError) -> CallError {
+    match (action, error.code()) {
+        (QueueAction::Delete | QueueAction::Purge, code::OUTCOME_UNKNOWN) => {
+            error.partial("the deletion may still be under way, so use a new queue name for new jobs")
+        }
+        _ => error,
+    }
 }
 
 async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
@@ -243,5 +263,15 @@ mod tests {
         check(SettleOutcome::Done, Ok(()));
         check(SettleOutcome::Stale, Err(code::STALE_LEASE));
         check(SettleOutcome::Unknown, Err(code::JOB_NOT_FOUND));
+    }
+
+    #[test]
+    fn a_deletion_with_an_unknown_outcome_warns_of_new_jobs() {
+        let warns =
+            |action, code| change_error(action, CallError::new(code, "")).to_string().contains("new jobs");
+        assert!(warns(QueueAction::Delete, code::OUTCOME_UNKNOWN));
+        assert!(warns(QueueAction::Purge, code::OUTCOME_UNKNOWN));
+        assert!(!warns(QueueAction::Purge, code::UNAVAILABLE));
+        assert!(!warns(QueueAction::Replay { jobs_max: 1 }, code::OUTCOME_UNKNOWN));
     }
 }

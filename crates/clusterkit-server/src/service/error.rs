@@ -15,6 +15,7 @@ use clusterkit_api::graph::{QueryLimit, RefusedOperation};
 use clusterkit_api::kv::RefusedWrite;
 use clusterkit_api::text::InvalidBytes;
 use clusterkit_api::text::shortened;
+use clusterkit_core::text::without_advice;
 use clusterkit_data::{QueryError, WriteError};
 use clusterkit_services::ServiceError;
 use clusterkit_wire::grpc::kv::v1;
@@ -93,9 +94,13 @@ impl CallError {
         self
     }
 
-    /// A part of the request may have taken effect.
+    /// A part of the request may have taken effect. `note` replaces advice that is meant for a single read or write.
     pub(crate) fn partial(mut self, note: &str) -> Self {
-        self.details.detail = format!("{}; {note}", self.details.detail);
+        let detail = match self.code {
+            code::OUTCOME_UNKNOWN | code::UNAVAILABLE => without_advice(&self.details.detail),
+            _ => &self.details.detail,
+        };
+        self.details.detail = format!("{detail}; {note}");
         self.details.is_partial = true;
         self
     }
@@ -178,7 +183,7 @@ impl fmt::Display for CallError {
     }
 }
 
-/// Why no leader is elected, if the control plane has no majority.
+/// Describes the missing controller, if this node has no contact with one. The other nodes may still have one.
 fn without_controller(ck: &ClusterKit) -> Option<String> {
     if !ck.health().reasons.contains(&HealthReason::NoController) {
         return None;
@@ -186,7 +191,8 @@ fn without_controller(ck: &ClusterKit) -> Option<String> {
     let control_plane = ck.protocol().control_plane();
     let voters: Vec<_> = control_plane.voters.iter().map(NodeId::as_str).collect();
     Some(format!(
-        "no controller is elected, because most of the nodes {} are down or unreachable; start them again",
+        "this node has no contact with a controller, which needs most of the nodes {}; try another node, check the \
+         network, or start the nodes that are down",
         voters.join(", ")
     ))
 }
@@ -397,6 +403,26 @@ mod tests {
         check(WriteError::NotEnoughReplicas { missing: vec![] }, code::NOT_ENOUGH_REPLICAS, false);
         check(WriteError::NoSpace { nodes: vec![] }, code::NO_SPACE, false);
         check(WriteError::Overloaded, code::OVERLOADED, false);
+    }
+
+    #[test]
+    fn a_partial_change_has_no_advice_for_a_single_write() {
+        let check = |error: WriteError, expect: &str| {
+            assert_eq!(CallError::from(error).partial("repeat it").to_string(), expect);
+        };
+        check(
+            WriteError::OutcomeUnknown,
+            "the outcome of the write is unknown: it may have taken effect; repeat it",
+        );
+        check(WriteError::Overloaded, "too many requests in progress; try again later; repeat it");
+    }
+
+    /// The lanes that have accepted their jobs would get them twice.
+    #[test]
+    fn a_partly_refused_enqueue_does_not_advise_a_plain_retry() {
+        let error = ServiceError::PartlyRefused(Box::new(WriteError::Overloaded.into()));
+        let detail = CallError::from(error).to_string();
+        assert!(detail.contains("in progress; other partitions may have"), "{detail}");
     }
 
     #[test]

@@ -259,14 +259,13 @@ pub(super) fn unconfirmed(subject: &str) -> Problem {
 }
 
 fn unknown_access_key() -> Problem {
-    let detail =
-        "the access key is unknown, expired or revoked; create one with `clusterkit token create --aws`";
+    let detail = "the access key is unknown, expired or revoked; create one with `clusterkit token create --user NAME --aws`";
     Problem::new(code::UNAUTHENTICATED, detail)
 }
 
 fn unauthenticated(reason: &str) -> Problem {
     let detail = format!(
-        "{reason}; send `authorization: Bearer <token>` with a token of `clusterkit token create`, or set CK_TOKEN for the command line"
+        "{reason}; send `authorization: Bearer <token>` with a token of `clusterkit token create --user NAME`, or set CK_TOKEN for the command line"
     );
     Problem::new(code::UNAUTHENTICATED, detail)
 }

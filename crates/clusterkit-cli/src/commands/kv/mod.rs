@@ -31,8 +31,8 @@ pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<Kv>) -> Res
         Kv::Del { key: None, prefix, all, .. } => {
             let query = Query::new().bytes("prefix", prefix.unwrap_or_default().as_bytes());
             let path = query.flag("all", all).after("/v1/kv");
-            let deleted =
-                Target::new(to)?.long_request(Method::DELETE, &path, EMPTY, "removing keys").await?;
+            let deleted = Target::new(to)?.long_request(Method::DELETE, &path, EMPTY, "removing keys").await;
+            let deleted = deleted.map_err(Failure::of_deletion)?;
             print(to.remote.output(), &deleted, |gone: &KvDeleted| {
                 format!("{} removed", counted(gone.deleted, "key"))
             })

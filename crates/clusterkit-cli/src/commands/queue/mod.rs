@@ -70,12 +70,14 @@ pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<cli::Queue>
                 format!("{} removed", jobs(done.removed))
             })
             .await
+            .map_err(Failure::of_deletion)
         }
         cli::Queue::Delete(ConfirmedQueue { queue, yes: _ }) => {
             show(to, Method::DELETE, &path(&queue, ""), EMPTY, |done: &QueueRemoved| {
                 format!("{queue} is removed with {}", jobs(done.removed))
             })
             .await
+            .map_err(Failure::of_deletion)
         }
         cli::Queue::Move { queue, node } => move_queue(&queue, &node, to).await,
         cli::Queue::Export { queue, dead, freshness } => transfer::export(&queue, dead, freshness, to).await,

@@ -48,6 +48,9 @@ pub(super) async fn import(queue: &QueueName, file: &Path, to: &KvRemote) -> Res
     };
     import_lines(input, jobs_max, Line::parse, enqueue, "job", "were already imported", to.remote.output())
         .await
+        .map_err(|failure| {
+            failure.advise_if_unknown("run the import again; within 24 hours, no job is added twice")
+        })
 }
 
 /// Returns the size of a batch that the rate limit of a queue soon admits, even if all jobs go to one lane.
