@@ -32,7 +32,8 @@ struct EventBatch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterEvent {
-    /// Position of the event. It is the same on every node that has the event.
+    /// Position of the event. It is the same on every node that has the event, except for the net changes that follow
+    /// an [`EventsLost`] at a node that was far behind.
     pub id: EventId,
     /// Time at which this node learned of the event.
     pub at: WallTime,
@@ -103,7 +104,8 @@ impl Events {
     /// # Errors
     ///
     /// [`EventsLost`] if this subscriber was too slow and events were dropped for it. The next call continues
-    /// with the oldest event that is still available.
+    /// with the oldest event that is still available. Also if this node was so far behind that it caught up from a
+    /// snapshot. The next events are then the net changes of the topology.
     pub async fn next(&mut self) -> Option<Result<ClusterEvent, EventsLost>> {
         while self.backlog.is_empty() {
             let batch = match self.receiver.recv().await {
@@ -129,11 +131,12 @@ impl Events {
     }
 }
 
-/// Events were dropped because the subscriber was too slow. Read the topology to get the current state.
+/// Events were dropped because the subscriber was too slow, or its node was far behind. Read the topology to get the
+/// current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{count} events were lost: this watcher was too slow; read the topology again")]
+#[error("{count} or more events were lost: this watcher or its node was too slow; read the topology again")]
 pub struct EventsLost {
-    /// Number of dropped events.
+    /// Number of dropped events. All events that the node skipped with a snapshot count as one.
     pub count: u64,
 }
 
@@ -151,13 +154,30 @@ struct History {
     kept: VecDeque<ClusterEvent>,
     sender: Option<broadcast::Sender<EventBatch>>,
     published_count: u64,
+    /// Version of the latest snapshot with which the node has skipped events.
+    skipped_until: Option<TopologyVersion>,
+}
+
+impl History {
+    fn publish(&mut self, batch: &[ClusterEvent]) {
+        if let Some(sender) = &self.sender {
+            // Fails if there are no subscribers, which is fine: the history has the events.
+            drop(sender.send(EventBatch { earlier_count: self.published_count, events: batch.into() }));
+        }
+        self.published_count += batch.len() as u64;
+    }
 }
 
 impl EventLog {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         let (sender, _) = broadcast::channel(EVENTS_KEPT);
-        let history =
-            History { open: false, kept: VecDeque::new(), sender: Some(sender), published_count: 0 };
+        let history = History {
+            open: false,
+            kept: VecDeque::new(),
+            sender: Some(sender),
+            published_count: 0,
+            skipped_until: None,
+        };
         Self { clock, history: Mutex::new(history) }
     }
 
@@ -188,14 +208,24 @@ impl EventLog {
             let excess = (history.kept.len() + batch.len()).saturating_sub(EVENTS_KEPT);
             history.kept.drain(..excess);
             history.kept.extend(batch.iter().cloned());
-            if let Some(sender) = &history.sender {
-                // Fails if there are no subscribers, which is fine: the history has the events.
-                drop(
-                    sender.send(EventBatch { earlier_count: history.published_count, events: batch.into() }),
-                );
-            }
-            history.published_count += batch.len() as u64;
+            history.publish(batch);
         }
+    }
+
+    /// Reports a loss to all subscribers, because a snapshot takes the node from `older` straight to `newer`.
+    pub(crate) fn record_skip(&self, older: TopologyVersion, newer: TopologyVersion) {
+        let mut history = self.history.lock();
+        if history.open && older != newer {
+            history.skipped_until = Some(newer);
+            history.published_count += 1;
+            history.publish(&[]);
+        }
+    }
+
+    /// Returns true if the node may have skipped events after `last`. Other nodes number the events of a snapshot's
+    /// version differently.
+    pub(crate) fn has_skipped_after(&self, last: EventId) -> bool {
+        self.history.lock().skipped_until.is_some_and(|version| last.version <= version)
     }
 
     /// Returns the newest `count` events, oldest first.
@@ -225,5 +255,31 @@ fn log(event: &TopologyEvent) {
             tracing::info!(target: "clusterkit::events", %node, "{}", event.kind());
         }
         _ => tracing::debug!(target: "clusterkit::events", ?event),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::net::SystemClock;
+
+    #[test]
+    fn a_subscriber_learns_at_once_that_its_node_has_skipped_events() {
+        let log = EventLog::new(Arc::new(SystemClock));
+        log.open();
+        let mut events = Events {
+            backlog: VecDeque::new(),
+            receiver: log.history.lock().sender.as_ref().expect("open").subscribe(),
+            expected_count: 0,
+            topology: watch::channel(Arc::default()).1,
+            stop: CancellationToken::new(),
+        };
+        log.record_skip(TopologyVersion(3), TopologyVersion(3));
+        assert_eq!(events.next().now_or_never(), None);
+        log.record_skip(TopologyVersion(3), TopologyVersion(9));
+        assert_eq!(events.next().now_or_never(), Some(Some(Err(EventsLost { count: 1 }))));
+        assert_eq!(events.next().now_or_never(), None);
     }
 }

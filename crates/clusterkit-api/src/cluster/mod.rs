@@ -481,7 +481,7 @@ pub struct Event {
 pub struct EventsLost {
     /// Always `lost`.
     pub kind: String,
-    /// Number of dropped events. Null if they are too old to be counted.
+    /// Minimum number of dropped events. Null if they are too old to be counted.
     pub count: Option<u64>,
 }
 

@@ -356,7 +356,7 @@ async fn observe(shared: Arc<Shared>) {
             // Most handlers ignore events, so this is rarely a problem.
             Err(lost) => debug!(
                 target: "clusterkit::hooks", %lost,
-                "the handler of events is too slow and has missed some"
+                "the handler of events has missed some"
             ),
         }
     }

@@ -138,6 +138,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.worker.save_snapshot(snapshot.clone()).await?;
         *self.saved.lock() = Some(record.to_snapshot(snapshot));
         *installed = record.last_applied;
+        self.events.record_skip(self.applied.state.topology.version, record.state.topology.version);
         self.applied = record;
         self.publish();
         Ok(())
@@ -241,10 +242,13 @@ impl SnapshotError {
 mod tests {
     use std::error::Error as _;
 
-    use clusterkit_core::id::TopologyVersion;
+    use clusterkit_core::control::{Command, FirstTable, MemberIndex, Registration};
+    use clusterkit_core::id::{BootId, ClusterId, NodeId, TopologyVersion};
+    use clusterkit_core::topology::{Cluster, ClusterConfig};
     use clusterkit_sim_disk::SimDisk;
 
     use super::*;
+    use crate::events::EventId;
     use crate::net::SystemClock;
 
     fn open(disk: &SimDisk, snapshot: Option<&[u8]>) -> Result<StateMachine, SnapshotError> {
@@ -282,6 +286,24 @@ mod tests {
         assert!(matches!(inner, Some(SnapshotError::State(_))), "{error:?}");
         assert_eq!(machine.applied.state, ControlState::default());
         assert_eq!(stored(&disk), None, "nothing was written");
+    }
+
+    #[tokio::test]
+    async fn events_that_a_snapshot_skips_count_as_lost() {
+        let node = NodeId::new("a").unwrap();
+        let members = vec![Registration::new(node, StoreId(1), BootId(1), ["a:1", "a:2"].map(String::from))];
+        let config = ClusterConfig { partition_count: 1, replication_factor: 1, ..ClusterConfig::default() };
+        let cluster = Cluster { id: ClusterId(1), name: "test".to_owned(), config };
+        let table = FirstTable(vec![vec![MemberIndex(0)]]);
+        let mut record = SnapshotRecord::default();
+        record.state.apply(&Command::FormCluster { cluster, members, table }).unwrap();
+        let mut machine = open(&SimDisk::new(), None).unwrap();
+        machine.events.open();
+        let snapshot = versioned::encode(SNAPSHOT_VERSION, &record);
+        machine.install_snapshot(&SnapshotMeta::default(), snapshot.into()).await.unwrap();
+        let version = record.state.topology.version;
+        assert!(machine.events.has_skipped_after(EventId { version, number: 0 }));
+        assert!(!machine.events.has_skipped_after(EventId { version: version.next(), number: 0 }));
     }
 
     #[tokio::test]

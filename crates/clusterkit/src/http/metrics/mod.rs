@@ -101,7 +101,8 @@ async fn text(State(api): State<Api>) -> ([(HeaderName, &'static str); 1], Strin
     let events = metrics.events.lock();
     let rows = events.by_kind.iter().map(|(kind, count)| (*kind, *count));
     text.values(COUNTER, "clusterkit_events_total", "Events that this node observed.", "kind", rows);
-    let help = "Events that are missing in the metrics, because they arrived too fast.";
+    let help =
+        "Events that are missing in the metrics, because they arrived too fast or the node was far behind.";
     text.value(COUNTER, "clusterkit_events_lost_total", help, events.lost);
     let help = "Start of this node's counters, in seconds since 1970.";
     text.seconds("process_start_time_seconds", help, metrics.start);
