@@ -135,7 +135,7 @@ func (l *attemptLog) failure(kind ErrorKind, ended error) *Error {
 func (l *attemptLog) outcomeUnknown(call callKind, ended error) *Error {
 	advice := "read the data before you write again"
 	if call == sweepCall {
-		advice = "the deletion may still be under way, so use a new prefix or name for new data"
+		advice = "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data"
 	}
 	// The advice of the nodes is to retry, which could apply the write twice.
 	reasons := make([]string, len(l.reasons))

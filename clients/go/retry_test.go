@@ -89,7 +89,7 @@ func TestCancelledWriteMatchesItsKindAndTheContext(t *testing.T) {
 func TestUnknownOutcomeDoesNotAdviseARetry(t *testing.T) {
 	log := newAttemptLog()
 	log.add("a:1", errors.New("no leader; try again"))
-	for call, advice := range map[callKind]string{writeCall: "read the data", sweepCall: "the deletion may still"} {
+	for call, advice := range map[callKind]string{writeCall: "read the data", sweepCall: "the deletion may be"} {
 		message := log.outcomeUnknown(call, nil).Error()
 		expect(t, message, strings.Contains(message, "(a:1: no leader); "+advice), true)
 	}

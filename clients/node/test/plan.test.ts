@@ -107,5 +107,5 @@ test("an unknown outcome does not advise a retry", () => {
   const log = new AttemptLog();
   log.note("a:1", "no leader; try again");
   assert.match(log.outcomeUnknown({ isSweep: false }).message, /a:1: no leader; read the data/);
-  assert.match(log.outcomeUnknown({ isSweep: true }).message, /a:1: no leader; the deletion may still/);
+  assert.match(log.outcomeUnknown({ isSweep: true }).message, /a:1: no leader; the deletion may be/);
 });

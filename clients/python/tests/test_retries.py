@@ -20,7 +20,7 @@ class FailedAttemptsTest(unittest.TestCase):
         attempts = FailedAttempts()
         attempts.add("a:1", "no leader; try again")
         self.assertIn("a:1: no leader; read the data", str(attempts.outcome_unknown(is_sweep=False)))
-        self.assertIn("a:1: no leader; the deletion may still", str(attempts.outcome_unknown(is_sweep=True)))
+        self.assertIn("a:1: no leader; the deletion may be", str(attempts.outcome_unknown(is_sweep=True)))
 
 
 class BudgetTest(unittest.TestCase):

@@ -264,7 +264,7 @@ impl Failure {
     /// Warns that a deletion by prefix, or of all jobs, can still remove new data if its outcome is unknown.
     pub(crate) fn of_deletion(self) -> Self {
         self.advise_if_unknown(
-            "the deletion may have taken effect or still be under way, so use a new prefix or name for new data",
+            "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data",
         )
     }
 
@@ -339,8 +339,8 @@ pub(crate) fn is_unreachable(error: &Error) -> bool {
     matches!(error, Error::OutcomeUnknown { .. } | Error::Protocol { .. } | Error::Unavailable { .. })
 }
 
-/// Describes why an export or import ended. Omits advice that the command to continue replaces.
-fn interruption(failure: &Failure) -> String {
+/// Describes why an export or import was interrupted. Omits advice that doesn't apply if the work is continued.
+pub(crate) fn interruption(failure: &Failure) -> String {
     match failure {
         Failure::ImportLine { line, what, source, .. } => invalid_line(*line, what, source),
         _ if failure.is_outcome_unknown() => without_advice(&failure.to_string()).to_owned(),

@@ -330,7 +330,9 @@ impl FailedAttempts {
 
     fn unknown_outcome_advice(&self) -> &'static str {
         match self.is_sweep {
-            true => "the deletion may still be under way, so use a new prefix or name for new data",
+            true => {
+                "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data"
+            }
             false => "read the data before you write again",
         }
     }
@@ -483,6 +485,9 @@ mod tests {
             assert_eq!(Error::OutcomeUnknown { reasons }.to_string(), expect);
         };
         check(false, "read the data before you write again");
-        check(true, "the deletion may still be under way, so use a new prefix or name for new data");
+        check(
+            true,
+            "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data",
+        );
     }
 }

@@ -51,7 +51,7 @@ pub enum WriteError {
     /// Too few in-sync replicas can be reached to commit a write. Retry once they are back. If their nodes are
     /// alive and only slow, the write has waited for them until its deadline.
     #[error(
-        "too few in-sync replicas to commit the write; unavailable nodes: {}; retry when they are back",
+        "too few in-sync replicas to commit the write (unavailable nodes: {}); retry when they are back",
         names(missing)
     )]
     NotEnoughReplicas {

@@ -24,7 +24,7 @@ export class AttemptLog {
     // The advice of the nodes is to retry, which could apply the write twice.
     const reasons = listed(this.#reasons.map((reason) => reason.split("; ")[0]!));
     const remedy = isSweep
-      ? "the deletion may still be under way, so use a new prefix or name for new data"
+      ? "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data"
       : "read the data before you write again";
     const message = `the write may or may not have taken effect: ${reasons}; ${remedy}`;
     return new OutcomeUnknownError(message, { requestId: this.requestId, cause });

@@ -99,7 +99,10 @@ class FailedAttempts:
         reasons = _listed(reason.partition("; ")[0] for reason in self._reasons)
         remedy = "read the data before you write again"
         if is_sweep:
-            remedy = "the deletion may still be under way, so use a new prefix or name for new data"
+            remedy = (
+                "the deletion may be incomplete or still under way, so repeat it, "
+                "and use a new prefix or name for new data"
+            )
         message = f"the write may or may not have taken effect: {reasons}; {remedy}"
         return OutcomeUnknownError(message, request_id=self.request_id)
 

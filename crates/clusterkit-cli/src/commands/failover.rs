@@ -10,11 +10,10 @@ use axum::http::header::IF_NONE_MATCH;
 use bytes::Bytes;
 use clusterkit_api::cluster::Topology;
 use clusterkit_client::{Admin, EventStream};
-use clusterkit_core::text::without_advice;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::EMPTY;
-use crate::failure::{Failure, Result, is_unreachable};
+use crate::failure::{Failure, Result, interruption, is_unreachable};
 use crate::terminal::note;
 
 /// Maximum time to find another node after a stream has ended or a request has failed.
@@ -106,12 +105,8 @@ impl KnownNodes {
             Err(failure) if failure.is_temporary() && self.known.is_some() => failure,
             result => return result,
         };
-        let error = failure.to_string();
-        let text = format!(
-            "trying again for up to {} s after this error: {}",
-            PATIENCE.as_secs(),
-            without_advice(&error)
-        );
+        let (seconds, error) = (PATIENCE.as_secs(), interruption(&failure));
+        let text = format!("trying again for up to {seconds} s after this error: {error}");
         let mut repeating = pin!(self.repeat(send, Some(failure), PATIENCE));
         if let Ok(result) = timeout(NOTE_DELAY, &mut repeating).await {
             return result;

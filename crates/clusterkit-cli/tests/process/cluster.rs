@@ -86,7 +86,7 @@ fn the_last_of_three_nodes_reports_why_there_is_no_leader() {
         assert_eq!(reply.status(), 503, "{}", reply.body);
         reply.body
     };
-    let reason = "a controller, which needs most of the nodes node-1, node-2, node-3; try another node";
+    let reason = "a controller, which needs most of the nodes node-1, node-2, node-3; ";
     assert!((0..30).any(|number| put(number).contains(reason)));
 }
 

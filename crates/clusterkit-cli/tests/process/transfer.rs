@@ -422,7 +422,7 @@ fn a_long_request_waits_as_long_as_its_node_responds() {
     let (hung, _hung_stream, _listener) = start("hung");
     for mut command in [refused, hung] {
         assert_eq!(command.wait().code(), Some(3));
-        assert!(command.stderr().contains("may have taken effect"), "{}", command.stderr());
+        assert!(command.stderr().contains("may be incomplete"), "{}", command.stderr());
     }
     respond(&busy_stream, 200, r#"{"deleted": 7}"#).expect("the command still waits");
     assert_eq!(busy.wait().code(), Some(0), "{}", busy.stderr());
@@ -454,7 +454,7 @@ fn run_at_scripted_node(command: &str, responses: Vec<(u16, Value)>) -> Finished
 #[test]
 fn a_deletion_with_a_lost_response_warns_that_it_may_continue() {
     for command in ["kv del --prefix k", "queue purge q --yes", "queue delete q --yes"] {
-        run_at_scripted_node(command, vec![(0, Value::Null)]).assert_refused(3, "or still be under way");
+        run_at_scripted_node(command, vec![(0, Value::Null)]).assert_refused(3, "or still under way");
     }
 }
 

@@ -168,10 +168,8 @@ impl CallError {
             // No leader is known: a client that wants to be redirected can only try again.
             self.code = code::UNAVAILABLE;
         }
-        if self.code == code::UNAVAILABLE
-            && let Some(reason) = without_controller(ck)
-        {
-            details.detail = format!("{}; {reason}", details.detail);
+        if self.code == code::UNAVAILABLE && ck.health().reasons.contains(&HealthReason::NoController) {
+            details.detail = without_controller(&details.detail, &ck.protocol().control_plane().voters);
         }
         self
     }
@@ -183,18 +181,15 @@ impl fmt::Display for CallError {
     }
 }
 
-/// Describes the missing controller, if this node has no contact with one. The other nodes may still have one.
-fn without_controller(ck: &ClusterKit) -> Option<String> {
-    if !ck.health().reasons.contains(&HealthReason::NoController) {
-        return None;
-    }
-    let control_plane = ck.protocol().control_plane();
-    let voters: Vec<_> = control_plane.voters.iter().map(NodeId::as_str).collect();
-    Some(format!(
-        "this node has no contact with a controller, which needs most of the nodes {}; try another node, check the \
-         network, or start the nodes that are down",
+/// Adds to `detail` that this node has no contact with a controller. The other nodes may still have one.
+fn without_controller<'a>(detail: &str, voters: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let (failure, advice) = detail.split_at(without_advice(detail).len());
+    let voters: Vec<_> = voters.into_iter().map(NodeId::as_str).collect();
+    format!(
+        "{failure}, and this node has no contact with a controller, which needs most of the nodes {}{advice}; use \
+         another node, check the network, or start the nodes that are down",
         voters.join(", ")
-    ))
+    )
 }
 
 /// The body or the query of a request is invalid.
@@ -415,6 +410,16 @@ mod tests {
             "the outcome of the write is unknown: it may have taken effect; repeat it",
         );
         check(WriteError::Overloaded, "too many requests in progress; try again later; repeat it");
+    }
+
+    /// Clients omit the advice if the outcome of a call is unknown.
+    #[test]
+    fn the_names_of_missing_nodes_precede_the_advice() {
+        let node = NodeId::new("node-1").expect("a node id");
+        let no_controller = without_controller(&WriteError::Unavailable.to_string(), [&node]);
+        for message in [no_controller, WriteError::NotEnoughReplicas { missing: vec![node] }.to_string()] {
+            assert!(without_advice(&message).contains("node-1"), "{message}");
+        }
     }
 
     /// The lanes that have accepted their jobs would get them twice.
