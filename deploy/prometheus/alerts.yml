@@ -95,4 +95,4 @@ groups:
         for: 15m
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.queue }} has dead jobs. Run clusterkit queue dlq list."
+          summary: "{{ $labels.queue }} has dead jobs. Run clusterkit queue dlq list QUEUE; for NAMESPACE/QUEUE, add --ns NAMESPACE."

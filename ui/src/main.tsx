@@ -15,6 +15,10 @@ import { Partitions } from "./pages/partitions";
 import { Queues } from "./pages/queues";
 import { Settings } from "./pages/settings";
 import { currentRoute, link, type PageProps } from "./route";
+import { command } from "./text";
+
+/** User for the suggested token. `user set` replaces the roles of an existing user, so this is not the name of a person. */
+const READER = "page-reader";
 
 const PAGES: [string, ComponentType<PageProps>][] = [
   ["Overview", Overview],
@@ -121,8 +125,8 @@ function SignIn() {
           <input type="password" autocomplete="current-password" required onInput={(event) => setText(event.currentTarget.value)} />
         </label>
       </Form>
-      <p>The token stays in this tab until you close it or sign out. To create a token that can only read:</p>
-      <Command line="clusterkit user set ann --role reader && clusterkit token create --user ann" />
+      <p>The token stays in this tab until you close it or sign out. An administrator can create a token that can only read:</p>
+      <Command line={`${command("user set", [READER], { role: "reader" })} && ${command("token create", [], { user: READER })}`} />
     </Card>
   );
 }

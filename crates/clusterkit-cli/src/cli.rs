@@ -87,7 +87,7 @@ Examples:
     /// Show the health of the cluster, its nodes and its partitions
     #[command(after_help = values::<WaitFor>("--wait") + "
 
-Exit code: 0 healthy, 1 degraded, 2 unavailable, 3 the node could not be reached. With --wait, 0 as soon as the state is reached.
+Exit code: 0 healthy, 1 degraded or the request was refused, 2 unavailable, 3 the node could not be reached. With --wait, 0 as soon as the state is reached.
 
 Examples:
   clusterkit status

@@ -51,7 +51,7 @@ pub enum StartError {
     /// stays idle until its drain is cancelled with
     /// [`Admin::cancel_drain`](crate::Admin::cancel_drain).
     #[error(
-        "this node was drained and has left the cluster; to bring it back, cancel the drain (clusterkit node rejoin) and start it again"
+        "this node was drained and has left the cluster; to bring it back, cancel the drain (clusterkit node rejoin THIS_NODE) and start it again"
     )]
     Left,
     /// The node cannot listen on its node address. The data directory has been created. Start the node again
@@ -124,7 +124,7 @@ pub enum StartError {
     /// a new cluster. The node stops, so that clients don't write to two clusters. Its data remains on disk.
     /// The node refuses to start again as long as the older cluster lists it as a member.
     #[error(
-        "this node belongs to the older cluster {theirs}, according to {node} at {addr}, but lost its data and formed the new cluster {ours}; to rejoin the older cluster, start it with an empty --data-dir; to keep {ours} instead, first remove this node from {theirs} (clusterkit node remove --force --yes)"
+        "this node belongs to the older cluster {theirs}, according to {node} at {addr}, but lost its data and formed the new cluster {ours}; to rejoin the older cluster, start it with an empty --data-dir; to keep {ours} instead, first remove this node from {theirs} (clusterkit node remove THIS_NODE --force --yes --url MEMBER_OF_OLDER_CLUSTER)"
     )]
     Superseded {
         /// The cluster in the data directory.
@@ -542,8 +542,8 @@ pub enum ChangeError {
     /// There is no reachable controller at the moment. Nothing changed; try again.
     #[error("no controller is reachable; nothing changed, try again")]
     NoController,
-    /// The response was lost, so the change may or may not have been made. Check the topology, then try
-    /// again: repeating the change does no harm.
+    /// The response was lost, so the change may or may not have been made. Check before you repeat it: a
+    /// repeated change of the topology does no harm, but a repeated rotation of the CA rotates again.
     #[error("the outcome of the change is unknown; check whether it has taken effect before you repeat it")]
     OutcomeUnknown,
     /// The change was accepted, but did not complete in time. It continues in the background.

@@ -127,7 +127,17 @@ impl Endpoint {
         self.context.clone().or_else(|| text_of_variable(environment::CONTEXT))
     }
 
-    fn context_in_use(&self) -> Result<Option<String>> {
+    /// Returns the options with which a displayed command uses `context`, and the same CA and token.
+    pub(super) fn credential_options<'a>(
+        &'a self,
+        context: Option<&'a str>,
+    ) -> impl Iterator<Item = &'a str> {
+        let token_file = self.token_file.as_deref().and_then(Path::to_str);
+        let named = [("--context", context), ("--ca", self.ca.as_deref()), ("--token-file", token_file)];
+        named.into_iter().filter_map(|(name, value)| Some([name, value?])).flatten()
+    }
+
+    pub(super) fn context_in_use(&self) -> Result<Option<String>> {
         match self.named_context() {
             None if self.url.is_none() && text_of_variable(environment::URL).is_none() => {
                 Ok(Contexts::load()?.current)

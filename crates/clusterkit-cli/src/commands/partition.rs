@@ -4,18 +4,25 @@ use clusterkit_api::cluster::{
     Attempt, Changed, Epoch, Movement, Partition, PartitionDetail, PartitionMove, Route, RouteNode, Stage,
 };
 use clusterkit_api::text::counted;
+use clusterkit_client::Admin;
 
 use super::table::{self, or_dash, row};
 use super::{admin, print, status};
 use crate::cli::{self, KeyText, Remote, RemoteCommand};
 use crate::failure::Result;
+use crate::terminal::typed;
 
 pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Partition, Remote>) -> Result {
     let (admin, output) = (admin(&to.endpoint)?, to.output());
     match command {
         cli::Partition::List => print(output, &admin.topology().await?.partitions, |found| rows(found)),
         cli::Partition::Explain { partition } => {
-            print(output, &admin.partition(partition).await?, explanation)
+            // `--url` turns the current context off, so the displayed command names it.
+            let context = to.endpoint.context_in_use()?;
+            let credentials: Vec<_> = to.endpoint.credential_options(context.as_deref()).collect();
+            print(output, &admin.partition(partition).await?, |detail| {
+                explanation(detail, &admin, &credentials)
+            })
         }
         cli::Partition::Move { partition, to, keep } => {
             let target = PartitionMove { to: to.clone(), keep: keep.clone() };
@@ -47,7 +54,8 @@ fn holders(partition: &Partition) -> String {
     or_dash(Some(nodes.join(" ")))
 }
 
-fn explanation(detail: &PartitionDetail) -> String {
+/// Describes a partition. Commands for other nodes have the scheme of `admin`, and the options `credentials`.
+fn explanation(detail: &PartitionDetail, admin: &Admin, credentials: &[&str]) -> String {
     let PartitionDetail { record: partition, history, stages, reasons, blocked_by, .. } = detail;
     let mut rows = vec![
         ("partition", partition.name.clone()),
@@ -63,7 +71,7 @@ fn explanation(detail: &PartitionDetail) -> String {
     let mut text = format!("{}\n{reasons}\n", table::properties(rows));
     if !stages.is_empty() {
         text += &format!("\n{}", hooks(stages));
-        text.extend(stages.iter().filter_map(|stage| details_hint(partition, stage)));
+        text.extend(stages.iter().filter_map(|stage| details_hint(partition, stage, admin, credentials)));
     }
     if !history.is_empty() {
         text += &format!("\n{}", epochs(history));
@@ -109,10 +117,12 @@ fn copied(attempt: &Attempt) -> Option<String> {
 }
 
 /// Returns the command that shows details of a hook, if another node than the one that responded runs it.
-fn details_hint(partition: &Partition, stage: &Stage) -> Option<String> {
+fn details_hint(partition: &Partition, stage: &Stage, admin: &Admin, credentials: &[&str]) -> Option<String> {
     let addr = stage.public_addr.as_ref().filter(|_| stage.attempt.is_none())?;
     let (Stage { node, stage, .. }, id) = (stage, partition.id);
-    Some(format!("details of {stage} on {node}: clusterkit partition explain {id} --url http://{addr}\n"))
+    let url = admin.at(addr).url();
+    let options = typed(["--url", &url].into_iter().chain(credentials.iter().copied()));
+    Some(format!("details of {stage} on {node}: clusterkit partition explain {id} {options}\n"))
 }
 
 fn epochs(history: &[Epoch]) -> String {
@@ -152,6 +162,10 @@ mod tests {
 
     use super::*;
 
+    fn explained(detail: &PartitionDetail) -> String {
+        explanation(detail, &Admin::new("https://127.0.0.1:1").expect("a URL"), &["--context", "prod"])
+    }
+
     fn partition(leader: Option<&str>, health: &str) -> Partition {
         let names = || ["node-1", "node-2"].map(str::to_owned);
         Partition {
@@ -184,7 +198,7 @@ PARTITION  LEADER  EPOCH  REPLICAS       IN SYNC  HEALTH
         let text = |health: &str, reasons: &[&str]| {
             let reasons = reasons.iter().copied().map(str::to_owned).collect();
             let record = partition(Some("node-1"), health);
-            explanation(&PartitionDetail { record, reasons, ..PartitionDetail::default() })
+            explained(&PartitionDetail { record, reasons, ..PartitionDetail::default() })
         };
         let degraded = text("under_replicated", &["2 of 3 replicas are in sync and alive"]);
         assert!(degraded.starts_with("partition  partition-5\nhealth     under-replicated\n"), "{degraded}");
@@ -243,13 +257,13 @@ it moves
 HOOK      NODE    DEADLINE  STATE    SINCE                     CALLS  COPIED          LAST REASON
 catch_up  node-2  late      running  2025-01-02T03:04:05.678Z  2      10 of 40 bytes  disk full
 catch_up  node-3  in time   -        -                         -      -               -
-details of catch_up on node-3: clusterkit partition explain 5 --url http://127.0.0.1:2
+details of catch_up on node-3: clusterkit partition explain 5 --url https://127.0.0.1:2 --context prod
 
 EPOCH  LEADER  ORIGIN    LEARNED
 3      node-1  handover  2025-01-02T03:04:05.678Z
 2      node-1  handover  -
 ";
-        assert_eq!(explanation(&detail), expect);
+        assert_eq!(explained(&detail), expect);
     }
 
     #[test]

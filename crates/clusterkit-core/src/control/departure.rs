@@ -105,7 +105,7 @@ impl fmt::Display for DrainBlocker {
             }
             Self::Copies { partitions, missing } => write!(
                 f,
-                "no other node can take its replicas of {} while {} down; start the nodes that are down, add a node, or remove lost nodes with `clusterkit node remove`",
+                "no other node can take its replicas of {} while {} down; start the nodes that are down, add a node, or remove nodes that are lost for good with `clusterkit node remove NODE --force --yes`",
                 counted(partitions, "partition"),
                 are(missing)
             ),

@@ -120,7 +120,7 @@ pub enum SearchProblem {
     /// usually because no majority backs a controller. Start its other members with their previous data
     /// directories. To give up the data of that cluster, stop its members before you start this node.
     #[error(
-        "cluster {cluster} exists, with member {node} at {addr}, but has not admitted this node; check that this address is right; if the cluster has no majority, start its other members with their previous data directories, or if these are lost, run `clusterkit recover` on one survivor; to form a new, empty cluster, stop its members and restart this node"
+        "cluster {cluster} exists, with member {node} at {addr}, but has not admitted this node; check that this address is right; if the cluster has no majority, start its other members with their previous data directories, or if these are lost, stop the survivors and run `clusterkit recover --data-dir DIR` on one of them; to form a new, empty cluster, stop its members and restart this node"
     )]
     ClusterUnavailable {
         /// Id of the cluster.

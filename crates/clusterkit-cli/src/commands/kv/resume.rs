@@ -1,6 +1,6 @@
 //! Commands that continue interrupted exports, imports and watches.
 
-use crate::cli::{Endpoint, KvRemote};
+use crate::cli::KvRemote;
 use crate::failure::Failure;
 use crate::terminal::typed;
 
@@ -19,16 +19,11 @@ pub(super) fn resumable(failure: Failure, resume: impl FnOnce(&Failure) -> Optio
 /// Returns a `clusterkit kv` command as it is typed in a shell, with `options` and the argument `what`, for
 /// the same node and namespace.
 pub(super) fn command(verb: &str, what: &str, options: &[&str], to: &KvRemote) -> String {
-    let Endpoint { url, context: _, ca, token_file } = &to.remote.endpoint;
-    let context = to.remote.endpoint.named_context();
-    let named = [
-        ("--ns", to.ns.as_deref()),
-        ("--url", url.as_deref()),
-        ("--context", context.as_deref()),
-        ("--ca", ca.as_deref()),
-        ("--token-file", token_file.as_deref().and_then(std::path::Path::to_str)),
-    ];
+    let endpoint = &to.remote.endpoint;
+    let context = endpoint.named_context();
+    let named = [("--ns", to.ns.as_deref()), ("--url", endpoint.url.as_deref())];
     let named = named.into_iter().filter_map(|(name, value)| Some([name, value?])).flatten();
+    let named = named.chain(endpoint.credential_options(context.as_deref()));
     let is_like_option = what.starts_with('-') && what != "-";
     let what = is_like_option.then_some("--").into_iter().chain((!what.is_empty()).then_some(what));
     let words =
