@@ -25,6 +25,7 @@ const BATCH_EVENTS_MAX: usize = 64;
 struct EventBatch {
     /// Number of events that the node has published before.
     earlier_count: u64,
+    version: TopologyVersion,
     events: Arc<[ClusterEvent]>,
 }
 
@@ -78,6 +79,8 @@ pub struct Events {
     receiver: broadcast::Receiver<EventBatch>,
     /// The `earlier_count` of the next batch, unless batches are lost.
     expected_count: u64,
+    /// A loss to report before the backlog, and the version that the topology has to reach first.
+    loss: Option<(EventsLost, TopologyVersion)>,
     topology: watch::Receiver<Arc<Topology>>,
     stop: CancellationToken,
 }
@@ -85,7 +88,17 @@ pub struct Events {
 impl Events {
     /// Subscribes to new events. With `last`, the subscription begins with the recorded events after `last`.
     pub(crate) fn subscribe(shared: &Shared, last: Option<EventId>) -> Self {
-        let history = shared.events.history.lock();
+        Self::new(&shared.events, last, shared.topology.subscribe(), shared.stop.clone())
+    }
+
+    /// Like [`subscribe`](Self::subscribe), with the parts of the node that a subscription needs.
+    pub(crate) fn new(
+        log: &EventLog,
+        last: Option<EventId>,
+        topology: watch::Receiver<Arc<Topology>>,
+        stop: CancellationToken,
+    ) -> Self {
+        let history = log.history.lock();
         let backlog =
             history.kept.iter().filter(|event| last.is_some_and(|last| event.id > last)).cloned().collect();
         let closed = || broadcast::channel(1).1;
@@ -94,8 +107,11 @@ impl Events {
             backlog,
             receiver,
             expected_count: history.published_count,
-            topology: shared.topology.subscribe(),
-            stop: shared.stop.clone(),
+            loss: last
+                .and_then(|last| history.skipped_after(last))
+                .map(|version| (EventsLost { count: 1 }, version)),
+            topology,
+            stop,
         }
     }
 
@@ -107,7 +123,7 @@ impl Events {
     /// with the oldest event that is still available. Also if this node was so far behind that it caught up from a
     /// snapshot. The next events are then the net changes of the topology.
     pub async fn next(&mut self) -> Option<Result<ClusterEvent, EventsLost>> {
-        while self.backlog.is_empty() {
+        while self.backlog.is_empty() && self.loss.is_none() {
             let batch = match self.receiver.recv().await {
                 Ok(batch) => batch,
                 Err(broadcast::error::RecvError::Lagged(_)) => continue,
@@ -116,18 +132,22 @@ impl Events {
             let count = batch.earlier_count - self.expected_count;
             self.expected_count = batch.earlier_count + batch.events.len() as u64;
             self.backlog.extend(batch.events.iter().cloned());
-            if count > 0 {
-                return Some(Err(EventsLost { count }));
-            }
+            self.loss = (count > 0).then_some((EventsLost { count }, batch.version));
         }
-        // The event stays in the backlog meanwhile, so that a dropped future doesn't lose it.
-        let version = self.backlog.front()?.id.version;
+        // The loss or event stays in `self` meanwhile, so that a dropped future doesn't lose it.
+        let version = match self.loss {
+            Some((_, version)) => version,
+            None => self.backlog.front()?.id.version,
+        };
         drop(
             self.stop
                 .run_until_cancelled(self.topology.wait_for(|topology| topology.version >= version))
                 .await,
         );
-        self.backlog.pop_front().map(Ok)
+        match self.loss.take() {
+            Some((lost, _)) => Some(Err(lost)),
+            None => self.backlog.pop_front().map(Ok),
+        }
     }
 }
 
@@ -159,10 +179,20 @@ struct History {
 }
 
 impl History {
-    fn publish(&mut self, batch: &[ClusterEvent]) {
+    /// Returns the version of a snapshot that may have skipped events after `last`. That includes the version of `last`,
+    /// because other nodes number its events differently.
+    fn skipped_after(&self, last: EventId) -> Option<TopologyVersion> {
+        self.skipped_until.filter(|version| last.version <= *version)
+    }
+
+    fn publish(&mut self, version: TopologyVersion, batch: &[ClusterEvent]) {
         if let Some(sender) = &self.sender {
             // Fails if there are no subscribers, which is fine: the history has the events.
-            drop(sender.send(EventBatch { earlier_count: self.published_count, events: batch.into() }));
+            drop(sender.send(EventBatch {
+                earlier_count: self.published_count,
+                version,
+                events: batch.into(),
+            }));
         }
         self.published_count += batch.len() as u64;
     }
@@ -208,7 +238,7 @@ impl EventLog {
             let excess = (history.kept.len() + batch.len()).saturating_sub(EVENTS_KEPT);
             history.kept.drain(..excess);
             history.kept.extend(batch.iter().cloned());
-            history.publish(batch);
+            history.publish(newer.version, batch);
         }
     }
 
@@ -218,14 +248,8 @@ impl EventLog {
         if history.open && older != newer {
             history.skipped_until = Some(newer);
             history.published_count += 1;
-            history.publish(&[]);
+            history.publish(newer, &[]);
         }
-    }
-
-    /// Returns true if the node may have skipped events after `last`. Other nodes number the events of a snapshot's
-    /// version differently.
-    pub(crate) fn has_skipped_after(&self, last: EventId) -> bool {
-        self.history.lock().skipped_until.is_some_and(|version| last.version <= version)
     }
 
     /// Returns the newest `count` events, oldest first.
@@ -255,31 +279,5 @@ fn log(event: &TopologyEvent) {
             tracing::info!(target: "clusterkit::events", %node, "{}", event.kind());
         }
         _ => tracing::debug!(target: "clusterkit::events", ?event),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-
-    use super::*;
-    use crate::net::SystemClock;
-
-    #[test]
-    fn a_subscriber_learns_at_once_that_its_node_has_skipped_events() {
-        let log = EventLog::new(Arc::new(SystemClock));
-        log.open();
-        let mut events = Events {
-            backlog: VecDeque::new(),
-            receiver: log.history.lock().sender.as_ref().expect("open").subscribe(),
-            expected_count: 0,
-            topology: watch::channel(Arc::default()).1,
-            stop: CancellationToken::new(),
-        };
-        log.record_skip(TopologyVersion(3), TopologyVersion(3));
-        assert_eq!(events.next().now_or_never(), None);
-        log.record_skip(TopologyVersion(3), TopologyVersion(9));
-        assert_eq!(events.next().now_or_never(), Some(Some(Err(EventsLost { count: 1 }))));
-        assert_eq!(events.next().now_or_never(), None);
     }
 }

@@ -148,7 +148,8 @@ pub trait PartitionHandler: Send + Sync + 'static {
     }
 
     /// Handles an event of the cluster, for information. Called on every node for all events, one at a time
-    /// and in order. A handler that is more than [`EVENTS_KEPT`](crate::EVENTS_KEPT) events behind can miss some.
+    /// and in order. A handler that is more than [`EVENTS_KEPT`](crate::EVENTS_KEPT) events behind can miss some. If
+    /// the node catches up from a snapshot, the handler gets only the net changes.
     fn handle_event(&self, ck: ClusterKit, event: TopologyEvent) -> impl Future<Output = ()> + Send {
         async move {
             let _ = (ck, event);

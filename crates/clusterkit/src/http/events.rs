@@ -109,13 +109,12 @@ fn feed(
     stream::iter([Some(open), gap].into_iter().flatten()).chain(events).map(Ok)
 }
 
-/// Returns true if events after `last` may be missing, because the node has skipped them with a snapshot, or remembers
-/// no event that is as old. A starting node skips the events that precede its registration.
+/// Returns true if events after `last` may have been forgotten, because the node remembers no event that is
+/// as old. A starting node skips the events that precede its registration.
 fn has_gap(ck: &ClusterKit, last: EventId) -> bool {
     let oldest = ck.protocol().events_recent(EVENTS_KEPT).first().map(|event| event.id);
-    let is_forgotten = oldest.is_none_or(|oldest| oldest > last)
-        && (!ck.protocol().is_ready() || ck.topology().version > last.version);
-    is_forgotten || ck.shared().events.has_skipped_after(last)
+    oldest.is_none_or(|oldest| oldest > last)
+        && (!ck.protocol().is_ready() || ck.topology().version > last.version)
 }
 
 fn sse_event(event: &ClusterEvent) -> SseEvent {

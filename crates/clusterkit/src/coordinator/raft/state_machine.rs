@@ -246,9 +246,11 @@ mod tests {
     use clusterkit_core::id::{BootId, ClusterId, NodeId, TopologyVersion};
     use clusterkit_core::topology::{Cluster, ClusterConfig};
     use clusterkit_sim_disk::SimDisk;
+    use futures_util::FutureExt;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::events::EventId;
+    use crate::events::{EventId, Events};
     use crate::net::SystemClock;
 
     fn open(disk: &SimDisk, snapshot: Option<&[u8]>) -> Result<StateMachine, SnapshotError> {
@@ -298,12 +300,23 @@ mod tests {
         let mut record = SnapshotRecord::default();
         record.state.apply(&Command::FormCluster { cluster, members, table }).unwrap();
         let mut machine = open(&SimDisk::new(), None).unwrap();
-        machine.events.open();
+        let (log, topology) = (Arc::clone(&machine.events), watch::Sender::new(Arc::default()));
+        let subscribe = |last| Events::new(&log, last, topology.subscribe(), CancellationToken::new());
+        let poll = |events: &mut Events| events.next().now_or_never().flatten().map(|next| next.is_ok());
+        log.open();
+        let mut events = subscribe(None);
         let snapshot = versioned::encode(SNAPSHOT_VERSION, &record);
         machine.install_snapshot(&SnapshotMeta::default(), snapshot.into()).await.unwrap();
+        assert_eq!(poll(&mut events), None, "the topology doesn't show the snapshot yet");
         let version = record.state.topology.version;
-        assert!(machine.events.has_skipped_after(EventId { version, number: 0 }));
-        assert!(!machine.events.has_skipped_after(EventId { version: version.next(), number: 0 }));
+        topology.send_replace(Arc::new(record.state.topology));
+        assert_eq!(
+            [poll(&mut events), poll(&mut events)],
+            [Some(false), Some(true)],
+            "the loss, then a net change"
+        );
+        assert_eq!(poll(&mut subscribe(Some(EventId { version, number: 0 }))), Some(false));
+        assert_eq!(poll(&mut subscribe(Some(EventId { version: version.next(), number: 0 }))), None);
     }
 
     #[tokio::test]
