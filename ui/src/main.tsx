@@ -15,10 +15,6 @@ import { Partitions } from "./pages/partitions";
 import { Queues } from "./pages/queues";
 import { Settings } from "./pages/settings";
 import { currentRoute, link, type PageProps } from "./route";
-import { command } from "./text";
-
-/** User for the suggested token. `user set` replaces the roles of an existing user, so this is not the name of a person. */
-const READER = "page-reader";
 
 const PAGES: [string, ComponentType<PageProps>][] = [
   ["Overview", Overview],
@@ -125,8 +121,9 @@ function SignIn() {
           <input type="password" autocomplete="current-password" required onInput={(event) => setText(event.currentTarget.value)} />
         </label>
       </Form>
-      <p>The token stays in this tab until you close it or sign out. An administrator can create a token that can only read:</p>
-      <Command line={`${command("user set", [READER], { role: "reader" })} && ${command("token create", [], { user: READER })}`} />
+      <p>The token stays in this tab until you close it or sign out. An administrator of this cluster can create a token that can only read:</p>
+      {/* Not the name of a person, because `user set` replaces the roles of an existing user. */}
+      <Command line="clusterkit user set page-reader --role reader && clusterkit token create --user page-reader" />
     </Card>
   );
 }

@@ -248,7 +248,7 @@ pub struct Topology {
     pub cluster: Option<Cluster>,
     /// Version of the topology. Grows with every change.
     pub version: u64,
-    /// Version of the routes, also used as `ETag`. Grows only when leaders, replicas or addresses change.
+    /// Version of the routes, also used as `ETag`. Grows only when leaders, replicas, addresses or the configuration change.
     pub route_version: u64,
     /// Number of replicas of each partition, leader included. Null before the cluster has formed.
     pub replication_factor: Option<u32>,

@@ -42,7 +42,7 @@ use crate::placement::Strategy;
 pub struct Topology {
     /// Version of the topology. Grows with every change.
     pub version: TopologyVersion,
-    /// Version of the routing data. Grows only when a leader, a replica or an address changes.
+    /// Version of the routing data. Grows only when a leader, a replica, an address or the configuration changes.
     pub route_version: RouteVersion,
     /// Identity and configuration of the cluster. `None` before the cluster has formed.
     pub cluster: Option<Arc<Cluster>>,

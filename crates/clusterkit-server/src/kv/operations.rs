@@ -191,7 +191,7 @@ async fn delete_prefix(DeletePrefix { prefix, all }: DeletePrefix, call: Call<'_
         // Only the first command can be refused, so no key was deleted.
         ServiceError::Kv(_) => error.into(),
         ServiceError::Write(WriteError::OutcomeUnknown) => CallError::from(error)
-            .partial("the deletion may still be under way, so use a new prefix for new keys"),
+            .partial("the deletion may be incomplete or still under way, so repeat it, and use a new prefix for new keys"),
         _ => CallError::from(error)
             .partial("some keys may already be deleted; send the same request again to delete the rest"),
     })

@@ -174,7 +174,7 @@ async fn change(ChangeQueue { queue, action }: ChangeQueue, call: Call<'_>) -> R
 fn change_error(action: QueueAction, error: CallError) -> CallError {
     match (action, error.code()) {
         (QueueAction::Delete | QueueAction::Purge, code::OUTCOME_UNKNOWN) => {
-            error.partial("the deletion may still be under way, so use a new queue name for new jobs")
+            error.partial("the deletion may be incomplete or still under way, so repeat it, and use a new queue name for new jobs")
         }
         _ => error,
     }
