@@ -174,8 +174,8 @@ counter!(
     TopologyVersion
 );
 counter!(
-    /// Version of the data needed for routing: leaders, replicas and addresses. It grows only when one of
-    /// them changes. Clients see it as the `ETag`.
+    /// Version of the data needed for routing: leaders, replicas, addresses and the configuration. It grows only
+    /// when one of them changes. Clients see it as the `ETag`.
     RouteVersion
 );
 counter!(
