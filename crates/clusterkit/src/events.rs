@@ -79,7 +79,7 @@ pub struct Events {
     receiver: broadcast::Receiver<EventBatch>,
     /// The `earlier_count` of the next batch, unless batches are lost.
     expected_count: u64,
-    /// A loss to report before the backlog, and the version that the topology has to reach first.
+    /// A loss to report before the events of this version, once the topology has reached the version.
     loss: Option<(EventsLost, TopologyVersion)>,
     topology: watch::Receiver<Arc<Topology>>,
     stop: CancellationToken,
@@ -135,7 +135,8 @@ impl Events {
             self.loss = (count > 0).then_some((EventsLost { count }, batch.version));
         }
         // The loss or event stays in `self` meanwhile, so that a dropped future doesn't lose it.
-        let version = match self.loss {
+        let loss = self.due_loss();
+        let version = match loss {
             Some((_, version)) => version,
             None => self.backlog.front()?.id.version,
         };
@@ -144,10 +145,15 @@ impl Events {
                 .run_until_cancelled(self.topology.wait_for(|topology| topology.version >= version))
                 .await,
         );
-        match self.loss.take() {
+        match self.loss.take_if(|_| loss.is_some()) {
             Some((lost, _)) => Some(Err(lost)),
             None => self.backlog.pop_front().map(Ok),
         }
+    }
+
+    /// Returns the pending loss and its version, unless older events come first.
+    pub(crate) fn due_loss(&self) -> Option<(EventsLost, TopologyVersion)> {
+        self.loss.filter(|(_, version)| self.backlog.front().is_none_or(|event| event.id.version >= *version))
     }
 }
 

@@ -92,21 +92,35 @@ fn feed(
 ) -> impl Stream<Item = Result<SseEvent, Infallible>> + Send + use<> {
     // Sent first, so that the client knows immediately that the stream is open.
     let open = SseEvent::default().comment("events").retry(EVENT_RETRY);
-    // Subscribed before the check, so that events which are forgotten in between are noticed.
-    let events = last.map_or_else(|| ck.events(), |last| ck.protocol().events_after(last));
-    let gap = last.filter(|last| has_gap(ck, *last)).map(|_| lost(None));
-    let events = stream::unfold(events, |mut events| async { Some((events.next().await?, events)) });
-    let events = events.take_until(closing.0.cancelled_owned()).filter_map(move |next| {
+    let events = events_and_losses(ck, last).take_until(closing.0.cancelled_owned()).map(move |next| {
         // Held until the stream is dropped.
         let _permit = &permit;
+        next.map_or_else(lost, |event| sse_event(&event))
+    });
+    stream::iter([open]).chain(events).map(Ok)
+}
+
+/// Returns the events after `last`. An error is a loss, with the number of lost events if that is known.
+fn events_and_losses(
+    ck: &ClusterKit,
+    last: Option<EventId>,
+) -> impl Stream<Item = Result<ClusterEvent, Option<u64>>> + Send + use<> {
+    let starting = (last.is_some() && !ck.protocol().is_ready()).then(|| ck.clone());
+    // Subscribed before the check, so that events which are forgotten in between are noticed.
+    let events = last.map_or_else(|| ck.events(), |last| ck.protocol().events_after(last));
+    let gap = last.is_some_and(|last| has_gap(ck, last)) && events.due_loss().is_none();
+    // A starting node catches up without events, so the client has to fetch the topology again afterwards.
+    let started =
+        stream::iter(starting).filter_map(|ck| async move { ck.ready().await.ok().map(|()| Err(None)) });
+    let events = stream::unfold(events, |mut events| async { Some((events.next().await?, events)) });
+    let events = events.filter_map(move |next| {
         ready(match next {
             // The node lags behind the node that the client was connected to before.
             Ok(event) if last.is_some_and(|last| event.id <= last) => None,
-            Ok(event) => Some(sse_event(&event)),
-            Err(gap) => Some(lost(Some(gap.count))),
+            next => Some(next.map_err(|lost| Some(lost.count))),
         })
     });
-    stream::iter([Some(open), gap].into_iter().flatten()).chain(events).map(Ok)
+    stream::iter(gap.then_some(Err(None))).chain(started).chain(events)
 }
 
 /// Returns true if events after `last` may have been forgotten, because the node remembers no event that is
@@ -205,6 +219,7 @@ mod tests {
 
     use super::*;
     use crate::net::WallTime;
+    use crate::testing::Cluster;
 
     #[test]
     fn events_contain_only_the_fields_of_their_kind() {
@@ -241,5 +256,29 @@ mod tests {
         };
         let expect = r#""partition":5,"target":"n1","stage":"activate"}"#;
         check(advanced, &format!("{},{expect}", head("move_advanced")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_resumed_stream_reports_each_loss_once_and_in_order() {
+        let cluster = Cluster::start(1).await;
+        let (ck, mut events) = (cluster.node(1), cluster.node(1).events());
+        for replicas in [4, 5] {
+            ck.admin().set_replication_factor(replicas).await.unwrap();
+            while events.next().await.unwrap().unwrap().event.kind() != "config_changed" {}
+        }
+        let kept = ck.protocol().events_recent(EVENTS_KEPT);
+        let resume_after_snapshot = async |version| {
+            let last = EventId { version: TopologyVersion(0), number: 0 };
+            ck.shared().events.record_skip(last.version, version);
+            let items = events_and_losses(ck, Some(last)).map(|item| item.map(|event| event.id));
+            let is_older = |item: &Result<EventId, _>| ready(!item.is_ok_and(|id| id.version >= version));
+            items.take_while(is_older).collect::<Vec<_>>().await
+        };
+        assert_eq!(resume_after_snapshot(kept[0].id.version).await, [Err(Some(1))]);
+
+        let newest = kept[kept.len() - 1].id.version;
+        let older = kept.iter().filter(|event| event.id.version < newest).map(|event| Ok(event.id));
+        let expect: Vec<_> = [Err(None)].into_iter().chain(older).chain([Err(Some(1))]).collect();
+        assert_eq!(resume_after_snapshot(newest).await, expect);
     }
 }

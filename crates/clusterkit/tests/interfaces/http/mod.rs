@@ -559,6 +559,17 @@ async fn event_stream_that_resumes_at_a_starting_node_reports_lost_events() {
     assert_eq!(kind, "lost");
 }
 
+#[tokio::test]
+async fn event_stream_reports_lost_events_again_when_a_starting_node_has_caught_up() {
+    let node = launch_with("node-1", &["127.0.0.1:1".to_owned()], |builder| builder.expect(2)).await;
+    let resume = TestRequest::get("/v1/events").header("last-event-id", "0.0");
+    let mut stream = EventStream::open(resume, node.addr).await;
+    assert_eq!(stream.next().await.expect("an event").1, "lost");
+    let _second = launch_with("node-2", &[node.ck.protocol().node_addr()], |builder| builder.expect(2)).await;
+    assert_eq!(stream.next().await.expect("an event").1, "lost");
+    assert!(node.ck.protocol().is_ready());
+}
+
 /// Returns the metrics once they contain `series`. Events are counted with a short delay.
 async fn metrics_until(addr: SocketAddr, series: &str) -> Series {
     let looking = async {
