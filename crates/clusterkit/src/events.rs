@@ -19,6 +19,8 @@ use crate::node::Shared;
 pub const EVENTS_KEPT: usize = 1_024;
 /// Maximum number of events in a batch. [`EVENTS_KEPT`] batches hold the events of a failure in the largest cluster.
 const BATCH_EVENTS_MAX: usize = 64;
+/// Number of snapshots that a node remembers. A subscriber that resumes before all of them still gets the later losses.
+const SKIPS_KEPT: usize = 16;
 
 /// Events of one topology version.
 #[derive(Debug, Clone)]
@@ -72,15 +74,42 @@ impl FromStr for EventId {
 #[error("invalid event id; use a version and a number, as in 42.0")]
 pub struct InvalidEventId;
 
+/// An item that a subscriber hasn't received yet.
+#[derive(Debug)]
+enum PendingItem {
+    Event(ClusterEvent),
+    /// A loss that precedes the events of this version.
+    Loss(EventsLost, TopologyVersion),
+}
+
+impl PendingItem {
+    /// Returns the version that the node's topology must reach before the item is delivered.
+    fn version(&self) -> TopologyVersion {
+        match self {
+            Self::Event(event) => event.id.version,
+            Self::Loss(_, version) => *version,
+        }
+    }
+
+    /// Returns true if a subscriber that has seen `last` needs this item. That includes a loss at the version of
+    /// `last`, because the net changes of a snapshot are numbered differently than the events at other nodes.
+    fn follows(&self, last: EventId) -> bool {
+        match self {
+            Self::Event(event) => event.id > last,
+            Self::Loss(_, version) => *version >= last.version,
+        }
+    }
+}
+
 /// A subscription to events.
 #[derive(Debug)]
 pub struct Events {
-    backlog: VecDeque<ClusterEvent>,
+    backlog: VecDeque<PendingItem>,
     receiver: broadcast::Receiver<EventBatch>,
     /// The `earlier_count` of the next batch, unless batches are lost.
     expected_count: u64,
-    /// A loss to report before the events of this version, once the topology has reached the version.
-    loss: Option<(EventsLost, TopologyVersion)>,
+    /// The event after which the subscription resumes. It can be from a node that is ahead of this node.
+    last: Option<EventId>,
     topology: watch::Receiver<Arc<Topology>>,
     stop: CancellationToken,
 }
@@ -99,20 +128,10 @@ impl Events {
         stop: CancellationToken,
     ) -> Self {
         let history = log.history.lock();
-        let backlog =
-            history.kept.iter().filter(|event| last.is_some_and(|last| event.id > last)).cloned().collect();
+        let backlog = last.map(|last| history.items_after(last)).unwrap_or_default().into();
         let closed = || broadcast::channel(1).1;
         let receiver = history.sender.as_ref().map_or_else(closed, broadcast::Sender::subscribe);
-        Self {
-            backlog,
-            receiver,
-            expected_count: history.published_count,
-            loss: last
-                .and_then(|last| history.skipped_after(last))
-                .map(|version| (EventsLost { count: 1 }, version)),
-            topology,
-            stop,
-        }
+        Self { backlog, receiver, expected_count: history.published_count, last, topology, stop }
     }
 
     /// Waits for the next event, and until the node's topology reflects it. Returns `None` once the node has stopped.
@@ -123,7 +142,7 @@ impl Events {
     /// with the oldest event that is still available. Also if this node was so far behind that it caught up from a
     /// snapshot. The next events are then the net changes of the topology.
     pub async fn next(&mut self) -> Option<Result<ClusterEvent, EventsLost>> {
-        while self.backlog.is_empty() && self.loss.is_none() {
+        while self.backlog.is_empty() {
             let batch = match self.receiver.recv().await {
                 Ok(batch) => batch,
                 Err(broadcast::error::RecvError::Lagged(_)) => continue,
@@ -131,29 +150,24 @@ impl Events {
             };
             let count = batch.earlier_count - self.expected_count;
             self.expected_count = batch.earlier_count + batch.events.len() as u64;
-            self.backlog.extend(batch.events.iter().cloned());
-            self.loss = (count > 0).then_some((EventsLost { count }, batch.version));
+            let loss = (count > 0).then_some(PendingItem::Loss(EventsLost { count }, batch.version));
+            let items = loss.into_iter().chain(batch.events.iter().cloned().map(PendingItem::Event));
+            self.backlog.extend(items.filter(|item| self.last.is_none_or(|last| item.follows(last))));
         }
-        // The loss or event stays in `self` meanwhile, so that a dropped future doesn't lose it.
-        let loss = self.due_loss();
-        let version = match loss {
-            Some((_, version)) => version,
-            None => self.backlog.front()?.id.version,
-        };
-        drop(
-            self.stop
-                .run_until_cancelled(self.topology.wait_for(|topology| topology.version >= version))
-                .await,
-        );
-        match self.loss.take_if(|_| loss.is_some()) {
-            Some((lost, _)) => Some(Err(lost)),
-            None => self.backlog.pop_front().map(Ok),
-        }
+        // The item stays in the backlog meanwhile, so that a dropped future doesn't lose it.
+        let version = self.backlog.front()?.version();
+        let is_reflected = self.topology.wait_for(|topology| topology.version >= version);
+        drop(self.stop.run_until_cancelled(is_reflected).await);
+        Some(match self.backlog.pop_front()? {
+            PendingItem::Event(event) => Ok(event),
+            PendingItem::Loss(lost, _) => Err(lost),
+        })
     }
 
-    /// Returns the pending loss and its version, unless older events come first.
-    pub(crate) fn due_loss(&self) -> Option<(EventsLost, TopologyVersion)> {
-        self.loss.filter(|(_, version)| self.backlog.front().is_none_or(|event| event.id.version >= *version))
+    /// Returns true if the next item is known to be a loss.
+    #[cfg(feature = "http")]
+    pub(crate) fn begins_with_loss(&self) -> bool {
+        matches!(self.backlog.front(), Some(PendingItem::Loss(..)))
     }
 }
 
@@ -180,15 +194,19 @@ struct History {
     kept: VecDeque<ClusterEvent>,
     sender: Option<broadcast::Sender<EventBatch>>,
     published_count: u64,
-    /// Version of the latest snapshot with which the node has skipped events.
-    skipped_until: Option<TopologyVersion>,
+    /// Versions of the latest snapshots with which the node has skipped events, oldest first.
+    skips: VecDeque<TopologyVersion>,
 }
 
 impl History {
-    /// Returns the version of a snapshot that may have skipped events after `last`. That includes the version of `last`,
-    /// because other nodes number its events differently.
-    fn skipped_after(&self, last: EventId) -> Option<TopologyVersion> {
-        self.skipped_until.filter(|version| last.version <= *version)
+    /// Returns the kept events after `last`, with a loss before the net changes of each snapshot.
+    fn items_after(&self, last: EventId) -> Vec<PendingItem> {
+        let losses = self.skips.iter().map(|version| PendingItem::Loss(EventsLost { count: 1 }, *version));
+        let events = self.kept.iter().cloned().map(PendingItem::Event);
+        let mut items: Vec<_> = losses.chain(events).filter(|item| item.follows(last)).collect();
+        // The sort is stable, so a loss stays before the events of its version.
+        items.sort_by_key(PendingItem::version);
+        items
     }
 
     fn publish(&mut self, version: TopologyVersion, batch: &[ClusterEvent]) {
@@ -212,7 +230,7 @@ impl EventLog {
             kept: VecDeque::new(),
             sender: Some(sender),
             published_count: 0,
-            skipped_until: None,
+            skips: VecDeque::new(),
         };
         Self { clock, history: Mutex::new(history) }
     }
@@ -252,7 +270,10 @@ impl EventLog {
     pub(crate) fn record_skip(&self, older: TopologyVersion, newer: TopologyVersion) {
         let mut history = self.history.lock();
         if history.open && older != newer {
-            history.skipped_until = Some(newer);
+            if history.skips.len() == SKIPS_KEPT {
+                history.skips.pop_front();
+            }
+            history.skips.push_back(newer);
             history.published_count += 1;
             history.publish(newer, &[]);
         }

@@ -121,7 +121,8 @@ impl Protocol<'_> {
     }
 
     /// Subscribes to the events after `last`. Begins with the recorded events; this node keeps the newest
-    /// [`EVENTS_KEPT`](crate::EVENTS_KEPT).
+    /// [`EVENTS_KEPT`](crate::EVENTS_KEPT), and doesn't report older ones as lost. `last` can be from another node: if
+    /// this node lags behind that node, the subscription omits the events up to `last`.
     #[must_use]
     pub fn events_after(self, last: EventId) -> Events {
         Events::subscribe(&self.ck.shared, Some(last))

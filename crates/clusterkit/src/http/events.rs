@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Response};
 use clusterkit_api::cluster::{Event, EventList, EventsLost};
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::topology::TopologyEvent;
-use futures_util::future::ready;
 use futures_util::stream::{self, Stream, StreamExt};
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
@@ -105,30 +104,31 @@ fn events_and_losses(
     ck: &ClusterKit,
     last: Option<EventId>,
 ) -> impl Stream<Item = Result<ClusterEvent, Option<u64>>> + Send + use<> {
-    let starting = (last.is_some() && !ck.protocol().is_ready()).then(|| ck.clone());
+    let starting = (!ck.protocol().is_ready()).then(|| ck.clone());
     // Subscribed before the check, so that events which are forgotten in between are noticed.
     let events = last.map_or_else(|| ck.events(), |last| ck.protocol().events_after(last));
-    let gap = last.is_some_and(|last| has_gap(ck, last)) && events.due_loss().is_none();
+    let gap = last.is_some_and(|last| has_gap(ck, last)) && !events.begins_with_loss();
     // A starting node catches up without events, so the client has to fetch the topology again afterwards.
-    let started =
-        stream::iter(starting).filter_map(|ck| async move { ck.ready().await.ok().map(|()| Err(None)) });
+    let started = stream::iter(starting).filter(move |ck| catch_up(ck.clone(), last)).map(|_| Err(None));
     let events = stream::unfold(events, |mut events| async { Some((events.next().await?, events)) });
-    let events = events.filter_map(move |next| {
-        ready(match next {
-            // The node lags behind the node that the client was connected to before.
-            Ok(event) if last.is_some_and(|last| event.id <= last) => None,
-            next => Some(next.map_err(|lost| Some(lost.count))),
-        })
-    });
+    let events = events.map(|next| next.map_err(|lost| Some(lost.count)));
     stream::iter(gap.then_some(Err(None))).chain(started).chain(events)
 }
 
+/// Waits until the node is ready, and its topology is as new as the event `last`. Returns false if the node stops first.
+async fn catch_up(ck: ClusterKit, last: Option<EventId>) -> bool {
+    let mut topology = ck.shared().topology.subscribe();
+    let is_current = topology.wait_for(|topology| last.is_none_or(|last| topology.version >= last.version));
+    ck.ready().await.is_ok() && ck.shared().stop.run_until_cancelled(is_current).await.is_some()
+}
+
 /// Returns true if events after `last` may have been forgotten, because the node remembers no event that is
-/// as old. A starting node skips the events that precede its registration.
+/// as old. A starting node skips the events that precede its registration. One version can have more events than a
+/// node keeps.
 fn has_gap(ck: &ClusterKit, last: EventId) -> bool {
     let oldest = ck.protocol().events_recent(EVENTS_KEPT).first().map(|event| event.id);
     oldest.is_none_or(|oldest| oldest > last)
-        && (!ck.protocol().is_ready() || ck.topology().version > last.version)
+        && (!ck.protocol().is_ready() || ck.topology().version >= last.version)
 }
 
 fn sse_event(event: &ClusterEvent) -> SseEvent {
@@ -215,7 +215,8 @@ fn of_move(partition: PartitionId, source: Option<&NodeId>, target: &NodeId) -> 
 mod tests {
     use clusterkit_core::handoff::Stage;
     use clusterkit_core::id::{Epoch, TopologyVersion};
-    use clusterkit_core::topology::EpochOrigin;
+    use clusterkit_core::topology::{EpochOrigin, Topology};
+    use futures_util::FutureExt;
 
     use super::*;
     use crate::net::WallTime;
@@ -258,27 +259,92 @@ mod tests {
         check(advanced, &format!("{},{expect}", head("move_advanced")));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_resumed_stream_reports_each_loss_once_and_in_order() {
-        let cluster = Cluster::start(1).await;
-        let (ck, mut events) = (cluster.node(1), cluster.node(1).events());
-        for replicas in [4, 5] {
-            ck.admin().set_replication_factor(replicas).await.unwrap();
-            while events.next().await.unwrap().unwrap().event.kind() != "config_changed" {}
+    /// Changes the configuration. Returns the id of the resulting event.
+    async fn change(ck: &ClusterKit, replicas: u32) -> EventId {
+        let mut events = ck.events();
+        ck.admin().set_replication_factor(replicas).await.unwrap();
+        loop {
+            let event = events.next().await.unwrap().unwrap();
+            if event.event.kind() == "config_changed" {
+                return event.id;
+            }
         }
-        let kept = ck.protocol().events_recent(EVENTS_KEPT);
-        let resume_after_snapshot = async |version| {
-            let last = EventId { version: TopologyVersion(0), number: 0 };
-            ck.shared().events.record_skip(last.version, version);
-            let items = events_and_losses(ck, Some(last)).map(|item| item.map(|event| event.id));
-            let is_older = |item: &Result<EventId, _>| ready(!item.is_ok_and(|id| id.version >= version));
-            items.take_while(is_older).collect::<Vec<_>>().await
-        };
-        assert_eq!(resume_after_snapshot(kept[0].id.version).await, [Err(Some(1))]);
+    }
 
-        let newest = kept[kept.len() - 1].id.version;
-        let older = kept.iter().filter(|event| event.id.version < newest).map(|event| Ok(event.id));
-        let expect: Vec<_> = [Err(None)].into_iter().chain(older).chain([Err(Some(1))]).collect();
-        assert_eq!(resume_after_snapshot(newest).await, expect);
+    /// Returns the ids and losses with which a stream resumes after `last`.
+    fn resumed(ck: &ClusterKit, last: EventId) -> Vec<Result<EventId, Option<u64>>> {
+        let mut items = Box::pin(events_and_losses(ck, Some(last)).map(|item| item.map(|event| event.id)));
+        std::iter::from_fn(|| tokio::task::unconstrained(items.next()).now_or_never().flatten()).collect()
+    }
+
+    fn first_of(version: u64) -> EventId {
+        EventId { version: TopologyVersion(version), number: 0 }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_resumed_stream_reports_each_snapshot_before_its_net_changes() {
+        let cluster = Cluster::start(1).await;
+        let ck = cluster.node(1);
+        let [last, first, second] = [change(ck, 4).await, change(ck, 5).await, change(ck, 6).await];
+        ck.shared().events.record_skip(last.version, first.version);
+        ck.shared().events.record_skip(first.version, second.version);
+        assert_eq!(resumed(ck, last), [Err(Some(1)), Ok(first), Err(Some(1)), Ok(second)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_gap_is_reported_unless_the_stream_begins_with_a_snapshot() {
+        let cluster = Cluster::start(1).await;
+        let ck = cluster.node(1);
+        let (newest, oldest) = (change(ck, 4).await, ck.protocol().events_recent(EVENTS_KEPT)[0].id);
+        let newer = change(ck, 5).await;
+        ck.shared().events.record_skip(newest.version, newer.version);
+        assert_eq!(resumed(ck, first_of(0))[..2], [Err(None), Ok(oldest)]);
+
+        let cluster = Cluster::start(1).await;
+        let ck = cluster.node(1);
+        change(ck, 4).await;
+        let oldest = ck.protocol().events_recent(EVENTS_KEPT)[0].id;
+        ck.shared().events.record_skip(TopologyVersion(0), oldest.version);
+        assert_eq!(resumed(ck, first_of(0))[..2], [Err(Some(1)), Ok(oldest)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn forgotten_events_of_the_current_version_are_reported() {
+        let mut cluster = Cluster::new();
+        cluster.launch([1], |builder| builder.expect(1).partitions(2 * EVENTS_KEPT as u32)).await;
+        cluster.ready(1).await.unwrap();
+        let (ck, topology) = (cluster.node(1), cluster.node(1).topology());
+        ck.shared().events.record(&Topology::default(), &topology);
+        assert_eq!(resumed(ck, first_of(topology.version.0))[0], Err(None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_subscriber_that_is_ahead_of_the_node_gets_no_older_events_or_losses() {
+        let cluster = Cluster::start(1).await;
+        let ck = cluster.node(1);
+        let current = change(ck, 4).await.version;
+        let mut events = ck.protocol().events_after(first_of(current.0 + 2));
+        ck.shared().events.record_skip(current, current.next());
+        let ids = [change(ck, 5).await, change(ck, 6).await, change(ck, 7).await];
+        assert_eq!(ids[1], first_of(current.0 + 2));
+        assert_eq!(events.next().await.unwrap().map(|event| event.id), Ok(ids[2]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_starting_node_reports_its_loss_when_it_has_caught_up_with_the_client() {
+        let mut cluster = Cluster::new();
+        cluster.launch([1], |builder| builder.expect(2)).await;
+        let ck = cluster.node(1).clone();
+        let mut without_id = Box::pin(events_and_losses(&ck, None));
+        let mut ahead = Box::pin(events_and_losses(&ck, Some(first_of(100))));
+        assert_eq!(ahead.next().await, Some(Err(None)));
+        cluster.launch([2], |builder| builder.expect(2)).await;
+        ck.ready().await.unwrap();
+        assert_eq!(without_id.next().now_or_never(), Some(Some(Err(None))));
+        assert_eq!(ahead.next().now_or_never(), None);
+        for replicas in [4, 5].repeat(50) {
+            change(&ck, replicas).await;
+        }
+        assert_eq!(ahead.next().await, Some(Err(None)));
     }
 }
