@@ -383,12 +383,12 @@ fn describe(error: &Error) -> String {
         AttemptError::NotClusterKit => format!(
             "the server at {node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
         ),
+        AttemptError::TlsRequired => format!(
+            "a token is sent to {node} only with TLS; use https:// in the URL, or omit the token if the cluster is insecure"
+        ),
         _ if reason.contains("certificate expired") || reason.contains("certificate not valid yet") => {
             format!("cannot verify {node}: {reason}; check the clocks, or renew the node's certificate")
         }
-        _ if error.to_string().contains("needs TLS") => format!(
-            "a token is sent to {node} only with TLS; use https:// in the URL, or omit the token if the cluster is insecure"
-        ),
         _ if reason.contains("corrupt message") => {
             format!("the server at {node} doesn't use TLS; check the port, or use http:// in the URL")
         }
@@ -454,7 +454,8 @@ mod tests {
     async fn a_token_for_an_address_without_tls_is_not_reported_as_a_missing_node() {
         let options = Options::default().bearer_token("secret");
         let admin = Admin::with_options("http://192.0.2.1:1", &options).expect("an address");
-        let error = admin.status().await.expect_err("no request is sent");
+        let error = admin.drain("node-1").await.expect_err("no request is sent");
+        assert!(!error.may_have_taken_effect(), "{error}");
         assert!(describe(&error).contains("use https:// in the URL"), "{}", describe(&error));
     }
 

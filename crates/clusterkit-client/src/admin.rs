@@ -349,7 +349,7 @@ impl Admin {
     }
 
     fn failed(&self, cause: AttemptError, is_read: bool, request_id: &str) -> Error {
-        let is_unsent = matches!(cause, AttemptError::Unreachable(_));
+        let is_unsent = matches!(cause, AttemptError::TlsRequired | AttemptError::Unreachable(_));
         let mut reasons = Box::new(FailedAttempts::new(request_id.to_owned()));
         reasons.push(&self.addr, cause);
         if is_read || is_unsent { Error::Unavailable { reasons } } else { Error::OutcomeUnknown { reasons } }

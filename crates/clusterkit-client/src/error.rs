@@ -428,6 +428,11 @@ pub enum AttemptError {
     /// The response didn't arrive in time. The node may have executed the request.
     #[error("no response in time")]
     TimedOut,
+    /// The client sends a token or data of a secure cluster to another machine only with TLS. Nothing was sent.
+    #[error(
+        "this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure"
+    )]
+    TlsRequired,
     /// The client couldn't connect to the node. Nothing was sent.
     #[error("could not connect")]
     Unreachable(#[source] Arc<dyn StdError + Send + Sync>),

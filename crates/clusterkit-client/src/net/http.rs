@@ -117,10 +117,7 @@ impl Http {
         // Read before the check, because another thread may set the first token in between.
         let authorization = self.authorization.lock().clone();
         if !self.may_ask(addr) {
-            let refusal = std::io::Error::other(
-                "this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure",
-            );
-            return Err(AttemptError::Unreachable(Arc::new(refusal)));
+            return Err(AttemptError::TlsRequired);
         }
         head.headers.extend(authorization.map(|value| (AUTHORIZATION, value)));
         let request = Request::from_parts(head, Full::new(body));
@@ -216,7 +213,7 @@ mod tests {
         );
         let http = http.expect("valid options");
         let error = http.open("192.0.2.1:8080", Request::default()).await.expect_err("refused");
-        assert!(format!("{error:?}").contains("needs TLS"), "{error:?}");
+        assert!(matches!(error, AttemptError::TlsRequired), "{error:?}");
         assert!(!format!("{http:?}").contains("secret"));
     }
 
