@@ -223,6 +223,25 @@ async fn one_of_two_voters_may_be_killed_as_soon_as_it_is_removed() {
     }
 }
 
+/// A caller takes "unknown node" to mean that the earlier removal is complete.
+#[tokio::test(start_paused = true)]
+async fn a_repeated_removal_waits_for_a_needed_vote() {
+    for (asked, removed) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        let (mut cluster, ..) = two_distant_voters().await;
+        let (node, name) = (cluster.node(asked).clone(), id(removed));
+        // The first caller gives up as soon as the record is gone.
+        tokio::select! {
+            biased;
+            _ = cluster.until(asked, "the node is removed", |topology| topology.nodes.len() == 1) => {}
+            first = node.admin().remove(&name, true) => panic!("the vote is still needed: {first:?}"),
+        }
+        let repeated = node.admin().remove(&name, true).await;
+        assert_eq!(repeated, Err(Rejected::UnknownNode { node: name }.into()), "{asked} {removed}");
+        cluster.kill(removed).await;
+        decides(&cluster, 3 - removed).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_removed_node_that_keeps_its_vote_is_reported() {
     let (cluster, controller, _) = two_distant_voters().await;
