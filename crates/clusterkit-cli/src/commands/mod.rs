@@ -46,6 +46,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Number of probes in a row that must have failed as well. A single one can fail because this process was suspended.
 const PROBES_MISSED_MIN: u32 = 3;
+/// Time between two requests of a command with `--wait`.
+const WAIT_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) fn version(format: Format) -> Result {
     let version = env!("CARGO_PKG_VERSION");
@@ -70,6 +72,24 @@ fn print_event<T: Serialize>(output: Output, event: &T, text: impl FnOnce(&T) ->
         Output::Json => json!(event).to_string(),
         Output::Table => text(event),
     })?)
+}
+
+/// Repeats `request` while the latest response, initially `response`, isn't final. Returns the latest response. At
+/// `deadline`, a request in progress is dropped, so that a node that hangs can't extend the wait.
+async fn poll_until<T, F: Future<Output = T>>(
+    deadline: Instant,
+    mut response: T,
+    request: impl Fn() -> F,
+    is_final: impl Fn(&T) -> bool,
+) -> T {
+    let polling = async {
+        while !is_final(&response) {
+            tokio::time::sleep(WAIT_PAUSE).await;
+            response = request().await;
+        }
+    };
+    tokio::time::timeout_at(deadline.into(), polling).await.ok();
+    response
 }
 
 /// The node that a command sends its requests to, and the namespace.

@@ -5,13 +5,10 @@ use std::time::{Duration, Instant};
 use clusterkit_api::cluster::{Changed, Node, StopCheck};
 use clusterkit_client::{Admin, Error};
 
-use super::{admin, drain, print, status, table};
+use super::{admin, drain, poll_until, print, status, table};
 use crate::cli::{self, NodeName, Output, Remote, RemoteCommand};
 use crate::config::Span;
 use crate::failure::{EXIT_FAILED, Failure, Result, is_unreachable};
-
-/// Time between two requests of `stop-check --wait`.
-const STOP_CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node, Remote>) -> Result {
     let (admin, output) = (admin(&to.endpoint)?, to.output());
@@ -61,18 +58,14 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
 
 /// Repeats the check until the node can be stopped, or `patience` is over.
 async fn stop_check(admin: &Admin, node: &str, patience: Duration) -> Result<StopCheck> {
-    let begun = Instant::now();
-    let is_transient = |error: &Error| is_unreachable(error) || error.is_retryable();
-    let mut check = admin.stop_check(node).await?;
-    while !check.safe && begun.elapsed() < patience {
-        tokio::time::sleep(STOP_CHECK_PAUSE).await;
-        match admin.stop_check(node).await {
-            // Kubernetes stops a pod as soon as this command ends, whatever its exit code.
-            Err(error) if is_transient(&error) && begun.elapsed() < patience => {}
-            next => check = next?,
-        }
-    }
-    Ok(check)
+    let deadline = Instant::now() + patience;
+    let first = admin.stop_check(node).await?;
+    let is_final = |response: &Result<StopCheck, Error>| match response {
+        Ok(check) => check.safe,
+        // Kubernetes stops a pod as soon as this command ends, whatever its exit code.
+        Err(error) => !is_unreachable(error) && !error.is_retryable(),
+    };
+    Ok(poll_until(deadline, Ok(first), || admin.stop_check(node), is_final).await?)
 }
 
 /// Prints the name of the node, followed by `now` if the request has changed something, and by `before` otherwise.

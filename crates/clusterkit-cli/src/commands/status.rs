@@ -11,13 +11,11 @@ use tokio::time::sleep;
 
 use super::partition::direction;
 use super::table::{self, row};
-use super::{admin, get_request, render};
+use super::{admin, get_request, poll_until, render};
 use crate::cli::{self, ReadMode, WaitFor};
 use crate::failure::{EXIT_FAILED, EXIT_UNREACHABLE, Failure, Result, is_unreachable};
 use crate::terminal;
 
-/// Time between two requests of `--wait`.
-const WAIT_PAUSE: Duration = Duration::from_millis(200);
 /// Time between two requests of `--watch`.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of moves, and of late hooks, in the output, so that it fits into a terminal.
@@ -67,25 +65,25 @@ fn exit_code(state: &str) -> u8 {
 /// Waits until the cluster reaches the wanted state. Continues if the node cannot be reached, since it may be
 /// starting.
 async fn wait(options: &cli::Status, admin: &Admin, wanted: WaitFor) -> Result<Status> {
-    let deadline = Instant::now() + options.timeout.0;
     let (wanted, exit_max) = match wanted {
         WaitFor::Healthy => ("healthy", 0),
         WaitFor::Available => ("available", 1),
     };
-    loop {
-        let (last, exit) = match admin.status().await {
-            Ok(status) if exit_code(&status.health.state) <= exit_max => return Ok(status),
-            Ok(status) => (status.health.sentence, exit_code(&status.health.state)),
-            Err(error) if is_unreachable(&error) => (Failure::from(error).to_string(), EXIT_UNREACHABLE),
-            Err(error) if is_starting(&error) => (Failure::from(error).to_string(), exit_code("unavailable")),
-            Err(error) => return Err(error.into()),
-        };
-        if Instant::now() >= deadline {
-            let waited = options.timeout.to_string();
-            return Err(Failure::WaitTimedOut { wanted, waited, last, exit });
-        }
-        sleep(WAIT_PAUSE).await;
-    }
+    let is_wanted = |status: &Status| exit_code(&status.health.state) <= exit_max;
+    let is_final = |response: &Result<Status, Error>| match response {
+        Ok(status) => is_wanted(status),
+        Err(error) => !is_unreachable(error) && !is_starting(error),
+    };
+    let deadline = Instant::now() + options.timeout.0;
+    let first = admin.status().await;
+    let (last, exit) = match poll_until(deadline, first, || admin.status(), is_final).await {
+        Ok(status) if is_wanted(&status) => return Ok(status),
+        Ok(status) => (status.health.sentence, exit_code(&status.health.state)),
+        Err(error) if is_unreachable(&error) => (Failure::from(error).to_string(), EXIT_UNREACHABLE),
+        Err(error) if is_starting(&error) => (Failure::from(error).to_string(), exit_code("unavailable")),
+        Err(error) => return Err(error.into()),
+    };
+    Err(Failure::WaitTimedOut { wanted, waited: options.timeout.to_string(), last, exit })
 }
 
 /// Returns true if the node can't check the token yet, because it lags or has no contact with a controller.

@@ -428,6 +428,9 @@ fn a_long_request_waits_as_long_as_its_node_responds() {
     assert_eq!(busy.wait().code(), Some(0), "{}", busy.stderr());
 }
 
+/// Status with which a scripted node doesn't respond until the client closes the connection.
+const HANGS: u16 = 1;
+
 /// Starts a node that sends these responses, and returns its address. For status 0, the node closes the connection instead.
 fn scripted_node(responses: Vec<(u16, Value)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -436,8 +439,10 @@ fn scripted_node(responses: Vec<(u16, Value)>) -> String {
         for (status, body) in responses {
             let (stream, _) = listener.accept()?;
             request(&stream)?;
-            if status != 0 {
-                respond(&stream, status, &body.to_string())?;
+            match status {
+                0 => {}
+                HANGS => drop(io::copy(&mut &stream, &mut io::sink())),
+                _ => respond(&stream, status, &body.to_string())?,
             }
         }
         io::Result::Ok(())
@@ -465,6 +470,20 @@ fn a_stop_check_keeps_waiting_after_a_failed_request() {
     let responses = vec![check(false), (0, Value::Null), starting, check(true)];
     let checked = run_at_scripted_node("node stop-check node-1 --wait 1m", responses);
     assert_eq!(checked.code, Some(0), "{checked:?}");
+}
+
+/// A command that waited for the second request would report its timeout, with exit code 3.
+#[test]
+fn a_wait_does_not_outlast_its_timeout_at_a_node_that_hangs() {
+    let mut degraded = Status::default();
+    degraded.health.state = "degraded".into();
+    for (command, first) in [
+        ("status --wait healthy --timeout 2s", json!(degraded)),
+        ("node stop-check node-1 --wait 2s", json!(StopCheck::default())),
+    ] {
+        let waited = run_at_scripted_node(command, vec![(200, first), (HANGS, Value::Null)]);
+        assert_eq!(waited.code, Some(1), "{command}: {waited:?}");
+    }
 }
 
 #[test]
