@@ -428,7 +428,7 @@ pub enum AttemptError {
     /// The response didn't arrive in time. The node may have executed the request.
     #[error("no response in time")]
     TimedOut,
-    /// The client sends a token or data of a secure cluster to another machine only with TLS. Nothing was sent.
+    /// The address needs TLS, because a token or data of a secure cluster would reach another machine. Nothing was sent.
     #[error(
         "this address needs TLS; use https:// in the seeds, or omit the token if the cluster is insecure"
     )]

@@ -19,7 +19,7 @@ use crate::node::Shared;
 pub const EVENTS_KEPT: usize = 1_024;
 /// Maximum number of events in a batch. [`EVENTS_KEPT`] batches hold the events of a failure in the largest cluster.
 const BATCH_EVENTS_MAX: usize = 64;
-/// Number of snapshots that a node remembers. A subscriber that resumes before all of them still gets the later losses.
+/// Number of snapshots that a node remembers. The loss at a later snapshot covers the losses at forgotten snapshots.
 const SKIPS_KEPT: usize = 16;
 
 /// Events of one topology version.

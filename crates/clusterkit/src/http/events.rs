@@ -108,7 +108,7 @@ fn events_and_losses(
     // Subscribed before the check, so that events which are forgotten in between are noticed.
     let events = last.map_or_else(|| ck.events(), |last| ck.protocol().events_after(last));
     let gap = last.is_some_and(|last| has_gap(ck, last)) && !events.begins_with_loss();
-    // A starting node catches up without events, so the client has to fetch the topology again afterwards.
+    // A starting node can catch up without events, so the client has to fetch the topology again afterwards.
     let started = stream::iter(starting).filter(move |ck| catch_up(ck.clone(), last)).map(|_| Err(None));
     let events = stream::unfold(events, |mut events| async { Some((events.next().await?, events)) });
     let events = events.map(|next| next.map_err(|lost| Some(lost.count)));
@@ -126,9 +126,10 @@ async fn catch_up(ck: ClusterKit, last: Option<EventId>) -> bool {
 /// as old. A starting node skips the events that precede its registration. One version can have more events than a
 /// node keeps.
 fn has_gap(ck: &ClusterKit, last: EventId) -> bool {
-    let oldest = ck.protocol().events_recent(EVENTS_KEPT).first().map(|event| event.id);
-    oldest.is_none_or(|oldest| oldest > last)
-        && (!ck.protocol().is_ready() || ck.topology().version >= last.version)
+    match ck.protocol().events_recent(EVENTS_KEPT).first() {
+        Some(oldest) => oldest.id > last,
+        None => !ck.protocol().is_ready() || ck.topology().version >= last.version,
+    }
 }
 
 fn sse_event(event: &ClusterEvent) -> SseEvent {
@@ -313,9 +314,13 @@ mod tests {
         let mut cluster = Cluster::new();
         cluster.launch([1], |builder| builder.expect(1).partitions(2 * EVENTS_KEPT as u32)).await;
         cluster.ready(1).await.unwrap();
-        let (ck, topology) = (cluster.node(1), cluster.node(1).topology());
-        ck.shared().events.record(&Topology::default(), &topology);
-        assert_eq!(resumed(ck, first_of(topology.version.0))[0], Err(None));
+        let (ck, mut topology) = (cluster.node(1), Topology::clone(&cluster.node(1).topology()));
+        // A node records the events of a version before it publishes the topology.
+        for version in [topology.version, topology.version.next()] {
+            topology.version = version;
+            ck.shared().events.record(&Topology::default(), &topology);
+            assert_eq!(resumed(ck, first_of(version.0)).first(), Some(&Err(None)), "{version}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -332,13 +337,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_starting_node_reports_its_loss_when_it_has_caught_up_with_the_client() {
-        let mut cluster = Cluster::new();
-        cluster.launch([1], |builder| builder.expect(2)).await;
-        let ck = cluster.node(1).clone();
+        let mut cluster = Cluster::start(1).await;
+        cluster.net().partition(&[&["node-1"], &["node-2"]]);
+        cluster.launch([2], |builder| builder).await;
+        let ck = cluster.node(2).clone();
         let mut without_id = Box::pin(events_and_losses(&ck, None));
         let mut ahead = Box::pin(events_and_losses(&ck, Some(first_of(100))));
         assert_eq!(ahead.next().await, Some(Err(None)));
-        cluster.launch([2], |builder| builder.expect(2)).await;
+        cluster.net().heal();
         ck.ready().await.unwrap();
         assert_eq!(without_id.next().now_or_never(), Some(Some(Err(None))));
         assert_eq!(ahead.next().now_or_never(), None);
