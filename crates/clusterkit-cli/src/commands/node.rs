@@ -62,7 +62,7 @@ async fn stop_check(admin: &Admin, node: &str, patience: Duration) -> Result<Sto
     let first = admin.stop_check(node).await?;
     let is_final = |response: &Result<StopCheck, Error>| match response {
         Ok(check) => check.safe,
-        // Kubernetes stops a pod as soon as this command ends, whatever its exit code.
+        // A temporary error must not end the wait: Kubernetes stops the pod even if this command fails.
         Err(error) => !is_unreachable(error) && !error.is_retryable(),
     };
     Ok(poll_until(deadline, Ok(first), || admin.stop_check(node), is_final).await?)
