@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use clusterkit_core::control::{Applied, Command, manual_move};
 use clusterkit_core::id::{NodeId, PartitionId};
 use clusterkit_core::topology::MembershipStage;
@@ -9,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::ChangeError;
 use crate::handle::ClusterKit;
+use crate::node::message::kind;
 use crate::transport::ProbeOutcome;
 
 /// How long a removal waits for the process of a drained node. Longer than the server's default `shutdown_delay`,
@@ -19,10 +21,13 @@ const EXIT_PROBE_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a removal waits until the node has lost a vote that is needed. Enough for a handover and an election.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a change waits until the topology of this node is as new as the controller's.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Administrative changes of a cluster. Returned by [`ClusterKit::admin`].
 ///
-/// Any node can make them: the request is forwarded to the controller.
+/// Any node can make them: the request is forwarded to the controller. After the commit, a change waits up to 1 s until
+/// [`ClusterKit::topology`] shows it. It succeeds even if this node lags further, or the controller is starting or stopping.
 #[derive(Debug, Clone, Copy)]
 pub struct Admin<'a> {
     pub(crate) ck: &'a ClusterKit,
@@ -33,13 +38,13 @@ impl Admin<'_> {
     /// Returns once the drain is committed; the topology shows its progress. Idempotent.
     /// Refused if the drain would lower a configured `min_in_sync` that is in effect.
     pub async fn drain(self, node: &NodeId) -> Result<Applied, ChangeError> {
-        self.ck.shared().change(Command::Drain { node: node.clone() }).await
+        self.change(Command::Drain { node: node.clone() }).await
     }
 
     /// Cancels the drain of `node`. A node that has already left the cluster may join again, but a process
     /// that has begun to end must be started again.
     pub async fn cancel_drain(self, node: &NodeId) -> Result<Applied, ChangeError> {
-        self.ck.shared().change(Command::CancelDrain { node: node.clone() }).await
+        self.change(Command::CancelDrain { node: node.clone() }).await
     }
 
     /// Removes `node` from the cluster. With `force`, also while the node still holds replicas, unless a
@@ -79,6 +84,7 @@ impl Admin<'_> {
                 return Err(ChangeError::UnderWay { seconds: VOTE_TIMEOUT.as_secs() });
             }
         }
+        self.catch_up().await;
         Ok(applied)
     }
 
@@ -108,6 +114,8 @@ impl Admin<'_> {
         node: &NodeId,
         kept: &[PartitionId],
     ) -> Result<Applied, ChangeError> {
+        // In an outdated topology, `node` may still lead a partition that it has just handed over.
+        self.catch_up().await;
         let mut outcome = Applied::Unchanged;
         let commands = manual_move(&self.ck.topology(), partition, node, kept)?;
         if commands.is_empty() && !self.ck.shared().is_up_to_date() {
@@ -121,18 +129,19 @@ impl Admin<'_> {
                 changed => outcome = changed?,
             }
         }
+        self.catch_up().await;
         Ok(outcome)
     }
 
     /// Sets the number of replicas of every partition, including the leader.
     pub async fn set_replication_factor(self, replicas: u32) -> Result<Applied, ChangeError> {
-        self.ck.shared().change(Command::SetReplicationFactor { replication_factor: replicas }).await
+        self.change(Command::SetReplicationFactor { replication_factor: replicas }).await
     }
 
     /// Sets how many replicas must have a write before it is acknowledged. `None` means half of the replicas,
     /// rounded up.
     pub async fn set_min_in_sync(self, replicas: Option<u32>) -> Result<Applied, ChangeError> {
-        self.ck.shared().change(Command::SetMinInSync { min_in_sync: replicas }).await
+        self.change(Command::SetMinInSync { min_in_sync: replicas }).await
     }
 
     /// Gives up the acknowledged writes of `partitions` that exist only in unavailable replicas. The live
@@ -151,12 +160,33 @@ impl Admin<'_> {
             .iter()
             .map(|partition| self.ck.protocol().record(*partition).map(|record| (*partition, record.version)))
             .collect::<Result<_, _>>()?;
-        self.ck.shared().change(Command::AcceptLoss { partitions }).await
+        self.change(Command::AcceptLoss { partitions }).await
     }
 
     /// Acknowledges the data loss of `partitions`, so that the health of the cluster no longer reports it.
     pub async fn acknowledge_loss(self, partitions: &[PartitionId]) -> Result<Applied, ChangeError> {
         let partitions = partitions.iter().copied().collect();
-        self.ck.shared().change(Command::DismissLoss { partitions }).await
+        self.change(Command::DismissLoss { partitions }).await
+    }
+
+    async fn change(self, command: Command) -> Result<Applied, ChangeError> {
+        let applied = self.ck.shared().change(command).await?;
+        self.catch_up().await;
+        Ok(applied)
+    }
+
+    /// Waits until this node's topology is as new as the controller's. Gives up if the controller doesn't tell its version.
+    async fn catch_up(self) {
+        let shared = self.ck.shared();
+        let caught_up = async {
+            let version = match shared.controller()? {
+                Some(target) => {
+                    shared.ask(&target, kind::RUNNING, Bytes::new(), CATCH_UP_TIMEOUT).await.ok()?
+                }
+                None => shared.version_if_running(),
+            }?;
+            shared.topology.subscribe().wait_for(|topology| topology.version >= version).await.ok().map(drop)
+        };
+        timeout(CATCH_UP_TIMEOUT, shared.stop.run_until_cancelled(caught_up)).await.ok();
     }
 }

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use clusterkit::core::control::Applied;
 use clusterkit::testing::Cluster;
-use clusterkit::{Builder, DataDirError, HealthReason, NodeStatus, StartError};
+use clusterkit::{Builder, DataDirError, HealthReason, NodeStatus, PartitionId, StartError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::departure::controller_and_another;
-use crate::harness::{healthy, status};
+use crate::harness::{agree, healthy, id, status};
 
 /// Upper limit for every wait, so that a hanging node is noticed.
 const DEADLINE: Duration = Duration::from_secs(600);
@@ -58,6 +59,53 @@ async fn slow_syncs_only_delay_changes_and_cause_no_election() {
         let after = cluster.node(1).protocol().control_plane();
         assert_eq!((after.term, after.controller), (before.term, before.controller));
     }
+}
+
+/// Returns a healthy cluster, and a follower of the control plane whose syncs now take `sync_time`.
+async fn cluster_with_slow_follower(sync_time: Duration) -> (Cluster, u32) {
+    let mut cluster = Cluster::new();
+    let disks = [(); 3].map(|()| watch::Sender::new(Duration::ZERO));
+    for (number, disk) in (1..).zip(&disks) {
+        cluster.launch([number], |builder| builder.expect(3).partitions(6).sync_time(disk.subscribe())).await;
+    }
+    for number in 1..=3 {
+        cluster.ready(number).await.unwrap();
+    }
+    agree(&cluster).await;
+    let (_, follower) = controller_and_another(&cluster);
+    disks[follower as usize - 1].send_replace(sync_time);
+    (cluster, follower)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_node_shows_its_own_change_when_the_change_returns() {
+    let (cluster, follower) = cluster_with_slow_follower(Duration::from_millis(200)).await;
+    let node = cluster.node(follower);
+    let config = || node.topology().cluster.as_ref().unwrap().config.clone();
+    node.admin().set_min_in_sync(Some(1)).await.unwrap();
+    assert_eq!(config().min_in_sync, Some(1));
+    node.admin().set_replication_factor(2).await.unwrap();
+    assert_eq!(config().replication_factor, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_node_does_not_ignore_a_move_that_undoes_the_previous_move() {
+    let (cluster, follower) = cluster_with_slow_follower(Duration::from_millis(200)).await;
+    let (controller, _) = controller_and_another(&cluster);
+    let leader = cluster.node(follower).topology().partitions[0].leader.clone().unwrap();
+    let other = (1..=3).map(id).find(|node| *node != leader).unwrap();
+    let kept: Vec<_> = (1..6).map(PartitionId).collect();
+    let moved = cluster.node(controller).admin().move_partition(PartitionId(0), &other, &kept).await;
+    assert_eq!(moved, Ok(Applied::Changed));
+    let undone = cluster.node(follower).admin().move_partition(PartitionId(0), &leader, &kept).await;
+    assert_ne!(undone, Ok(Applied::Unchanged));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_does_not_wait_for_a_node_whose_disk_hangs() {
+    let (cluster, follower) = cluster_with_slow_follower(DEADLINE).await;
+    let change = cluster.node(follower).admin().set_replication_factor(2);
+    assert_eq!(timeout(Duration::from_secs(2), change).await, Ok(Ok(Applied::Changed)));
 }
 
 #[tokio::test(start_paused = true)]
