@@ -26,8 +26,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Administrative changes of a cluster. Returned by [`ClusterKit::admin`].
 ///
-/// Any node can make them: the request is forwarded to the controller. After the commit, a change waits up to 1 s until
-/// [`ClusterKit::topology`] shows it. It succeeds even if this node lags further, or the controller is starting or stopping.
+/// Any node can make them: the request is forwarded to the controller. After its commit, a change waits up to 1 s until
+/// [`ClusterKit::topology`] shows it. If this node lags further or loses the controller, the change succeeds without being shown.
+/// Moves and removals depend on this node's topology, so they also wait up to 1 s for it before they begin.
 #[derive(Debug, Clone, Copy)]
 pub struct Admin<'a> {
     pub(crate) ck: &'a ClusterKit,
@@ -35,7 +36,7 @@ pub struct Admin<'a> {
 
 impl Admin<'_> {
     /// Drains `node`: moves everything it holds to other nodes, after which the node leaves the cluster.
-    /// Returns once the drain is committed; the topology shows its progress. Idempotent.
+    /// Doesn't wait for that; the topology shows the progress. Idempotent.
     /// Refused if the drain would lower a configured `min_in_sync` that is in effect.
     pub async fn drain(self, node: &NodeId) -> Result<Applied, ChangeError> {
         self.change(Command::Drain { node: node.clone() }).await
@@ -61,8 +62,14 @@ impl Admin<'_> {
     /// Keep the removed node running.
     /// For other errors, see [`ChangeError`].
     pub async fn remove(self, node: &NodeId, force: bool) -> Result<Applied, ChangeError> {
-        if !force && node != self.ck.node_id() {
-            timeout(EXIT_TIMEOUT, self.wait_for_exit(node)).await.ok();
+        if node != self.ck.node_id() {
+            let exit = async {
+                self.catch_up().await;
+                if !force {
+                    self.wait_for_exit(node).await;
+                }
+            };
+            timeout(EXIT_TIMEOUT, exit).await.ok();
         }
         let (shared, topology) = (self.ck.shared(), self.ck.topology());
         let applied = shared.change(Command::RemoveNode { node: node.clone(), force }).await?;
@@ -106,8 +113,8 @@ impl Admin<'_> {
     /// first.
     ///
     /// To preserve the balance, `node` gives up another leadership or replica in return, but none of the
-    /// partitions in `kept`. Otherwise the controller would move `partition` back. Returns once the move is
-    /// committed; the topology shows its progress.
+    /// partitions in `kept`. Otherwise the controller would move `partition` back. Doesn't wait for the end of
+    /// the move; the topology shows its progress.
     pub async fn move_partition(
         self,
         partition: PartitionId,
@@ -115,10 +122,10 @@ impl Admin<'_> {
         kept: &[PartitionId],
     ) -> Result<Applied, ChangeError> {
         // In an outdated topology, `node` may still lead a partition that it has just handed over.
-        self.catch_up().await;
+        let is_current = self.catch_up().await;
         let mut outcome = Applied::Unchanged;
         let commands = manual_move(&self.ck.topology(), partition, node, kept)?;
-        if commands.is_empty() && !self.ck.shared().is_up_to_date() {
+        if commands.is_empty() && !is_current {
             return Err(ChangeError::NoController);
         }
         for (index, command) in commands.into_iter().enumerate() {
@@ -175,18 +182,18 @@ impl Admin<'_> {
         Ok(applied)
     }
 
-    /// Waits until this node's topology is as new as the controller's. Gives up if the controller doesn't tell its version.
-    async fn catch_up(self) {
+    /// Waits until this node's topology is as new as the controller's. Returns false if that isn't confirmed in time.
+    pub(crate) async fn catch_up(self) -> bool {
         let shared = self.ck.shared();
         let caught_up = async {
             let version = match shared.controller()? {
                 Some(target) => {
-                    shared.ask(&target, kind::RUNNING, Bytes::new(), CATCH_UP_TIMEOUT).await.ok()?
+                    shared.ask(&target, kind::TOPOLOGY_VERSION, Bytes::new(), CATCH_UP_TIMEOUT).await.ok()?
                 }
-                None => shared.version_if_running(),
+                None => shared.version_if_controller(),
             }?;
             shared.topology.subscribe().wait_for(|topology| topology.version >= version).await.ok().map(drop)
         };
-        timeout(CATCH_UP_TIMEOUT, shared.stop.run_until_cancelled(caught_up)).await.ok();
+        timeout(CATCH_UP_TIMEOUT, shared.stop.run_until_cancelled(caught_up)).await == Ok(Some(Some(())))
     }
 }

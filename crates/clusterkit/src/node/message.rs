@@ -94,6 +94,8 @@ pub(crate) mod kind {
     /// Asks whether the receiver keeps running, without a body. The response is the version of its topology, or `None`
     /// if it is starting or stopping.
     pub(crate) const RUNNING: u8 = 25;
+    /// Asks the controller for the version of its topology, without a body. Other nodes respond with `None`.
+    pub(crate) const TOPOLOGY_VERSION: u8 = 26;
 }
 
 /// Codes of error responses.

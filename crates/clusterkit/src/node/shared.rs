@@ -13,7 +13,9 @@ use clusterkit_core::cluster_clock::ClusterClock;
 use clusterkit_core::control::{Applied, Command, DrainBlocker, Registration, drain_blocker};
 use clusterkit_core::forming::{Candidate, Greeting};
 use clusterkit_core::handoff::{self, StageStatus};
-use clusterkit_core::id::{BootId, ClusterId, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId};
+use clusterkit_core::id::{
+    BootId, ClusterId, Incarnation, NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion,
+};
 use clusterkit_core::limits::DAMAGED_REPLICAS_MAX;
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{HealthReason, MembershipStage, Node, Topology};
@@ -499,6 +501,11 @@ impl Shared {
         let Leadership { is_me, term, .. } = raft.leadership();
         let governs = is_me && self.controller_term.load(Ordering::Relaxed) == term;
         governs && raft.quorum_age().is_some_and(|age| age < self.patience())
+    }
+
+    /// Answers [`kind::TOPOLOGY_VERSION`].
+    pub(crate) fn version_if_controller(&self) -> Option<TopologyVersion> {
+        self.raft.get().filter(|_| self.is_active_controller()).map(|raft| raft.view().state.topology.version)
     }
 
     /// Returns how long from now no other node is made leader of the partitions of a node whose heartbeat

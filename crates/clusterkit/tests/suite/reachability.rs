@@ -216,3 +216,22 @@ async fn the_health_of_a_node_shows_that_it_lags() {
     let reasons = [blocked, other].map(|number| cluster.node(number).health().reasons);
     assert_eq!(reasons, [vec![HealthReason::NodeLags], vec![]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_just_begun_to_lag_confirms_no_move() {
+    let (cluster, blocked, other) = with_blocked_node(false).await;
+    cluster.node(other).admin().set_min_in_sync(Some(3)).await.unwrap();
+    let (admin, record) =
+        (cluster.node(blocked).admin(), cluster.node(blocked).topology().partitions[0].clone());
+    let moved = admin.move_partition(record.id, record.leader.as_ref().unwrap(), &[]).await;
+    assert_eq!(moved, Err(ChangeError::NoController));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_succeeds_at_a_node_that_cannot_catch_up() {
+    let (cluster, blocked, _) = with_blocked_node(false).await;
+    let lagging = cluster.node(blocked);
+    let change = lagging.admin().set_min_in_sync(Some(3));
+    tokio::time::timeout(Duration::from_secs(2), change).await.unwrap().unwrap();
+    assert_eq!(lagging.topology().cluster.as_ref().unwrap().config.min_in_sync, None);
+}

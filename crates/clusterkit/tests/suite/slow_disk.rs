@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clusterkit::core::control::Applied;
+use clusterkit::core::control::{Applied, Rejected};
 use clusterkit::testing::Cluster;
 use clusterkit::{Builder, DataDirError, HealthReason, NodeStatus, PartitionId, StartError};
 use tokio::sync::watch;
@@ -61,8 +61,8 @@ async fn slow_syncs_only_delay_changes_and_cause_no_election() {
     }
 }
 
-/// Returns a healthy cluster, and a follower of the control plane whose syncs now take `sync_time`.
-async fn cluster_with_slow_follower(sync_time: Duration) -> (Cluster, u32) {
+/// Returns a cluster of three ready nodes, and a follower of the control plane whose syncs now take 200 ms.
+async fn cluster_with_slow_follower() -> (Cluster, u32) {
     let mut cluster = Cluster::new();
     let disks = [(); 3].map(|()| watch::Sender::new(Duration::ZERO));
     for (number, disk) in (1..).zip(&disks) {
@@ -73,13 +73,13 @@ async fn cluster_with_slow_follower(sync_time: Duration) -> (Cluster, u32) {
     }
     agree(&cluster).await;
     let (_, follower) = controller_and_another(&cluster);
-    disks[follower as usize - 1].send_replace(sync_time);
+    disks[follower as usize - 1].send_replace(Duration::from_millis(200));
     (cluster, follower)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_node_shows_its_own_change_when_the_change_returns() {
-    let (cluster, follower) = cluster_with_slow_follower(Duration::from_millis(200)).await;
+    let (cluster, follower) = cluster_with_slow_follower().await;
     let node = cluster.node(follower);
     let config = || node.topology().cluster.as_ref().unwrap().config.clone();
     node.admin().set_min_in_sync(Some(1)).await.unwrap();
@@ -90,22 +90,28 @@ async fn a_slow_node_shows_its_own_change_when_the_change_returns() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_node_does_not_ignore_a_move_that_undoes_the_previous_move() {
-    let (cluster, follower) = cluster_with_slow_follower(Duration::from_millis(200)).await;
-    let (controller, _) = controller_and_another(&cluster);
-    let leader = cluster.node(follower).topology().partitions[0].leader.clone().unwrap();
-    let other = (1..=3).map(id).find(|node| *node != leader).unwrap();
+    let (cluster, follower) = cluster_with_slow_follower().await;
+    let controller = cluster.node(controller_and_another(&cluster).0);
+    let leader = controller.topology().partitions[0].leader.clone().unwrap();
+    let other = (1..=3).map(id).find(|node| *node != leader && *node != id(follower)).unwrap();
     let kept: Vec<_> = (1..6).map(PartitionId).collect();
-    let moved = cluster.node(controller).admin().move_partition(PartitionId(0), &other, &kept).await;
-    assert_eq!(moved, Ok(Applied::Changed));
+    assert_eq!(controller.admin().move_partition(PartitionId(0), &other, &kept).await, Ok(Applied::Changed));
     let undone = cluster.node(follower).admin().move_partition(PartitionId(0), &leader, &kept).await;
-    assert_ne!(undone, Ok(Applied::Unchanged));
+    let in_progress = Err(Rejected::OtherState { partition: PartitionId(0) }.into());
+    assert!([Ok(Applied::Changed), in_progress].contains(&undone), "{undone:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_does_not_wait_for_a_node_whose_disk_hangs() {
-    let (cluster, follower) = cluster_with_slow_follower(DEADLINE).await;
-    let change = cluster.node(follower).admin().set_replication_factor(2);
-    assert_eq!(timeout(Duration::from_secs(2), change).await, Ok(Ok(Applied::Changed)));
+async fn a_removal_at_a_slow_node_waits_for_the_last_requests_of_the_drained_node() {
+    let (cluster, follower) = cluster_with_slow_follower().await;
+    let (controller, _) = controller_and_another(&cluster);
+    let drained = 6 - controller - follower;
+    let (node, _port) = (id(drained), cluster.node(drained).register_server());
+    cluster.node(controller).admin().drain(&node).await.unwrap();
+    let has_left = status(drained, NodeStatus::Left);
+    cluster.until(controller, "the node has left", &has_left).await;
+    assert!(!has_left(&cluster.node(follower).topology()));
+    timeout(Duration::from_secs(3), cluster.node(follower).admin().remove(&node, false)).await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]

@@ -258,11 +258,43 @@ pub(super) fn check_member(api: &Api, node: &NodeId) -> Result<(), Problem> {
 }
 
 async fn leave(State(api): State<Api>, Body(request): Body<RivetqLeaveRequest>) -> JsonResult<NodeResponse> {
+    // In an outdated topology, a node that has joined again still counts as left. A node that has left has no controller.
+    let is_current = request.node_id == *api.ck.node_id() || api.ck.admin().catch_up().await;
     let topology = api.ck.topology();
-    let has_left = topology.node(&request.node_id).is_some_and(|node| node.status() == NodeStatus::Left);
+    let has_left =
+        is_current && topology.node(&request.node_id).is_some_and(|node| node.status() == NodeStatus::Left);
     if !has_left {
         drop(changed(&api, api.ck.admin().drain(&request.node_id).await)?);
     }
     let status = if has_left { "left" } else { "leaving" };
     Ok(Json(NodeResponse { status, node_id: request.node_id.to_string() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::Request;
+    use clusterkit_core::topology::Topology;
+    use tower::ServiceExt;
+
+    use super::*;
+    use crate::testing::{Cluster, PATIENCE};
+
+    #[tokio::test(start_paused = true)]
+    async fn an_isolated_node_does_not_report_that_a_readmitted_node_has_left() {
+        let (cluster, node) = (Cluster::start(5).await, NodeId::new("node-5").unwrap());
+        let has_left = |topology: &Topology| topology.node(&node).unwrap().status() == NodeStatus::Left;
+        cluster.node(1).admin().drain(&node).await.unwrap();
+        cluster.node(5).stopped().await.unwrap();
+        cluster.until(4, "the node has left", has_left).await;
+        cluster.net().partition(&[&["node-4"], &["node-1", "node-2", "node-3"]]);
+        let readmitted = async { while cluster.node(1).admin().cancel_drain(&node).await.is_err() {} };
+        tokio::time::timeout(PATIENCE, readmitted).await.expect("the majority has a controller");
+
+        let request = Request::post("/v1/cluster/leave")
+            .header("host", "localhost")
+            .header("content-type", "application/json")
+            .body(String::from(r#"{"node_id":"node-5"}"#));
+        let response = crate::http::router(cluster.node(4)).oneshot(request.unwrap()).await.unwrap();
+        assert!(response.status().is_server_error(), "{}", response.status());
+    }
 }
