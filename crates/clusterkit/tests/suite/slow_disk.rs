@@ -69,7 +69,7 @@ async fn cluster_with_slow_follower() -> (Cluster, u32) {
         cluster.launch([number], |builder| builder.expect(3).partitions(6).sync_time(disk.subscribe())).await;
     }
     for number in 1..=3 {
-        cluster.ready(number).await.unwrap();
+        cluster.ready(number).await.expect("the node starts");
     }
     agree(&cluster).await;
     let (_, follower) = controller_and_another(&cluster);
