@@ -28,7 +28,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// Any node can make them: the request is forwarded to the controller. After its commit, a change waits up to 1 s until
 /// [`ClusterKit::topology`] shows it. If this node lags further or loses the controller, the change succeeds without being shown.
-/// Moves and removals depend on this node's topology, so they also wait up to 1 s for it before they begin.
+/// Moves and removals of other nodes depend on this node's topology, so they also wait up to 1 s for it before they begin.
 #[derive(Debug, Clone, Copy)]
 pub struct Admin<'a> {
     pub(crate) ck: &'a ClusterKit,
@@ -190,7 +190,7 @@ impl Admin<'_> {
                 Some(target) => {
                     shared.ask(&target, kind::TOPOLOGY_VERSION, Bytes::new(), CATCH_UP_TIMEOUT).await.ok()?
                 }
-                None => shared.version_if_controller(),
+                None => shared.version_if_controller().await,
             }?;
             shared.topology.subscribe().wait_for(|topology| topology.version >= version).await.ok().map(drop)
         };

@@ -100,7 +100,7 @@ async fn serve(shared: &Arc<Shared>, peer: &Peer, message_kind: u8, body: &[u8])
         kind::POSITIONS => Ok(message::encode(&shared.positions(decode_some(body)?).await)),
         kind::SERVING => Ok(message::encode(&(shared.partitions_unserved() == Some(0)))),
         kind::RUNNING => Ok(message::encode(&shared.version_if_running())),
-        kind::TOPOLOGY_VERSION => Ok(message::encode(&shared.version_if_controller())),
+        kind::TOPOLOGY_VERSION => Ok(message::encode(&shared.version_if_controller().await)),
         kind::STOPPING => to_controller(shared, ControllerInput::Stopping(decode(body)?)),
         kind::STOPPED => to_controller(shared, ControllerInput::Stopped(decode(body)?)),
         kind::PROPOSE => Ok(message::encode(&shared.propose(decode(body)?).await)),

@@ -503,9 +503,11 @@ impl Shared {
         governs && raft.quorum_age().is_some_and(|age| age < self.patience())
     }
 
-    /// Answers [`kind::TOPOLOGY_VERSION`].
-    pub(crate) fn version_if_controller(&self) -> Option<TopologyVersion> {
-        self.raft.get().filter(|_| self.is_active_controller()).map(|raft| raft.view().state.topology.version)
+    /// Returns the latest version of the topology, if a majority confirms that this node is still the controller.
+    pub(crate) async fn version_if_controller(&self) -> Option<TopologyVersion> {
+        let raft = self.raft.get()?;
+        let is_controller = tokio::time::timeout(self.patience(), raft.barrier()).await == Ok(true);
+        is_controller.then(|| raft.view().state.topology.version)
     }
 
     /// Returns how long from now no other node is made leader of the partitions of a node whose heartbeat

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusterkit::core::control::Applied;
 use clusterkit::net::{Connection, Listener, Net};
 use clusterkit::testing::{Cluster, MemHost, SimDisk};
 use clusterkit::{Builder, ChangeError, HealthReason, NodeId, StopObstacle, Topology};
@@ -234,4 +235,16 @@ async fn a_change_succeeds_at_a_node_that_cannot_catch_up() {
     let change = lagging.admin().set_min_in_sync(Some(3));
     tokio::time::timeout(Duration::from_secs(2), change).await.unwrap().unwrap();
     assert_eq!(lagging.topology().cluster.as_ref().unwrap().config.min_in_sync, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_controller_that_was_just_cut_off_confirms_no_move() {
+    let cluster = Cluster::start(3).await;
+    let (controller, _) = crate::departure::controller_and_another(&cluster);
+    let (node, partition) =
+        (cluster.node(controller), cluster.node(controller).topology().partitions[0].clone());
+    let leader = partition.leader.as_ref().unwrap();
+    assert_eq!(node.admin().move_partition(partition.id, leader, &[]).await, Ok(Applied::Unchanged));
+    cluster.net().partition(&[&["node-1"], &["node-2"], &["node-3"]]);
+    assert_eq!(node.admin().move_partition(partition.id, leader, &[]).await, Err(ChangeError::NoController));
 }
