@@ -11,6 +11,7 @@ use clusterkit_core::control::{
 };
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
+use clusterkit_core::limits::VOTERS_MAX;
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Cluster, ClusterConfig, Node};
@@ -35,8 +36,10 @@ pub(super) const INBOX_MAX: usize = 8_192;
 const INPUTS_PER_STEP: usize = 256;
 /// Interval at which the set of voters is checked.
 const VOTER_CHECK: Duration = Duration::from_millis(500);
-/// How long the controller waits for missing founders before it forms the cluster without them.
+/// How long the controller waits for the other founders once a majority has registered.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between two warnings that no majority of the founders has registered.
+const FOUNDERS_WARNING_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of results that wait for the controller: of probes, proposals and voter changes.
 const RESULTS_MAX: usize = 1_024;
 
@@ -91,7 +94,6 @@ pub(super) async fn run(
                 membership: &membership,
                 leadership,
                 founders: BTreeMap::new(),
-                founders_since: tokio::time::Instant::now(),
                 results,
                 outcomes,
                 changing_voters: false,
@@ -127,7 +129,6 @@ struct ControllerTerm<'a> {
     leadership: Leadership,
     /// Founders that have registered before the cluster is formed.
     founders: BTreeMap<StoreId, Registration>,
-    founders_since: tokio::time::Instant,
     results: mpsc::Sender<ControllerTaskResult>,
     outcomes: mpsc::Receiver<ControllerTaskResult>,
     changing_voters: bool,
@@ -176,16 +177,32 @@ impl ControllerTerm<'_> {
     }
 
     /// Writes the cluster's first log entry if there is none, once the founders have registered.
+    ///
+    /// A majority of the voters runs, because it has elected this node, but may not be able to connect to this node yet.
+    /// A cluster that formed without it would remove these voters, and could keep all writes on one disk.
     async fn form(&mut self, inbox: &mut mpsc::Receiver<ControllerInput>) -> bool {
-        let deadline = self.founders_since + FOUNDERS_TIMEOUT;
+        let all = self.membership.founders.len().max(1);
+        let majority = all.min(VOTERS_MAX) / 2 + 1;
+        let mut deadline = tokio::time::Instant::now() + FOUNDERS_TIMEOUT;
         while self.raft.view().state.topology.cluster.is_none() {
-            let complete = self.founders.len() >= self.membership.founders.len().max(1);
-            if complete || (tokio::time::Instant::now() >= deadline && !self.founders.is_empty()) {
+            let registered = self.founders.len();
+            if registered >= all {
                 return self.write_first_entry().await;
             }
             tokio::select! {
-                Some(input) = inbox.recv() => self.take_founder(input),
-                () = tokio::time::sleep_until(deadline), if !self.founders.is_empty() => {}
+                Some(input) = inbox.recv() => {
+                    self.take_founder(input);
+                    if registered < majority && self.founders.len() == majority {
+                        deadline = tokio::time::Instant::now() + FOUNDERS_TIMEOUT;
+                    }
+                }
+                () = tokio::time::sleep_until(deadline) => {
+                    if registered >= majority {
+                        return self.write_first_entry().await;
+                    }
+                    self.warn_of_missing_founders();
+                    deadline = tokio::time::Instant::now() + FOUNDERS_WARNING_PAUSE;
+                }
                 alive = self.raft.leadership_changed(self.leadership) => {
                     self.leadership = self.raft.leadership();
                     if !alive || !self.leadership.is_me {
@@ -196,6 +213,14 @@ impl ControllerTerm<'_> {
             }
         }
         true
+    }
+
+    fn warn_of_missing_founders(&self) {
+        let missing = self.membership.founders.iter().filter(|one| !self.founders.contains_key(&one.store));
+        warn!(
+            target: LOG, nodes = %missing.map(|one| one.node.as_str()).collect::<Vec<_>>().join(", "),
+            "the cluster cannot form until more founders register; if this lasts, check that these nodes can resolve and reach the address of this node"
+        );
     }
 
     fn take_founder(&mut self, input: ControllerInput) {
@@ -603,6 +628,12 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(1)).await; // tidy: the clock is paused
         assert!(!is_formed(&controller));
         (cluster, controller)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_majority_of_the_founders_forms_the_cluster_without_a_dead_one() {
+        let (cluster, _) = waiting_for_the_third().await;
+        cluster.until(1, "formed of two", |topology| topology.nodes.len() == 2).await;
     }
 
     #[tokio::test(start_paused = true)]

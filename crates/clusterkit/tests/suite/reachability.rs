@@ -248,3 +248,20 @@ async fn a_controller_that_was_just_cut_off_confirms_no_move() {
     cluster.net().partition(&[&["node-1"], &["node-2"], &["node-3"]]);
     assert_eq!(node.admin().move_partition(partition.id, leader, &[]).await, Err(ChangeError::NoController));
 }
+
+/// Nodes that have cached a negative DNS response can't connect to the first controller for a while.
+#[tokio::test(start_paused = true)]
+async fn a_cluster_does_not_form_with_a_minority_of_its_founders() {
+    for count in [3, 5, 7] {
+        let mut cluster = Cluster::new();
+        (2..=count).for_each(|from| cluster.net().block(&format!("out-{from}"), "node-1"));
+        for number in 1..=count {
+            launch(&mut cluster, number, |builder| builder.expect(count).partitions(6)).await;
+        }
+        pass_millis(30_000).await;
+        assert_eq!(cluster.node(1).topology().nodes.len(), 0, "{count} founders");
+        cluster.net().heal();
+        let formed = cluster.until(1, "formed", |topology| topology.cluster.is_some()).await;
+        assert_eq!(formed.nodes.len(), count as usize);
+    }
+}
