@@ -12,6 +12,7 @@ use clusterkit_core::topology::{Liveness, MembershipStage, Partition, RaftRole, 
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
+use crate::StartWait;
 use crate::changes::Admin;
 use crate::node::Shared;
 use crate::node::message::kind;
@@ -96,6 +97,9 @@ impl Admin<'_> {
     ///
     /// The check reserves nothing. In a rolling restart, check before each stop, and after the previous process has ended.
     pub async fn stop_obstacles(&self, node: &NodeId) -> Option<Vec<StopObstacle>> {
+        if node == self.ck.node_id() && self.ck.shared().is_idle_after_drain() {
+            return Some(Vec::new());
+        }
         let check =
             |topology: &Topology| obstacles(topology, &self.ck.protocol().control_plane().voters, node);
         let mut found = check(&self.ck.topology())?;
@@ -120,6 +124,17 @@ impl Admin<'_> {
 }
 
 impl Shared {
+    /// Returns true if this node waits to rejoin after a drain, and has no vote. Such a node has no controller to confirm a
+    /// check, but needs none: it gets neither replicas nor a vote before it registers again.
+    fn is_idle_after_drain(&self) -> bool {
+        let Some(raft) = self.raft.get() else { return false };
+        let view = raft.view();
+        matches!(self.start_wait(), Some(StartWait::Rejoin { .. }))
+            && view.state.topology.node(&self.node).is_some_and(|node| node.stage == MembershipStage::Left)
+            && !view.voters.contains(&self.store)
+            && !raft.voter_set().voters.contains(&self.store)
+    }
+
     /// Answers [`kind::RUNNING`].
     pub(crate) fn version_if_running(&self) -> Option<TopologyVersion> {
         let version = self.raft.get()?.view().state.topology.version;

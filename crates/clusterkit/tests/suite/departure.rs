@@ -180,6 +180,16 @@ async fn a_needed_voter_keeps_its_vote_when_it_leaves_while_it_counts_as_dead() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_needed_voter_that_has_left_may_not_stop_after_a_restart() {
+    let mut cluster = one_voter_down(3).await;
+    drain_needed_voter(&cluster).await;
+    cluster.kill(3).await;
+    cluster.launch([3], |builder| builder).await;
+    keeps_majority(&cluster).await;
+    assert!(!may_stop(&cluster, 3).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_needed_voter_that_has_left_is_not_replaced_by_a_new_machine() {
     let cluster = one_voter_down(3).await;
     drain_needed_voter(&cluster).await;
@@ -509,6 +519,20 @@ async fn a_drained_node_rejoins_after_the_drain_is_cancelled() {
     within(cluster.ready(number)).await.unwrap();
     cluster.until(witness, "the node is a member again", status(number, NodeStatus::Alive)).await;
     assert!(!matches!(cluster.node(number).leave().await, Err(ChangeError::Rejected(_))));
+}
+
+/// Kubernetes restarts the drained process, and runs the check before it deletes the pod.
+#[tokio::test(start_paused = true)]
+async fn a_drained_node_that_was_restarted_may_stop() {
+    for count in [2, 3, 4] {
+        let mut cluster = Cluster::start(count).await;
+        let (witness, number) = controller_and_another(&cluster);
+        drained_and_ended(&cluster, witness, number).await;
+        cluster.stop(number).await;
+        cluster.launch([number], |builder| builder).await;
+        settle().await;
+        assert!(may_stop(&cluster, number).await, "{count} nodes");
+    }
 }
 
 /// The drained node doesn't know that it has left, so it is still running. The next controller only knows
