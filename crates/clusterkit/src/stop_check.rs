@@ -94,6 +94,7 @@ impl Admin<'_> {
     ///
     /// The topology shows a stop or a failure only after a moment. So before it reports a stop as safe, this node asks the
     /// nodes that have to keep running, and catches up with their topology. That takes one round trip, and at most 4 s.
+    /// A drained node without a vote that waits to rejoin answers for itself at once.
     ///
     /// The check reserves nothing. In a rolling restart, check before each stop, and after the previous process has ended.
     pub async fn stop_obstacles(&self, node: &NodeId) -> Option<Vec<StopObstacle>> {
@@ -130,6 +131,7 @@ impl Shared {
         let Some(raft) = self.raft.get() else { return false };
         let view = raft.view();
         matches!(self.start_wait(), Some(StartWait::Rejoin { .. }))
+            && !self.is_registered()
             && view.state.topology.node(&self.node).is_some_and(|node| node.stage == MembershipStage::Left)
             && !view.voters.contains(&self.store)
             && !raft.voter_set().voters.contains(&self.store)

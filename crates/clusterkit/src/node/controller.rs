@@ -36,9 +36,9 @@ pub(super) const INBOX_MAX: usize = 8_192;
 const INPUTS_PER_STEP: usize = 256;
 /// Interval at which the set of voters is checked.
 const VOTER_CHECK: Duration = Duration::from_millis(500);
-/// How long the controller waits for the other founders once a majority has registered.
+/// How long the controller waits for the other founders once a majority of the voters has registered.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two warnings that no majority of the founders has registered.
+/// Pause between two warnings that no majority of the voters has registered.
 const FOUNDERS_WARNING_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of results that wait for the controller: of probes, proposals and voter changes.
 const RESULTS_MAX: usize = 1_024;
@@ -178,31 +178,27 @@ impl ControllerTerm<'_> {
 
     /// Writes the cluster's first log entry if there is none, once the founders have registered.
     ///
-    /// A majority of the voters runs, because it has elected this node, but may not be able to connect to this node yet.
-    /// A cluster that formed without it would remove these voters, and could keep all writes on one disk.
+    /// The voters that elected this node may be unable to connect to it yet. Forming the cluster without them would remove
+    /// their votes, and could keep all writes on one disk.
     async fn form(&mut self, inbox: &mut mpsc::Receiver<ControllerInput>) -> bool {
-        let all = self.membership.founders.len().max(1);
-        let majority = all.min(VOTERS_MAX) / 2 + 1;
         let mut deadline = tokio::time::Instant::now() + FOUNDERS_TIMEOUT;
+        let mut has_majority = false;
         while self.raft.view().state.topology.cluster.is_none() {
-            let registered = self.founders.len();
-            if registered >= all {
+            let now = tokio::time::Instant::now();
+            if !has_majority && self.is_majority_registered() {
+                (has_majority, deadline) = (true, now + FOUNDERS_TIMEOUT);
+            }
+            let is_complete = self.founders.len() >= self.membership.founders.len().max(1);
+            if is_complete || (has_majority && now >= deadline) {
                 return self.write_first_entry().await;
             }
+            if now >= deadline {
+                self.warn_of_missing_founders();
+                deadline = now + FOUNDERS_WARNING_PAUSE;
+            }
             tokio::select! {
-                Some(input) = inbox.recv() => {
-                    self.take_founder(input);
-                    if registered < majority && self.founders.len() == majority {
-                        deadline = tokio::time::Instant::now() + FOUNDERS_TIMEOUT;
-                    }
-                }
-                () = tokio::time::sleep_until(deadline) => {
-                    if registered >= majority {
-                        return self.write_first_entry().await;
-                    }
-                    self.warn_of_missing_founders();
-                    deadline = tokio::time::Instant::now() + FOUNDERS_WARNING_PAUSE;
-                }
+                Some(input) = inbox.recv() => self.take_founder(input),
+                () = tokio::time::sleep_until(deadline) => {}
                 alive = self.raft.leadership_changed(self.leadership) => {
                     self.leadership = self.raft.leadership();
                     if !alive || !self.leadership.is_me {
@@ -215,11 +211,17 @@ impl ControllerTerm<'_> {
         true
     }
 
+    /// Returns true if a majority of the founders that vote has registered.
+    fn is_majority_registered(&self) -> bool {
+        let voters = self.membership.founders.iter().take(VOTERS_MAX);
+        voters.clone().filter(|voter| self.founders.contains_key(&voter.store)).count() > voters.len() / 2
+    }
+
     fn warn_of_missing_founders(&self) {
         let missing = self.membership.founders.iter().filter(|one| !self.founders.contains_key(&one.store));
         warn!(
             target: LOG, nodes = %missing.map(|one| one.node.as_str()).collect::<Vec<_>>().join(", "),
-            "the cluster cannot form until more founders register; if this lasts, check that these nodes can resolve and reach the address of this node"
+            "the cluster cannot form until more founders register; if this lasts, check the logs of these nodes, and that they can resolve and reach this node"
         );
     }
 

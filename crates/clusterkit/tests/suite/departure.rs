@@ -9,8 +9,8 @@ use std::time::Duration;
 use clusterkit::core::control::Rejected;
 use clusterkit::testing::{Cluster, SimDisk};
 use clusterkit::{
-    Builder, ChangeError, ClusterKit, NodeStatus, RaftRole, Route, ServerGuard, StartError, StopObstacle,
-    Topology,
+    Builder, ChangeError, ClusterKit, NodeStatus, RaftRole, Route, ServerGuard, StartError, StartWait,
+    StopObstacle, Topology,
 };
 use tokio::sync::mpsc;
 
@@ -186,6 +186,7 @@ async fn a_needed_voter_that_has_left_may_not_stop_after_a_restart() {
     cluster.kill(3).await;
     cluster.launch([3], |builder| builder).await;
     keeps_majority(&cluster).await;
+    assert_eq!(cluster.node(3).protocol().start_wait(), Some(StartWait::Rejoin { node: id(3) }));
     assert!(!may_stop(&cluster, 3).await);
 }
 

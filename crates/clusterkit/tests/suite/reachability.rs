@@ -249,19 +249,33 @@ async fn a_controller_that_was_just_cut_off_confirms_no_move() {
     assert_eq!(node.admin().move_partition(partition.id, leader, &[]).await, Err(ChangeError::NoController));
 }
 
-/// Nodes that have cached a negative DNS response can't connect to the first controller for a while.
+/// Runs founders for 30 s that can't connect to the first one, as after a cached negative DNS response.
+async fn with_unreachable_first_founder(count: u32) -> Cluster {
+    let mut cluster = Cluster::new();
+    (2..=count).for_each(|from| cluster.net().block(&format!("out-{from}"), "node-1"));
+    for number in 1..=count {
+        launch(&mut cluster, number, |builder| builder.expect(count).partitions(6)).await;
+    }
+    pass_millis(30_000).await;
+    cluster
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_cluster_does_not_form_with_a_minority_of_its_founders() {
+async fn a_cluster_does_not_form_with_only_its_first_founder() {
     for count in [3, 5, 7] {
-        let mut cluster = Cluster::new();
-        (2..=count).for_each(|from| cluster.net().block(&format!("out-{from}"), "node-1"));
-        for number in 1..=count {
-            launch(&mut cluster, number, |builder| builder.expect(count).partitions(6)).await;
-        }
-        pass_millis(30_000).await;
+        let cluster = with_unreachable_first_founder(count).await;
         assert_eq!(cluster.node(1).topology().nodes.len(), 0, "{count} founders");
         cluster.net().heal();
         let formed = cluster.until(1, "formed", |topology| topology.cluster.is_some()).await;
         assert_eq!(formed.nodes.len(), count as usize);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_forms_soon_after_a_late_majority_has_registered() {
+    let mut cluster = with_unreachable_first_founder(3).await;
+    cluster.kill(3).await;
+    cluster.net().heal();
+    pass_millis(15_000).await;
+    assert_eq!(cluster.node(1).topology().nodes.len(), 2);
 }
