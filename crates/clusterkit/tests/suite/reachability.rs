@@ -275,6 +275,9 @@ async fn a_cluster_does_not_form_with_only_its_first_founder() {
 async fn a_cluster_forms_soon_after_a_late_majority_has_registered() {
     let mut cluster = with_unreachable_first_founder(3).await;
     cluster.kill(3).await;
+    // Until then, the second node may still forward a request of the third.
+    pass_millis(10_000).await;
+    assert_eq!(cluster.node(1).topology().nodes.len(), 0);
     cluster.net().heal();
     pass_millis(15_000).await;
     assert_eq!(cluster.node(1).topology().nodes.len(), 2);
