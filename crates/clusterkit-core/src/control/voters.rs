@@ -44,10 +44,15 @@ impl VoterSet {
         2 * count > self.voters.len()
     }
 
+    /// Returns true if `is_counted` holds for a majority of the voters.
+    pub fn has_majority(&self, is_counted: impl Fn(StoreId) -> bool) -> bool {
+        self.is_majority(self.voters.iter().filter(|store| is_counted(**store)).count())
+    }
+
     /// Returns true if the voters that respond can commit an entry that `leader` hasn't stored.
     #[must_use]
     pub fn can_commit_without(&self, leader: StoreId) -> bool {
-        self.is_majority(self.voters.difference(&self.silent).filter(|store| **store != leader).count())
+        self.has_majority(|store| store != leader && !self.silent.contains(&store))
     }
 
     /// Returns true if `store` is a voter, and the other voters have no live majority.
@@ -59,9 +64,8 @@ impl VoterSet {
     /// Returns true if the other live voters can't elect a controller while `store` counts as a voter.
     #[must_use]
     pub fn elects_only_with(&self, store: StoreId, topology: &Topology) -> bool {
-        let is_live = |other: &&StoreId| topology.node_of_store(**other).is_some_and(Node::is_live);
-        let others = self.voters.iter().filter(|other| **other != store).filter(is_live);
-        self.voters.contains(&store) && !self.is_majority(others.count())
+        let is_live = |other| topology.node_of_store(other).is_some_and(Node::is_live);
+        self.voters.contains(&store) && !self.has_majority(|other| other != store && is_live(other))
     }
 }
 

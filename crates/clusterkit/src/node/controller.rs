@@ -11,7 +11,6 @@ use clusterkit_core::control::{
 };
 use clusterkit_core::handoff::Report;
 use clusterkit_core::id::{NodeId, PartitionId, PartitionVersion, StoreId, TopologyVersion};
-use clusterkit_core::limits::VOTERS_MAX;
 use clusterkit_core::member::{ProbeOutcome, ProbeToken};
 use clusterkit_core::time::Instant;
 use clusterkit_core::topology::{Cluster, ClusterConfig, Node};
@@ -185,7 +184,8 @@ impl ControllerTerm<'_> {
         let mut has_majority = false;
         while self.raft.view().state.topology.cluster.is_none() {
             let now = tokio::time::Instant::now();
-            if !has_majority && self.is_majority_registered() {
+            if !has_majority && self.raft.voter_set().has_majority(|store| self.founders.contains_key(&store))
+            {
                 (has_majority, deadline) = (true, now + FOUNDERS_TIMEOUT);
             }
             let is_complete = self.founders.len() >= self.membership.founders.len().max(1);
@@ -209,12 +209,6 @@ impl ControllerTerm<'_> {
             }
         }
         true
-    }
-
-    /// Returns true if a majority of the founders that vote has registered.
-    fn is_majority_registered(&self) -> bool {
-        let voters = self.membership.founders.iter().take(VOTERS_MAX);
-        voters.clone().filter(|voter| self.founders.contains_key(&voter.store)).count() > voters.len() / 2
     }
 
     fn warn_of_missing_founders(&self) {
