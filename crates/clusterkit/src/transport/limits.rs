@@ -8,6 +8,8 @@ use clusterkit_wire::limits::{FRAME_BYTES_MAX_BULK, HELLO_BYTES_MAX};
 
 /// Timeout for establishing a connection.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A link whose attempt to connect takes this long starts a second one, if the other node has connected to this one.
+pub(super) const CONNECT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// Timeout for each side of the handshake.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A side that has sent nothing for this time sends a ping.

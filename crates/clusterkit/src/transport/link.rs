@@ -2,26 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit_core::id::Epoch;
 use clusterkit_wire::frame::{CallId, Frame, MessageType, kind};
-use clusterkit_wire::hello::{Identity, Refusal, TrafficClass};
+use clusterkit_wire::hello::{Hello, Identity, Refusal, TrafficClass};
 use futures_util::FutureExt as _;
+use futures_util::future::Fuse;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::call::{Call, OutgoingMessage, PendingCalls, SendClaim, permits};
-use super::handshake::{DialError, DialResult, EstablishedConnection, dial, differ};
+use super::handshake::{DialError, DialResult, EstablishedConnection, connect, differ, shake_hands};
 use super::limits::{
-    BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN, DISTRUST_GRACE,
-    HANDSHAKE_FAILURES_BEFORE_WARNING, LINK_ADDRS_MAX, LINK_IDLE_MAX, MISDIRECTED_MAX, SILENCE_MAX,
+    BATCH_MAX, BODY_BYTES_MAX, CALL_QUEUE_MAX, CONNECT_AGAIN_AFTER, DIAL_BACKOFF_MAX, DIAL_BACKOFF_MIN,
+    DISTRUST_GRACE, HANDSHAKE_FAILURES_BEFORE_WARNING, LINK_ADDRS_MAX, LINK_IDLE_MAX, MISDIRECTED_MAX,
+    SILENCE_MAX,
 };
 use super::stream::{FrameReader, FrameWriter, ReadError, own_frame};
 use super::{CallError, CallResult, NotSent, Shared};
@@ -53,8 +56,8 @@ impl Links {
         self.table.lock().len()
     }
 
-    /// Called when the node at `addr` has connected to this node. Links that pause after a failed attempt
-    /// connect again immediately.
+    /// Called when the node at `addr` has connected to this node. Links that pause after a failed attempt, wait
+    /// for a slow attempt, or have reached another node, connect again.
     pub(super) fn note_heard(&self, addr: &str) {
         let table = self.table.lock();
         for link in table.get(addr).into_iter().flatten().flatten() {
@@ -165,7 +168,7 @@ impl Link {
 
     async fn run(mut self) {
         while self.has_call().await {
-            let dialed = dial(&self.shared, &self.addr, self.class, self.shared.own()).await;
+            let dialed = self.dial().await;
             self.warn_of_handshake_failures(&dialed);
             match dialed {
                 Ok(connection) => {
@@ -180,6 +183,27 @@ impl Link {
         // A call that was queued in the meantime is dropped unsent, and its caller retries with a new link.
         self.calls.close();
         self.shared.links.forget_ended(&self.addr, self.class);
+    }
+
+    /// Connects and performs the handshake. If the other node connects to this one while the attempt is slow, a second attempt
+    /// starts: the first may have lost a packet, or may go to the IP address that the node had before a restart.
+    async fn dial(&mut self) -> DialResult {
+        let (shared, addr) = (&self.shared, &self.addr);
+        let slow_at = Instant::now() + CONNECT_AGAIN_AFTER;
+        let (mut first, mut second) = (pin!(connect(shared, addr)), pin!(Fuse::terminated()));
+        // The timeout of the first attempt ends the loop.
+        let connection = loop {
+            tokio::select! {
+                biased;
+                connected = &mut first => break connected?,
+                Ok(connection) = &mut second => break connection,
+                () = self.heard.notified() => {
+                    self.failures = 0;
+                    second.set(sleep_until(slow_at).then(|()| connect(shared, addr)).fuse());
+                }
+            }
+        };
+        shake_hands(shared, addr, connection, Hello::new(self.class, shared.own())).await
     }
 
     /// Warns once if handshakes keep failing because of TLS or incompatible releases. Otherwise the other node would only
@@ -278,8 +302,17 @@ impl Link {
         sender: &mut RequestWriter,
         distrusted: &CancellationToken,
     ) -> io::Result<()> {
+        let heard = self.heard.clone();
         while !distrusted.is_cancelled() {
-            match timeout_at(sender.writer.ping_due(), self.next_call()).await {
+            let is_useless =
+                sender.is_misdirected && sender.peer.node_addr != self.addr && sender.waiting.is_empty();
+            let next = tokio::select! {
+                biased;
+                // The node that has this link's address is running, so a new connection can reach it.
+                () = heard.notified(), if is_useless => Ok(None),
+                next = timeout_at(sender.writer.ping_due(), self.next_call()) => next,
+            };
+            match next {
                 // Doesn't postpone the next ping, which closes the connection if it is of no other use.
                 Ok(Some(call)) if !call.is_for(&sender.peer.node) => sender.refuse(call),
                 Ok(Some(call)) => {

@@ -133,9 +133,14 @@ async fn address_in_use_is_an_error() {
     assert_matches!(error, error if error.kind() == std::io::ErrorKind::AddrInUse);
 }
 
-/// Simulates a stale DNS answer: the first connection goes to node `c` instead of the requested host.
+/// Simulates a stale DNS answer: the first connection goes to host `c` instead of the requested host.
 #[derive(Debug)]
 struct StaleDns(MemHost, AtomicBool);
+
+async fn node_with_stale_dns(net: &MemNet, node: &str) -> Node {
+    let stale = Arc::new(StaleDns(net.host(node), AtomicBool::new(false)));
+    start(stale, ":7000", identity(node), Limits::DEFAULT).await
+}
 
 impl Net for StaleDns {
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, std::io::Result<Box<dyn Listener>>> {
@@ -152,8 +157,7 @@ async fn link_to_an_outdated_address_connects_again() {
     for pause in [SECOND / 10, 3 * SECOND] {
         let net = MemNet::new();
         let (_b, mut c) = pair(&net, identity("b"), identity("c")).await;
-        let stale = Arc::new(StaleDns(net.host("a"), AtomicBool::new(false)));
-        let mut a = start(stale, ":7000", identity("a"), Limits::DEFAULT).await;
+        let mut a = node_with_stale_dns(&net, "a").await;
         assert_matches!(a.echo("b").await, Err(CallError::NotSent { reason: NotSent::OtherNode { .. } }));
         let mut attempts = tokio::time::interval(pause);
         let reached = async {
@@ -164,4 +168,26 @@ async fn link_to_an_outdated_address_connects_again() {
         timeout(4 * SECOND, reached).await.unwrap();
         assert!(a.losses.try_recv().is_err() && c.losses.try_recv().is_err());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_leaves_another_node_at_an_outdated_address_when_the_right_node_connects() {
+    let net = MemNet::new();
+    let (b, mut c) = pair(&net, identity("b"), identity("c")).await;
+    let mut a = node_with_stale_dns(&net, "a").await;
+    assert_matches!(a.echo("b").await, Err(CallError::NotSent { reason: NotSent::OtherNode { .. } }));
+    assert_echo(b.echo("a").await);
+    assert_echo(a.echo("b").await);
+    assert!(a.losses.try_recv().is_err() && c.losses.try_recv().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_does_not_wait_for_a_silent_outdated_address_when_the_right_node_connects() {
+    let net = MemNet::new();
+    let (a, b) = (node_with_stale_dns(&net, "a").await, node(&net, "b").await);
+    net.block("a", "c");
+    let calls = async { tokio::join!(biased; a.echo("b"), b.echo("a")) };
+    let (to_b, to_a) = timeout(limits::CONNECT_TIMEOUT / 4, calls).await.unwrap();
+    assert_echo(to_b);
+    assert_echo(to_a);
 }
