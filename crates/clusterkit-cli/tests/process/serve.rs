@@ -68,6 +68,19 @@ fn health_is_served_while_the_cluster_forms() {
 }
 
 #[test]
+fn requests_before_the_cluster_has_formed_do_not_blame_a_partition() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = plans(&home, 3, &[]).remove(0);
+    let _node = plan.start();
+    eventually("/livez", || get(&plan.http, "/livez"));
+    for line in ["kv put a 1", "kv get a", "kv del --prefix a", "queue enqueue q x", "graph stats"] {
+        let refused = plan.ask(&Vec::from_iter(line.split(' ')));
+        refused.assert_refused(1, "the cluster has not formed yet");
+        assert!(!refused.stderr.contains("partition") && !refused.stderr.contains("deleted"), "{refused:?}");
+    }
+}
+
+#[test]
 fn port_0_selects_a_free_port_which_is_printed() {
     let home = tempfile::tempdir().expect("a directory");
     let mut plan = NodePlan::new(home.path(), "node-1", &["--bootstrap", "--log-format", "text"]);

@@ -25,7 +25,7 @@ use super::limits::{
     SMALL_WATCH_PARTITIONS_MAX, WATCH_CONTACT_INTERVAL, WATCH_OPEN_TIMEOUT, WATCH_PARTITIONS_PER_CHANGE,
     WATCH_POSITION_INTERVAL, WATCHES_MAX,
 };
-use crate::service::{Call, CallError, Result, Server, invalid};
+use crate::service::{Call, CallError, NOT_FORMED, Result, Server, invalid};
 
 /// The position of a client that doesn't know it: each partition is reported as `lost`, and watched from now on.
 /// Positions that the client has appended since are ignored.
@@ -124,7 +124,7 @@ async fn until_end(data: Data, closing: CancellationToken) {
 /// Returns the partitions to watch.
 fn partitions(server: &Server, keys: &Keys, partition: Option<u32>) -> Result<Vec<PartitionId>> {
     let Some(count) = server.data.partition_count() else {
-        return Err(CallError::new(code::NOT_FORMED, "the cluster has not formed yet; try again later"));
+        return Err(CallError::new(code::NOT_FORMED, NOT_FORMED));
     };
     let (Keys::One(bytes) | Keys::Prefix(bytes)) = keys;
     KvLimit::KeyBytes.check(bytes.len(), KEY_BYTES_MAX)?;

@@ -58,6 +58,10 @@ struct Leader {
     epoch: Epoch,
 }
 
+/// The detail of `not_formed`. The stores only report that they know no partition for the request.
+pub(crate) const NOT_FORMED: &str = "the cluster has not formed yet, or this node has not joined it; try again later, \
+     and if this lasts, read this node's log";
+
 /// A value of the request is invalid.
 pub(crate) fn invalid(detail: impl Into<String>) -> CallError {
     CallError::new(code::INVALID_VALUE, detail)
@@ -155,6 +159,8 @@ impl CallError {
         let topology = ck.topology();
         if let Some(cluster) = &topology.cluster {
             self.correct_not_formed(cluster.config.partition_count);
+        } else if self.code == code::NOT_FORMED {
+            self.details.detail = NOT_FORMED.to_owned();
         }
         let details = &mut *self.details;
         if let Some(leader) = &mut details.leader {

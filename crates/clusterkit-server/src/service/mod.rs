@@ -23,7 +23,7 @@ pub(crate) use self::admission::ReadSize;
 use self::admission::{ReadTurns, SessionOpenings};
 pub(crate) use self::call::{Access, Call, CallOptions, Caller, Operation, OperationKind, operations};
 pub(crate) use self::decoded_size::check_json;
-pub(crate) use self::error::{CallError, Result, invalid, missing, parse};
+pub(crate) use self::error::{CallError, NOT_FORMED, Result, invalid, missing, parse};
 #[cfg(test)]
 pub(crate) use self::grpc::methods_in_schema;
 pub(crate) use self::grpc::{GrpcHandler, GrpcMessage, GrpcMessages, GrpcMethods, decode, grpc_service};
