@@ -61,6 +61,9 @@ fn run(command: Command) -> Result {
         let text = |text: OsString| text.to_string_lossy().into_owned();
         config::environment::check(std::env::vars_os().map(|(name, value)| (text(name), text(value))))?;
     }
+    if !stops_in_order(&command) {
+        terminal::end_process_1_at_signals().map_err(Failure::Runtime)?;
+    }
     match command {
         Command::Bench(command) => wait(Box::pin(bench::run(&command))),
         Command::Ca(command) => wait(Box::pin(commands::access::ca(command))),
@@ -86,6 +89,17 @@ fn run(command: Command) -> Result {
         Command::Top(endpoint) => wait(Box::pin(commands::top::run(&endpoint))),
         Command::User(command) => wait(Box::pin(commands::access::user(command))),
         Command::Version(format) => commands::version(format),
+    }
+}
+
+/// Returns true if the command handles both SIGTERM and Ctrl-C itself, to finish or clean up its work.
+fn stops_in_order(command: &Command) -> bool {
+    match command {
+        Command::Bench(_) | Command::Demo(_) | Command::Dev(_) | Command::Serve(_) | Command::Sidecar(_) => {
+            true
+        }
+        Command::Queue(queue) => matches!(queue.command, cli::Queue::Worker(_)),
+        _ => false,
     }
 }
 

@@ -1,6 +1,9 @@
 //! Planned stops, drains and restarts: clients must not notice them, and operators must see what a node is
 //! waiting for.
 
+use std::fs;
+use std::process::Command;
+
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -83,6 +86,33 @@ fn sighup_does_not_stop_a_node() {
     node.wait_for("SIGHUP ignored");
     assert_eq!(get(&plan.http, "/livez").expect("the node is running").status, 200);
     assert_eq!(node.terminate().code(), Some(0));
+}
+
+/// Returns a command that runs its arguments as process 1, as a container engine does.
+fn as_process_1() -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--fork", "--kill-child", "env", "-i"]);
+    command
+}
+
+#[test]
+fn signals_end_a_command_that_is_process_1() {
+    if !as_process_1().arg("true").status().is_ok_and(|status| status.success()) {
+        return eprintln!("skipped: cannot create a namespace of processes");
+    }
+    let home = tempfile::tempdir().expect("a directory");
+    let plan = NodePlan::new(home.path(), "node-1", &["--bootstrap"]);
+    let _node = plan.start();
+    plan.wait_until("healthy");
+    for (sent, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        let mut command = as_process_1();
+        command.arg(env!("CARGO_BIN_EXE_clusterkit")).args(["events", "--follow", "--url", &plan.http]);
+        let mut events = Running::start(command, home.path(), "events");
+        events.wait_for("node-1");
+        let child = fs::read_to_string(format!("/proc/{0}/task/{0}/children", events.pid())).expect("read");
+        signal(child.trim().parse().expect("one process id"), sent);
+        assert_eq!(events.wait().code(), Some(code));
+    }
 }
 
 #[test]
