@@ -8,6 +8,7 @@ RUN deploy/image-files.sh "$(deploy/build-static.sh)" /image
 FROM scratch
 COPY --from=build /image/usr /usr
 COPY --from=build --chown=65532:65532 /image/data /data
+COPY --from=build --chown=65532:65532 /image/tmp /tmp
 USER 65532:65532
 ENV PATH=/usr/bin CK_DATA_DIR=/data/node CK_HTTP_ADDR=:8080 CK_LISTEN=:7000
 VOLUME /data

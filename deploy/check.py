@@ -136,7 +136,7 @@ class Containers(Case):
         root = self.directory / name
         if name not in self.containers:
             run("cp", "--archive", "--link", self.directory / "image", root)
-            run("chown", self.image["USER"], root / "data")
+            run("chown", self.image["USER"], root / "data", root / "tmp")
             run("ip", "netns", "add", name)
             self.addCleanup(run, "ip", "netns", "delete", name)
             run("ip", "link", "add", name, "up", "master", "bridge0", "type", "veth", "peer", "eth0", "netns", name)
@@ -194,6 +194,14 @@ class Containers(Case):
             eventually(lambda: self.execute(name, *health_command))
         self.execute("node-1", "clusterkit", "kv", "put", "greeting", "hello", "--url", "http://node-2:8080")
         self.assertEqual(self.execute("node-3", "clusterkit", "kv", "get", "greeting").strip(), "hello")
+
+    def test_the_image_can_run_a_temporary_cluster(self):
+        self.create("bench", "10.9.0.1", {})
+        proc = self.directory / "bench/proc"
+        proc.mkdir()
+        run("mount", "--types", "proc", "none", proc)
+        self.addCleanup(run, "umount", proc)
+        self.execute("bench", "clusterkit", "bench", "kv", "--nodes", "1", "--partitions", "4", "--requests", "10", "--keys", "10")
 
     def start_pods(self, numbers, *values):
         """Starts pods of the chart, waits until they are ready, and returns their container. Pods keep their volumes."""

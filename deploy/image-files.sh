@@ -6,4 +6,5 @@ source=$(dirname "$0")/..
 
 install -D "$1" "$2/usr/bin/clusterkit"
 install -D -m 644 -t "$2/usr/share/doc/clusterkit" "$source/LICENSE-APACHE" "$source/LICENSE-MIT"
-install -d "$2/data"
+# `bench` and `demo` keep their temporary clusters in /tmp.
+install -d "$2/data" "$2/tmp"
