@@ -187,23 +187,28 @@ impl Link {
 
     /// Connects and performs the handshake. If the other node connects to this one while the attempt is slow, a second attempt
     /// starts: the first may have lost a packet, or may go to the IP address that the node had before a restart.
-    async fn dial(&mut self) -> DialResult {
+    async fn dial(&self) -> DialResult {
         let (shared, addr) = (&self.shared, &self.addr);
         let slow_at = Instant::now() + CONNECT_AGAIN_AFTER;
         let (mut first, mut second) = (pin!(connect(shared, addr)), pin!(Fuse::terminated()));
+        let mut was_heard = false;
         // The timeout of the first attempt ends the loop.
-        let connection = loop {
+        let connected = loop {
             tokio::select! {
                 biased;
-                connected = &mut first => break connected?,
-                Ok(connection) = &mut second => break connection,
+                connected = &mut first => break connected,
+                Ok(connection) = &mut second => break Ok(connection),
                 () = self.heard.notified() => {
-                    self.failures = 0;
+                    was_heard = true;
                     second.set(sleep_until(slow_at).then(|()| connect(shared, addr)).fuse());
                 }
             }
         };
-        shake_hands(shared, addr, connection, Hello::new(self.class, shared.own())).await
+        if was_heard {
+            // Keeps the notification for the case that this attempt fails, or has reached another node.
+            self.heard.notify_one();
+        }
+        shake_hands(shared, addr, connected?, Hello::new(self.class, shared.own())).await
     }
 
     /// Warns once if handshakes keep failing because of TLS or incompatible releases. Otherwise the other node would only

@@ -191,3 +191,15 @@ async fn link_does_not_wait_for_a_silent_outdated_address_when_the_right_node_co
     assert_echo(to_b);
     assert_echo(to_a);
 }
+
+#[tokio::test(start_paused = true)]
+async fn link_does_not_back_off_if_the_other_node_connected_during_the_failed_attempt() {
+    let net = MemNet::new();
+    let (a, b) = (node_with_stale_dns(&net, "a").await, node(&net, "b").await);
+    // Nothing listens at `c`, and the refusal arrives before a second attempt would start.
+    net.delay("a", "c", limits::CONNECT_AGAIN_AFTER / 4);
+    let (refused, queued, to_a) = tokio::join!(biased; a.echo("b"), a.echo("b"), b.echo("a"));
+    assert_matches!(refused, Err(CallError::NotSent { reason: NotSent::Unreachable(_) }));
+    assert_echo(queued);
+    assert_echo(to_a);
+}
