@@ -59,7 +59,7 @@ struct Leader {
 }
 
 /// The detail of `not_formed`. The stores only report that they know no partition for the request.
-pub(crate) const NOT_FORMED: &str = "the cluster has not formed yet, or this node has not joined it; try again later, \
+pub(crate) const NOT_FORMED: &str = "this node is still starting, or the cluster has not formed yet; try again later, \
      and if this lasts, read this node's log";
 
 /// A value of the request is invalid.
