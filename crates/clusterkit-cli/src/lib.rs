@@ -24,8 +24,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use tokio::signal::unix::SignalKind;
 
-use self::cli::{Cli, Command};
+use self::cli::{Cli, Command, Kv, Node, Queue, RemoteCommand};
 use self::failure::{EXIT_USAGE, Failure, Result};
 #[cfg(fuzzing)]
 pub use self::fuzz::fuzz;
@@ -61,9 +62,7 @@ fn run(command: Command) -> Result {
         let text = |text: OsString| text.to_string_lossy().into_owned();
         config::environment::check(std::env::vars_os().map(|(name, value)| (text(name), text(value))))?;
     }
-    if !stops_in_order(&command) {
-        terminal::end_process_1_at_signals().map_err(Failure::Runtime)?;
-    }
+    terminal::end_process_1_at(unhandled_signals(&command)).map_err(Failure::Runtime)?;
     match command {
         Command::Bench(command) => wait(Box::pin(bench::run(&command))),
         Command::Ca(command) => wait(Box::pin(commands::access::ca(command))),
@@ -92,14 +91,18 @@ fn run(command: Command) -> Result {
     }
 }
 
-/// Returns true if the command handles both SIGTERM and Ctrl-C itself, to finish or clean up its work.
-fn stops_in_order(command: &Command) -> bool {
+/// Returns those of SIGTERM and Ctrl-C that the command doesn't handle itself.
+fn unhandled_signals(command: &Command) -> Vec<SignalKind> {
     match command {
-        Command::Bench(_) | Command::Demo(_) | Command::Dev(_) | Command::Serve(_) | Command::Sidecar(_) => {
-            true
-        }
-        Command::Queue(queue) => matches!(queue.command, cli::Queue::Worker(_)),
-        _ => false,
+        Command::Bench(_)
+        | Command::Demo(_)
+        | Command::Dev(_)
+        | Command::Queue(RemoteCommand { command: Queue::Worker(_), .. })
+        | Command::Serve(_)
+        | Command::Sidecar(_) => Vec::new(),
+        Command::Kv(RemoteCommand { command: Kv::Export(_) | Kv::Import { .. } | Kv::Watch(_), .. })
+        | Command::Node(RemoteCommand { command: Node::Drain(_), .. }) => vec![SignalKind::terminate()],
+        _ => vec![SignalKind::interrupt(), SignalKind::terminate()],
     }
 }
 

@@ -1,7 +1,6 @@
 //! Terminals: colours, progress lines, shell quoting, and signals such as Ctrl-C.
 
 use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
 
 use futures_util::future::{FutureExt, select_all};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -67,26 +66,16 @@ impl Signals {
     }
 }
 
-/// How long process 1 keeps running after Ctrl-C, so that a command can say how to continue its work.
-const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
-
-/// Makes SIGTERM and Ctrl-C end this process if it is process 1, as in a container. Linux discards the signals for which
+/// Makes signals of these kinds end this process if it is process 1, as in a container. Linux discards the signals for which
 /// that process has no handler; see `pid_namespaces(7)`.
-pub(crate) fn end_process_1_at_signals() -> io::Result<()> {
-    if std::process::id() != 1 {
+pub(crate) fn end_process_1_at(kinds: Vec<SignalKind>) -> io::Result<()> {
+    if std::process::id() != 1 || kinds.is_empty() {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let mut signals =
-        runtime.block_on(async { Signals::listen([SignalKind::interrupt(), SignalKind::terminate()]) })?;
-    let end = move || {
-        let signal = runtime.block_on(signals.next());
-        if signal == SignalKind::interrupt() {
-            std::thread::sleep(INTERRUPT_GRACE);
-        }
-        // Shells report this exit code for a process that the signal has ended.
-        std::process::exit(128 + signal.as_raw_value());
-    };
+    let mut signals = runtime.block_on(async { Signals::listen(kinds) })?;
+    // Shells report this exit code for a process that the signal has ended.
+    let end = move || std::process::exit(128 + runtime.block_on(signals.next()).as_raw_value());
     std::thread::Builder::new().name("signals".to_owned()).spawn(end).map(drop)
 }
 
