@@ -48,11 +48,6 @@ pub(super) enum DialError {
 
 pub(super) type DialResult = Result<EstablishedConnection, DialError>;
 
-/// Connects to `addr` and performs the handshake, with `own` as the identity of this node.
-pub(super) async fn dial(shared: &Shared, addr: &str, class: TrafficClass, own: Identity) -> DialResult {
-    shake_hands(shared, addr, connect(shared, addr).await?, Hello::new(class, own)).await
-}
-
 /// Opens a connection, without a handshake.
 pub(super) async fn connect(shared: &Shared, addr: &str) -> Result<Connection, DialError> {
     let connecting = timeout(CONNECT_TIMEOUT, shared.options.net.connect_allowing_stale(addr));

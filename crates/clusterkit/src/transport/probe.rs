@@ -9,7 +9,7 @@ use clusterkit_wire::frame::{CallId, Frame, MessageType, kind};
 use clusterkit_wire::hello::{Hello, Identity, Refusal, TrafficClass};
 
 use super::call::OutgoingMessage;
-use super::handshake::{DialError, EstablishedConnection, connect, dial, shake_hands};
+use super::handshake::{DialError, EstablishedConnection, connect, shake_hands};
 use super::limits::{SILENCE_MAX, STRANGER_PROBES};
 use super::link::remote;
 use super::stream::own_frame;
@@ -96,8 +96,8 @@ async fn send_bye(connection: &mut EstablishedConnection, cluster: Option<Cluste
 /// Sends a single request to the node at `addr`. This node states no cluster in its hello, because nodes of
 /// another cluster would refuse it otherwise.
 async fn call_once(shared: &Shared, addr: &str, message: OutgoingMessage) -> CallResult {
-    let own = Identity { cluster: None, ..shared.own() };
-    let mut connection = dial(shared, addr, TrafficClass::Control, own).await?;
+    let hello = Hello::new(TrafficClass::Control, Identity { cluster: None, ..shared.own() });
+    let mut connection = shake_hands(shared, addr, connect(shared, addr).await?, hello).await?;
     let OutgoingMessage { kind, body, .. } = message;
     let (exchange, call, epoch) = (MessageType::Request, CallId::default().next(), Epoch::default());
     let request = Frame { kind, exchange, call, cluster: None, epoch, body };
