@@ -115,6 +115,8 @@ pub(crate) struct Settings {
     pub(crate) join_timeout: Duration,
     #[cfg(feature = "http")]
     pub(crate) connections_max: usize,
+    #[cfg(feature = "http")]
+    pub(crate) connections_per_address: usize,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) net: Arc<dyn Net>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -164,6 +166,8 @@ impl Builder {
                 join_timeout: JOIN_TIMEOUT_DEFAULT,
                 #[cfg(feature = "http")]
                 connections_max: usize::MAX,
+                #[cfg(feature = "http")]
+                connections_per_address: crate::http::limits::CONNECTIONS_PER_ADDRESS_DEFAULT,
                 clock: Arc::new(SystemClock),
                 net: Arc::new(TcpNet),
                 disk: Arc::new(RealDisk::default()),
@@ -373,6 +377,15 @@ impl Builder {
     #[cfg(feature = "http")]
     pub fn connections_max(mut self, count: usize) -> Self {
         self.settings.connections_max = count;
+        self
+    }
+
+    /// Sets the number of connections that each port of `http::serve` accepts from one IP address, other than loopback.
+    /// Default: 512; at least 1, and at most seven eighths of the port's limit. Raise it if a load balancer connects on behalf of
+    /// many clients: while all its connections are busy, the node refuses the next one, whichever client it is for.
+    #[cfg(feature = "http")]
+    pub fn connections_per_address(mut self, count: usize) -> Self {
+        self.settings.connections_per_address = count.max(1);
         self
     }
 

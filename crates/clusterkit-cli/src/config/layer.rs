@@ -1,5 +1,6 @@
 //! The schema of all settings, shared by files, environment variables and command line options.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -41,6 +42,9 @@ pub(crate) struct Layer {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[serde(default)]
     pub(crate) allowed_hosts: Vec<String>,
+    /// Maximum number of connections from one IP address to a public port; raise it behind a load balancer [default: 512]
+    #[arg(long, value_name = "N")]
+    pub(crate) connections_per_address: Option<NonZeroUsize>,
     /// Data directory; never share it between nodes or clusters [default: ./clusterkit-data]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
@@ -233,7 +237,7 @@ impl Layer {
                 cluster_name cluster_id partitions replication_factor min_in_sync key_hash strategy zone weight role
                 no_data heartbeat dead_after gone_after rebalance_delay copy_rate join_timeout shutdown_delay grace
                 log_level log_format join_token_file trust_local cert_lifetime tls_cert tls_key tls_ca public_cert public_key
-                insecure segment_size
+                insecure segment_size connections_per_address
             ],
             allowed_hosts, expect, bootstrap, seeds, metadata, cluster: None, server: None, storage: None
         )

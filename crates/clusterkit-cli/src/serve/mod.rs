@@ -224,6 +224,8 @@ fn builder(config: &Config, public_addr: &str) -> Builder {
     builder = option(builder, settings.advertise.as_deref(), Builder::advertise);
     builder =
         option(builder, settings.request_memory.map(ByteSize::in_memory), Builder::request_memory_bytes);
+    builder =
+        option(builder, settings.connections_per_address.map(usize::from), Builder::connections_per_address);
     builder = option(builder, settings.zone.as_deref(), Builder::zone);
     builder = option(builder, settings.cluster_id.map(|Cluster(id)| id), Builder::cluster_id);
     builder = option(builder, config.expect, Builder::expect);

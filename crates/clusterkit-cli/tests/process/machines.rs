@@ -18,16 +18,30 @@ while True:
     packet = capture.recv(1 << 17)
 ";
 
+/// Opens event streams at the first machine until one is refused, and prints the number of open streams.
+const COUNT_STREAMS: &str = "
+import urllib.request
+streams = []
+try:
+    while len(streams) < 10:
+        streams.append(urllib.request.build_opener(urllib.request.ProxyHandler({})).open('http://10.9.0.1:8080/v1/events'))
+except OSError:
+    pass
+print(len(streams))
+";
+
 /// Three machines with the addresses 10.9.0.1 to 10.9.0.3. The first has the switch.
 struct Machines {
+    /// Distinguishes the namespaces from those of other tests.
+    name: &'static str,
     home: tempfile::TempDir,
 }
 
 impl Machines {
     /// Returns `None` if this process may not create namespaces, or a tool is missing.
-    fn create() -> Option<Self> {
-        let machines = Self { home: tempfile::tempdir().expect("a directory") };
-        let [a, b, c] = [1, 2, 3].map(namespace);
+    fn create(name: &'static str) -> Option<Self> {
+        let machines = Self { name, home: tempfile::tempdir().expect("a directory") };
+        let [a, b, c] = [1, 2, 3].map(|machine| machines.namespace(machine));
         let script = format!(
             "set -e; python3 -c ''; unshare --uts true
              for name in {a} {b} {c}; do ip netns add $name; ip -n $name link set lo up; done
@@ -50,6 +64,10 @@ impl Machines {
         created.status.success().then_some(machines)
     }
 
+    fn namespace(&self, machine: u32) -> String {
+        format!("clusterkit-{}-{}-{machine}", self.name, std::process::id())
+    }
+
     /// Returns a command that runs a line of shell on a machine.
     fn shell(&self, machine: u32, line: &str) -> Command {
         let home = self.home.path().join(machine.to_string());
@@ -59,7 +77,7 @@ impl Machines {
             "echo machine-{machine} > /proc/sys/kernel/hostname; PATH={programs}:$PATH; exec env {line}"
         );
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &namespace(machine), "unshare", "--uts", "sh", "-c", &script]);
+        command.args(["netns", "exec", &self.namespace(machine), "unshare", "--uts", "sh", "-c", &script]);
         command.current_dir(&home).env("XDG_CONFIG_HOME", &home).env_remove("CK_URL").env_remove("CK_TOKEN");
         command
     }
@@ -82,18 +100,14 @@ impl Machines {
 impl Drop for Machines {
     fn drop(&mut self) {
         for machine in 1..=3 {
-            drop(Command::new("ip").args(["netns", "delete", &namespace(machine)]).output());
+            drop(Command::new("ip").args(["netns", "delete", &self.namespace(machine)]).output());
         }
     }
 }
 
-fn namespace(machine: u32) -> String {
-    format!("clusterkit-tls-{}-{machine}", std::process::id())
-}
-
 #[test]
 fn three_machines_form_a_cluster_and_send_no_plain_data() {
-    let Some(machines) = Machines::create() else { return };
+    let Some(machines) = Machines::create("tls") else { return };
     let mut capture = machines.shell(1, "python3 -c \"$0\"");
     capture.arg(CAPTURE);
     let _capture = Running::start(capture, machines.home.path(), "capture");
@@ -143,4 +157,16 @@ fn three_machines_form_a_cluster_and_send_no_plain_data() {
     let stranger = "clusterkit serve --node-id x --listen :7001 --http-addr :8081 --seeds 10.9.0.1:8080 --join-timeout 2s";
     machines.run(3, &format!("{stranger} --data-dir x")).assert_refused(1, "token create --join");
     machines.run(3, &format!("{stranger} --data-dir y --insecure")).assert_refused(1, "requires TLS");
+}
+
+#[test]
+fn the_limit_of_connections_for_each_address_can_be_changed() {
+    let Some(machines) = Machines::create("limit") else { return };
+    let serve = "clusterkit serve --node-id node-1 --http-addr :8080 --partitions 1 --insecure --connections-per-address 3";
+    let mut node = machines.start(1, serve, "1");
+    node.wait_for("ready in");
+    let mut client = machines.shell(2, "python3 -c \"$0\"");
+    client.arg(COUNT_STREAMS);
+    assert_eq!(finish(client).stdout, "3\n");
+    node.wait_for("connections_per_address");
 }

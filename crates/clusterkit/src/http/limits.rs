@@ -12,12 +12,12 @@ pub(crate) const BODY_REFUSED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of connections to the port. A further connection replaces the oldest one without a
 /// request in progress, of the address that has the most. If all are busy, the new connection is closed.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// Maximum number of connections from one IPv4 address or one IPv6 /64 network (one machine usually has a
+/// Default limit of the connections from one IPv4 address or one IPv6 /64 network (one machine usually has a
 /// whole /64). Connections from this machine itself count only towards [`CONNECTIONS_MAX`].
 ///
 /// A busy client opens about 65 connections. Several programs, or an office behind one router, can share an
-/// address.
-pub const CONNECTIONS_PER_ADDRESS_MAX: usize = 512;
+/// address. A load balancer can need more: see [`Builder::connections_per_address`](crate::Builder::connections_per_address).
+pub const CONNECTIONS_PER_ADDRESS_DEFAULT: usize = 512;
 /// Maximum size of a response that `HttpClient` reads, in bytes.
 pub const CLIENT_RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Timeout for opening a connection to another node.
@@ -106,12 +106,12 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 100;
 /// Longest allowed value of `?wait=`.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
-const _: () = assert!(CONNECTIONS_PER_ADDRESS_MAX < CONNECTIONS_MAX);
+const _: () = assert!(CONNECTIONS_PER_ADDRESS_DEFAULT < CONNECTIONS_MAX);
 const _: () = assert!(
     CLIENT_IDLE_TIMEOUT.as_millis() < IDLE_TIMEOUT.as_millis(),
     "the client closes idle connections before the server does"
 );
-const _: () = assert!(CLIENT_REQUESTS_PER_NODE_MAX < CONNECTIONS_PER_ADDRESS_MAX);
+const _: () = assert!(CLIENT_REQUESTS_PER_NODE_MAX < CONNECTIONS_PER_ADDRESS_DEFAULT);
 const _: () = assert!(HEADER_BYTES_MAX >= 8 * 1024, "hyper needs a read buffer of at least 8 KiB");
 const _: () = assert!(KEY_BYTES_MAX * 3 < HEADER_BYTES_MAX, "a percent-encoded key fits into the headers");
 const _: () = assert!(HEADER_TIMEOUT.as_millis() < IDLE_TIMEOUT.as_millis());

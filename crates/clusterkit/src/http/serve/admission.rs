@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 
 use super::activity::Activity;
 use crate::http::ClientId;
-use crate::http::limits::{CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX};
+use crate::http::limits::CONNECTIONS_MAX;
 use crate::net::{ConnectionSlots, Slot};
 
 /// The connections of a port.
@@ -17,10 +17,11 @@ pub(super) struct Connections {
 
 impl Connections {
     /// `shed` counts the connections that are evicted or refused.
-    pub(super) fn new(count_max: usize, shed: Arc<AtomicU64>) -> Self {
-        let slots = ConnectionSlots::new("public", count_max.min(CONNECTIONS_MAX), shed);
-        // One address must not fill a small port.
-        Self { slots, per_address_max: CONNECTIONS_PER_ADDRESS_MAX.min(count_max - count_max / 8) }
+    pub(super) fn new(count_max: usize, per_address_max: usize, shed: Arc<AtomicU64>) -> Self {
+        let count_max = count_max.min(CONNECTIONS_MAX);
+        let slots = ConnectionSlots::new("public", count_max, shed);
+        // One address must not fill the port.
+        Self { slots, per_address_max: per_address_max.min(count_max - count_max / 8) }
     }
 
     /// Returns a slot for a connection from `address`. At a limit, a connection without requests in progress is
@@ -37,6 +38,7 @@ mod tests {
     use hyper::Version;
 
     use super::*;
+    use crate::http::limits::CONNECTIONS_PER_ADDRESS_DEFAULT;
 
     /// Opens up to `count` connections with a request in progress.
     fn fill(connections: &Connections, from: &str, count: usize) -> Vec<impl Sized + use<>> {
@@ -54,9 +56,9 @@ mod tests {
 
     #[test]
     fn connections_are_limited_per_address() {
-        let connections = Connections::new(usize::MAX, Arc::default());
-        let mut open = fill(&connections, "192.0.2.1", CONNECTIONS_PER_ADDRESS_MAX + 1);
-        assert_eq!(open.len(), CONNECTIONS_PER_ADDRESS_MAX);
+        let connections = Connections::new(usize::MAX, CONNECTIONS_PER_ADDRESS_DEFAULT, Arc::default());
+        let mut open = fill(&connections, "192.0.2.1", CONNECTIONS_PER_ADDRESS_DEFAULT + 1);
+        assert_eq!(open.len(), CONNECTIONS_PER_ADDRESS_DEFAULT);
         assert!(!is_admitted(&connections, "::ffff:192.0.2.1"), "the same address in IPv6 notation");
         assert!(is_admitted(&connections, "192.0.2.2"));
         open.pop();
@@ -65,22 +67,30 @@ mod tests {
 
     #[test]
     fn one_address_cannot_fill_a_small_port() {
-        let connections = Connections::new(64, Arc::default());
+        let connections = Connections::new(64, CONNECTIONS_PER_ADDRESS_DEFAULT, Arc::default());
         let _open = fill(&connections, "192.0.2.1", 64);
         assert!(is_admitted(&connections, "192.0.2.2"));
     }
 
     #[test]
+    fn a_raised_limit_leaves_an_eighth_of_the_port_to_other_addresses() {
+        let connections = Connections::new(usize::MAX, usize::MAX, Arc::default());
+        let open = fill(&connections, "192.0.2.1", CONNECTIONS_MAX);
+        assert_eq!(open.len(), 8_750);
+        assert!(is_admitted(&connections, "192.0.2.2"));
+    }
+
+    #[test]
     fn one_ipv6_network_counts_as_one_address() {
-        let connections = Connections::new(usize::MAX, Arc::default());
-        let _open = fill(&connections, "2001:db8::1", CONNECTIONS_PER_ADDRESS_MAX);
+        let connections = Connections::new(usize::MAX, CONNECTIONS_PER_ADDRESS_DEFAULT, Arc::default());
+        let _open = fill(&connections, "2001:db8::1", CONNECTIONS_PER_ADDRESS_DEFAULT);
         assert!(!is_admitted(&connections, "2001:db8::ffff:1"));
         assert!(is_admitted(&connections, "2001:db8:0:1::1"));
     }
 
     #[test]
     fn local_connections_count_only_towards_the_total() {
-        let connections = Connections::new(usize::MAX, Arc::default());
+        let connections = Connections::new(usize::MAX, CONNECTIONS_PER_ADDRESS_DEFAULT, Arc::default());
         let open = fill(&connections, "127.0.0.1", CONNECTIONS_MAX + 1);
         assert_eq!(open.len(), CONNECTIONS_MAX);
         assert!(!is_admitted(&connections, "192.0.2.1"));
@@ -88,7 +98,7 @@ mod tests {
 
     #[test]
     fn idle_connections_do_not_keep_a_client_out() {
-        let connections = Connections::new(usize::MAX, Arc::default());
+        let connections = Connections::new(usize::MAX, CONNECTIONS_PER_ADDRESS_DEFAULT, Arc::default());
         let open = |_| connections.admit(IpAddr::from([127, 0, 0, 1]), Activity::new()).expect("admitted");
         let idle: Vec<_> = (0..CONNECTIONS_MAX).map(open).collect();
         assert!(is_admitted(&connections, "192.0.2.1"));

@@ -73,8 +73,8 @@ pub fn serve(
         abort: CancellationToken::new(),
         tracker: TaskTracker::new(),
     };
-    let connections =
-        Connections::new(ck.shared().settings.connections_max, ck.shared().counters.connections_shed.clone());
+    let (settings, shed) = (&ck.shared().settings, ck.shared().counters.connections_shed.clone());
+    let connections = Connections::new(settings.connections_max, settings.connections_per_address, shed);
     // Listening again only changes the length of the queue, which is 128 after `TcpListener::bind`. An error only costs latency.
     rustix::net::listen(&listener, LISTEN_BACKLOG).ok();
     Box::pin(async move {
