@@ -57,15 +57,16 @@ export async function send(path: string, { base = connection.base, method, json,
   if (body !== undefined) headers["content-type"] = json === undefined ? "application/octet-stream" : "application/json";
   method ??= body === undefined ? "GET" : "POST";
   signal ??= AbortSignal.timeout(TIMEOUT_MS);
+  const advice = method === "GET" ? "" : "; a change may have taken effect, so check before you repeat it";
   // The `ETag` of the topology doesn't change with the in-sync sets, so a cached response could be outdated.
   const response = await fetch(base + path, { method, headers, body, signal, cache: "no-store" }).catch(() => {
-    const advice = method === "GET" ? "" : "; a change may have taken effect, so check before you repeat it";
     throw new ApiError(0, "unreachable", `${new URL(base).host} did not respond${advice}`);
   });
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   const reasons = problem.reasons?.length ? ` (${problem.reasons.join("; ")})` : "";
-  throw new ApiError(response.status, problem.code ?? "unknown", (problem.detail ?? `status ${response.status}`) + reasons);
+  const foreign = `a proxy or another server responded with status ${response.status}${response.status >= 500 ? advice : "; check its log"}`;
+  throw new ApiError(response.status, problem.code ?? "unknown", (problem.detail ?? foreign) + reasons);
 }
 
 /** Returns the JSON of a response about the cluster. */

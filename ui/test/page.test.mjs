@@ -271,6 +271,15 @@ describe("three nodes", () => {
       await shows("invalid base64");
     });
 
+    test("a change that times out in a proxy may have taken effect", async () => {
+      await open("keys?ns=shop");
+      await button(/^Open cfg/).click();
+      await tab.getByRole("dialog").getByRole("textbox").fill("late");
+      await tab.route("**/v1/kv/batch*", (route) => route.fulfill({ status: 504, body: "<html>" }));
+      await button("Save").click();
+      await shows("responded with status 504; a change may have taken effect");
+    });
+
     test("the stop check withdraws its verdict when a request fails", async () => {
       await open("nodes");
       await button("Stop check of node-3").click();
