@@ -49,6 +49,11 @@ pub(crate) enum Failure {
     /// An event or change from a node has an unknown format.
     #[error("a node has sent an invalid event: {0}; use the version of this program that the node runs")]
     Event(serde_json::Error),
+    /// The response to a read of a key has no version, so it comes from another route.
+    #[error(
+        "the response is not a value, probably because a proxy has changed the path; set --url or CK_URL to the address of a node"
+    )]
+    NotAValue,
     /// A stream, an export or an import could only be continued at a node of another cluster.
     #[error("the node at {addr} now belongs to another cluster; start the command again from the beginning")]
     ClusterReplaced { addr: String },
@@ -377,11 +382,11 @@ fn describe(error: &Error) -> String {
         AttemptError::Moved | AttemptError::NoNode | AttemptError::NotFormed | AttemptError::Refused(_) => {
             error.to_string()
         }
-        AttemptError::NotClusterKit if matches!(error, Error::OutcomeUnknown { .. }) => format!(
-            "a proxy or another server at {node} reported an error; the write may have taken effect, so check the result before you repeat it"
+        AttemptError::NotClusterKit { status } if matches!(error, Error::OutcomeUnknown { .. }) => format!(
+            "a proxy or another server at {node} responded with status {status}; the write may have taken effect, so check the result before you repeat it"
         ),
-        AttemptError::NotClusterKit => format!(
-            "the server at {node} is not a ClusterKit node; set --url or CK_URL to the public address of a node"
+        AttemptError::NotClusterKit { status } => format!(
+            "the server at {node} is not a ClusterKit node, and responded with status {status}; if it is a proxy, check its log; otherwise set --url or CK_URL to the public address of a node"
         ),
         AttemptError::TlsRequired => format!(
             "a token is sent to {node} only with TLS; use https:// in the URL, or omit the token if the cluster is insecure"

@@ -340,7 +340,8 @@ impl Admin {
             Ok(response) if !is_of_node(&response) => {
                 // A proxy may have passed the request on before it failed.
                 let is_harmless = is_read || !response.status().is_server_error();
-                Err(self.failed(AttemptError::NotClusterKit, is_harmless, request_id))
+                let cause = AttemptError::NotClusterKit { status: response.status().as_u16() };
+                Err(self.failed(cause, is_harmless, request_id))
             }
             Ok(response) if response.status().is_success() => Ok(response),
             Ok(response) => Err(refusal(response.status(), problem(&response, request_id), None, false)),

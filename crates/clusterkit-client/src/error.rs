@@ -416,9 +416,12 @@ pub enum AttemptError {
     /// may have executed the request.
     #[error("the node is no longer the leader, or is dead")]
     Moved,
-    /// The server isn't a ClusterKit node.
-    #[error("the server isn't a ClusterKit node")]
-    NotClusterKit,
+    /// A proxy or another server has responded, not a ClusterKit node.
+    #[error("a proxy or another server responded with status {status}")]
+    NotClusterKit {
+        /// The HTTP status of the response.
+        status: u16,
+    },
     /// The node isn't a member of a cluster yet.
     #[error("the cluster has not formed yet")]
     NotFormed,

@@ -18,6 +18,7 @@ mod keys;
 mod kv;
 mod lanes;
 mod machines;
+mod proxies;
 mod queue;
 mod refusals;
 mod requests;

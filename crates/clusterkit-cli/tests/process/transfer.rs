@@ -91,7 +91,7 @@ impl Rule {
 }
 
 /// Reads a request, and returns the lines of its head and its body.
-fn request(stream: &TcpStream) -> io::Result<(String, Vec<u8>)> {
+pub(crate) fn request(stream: &TcpStream) -> io::Result<(String, Vec<u8>)> {
     let (mut reader, mut head, mut bytes) = (BufReader::new(stream), String::new(), 0);
     loop {
         let mut line = String::new();
@@ -385,18 +385,6 @@ fn a_write_without_a_response_may_have_taken_effect() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = listener.local_addr().expect("an address").to_string();
     thread::spawn(move || request(&listener.accept()?.0));
-    run(&["kv", "incr", "k", "--url", &addr]).assert_refused(3, "may have taken effect");
-}
-
-#[test]
-fn a_write_that_times_out_in_a_proxy_may_have_taken_effect() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let addr = listener.local_addr().expect("an address").to_string();
-    thread::spawn(move || {
-        let mut stream = listener.accept()?.0;
-        request(&stream)?;
-        stream.write_all(b"HTTP/1.1 504 Gateway Timeout\r\ncontent-length: 0\r\n\r\n")
-    });
     run(&["kv", "incr", "k", "--url", &addr]).assert_refused(3, "may have taken effect");
 }
 

@@ -78,7 +78,7 @@ fn attempt_result(problem: &Problem, response: &Response<Bytes>) -> Option<Attem
 /// Fails the attempt if a proxy or another server lacks the route. Only a node can know that a key doesn't exist.
 pub(super) fn refuse_foreign_404<B>(response: Response<B>) -> Result<Response<B>, AttemptError> {
     if response.status() == StatusCode::NOT_FOUND && !response.headers().contains_key("ck-topology") {
-        return Err(AttemptError::NotClusterKit);
+        return Err(AttemptError::NotClusterKit { status: response.status().as_u16() });
     }
     Ok(response)
 }
@@ -218,7 +218,10 @@ mod tests {
 
     #[test]
     fn only_the_404_of_a_node_is_accepted() {
-        assert!(matches!(refuse_foreign_404(response(404, "", &[])), Err(AttemptError::NotClusterKit)));
+        assert!(matches!(
+            refuse_foreign_404(response(404, "", &[])),
+            Err(AttemptError::NotClusterKit { status: 404 })
+        ));
         assert!(refuse_foreign_404(response(404, "", &[("ck-topology", "1")])).is_ok());
     }
 

@@ -412,7 +412,7 @@ impl RunningCall<'_> {
 
     fn handle_failure(&mut self, addr: &str, cause: AttemptError) -> AttemptResult {
         let result = match cause {
-            AttemptError::NotClusterKit | AttemptError::TlsRequired | AttemptError::Unreachable(_) => {
+            AttemptError::NotClusterKit { .. } | AttemptError::TlsRequired | AttemptError::Unreachable(_) => {
                 AttemptResult::NotDone { retry_after: None }
             }
             AttemptError::Moved => AttemptResult::Replaced,

@@ -36,6 +36,8 @@ use crate::service::{CallOptions, Caller, Operation, Server, check_json, parse};
 const MEDIA_TYPE: &str = "application/x-amz-json-1.0";
 /// Header with the name of the action.
 const TARGET: &str = "x-amz-target";
+/// Header in which proxies list the schemes of the earlier connections, beginning with the client's.
+const FORWARDED_PROTO: &str = "x-forwarded-proto";
 /// Start of the ARN of a queue. Namespace and name follow.
 const ARN_PREFIX: &str = "arn:aws:sqs:local";
 
@@ -63,7 +65,10 @@ async fn handle(State(server): State<Server>, request: Request) -> Result<Respon
         let message = "the header `x-amz-target` names no SQS action; the older XML protocol isn't supported, so update the SDK";
         return Err(ErrorKind::UnsupportedOperation.with(message));
     };
-    let scheme = extensions.get().map_or("http", ClientConnection::scheme);
+    // Some SDKs send to the URL of the queue, so it needs `https` if a proxy has ended the client's TLS.
+    let is_tls_at_proxy = header(FORWARDED_PROTO).is_some_and(|schemes| schemes.starts_with("https"));
+    let scheme =
+        if is_tls_at_proxy { "https" } else { extensions.get().map_or("http", ClientConnection::scheme) };
     let host = uri.authority().map(Authority::as_str).or(header(HOST.as_str())).unwrap_or("localhost");
     let namespace = uri.path().split('/').nth(2).filter(|segment| !segment.is_empty());
     let sqs = Sqs {

@@ -4,11 +4,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::header::CONNECTION;
+use axum::http::header::{CONNECTION, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 
+use super::endpoint::EVENT_STREAM;
 use super::limits::REQUEST_ID_BYTES_MAX;
 use super::metrics::HttpLabels;
 use super::problem::{Problem, render};
@@ -24,6 +25,8 @@ const CK_STALE: HeaderName = HeaderName::from_static("ck-stale");
 const CK_SECURE: HeaderName = HeaderName::from_static("ck-secure");
 /// Id of the request, sent by the client or assigned by the node.
 pub(super) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// Tells nginx to pass an event stream on at once. By default, it waits until its buffer is full.
+const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// Route label in metrics for requests that match no route.
 const NO_ROUTE: &str = "none";
 /// Number of request ids that this process has assigned.
@@ -108,6 +111,9 @@ fn finish(mut response: Response, ck: &ClusterKit, uri: &Uri, request_id: &Heade
     headers.insert(X_REQUEST_ID, request_id.clone());
     if ck.shared().tls.is_some() {
         headers.insert(CK_SECURE, HeaderValue::from_static("true"));
+    }
+    if headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == EVENT_STREAM) {
+        headers.insert(X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     }
     response
 }

@@ -74,6 +74,9 @@ async fn get(key: &KeyText, freshness: Freshness, to: &KvRemote) -> Result {
     let target = Target::new(to)?;
     let path = Query::new().set("read", value_name(&freshness.read)).after(&key_path(key.as_bytes()));
     let response = target.admin.request(get_request(&target.path(&path))).await?;
+    if !response.headers().contains_key(header::ETAG) {
+        return Err(Failure::NotAValue);
+    }
     match to.remote.output() {
         Output::Json => terminal::print(&format!("{:#}", entry(key, response.headers(), response.body())))?,
         Output::Table => write_value(response.body())?,

@@ -1,0 +1,71 @@
+//! What a node and the command line do for a load balancer or another proxy between them.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::thread;
+
+use crate::harness::{DEADLINE, run};
+use crate::http::{ask, single};
+use crate::transfer::request;
+
+/// Returns the address of a proxy that responds to one request with a status, and with headers that end in a line break.
+fn proxy(status: u16, headers: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || {
+        let mut stream = listener.accept()?.0;
+        request(&stream)?;
+        write!(stream, "HTTP/1.1 {status} \r\n{headers}content-length: 2\r\n\r\n{{}}")
+    });
+    addr
+}
+
+#[test]
+fn a_write_that_times_out_in_a_proxy_may_have_taken_effect() {
+    let failed = run(&["kv", "incr", "k", "--url", &proxy(504, "")]);
+    failed.assert_refused(3, "may have taken effect");
+    failed.assert_refused(3, "status 504");
+}
+
+#[test]
+fn the_error_of_a_proxy_is_reported_with_its_status() {
+    run(&["kv", "get", "k", "--url", &proxy(502, "")]).assert_refused(3, "status 502; if it is a proxy");
+    run(&["kv", "put", "k", "v", "--url", &proxy(413, "")]).assert_refused(3, "status 413; if it is a proxy");
+}
+
+/// A proxy that normalizes paths turns `/v1/kv/%2E` into `/v1/kv`, which lists keys.
+#[test]
+fn the_response_of_another_route_is_not_printed_as_a_value() {
+    run(&["kv", "get", ".", "--url", &proxy(200, "ck-topology: 1\r\n")]).assert_refused(1, "is not a value");
+}
+
+#[test]
+fn event_streams_ask_proxies_not_to_buffer_them() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let is_unbuffered = |route: &str| {
+        let mut stream = TcpStream::connect(&plan.http).expect("a connection");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+        write!(stream, "{route} HTTP/1.0\r\ncontent-length: 0\r\n\r\n").expect("sent");
+        let lines = BufReader::new(stream).lines().map(|line| line.expect("a header"));
+        lines.take_while(|line| !line.is_empty()).any(|line| line == "x-accel-buffering: no")
+    };
+    let routes = ["GET /v1/events", "GET /v1/kv/watch?key=k", "POST /v1/kv/watch?key=k", "GET /v1/kv"];
+    assert_eq!(routes.map(is_unbuffered), [true, true, true, false]);
+}
+
+#[test]
+fn the_url_of_a_queue_has_the_scheme_that_the_client_used_with_its_proxy() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let check = |forwarded: &str, scheme: &str| {
+        let headers = ["x-amz-target: AmazonSQS.CreateQueue", forwarded];
+        let created = ask(&plan.http, "POST", "/sqs", &headers, r#"{"QueueName":"q"}"#).json();
+        assert_eq!(created["QueueUrl"], format!("{scheme}://{}/sqs/default/q", plan.http), "{forwarded}");
+    };
+    check("x-forwarded-proto: https", "https");
+    check("x-forwarded-proto: https, http", "https");
+    check("x-forwarded-proto: http", "http");
+    check("x-forwarded-proto: ftp", "http");
+    check("accept: */*", "http");
+}
