@@ -88,7 +88,11 @@ func (kv KV) WithAck(ack Ack) KV {
 
 // Get returns the entry of a key.
 func (kv KV) Get(ctx context.Context, key string) (entry Entry, found bool, err error) {
-	r, err := kv.keyCall(readCall, http.MethodGet, key, "").run(ctx)
+	return kv.entry(ctx, http.MethodGet, key)
+}
+
+func (kv KV) entry(ctx context.Context, method, key string) (entry Entry, found bool, err error) {
+	r, err := kv.keyCall(readCall, method, key, "").run(ctx)
 	if err != nil || r.missing() {
 		return Entry{}, false, err
 	}
@@ -105,7 +109,8 @@ func (kv KV) Get(ctx context.Context, key string) (entry Entry, found bool, err 
 
 // Exists reports whether a key exists, without transferring its value.
 func (kv KV) Exists(ctx context.Context, key string) (bool, error) {
-	return kv.keyCall(readCall, http.MethodHead, key, "").exists(ctx)
+	_, found, err := kv.entry(ctx, http.MethodHead, key)
+	return found, err
 }
 
 // TTL returns the remaining time to live of a key, or [NoExpiry].

@@ -66,7 +66,11 @@ export class Kv {
 
   /** Returns true if a key exists. */
   async exists(key: Bytes, options?: ReadOptions): Promise<boolean> {
-    return !(await this.#read(key, "HEAD", "", options)).isMissing;
+    const reply = await this.#read(key, "HEAD", "", options);
+    if (reply.isMissing) return false;
+    // A response without a version comes from another route, because a proxy has changed the path.
+    reply.decode(() => wire.integer(reply.integer("etag")));
+    return true;
   }
 
   /** Returns the milliseconds until a key expires: `Infinity` if it never does, undefined if it doesn't exist. */

@@ -40,7 +40,12 @@ class KeyValueCalls:
 
     async def exists(self, key: Data) -> bool:
         """Returns True if the key exists."""
-        return not (await self._read("HEAD", key)).is_missing
+        reply = await self._read("HEAD", key)
+        if reply.is_missing:
+            return False
+        # A response without a version comes from another route, because a proxy has changed the path.
+        reply.read(_version)
+        return True
 
     async def ttl(self, key: Data) -> float | None:
         """Returns the seconds until a key expires: `math.inf` if it doesn't expire, None if it doesn't exist."""

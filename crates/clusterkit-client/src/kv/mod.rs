@@ -124,7 +124,9 @@ impl Kv {
     /// Returns true if `key` exists.
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let call = self.read_call(Method::HEAD, key.as_ref(), "")?;
-        Ok(self.scope.run(&call).await?.unless_missing().is_some())
+        let Some(reply) = self.scope.run(&call).await?.unless_missing() else { return Ok(false) };
+        // A response without a version comes from another route, because a proxy has changed the path.
+        reply.version().map(|_| true)
     }
 
     /// Returns the remaining time to live of `key`.

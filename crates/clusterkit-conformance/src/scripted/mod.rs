@@ -87,6 +87,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     batches_of_large_values_fit_into_the_limits,
     a_refusal_without_a_body_is_denied,
     a_404_of_another_server_does_not_mean_that_a_key_is_missing,
+    the_response_of_another_route_does_not_mean_that_a_key_exists,
     a_404_of_another_server_leaves_no_doubt_about_a_prefix_delete,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
     a_worker_pauses_if_its_queue_is_missing_at_once,
@@ -854,6 +855,14 @@ async fn a_404_of_another_server_does_not_mean_that_a_key_is_missing(language: L
     let client = connect(&language, &cluster).await;
     get_a(&client).await;
     assert_eq!(client.ok("exists", json!({"key": "a"})).await, true);
+}
+
+/// A proxy that normalizes paths turns `/v1/kv/%2E` into `/v1/kv`, which lists keys.
+async fn the_response_of_another_route_does_not_mean_that_a_key_exists(language: Language) {
+    for operation in ["get", "exists"] {
+        let cluster = Cluster::playing([Reaction::json("")]).await;
+        connect(&language, &cluster).await.fails(operation, json!({"key": "."}), "protocol").await;
+    }
 }
 
 async fn a_404_of_another_server_leaves_no_doubt_about_a_prefix_delete(language: Language) {
