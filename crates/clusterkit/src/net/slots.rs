@@ -72,7 +72,7 @@ impl<K: Ord + Clone + fmt::Display> ConnectionSlots<K> {
                 let limit = if is_at_own_limit { own_max } else { self.total_max };
                 tracing::warn!(
                     target: "clusterkit::net", port = self.port, newest_client = %client, limit,
-                    "too many connections; idle ones are closed, or new ones refused if none is idle; check which clients keep many connections open, and raise `connections_per_address` for a load balancer"
+                    "too many connections; idle ones are closed, or new ones refused if none is idle; check which clients keep many connections open; a load balancer at the public port may need a higher `connections_per_address`"
                 );
             }
             let (loser, number) = table.oldest_idle(is_at_own_limit.then_some(&client))?;
