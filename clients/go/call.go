@@ -114,12 +114,3 @@ func (c *call) find(ctx context.Context, into any) (bool, error) {
 	err = r.decode(into)
 	return err == nil, err
 }
-
-// exists executes the call, and returns false if the key doesn't exist.
-func (c *call) exists(ctx context.Context) (bool, error) {
-	r, err := c.run(ctx)
-	if err != nil || r.missing() {
-		return false, err
-	}
-	return r.problem == nil, r.err()
-}

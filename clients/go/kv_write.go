@@ -109,7 +109,11 @@ func (kv KV) add(ctx context.Context, key, verb string, by int64) (int64, error)
 func (kv KV) Expire(ctx context.Context, key string, ttl time.Duration) (found bool, err error) {
 	c := kv.keyCall(writeCall, http.MethodPost, key, "/expire")
 	TTL(ttl).apply(c)
-	return c.exists(ctx)
+	r, err := c.run(ctx)
+	if err != nil || r.missing() {
+		return false, err
+	}
+	return r.problem == nil, r.err()
 }
 
 // Persist removes the expiry of a key, and reports whether the key had one.
