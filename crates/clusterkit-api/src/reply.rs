@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// A position in the log of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = GraphPlace))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogPosition {
     /// The partition.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]

@@ -6,6 +6,9 @@ use clusterkit::http::Endpoint;
 use crate::service::Server;
 use crate::{compat, graph, kv, monitoring, page, queue, sqs};
 
+const KEY_NOTE: &str = "Key, percent-encoded as in `%2F`. The keys `batch`, `sessions` and `watch` name other routes unless \
+    their first letter is encoded too.";
+
 /// Returns everything that the public port serves: HTTP and gRPC, for the cluster and the services.
 pub(crate) fn app(server: &Server) -> Router {
     let services =
@@ -30,7 +33,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
             .path_parameter("cid", "Content identifier of a block.", "^b[a-z2-7]+$")
             .path_parameter("id", "Id of a graph node or edge, percent-encoded as in `%2F`.", "^[^/]+$")
             .path_parameter("job", "Id of a job.", "^[0-9]+(-[0-9]+){3}$")
-            .path_parameter("key", "Key, percent-encoded as in `%2F`.", "^[^/]+$")
+            .path_parameter("key", KEY_NOTE, "^[^/]+$")
             .path_parameter("namespace", "Name of a namespace.", "^[A-Za-z0-9._-]{1,64}$")
             .path_parameter("queue", "Name of a queue.", "^[A-Za-z0-9._:-]{1,128}$")
     };

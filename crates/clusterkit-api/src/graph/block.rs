@@ -20,7 +20,7 @@ pub struct Node {
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub cid: Cid,
     /// Properties of the node.
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub properties: Properties,
     /// In results of queries: number of edges between the start of the query and the node.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,7 +46,7 @@ pub struct Edge {
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub to: ElementId,
     /// Properties of the edge.
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub properties: Properties,
 }
 

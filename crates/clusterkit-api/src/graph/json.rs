@@ -12,7 +12,7 @@ use crate::LogPosition;
 
 /// A node to create.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(ToSchema))]
+#[cfg_attr(feature = "openapi", derive(ToSchema), schema(as = GraphNewNode))]
 #[serde(deny_unknown_fields)]
 pub struct NewGraphNode {
     /// Id of the node; random by default. Nodes with the same tag, as in `{team1}ann`, are in one partition.
@@ -20,13 +20,13 @@ pub struct NewGraphNode {
     pub id: Option<ElementId>,
     /// JSON, with `{"/": {"bytes": ".."}}` for bytes in base64.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub properties: Properties,
 }
 
 /// An edge to create.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(ToSchema))]
+#[cfg_attr(feature = "openapi", derive(ToSchema), schema(as = GraphNewEdge))]
 #[serde(deny_unknown_fields)]
 pub struct NewGraphEdge {
     /// Id of the edge, with the tag of `from`; random by default.
@@ -42,7 +42,7 @@ pub struct NewGraphEdge {
     pub to: ElementId,
     /// Properties, as a JSON object.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub properties: Properties,
 }
 
@@ -52,7 +52,7 @@ pub struct NewGraphEdge {
 #[serde(deny_unknown_fields)]
 pub struct GraphProperties {
     /// Properties, as a JSON object.
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub properties: Properties,
 }
 
@@ -109,7 +109,7 @@ pub struct GraphResults {
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct GraphGroup {
     /// The property value that the group shares; null if the query doesn't group by a property.
-    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Value))]
     pub value: PropertyValue,
     /// The number of elements in the group.
     pub count: u64,

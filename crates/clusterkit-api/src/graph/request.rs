@@ -15,7 +15,7 @@ use super::{Cid, ElementId, ElementKind, GraphOperation, GraphQuery, PropertyInd
 pub struct Execute {
     /// Each operation by its name, as in `{"create_node": {"id": "ann", "properties": {}}}`. The others are `update_node`,
     /// `delete_node`, `create_edge`, `update_edge` and `delete_edge`.
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Object>))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<BTreeMap<String, Value>>))]
     pub operations: Vec<GraphOperation>,
 }
 

@@ -21,7 +21,7 @@ use crate::text::{InvalidBytes, json_or_base64, payload_of};
 pub struct QueueNewJob {
     /// The payload, if it is JSON. Workers receive it unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Value>))]
     pub payload: Option<Box<RawValue>>,
     /// The payload in base64, if it is not JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -134,7 +134,7 @@ pub struct QueueLeasedJob {
     pub queue: String,
     /// The payload, if it is JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Value>))]
     pub payload: Option<Box<RawValue>>,
     /// The payload in base64, if it is not JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -366,7 +366,7 @@ pub struct QueueJob {
     pub reason: Option<String>,
     /// The payload, if it is JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Value>))]
     pub payload: Option<Box<RawValue>>,
     /// The payload in base64, if it is not JSON.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -182,7 +182,7 @@ fn indexes() -> Vec<Endpoint<Server>> {
 #[schema(as = GraphQuery)]
 struct QueryBody {
     /// The kind of search, with its arguments.
-    #[schema(value_type = Object)]
+    #[schema(value_type = BTreeMap<String, Value>)]
     #[expect(dead_code, reason = "this type only describes the body")]
     find: (),
 }

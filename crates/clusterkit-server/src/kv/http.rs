@@ -29,7 +29,8 @@ const ROUTE_NOTE: &str = "`direct`: respond with status 421 instead of forwardin
 const BATCH_ROUTE_NOTE: &str = "`direct`: operations that belong to another node fail with `not_leader`.";
 const IF_MATCH_NOTE: &str = "Write only if the key has this version, or with `*` only if it exists.";
 const IF_ABSENT_NOTE: &str = "`*`: write only if the key doesn't exist.";
-const IF_CHANGED_NOTE: &str = "An `ETag`: respond with status 304 if the key still has this version.";
+const UNCONFIRMED_NOTE: &str =
+    "With `ack=leader`: the leader has accepted the request. The outcome of its writes is unknown.";
 
 /// Returns the routes of the key-value store.
 pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
@@ -37,27 +38,31 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
 }
 
 fn of_one_key() -> Vec<Endpoint<Server>> {
+    let routed = |endpoint: Endpoint<Server>| {
+        endpoint.accepts(&["redirect"]).header(CK_ROUTE, ROUTE_NOTE).empty_response(
+            StatusCode::TEMPORARY_REDIRECT,
+            "With `redirect`: another node leads the partition. The header `location` has the URL.",
+        )
+    };
     let read = |endpoint: Endpoint<Server>| {
-        endpoint.reads().accepts(&["min_index", "redirect"]).header(CK_ROUTE, ROUTE_NOTE).fails(&[
+        routed(endpoint.reads().accepts(&["min_index"])).fails(&[
             code::KEY_NOT_FOUND,
             code::MISSING_PARAMETER,
             code::TOO_LARGE,
         ])
     };
     let write = |endpoint: Endpoint<Server>| {
-        endpoint
-            .writes()
-            .accepts(&["ack", "redirect"])
-            .header(CK_ROUTE, ROUTE_NOTE)
+        routed(endpoint.writes().accepts(&["ack"]))
             .in_session()
             .header("if-match", IF_MATCH_NOTE)
             .json::<KvWritten>("The result of the write.")
+            .other_status(StatusCode::ACCEPTED, UNCONFIRMED_NOTE)
             .fails(&[code::EXISTS, code::KEY_NOT_FOUND, code::NOT_ALL_REPLICAS, code::VERSION_MISMATCH])
     };
     vec![
         read(get("/v1/kv/{key}"))
             .summary("Returns the value of a key.")
-            .header("if-none-match", IF_CHANGED_NOTE)
+            .conditional()
             .text(BYTES, "The value. Its version is in the header `etag`.")
             .call(|request| Ok(Get(request.name.clone())), value),
         read(get("/v1/kv/{key}/ttl"))
@@ -149,6 +154,7 @@ fn of_many_keys() -> Vec<Endpoint<Server>> {
             .in_session()
             .body::<KvBatch>()
             .json::<KvResults>("The results, in the order of the operations.")
+            .other_status(StatusCode::ACCEPTED, UNCONFIRMED_NOTE)
             .fails(&[code::BODY_TOO_SLOW, code::CROSS_PARTITION, code::EXISTS, code::KEY_NOT_FOUND])
             .fails(&[code::MISSING_PARAMETER, code::NOT_A_NUMBER, code::NOT_ALL_REPLICAS, code::NUMBER_OVERFLOW])
             .fails(&[code::VERSION_MISMATCH])

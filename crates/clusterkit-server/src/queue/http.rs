@@ -199,6 +199,7 @@ fn jobs() -> Vec<Endpoint<Server>> {
             .summary("Removes and returns a job; status 204 if no job is ready. A lost response loses the job; `lease` is safe.")
             .writes()
             .text(BYTES, "The payload. The header `ck-job` has the job id.")
+            .empty_response(StatusCode::NO_CONTENT, "No job is ready.")
             .call(|request| Ok(Pop { queue: request.name()?, wait: request.wait()? }), popped),
         wait(get("/v1/queues/{queue}/ready"))
             .summary("Waits until a job is ready. Another worker may lease it first.")

@@ -13,7 +13,9 @@ use axum::routing::{MethodFilter, on};
 pub use utoipa::openapi::path::HttpMethod;
 use utoipa::openapi::path::{Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
-use utoipa::openapi::schema::{ObjectBuilder, OneOfBuilder, Schema, Type};
+use utoipa::openapi::schema::{
+    AdditionalProperties, KnownFormat, ObjectBuilder, OneOfBuilder, Schema, SchemaFormat, Type,
+};
 use utoipa::openapi::{Content, Ref, RefOr, Required, Response as ResponseDoc};
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
@@ -91,8 +93,11 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
     pub fn new(method: HttpMethod, path: &'static str) -> Self {
         // For example `get_v1_nodes_node` for `GET /v1/nodes/{node}`.
         let words = path.split(|character: char| !character.is_ascii_alphanumeric());
+        // Ids must be unique, so a path with a trailing slash needs another one than the path without it.
+        let slash = (path != "/" && path.ends_with('/')).then_some("slash");
         let id = words
             .filter(|word| !word.is_empty())
+            .chain(slash)
             .fold(method_parts(&method).0.to_owned(), |id, word| id + "_" + word);
         let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
         let operation = OperationBuilder::new().operation_id(Some(id)).tag(tag(path));
@@ -232,7 +237,8 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
 
     /// Declares a request body of arbitrary bytes with a media type, and the errors of reading it.
     pub fn body_bytes(self, media_type: &'static str) -> Self {
-        self.request_body(media_type, String::schema()).fails(&[code::BODY_TOO_LARGE, code::BODY_TOO_SLOW])
+        self.request_body(media_type, schema_of(media_type))
+            .fails(&[code::BODY_TOO_LARGE, code::BODY_TOO_SLOW])
     }
 
     /// Sets the maximum size of the request body; [`BODY_BYTES_MAX`] by default. [`JsonBody`](super::JsonBody) enforces
@@ -272,9 +278,9 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self
     }
 
-    /// Declares a successful response of text or bytes with a media type.
+    /// Declares a successful response with a media type: text for `text/*`, any object for JSON, and otherwise bytes.
     pub fn text(self, media_type: &'static str, description: &'static str) -> Self {
-        self.success(media_type, description, String::schema())
+        self.success(media_type, description, schema_of(media_type))
     }
 
     fn success(mut self, media_type: &str, description: &str, schema: RefOr<Schema>) -> Self {
@@ -286,20 +292,31 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self
     }
 
-    /// Declares that the route answers 304 if the client already has the current version.
-    pub(super) fn conditional(mut self) -> Self {
-        "The client already has the current version.".clone_into(&mut self.response("304").description);
-        self.header("if-none-match", "`ETag` of the version that the client already has.")
+    /// Declares a response without a body, such as status 204.
+    pub fn empty_response(mut self, status: StatusCode, description: &str) -> Self {
+        *self.response(status.as_str()) = ResponseDoc::new(description);
+        self
+    }
+
+    /// Declares a response whose body has the same format as for status 200, which must be declared before.
+    pub fn other_status(mut self, status: StatusCode, description: &str) -> Self {
+        let content = self.response("200").content.clone();
+        let response = self.response(status.as_str());
+        (response.description, response.content) = (description.to_owned(), content);
+        self
+    }
+
+    /// Declares the header `if-none-match`, and status 304 for a client that already has the current version.
+    pub fn conditional(self) -> Self {
+        self.empty_response(StatusCode::NOT_MODIFIED, "The client already has the current version.")
+            .header("if-none-match", "`ETag` of the version that the client already has.")
     }
 
     /// Declares a probe, which needs no credentials. Status 503 has the same body format as status 200, which must be
     /// declared before.
-    pub(super) fn probe(mut self) -> Self {
-        let mut failed = self.response("200").clone();
-        "The check failed. The body has the same format as for status 200."
-            .clone_into(&mut failed.description);
-        *self.response("503") = failed;
-        self.requires(Requirement::Nothing)
+    pub(super) fn probe(self) -> Self {
+        let description = "The check failed. The body has the same format as for status 200.";
+        self.other_status(StatusCode::SERVICE_UNAVAILABLE, description).requires(Requirement::Nothing)
     }
 
     /// Declares error codes of the route.
@@ -353,6 +370,19 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
 
 fn boxed<S: 'static, H: Handler<T, S>, T: 'static>(handler: H) -> AnyHandler<S> {
     Arc::new(move |request, state| Box::pin(handler.clone().call(request, state)))
+}
+
+/// Returns the schema of a body that has no Rust type. Generated clients take a plain string for UTF-8 text, so bytes need
+/// the format `binary`.
+fn schema_of(media_type: &str) -> RefOr<Schema> {
+    if media_type.starts_with("text/") {
+        String::schema()
+    } else if media_type.contains("json") {
+        ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(true))).into()
+    } else {
+        let binary = SchemaFormat::KnownFormat(KnownFormat::Binary);
+        ObjectBuilder::new().schema_type(Type::String).format(Some(binary)).into()
+    }
 }
 
 /// Returns the name of the method in OpenAPI, and its filter for the router.

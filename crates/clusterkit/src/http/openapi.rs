@@ -5,7 +5,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use utoipa::openapi::schema::ComponentsBuilder;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
-use utoipa::openapi::{InfoBuilder, License, OpenApiBuilder, Paths};
+use utoipa::openapi::{InfoBuilder, LicenseBuilder, OpenApiBuilder, Paths};
 use utoipa::{PartialSchema, ToSchema};
 
 use super::endpoint::{JSON, Schemas};
@@ -19,6 +19,8 @@ const DESCRIPTION: &str = "HTTP interface of a ClusterKit node: nodes, partition
     `tls_required` (403). Clients on the machine of a node need no token by default.";
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
+/// An SPDX expression.
+const LICENSE: &str = env!("CARGO_PKG_LICENSE");
 
 /// Returns the OpenAPI document of all routes of [`router_with`](super::router_with) with these endpoints,
 /// as JSON.
@@ -33,11 +35,12 @@ pub(super) fn document<S>(node: &[Endpoint<Api>], program: &[Endpoint<S>]) -> St
     schemas.insert(ProblemBody::name().into_owned(), ProblemBody::schema());
     add(node, &mut paths, &mut schemas);
     add(program, &mut paths, &mut schemas);
+    let license = LicenseBuilder::new().name(LICENSE).identifier(Some(LICENSE)).build();
     let info = InfoBuilder::new()
         .title("ClusterKit")
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some(DESCRIPTION))
-        .license(Some(License::new(env!("CARGO_PKG_LICENSE"))));
+        .license(Some(license));
     let components = ComponentsBuilder::new().schemas_from_iter(schemas);
     let components =
         components.security_scheme(BEARER, SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer))).build();
