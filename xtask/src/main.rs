@@ -53,6 +53,7 @@ Commands:
                         (or one of rust, go, node, python; then a part of the names of cases)
   sdk figures           Compare routing by topology with round robin, and conditional polling with full polling
   clients sqs           Run boto3, the AWS SDK for JavaScript, sqs-consumer and Celery against the SQS protocol
+  clients openapi       Generate clients from the OpenAPI document, and check them (needs Java, Python and Go)
   ui build              Bundle the admin page in ui/ into the files that the server embeds
   ui test               Test the admin page in Chromium, and keep screenshots
   promlint              Check the metrics, the alert rules and the Grafana dashboard with promtool
@@ -139,7 +140,7 @@ fn main() -> ExitCode {
         ["faults", options @ ..] => return exit_code_of(run_faults(root, options)),
         ["lin", options @ ..] => return exit_code_of(run_fault_program(root, "lin", options)),
         ["sdk", "figures"] => with_server(root, routing::measure),
-        ["clients", "sqs"] => check_clients(root, &["sqs"]),
+        ["clients", kind @ ("sqs" | "openapi")] => check_clients(root, &[kind]),
         ["sdk", options @ ..] => check_clients(root, options),
         ["ui", "build"] => tools::run_page_script(root, "build").map(|()| true).map_err(Into::into),
         ["ui", "test"] => with_programs(root, |workspace| tools::test_page(workspace, true)),
@@ -235,7 +236,9 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         start_background,
         Step::command("faults", short_faults(root, metadata)),
         Step::command("clients", conformance(root, metadata, &["all", "--short"])),
-        Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])),
+        Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])).requires(&["python3", "npm"]),
+        Step::command("openapi", conformance(root, metadata, &["openapi"]))
+            .requires(&["java", "python3", "go"]),
         Step::new("page", "test the admin page in Chromium", || tools::test_page(workspace, false)),
         Step::new("monitoring", "check metrics, alert rules and the dashboard", || promlint::run(workspace)),
         Step::new("site", "build the documentation site, and run its commands", || site::run(workspace)),

@@ -32,6 +32,15 @@ impl<'a> Step<'a> {
         Self::new(name, description, move || run_command(&mut command))
     }
 
+    /// Skips the step unless all of these programs are installed.
+    #[must_use]
+    pub fn requires(self, programs: &'static [&'static str]) -> Self {
+        Self::new(self.name, self.description, move || {
+            programs.iter().copied().try_for_each(require)?;
+            (self.work)()
+        })
+    }
+
     /// Creates a step that starts `commands` in the background, and one step for each command, which waits for the
     /// command and shows its output. The commands run in order.
     pub fn background(name: &'static str, commands: Vec<(&'static str, Command)>) -> (Self, Vec<Self>) {
@@ -57,6 +66,12 @@ impl<'a> Step<'a> {
         });
         (start, results)
     }
+}
+
+/// Returns [`StepError::Skipped`] if `program` isn't installed.
+pub(crate) fn require(program: &str) -> Result<(), StepError> {
+    let found = Command::new(program).arg("--version").output();
+    found.map(drop).map_err(|_| StepError::Skipped(format!("{program} is not installed")))
 }
 
 /// Turns the exit status of a command into the result of its step.
@@ -271,6 +286,16 @@ mod tests {
         };
         check("--version", Summary { passed: 1, failed: 0, skipped: 0 });
         check("--no-such-option", Summary { passed: 0, failed: 1, skipped: 0 });
+    }
+
+    #[test]
+    fn a_step_is_skipped_without_its_programs() {
+        let step = |programs| Step::command("true", Command::new("true")).requires(programs);
+        let steps = vec![step(&["true", "no-such-program"]), step(&["true"])];
+        assert_eq!(
+            run(steps, &mut io::sink()).expect("writing to nowhere"),
+            Summary { passed: 1, failed: 0, skipped: 1 }
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::servers;
-use crate::steps::{StepError, run_command};
+use crate::steps::{StepError, require, run_command};
 
 /// Maximum time until the admin page shows the death of a node, in milliseconds.
 const PAGE_DELAY_MAX_MS: &str = "2000";
@@ -42,11 +42,6 @@ impl Workspace {
         std::fs::create_dir_all(&dir)?;
         Ok(dir)
     }
-}
-
-fn require(program: &str) -> Result<(), StepError> {
-    let found = Command::new(program).arg("--version").output();
-    found.map(drop).map_err(|_| StepError::Skipped(format!("{program} is not installed")))
 }
 
 fn npm(root: &Path, line: &str) -> Command {

@@ -6,6 +6,7 @@
 
 mod driver;
 mod live;
+mod openapi;
 mod rust_driver;
 mod scripted;
 mod sqs;
@@ -72,6 +73,8 @@ enum Selection {
     Python,
     /// Clients of Amazon SQS; not part of `all`
     Sqs,
+    /// Clients generated from the OpenAPI document; not part of `all`
+    Openapi,
 }
 
 /// Whether each case has passed, by language and part of the suite.
@@ -125,6 +128,7 @@ async fn main() -> ExitCode {
     let mut results = Results::default();
     match options.client {
         Selection::Sqs => sqs::check(&options, &mut results).await,
+        Selection::Openapi => openapi::check(&options, &mut results).await,
         _ => check_clients(&options, &mut results).await,
     }
     if results.print() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
