@@ -31,6 +31,26 @@ class GeneratedClient(unittest.TestCase):
         self.assertEqual([job.payload for job in listed], JSON_VALUES)
         self.assertEqual([job.payload for job in leased], JSON_VALUES)
 
+    def test_a_query_can_be_partial(self):
+        for _ in range(2):
+            api.post_v1_graph_nodes({}, ns="partial", timeout=TIMEOUT)
+        query = generated.GraphQuery(find={"count": {"of": "nodes", "by": "city"}}, budget=1, partial=True)
+        self.assertFalse(api.post_v1_graph_query(query, ns="partial", timeout=TIMEOUT).complete)
+
+    def test_text_or_json_is_decoded_as_json(self):
+        self.assertIsInstance(api.get_v1_events(follow=False), generated.EventList)
+        self.assertIsInstance(generated.HealthApi(client).get_livez(), generated.Live)
+        self.assertIsInstance(generated.HealthApi(client).get_readyz(), generated.Ready)
+
+    def test_sqs_bodies_are_bytes(self):
+        response = generated.CompatibleApi(client).post_sqs(b'{"QueueName": "sqs"}', "AmazonSQS.CreateQueue")
+        self.assertIn(b"QueueUrl", response)
+
+    def test_unlimited_retries_fit_their_type(self):
+        """Python has no limits, but Java and Go can't read the `max_retries` of an SQS message into 32 bits."""
+        schemas = api.get_v1_openapi_json()["components"]["schemas"]
+        self.assertEqual(schemas["QueueJob"]["properties"]["max_retries"]["format"], "int64")
+
     def test_pop_returns_bytes_or_nothing(self):
         api.post_v1_queues_queue_push("bytes", NOT_TEXT, timeout=TIMEOUT)
         popped = [api.post_v1_queues_queue_pop("bytes", timeout=TIMEOUT) for _ in range(2)]

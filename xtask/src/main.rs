@@ -236,7 +236,7 @@ fn test_steps<'a>(workspace: &'a Workspace, metadata: &'a Metadata) -> Vec<Step<
         start_background,
         Step::command("faults", short_faults(root, metadata)),
         Step::command("clients", conformance(root, metadata, &["all", "--short"])),
-        Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])).requires(&["python3", "npm"]),
+        Step::command("sqs", conformance(root, metadata, &["sqs", "--short"])).requires(&["python3"]),
         Step::command("openapi", conformance(root, metadata, &["openapi"]))
             .requires(&["java", "python3", "go"]),
         Step::new("page", "test the admin page in Chromium", || tools::test_page(workspace, false)),

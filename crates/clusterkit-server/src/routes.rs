@@ -6,8 +6,8 @@ use clusterkit::http::Endpoint;
 use crate::service::Server;
 use crate::{compat, graph, kv, monitoring, page, queue, sqs};
 
-const KEY_NOTE: &str = "Key, percent-encoded as in `%2F`. The keys `batch`, `sessions` and `watch` name other routes unless \
-    their first letter is encoded too.";
+const KEY_NOTE: &str = "Key, percent-encoded as in `%2F`. The keys `batch`, `sessions` and `watch` name other routes; \
+    use them in `POST /v1/kv/batch`.";
 
 /// Returns everything that the public port serves: HTTP and gRPC, for the cluster and the services.
 pub(crate) fn app(server: &Server) -> Router {

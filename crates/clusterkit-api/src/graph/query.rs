@@ -14,16 +14,18 @@ use super::{ElementId, Filter, Label, check_label};
 /// The current version of queries.
 const VERSION: u32 = 1;
 
-/// A query of a graph.
+/// A query of a graph, in JSON as in `{"find": {"nodes": {"filter": {"eq": {"property": "name", "value": "Ann"}}}}}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GraphQuery {
     /// Version of the query format: 1.
     #[serde(default = "version")]
     pub version: u32,
-    /// The search.
+    /// The search. In JSON, it has one of the fields `nodes`, `edges`, `walk`, `path` and `count`.
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub find: Find,
-    /// Maximum number of nodes and edges to examine, at most [`BUDGET_MAX`]. Default: [`BUDGET_DEFAULT`].
+    /// Maximum number of nodes and edges to examine, at most 10,000,000. Default: 1,000,000.
     pub budget: Option<u64>,
     /// True to accept an incomplete result if partitions don't respond or a limit is reached. Otherwise the
     /// query fails.

@@ -35,6 +35,7 @@ pub struct QueueNewJob {
     pub delay_ms: u64,
     /// Maximum number of retries after a failure. Default: the queue's setting. Expired leases don't count.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(format = Int64))]
     pub max_retries: Option<u32>,
     /// For 24 hours no other job with this key is added, and the response names this job. Acknowledged and dead jobs keep their key,
     /// cancelled and purged jobs don't.
@@ -183,6 +184,7 @@ pub struct QueueSettings {
     pub paused: Option<bool>,
     /// Maximum number of retries after a failure, for jobs that don't set their own.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(format = Int64))]
     pub max_retries: Option<u32>,
     /// Default duration of leases, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -209,6 +211,7 @@ pub struct QueueDead {
 #[serde(deny_unknown_fields)]
 pub struct QueueRate {
     /// Maximum number of tokens. The bucket starts full.
+    #[cfg_attr(feature = "openapi", schema(format = Int64))]
     pub capacity: u32,
     /// Tokens that are added each second.
     pub refill_rate: f64,
@@ -225,6 +228,7 @@ impl From<RateLimit> for QueueRate {
 #[cfg_attr(feature = "openapi", derive(ToSchema))]
 pub struct QueueRateLimit {
     /// Maximum number of tokens; 0 without a limit.
+    #[cfg_attr(feature = "openapi", schema(format = Int64))]
     pub capacity: u32,
     /// Tokens that are added each second.
     pub refill_rate: f64,
@@ -277,6 +281,7 @@ pub struct Queue {
     /// True if no jobs are leased.
     pub paused: bool,
     /// Maximum number of retries after a failure, for jobs that don't set their own.
+    #[cfg_attr(feature = "openapi", schema(format = Int64))]
     pub max_retries: u32,
     /// Default duration of leases, in milliseconds.
     pub visibility_ms: u64,
@@ -380,6 +385,7 @@ pub struct QueueJob {
     /// Number of expired leases of the job. At 10 the job is dead.
     pub lost_leases: u32,
     /// How often the job is retried after a failure.
+    #[cfg_attr(feature = "openapi", schema(format = Int64))]
     pub max_retries: u32,
     /// The time at which the job was added, in milliseconds since 1970.
     pub enqueued_at_ms: u64,

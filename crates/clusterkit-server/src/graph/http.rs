@@ -14,11 +14,10 @@ use clusterkit_api::graph::json::{
 use clusterkit_api::graph::limits::QUERY_BYTES_MAX;
 use clusterkit_api::graph::{
     ChangedElement, CheckEdges, Cid, CountElements, Direction, Edge, ElementId, ElementKind, Execute,
-    ExplainQuery, Find, FindEdges, GetBlock, GetEdge, GetHistory, GetNode, GraphOperation, ListIndexes, Node,
-    PropertyIndex, RunQuery, SetIndex,
+    ExplainQuery, Find, FindEdges, GetBlock, GetEdge, GetHistory, GetNode, GraphOperation, GraphQuery,
+    ListIndexes, Node, PropertyIndex, RunQuery, SetIndex,
 };
 use clusterkit_api::{Reply, code};
-use utoipa::ToSchema;
 
 use super::operations::{highest_offsets, new_node_id, parse_query};
 use crate::service::http::{HttpRequest, Route, delete, get, json_at, post, put};
@@ -132,14 +131,14 @@ fn reads() -> Vec<Endpoint<Server>> {
                 "Finds nodes and edges by their properties and along edges. docs/graph.md has the language.",
             )
             .accepts(&["near", "seen"])
-            .body::<QueryBody>()
+            .body::<GraphQuery>()
             .body_bytes_max(QUERY_BYTES_MAX)
             .json::<GraphResults>("The results of the query.")
             .fails(&[code::CROSS_SITE, code::TOO_LARGE])
             .call(query, |results, _| Json(results)),
         many(post("/v1/graph/explain"))
             .summary("Describes how a query would be carried out: with an index, or with a full scan.")
-            .body::<QueryBody>()
+            .body::<GraphQuery>()
             .body_bytes_max(QUERY_BYTES_MAX)
             .json::<GraphExplained>("The number of partitions that use each index or a full scan.")
             .fails(&[code::CROSS_SITE])
@@ -174,17 +173,6 @@ fn indexes() -> Vec<Endpoint<Server>> {
             .json::<GraphCheck>("The number of outgoing and incoming edges, and whether they match.")
             .call(|_| Ok(CheckEdges), |check, _| Json(check)),
     ]
-}
-
-/// A query: `{"find": {"nodes": {"filter": {"eq": {"property": "name", "value": "Ann"}}}}}`. `find` has one of the fields `nodes`,
-/// `edges`, `walk`, `path` and `count`.
-#[derive(Debug, ToSchema)]
-#[schema(as = GraphQuery)]
-struct QueryBody {
-    /// The kind of search, with its arguments.
-    #[schema(value_type = BTreeMap<String, Value>)]
-    #[expect(dead_code, reason = "this type only describes the body")]
-    find: (),
 }
 
 fn one(operation: GraphOperation) -> Execute {

@@ -120,7 +120,8 @@ pub(crate) struct QueryParams {
     ns: Option<String>,
     /// How long to wait if no job is ready, as in `20s`; 0 s by default, 60 s at most.
     pub(crate) wait: Option<String>,
-    /// Which replicas must have the write before it is acknowledged, `quorum` by default. A graph refuses `leader`.
+    /// Which replicas must have the write before it is acknowledged, `quorum` by default. `leader` is refused for
+    /// graphs, conditions, `getset` and deletions by prefix.
     #[param(inline)]
     pub(crate) ack: Option<AckParam>,
     /// How recent the response must be, `linearizable` by default. Only reads of one partition accept `session`, and graph

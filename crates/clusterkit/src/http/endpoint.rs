@@ -260,7 +260,8 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self
     }
 
-    /// Declares a successful JSON response of type `T`.
+    /// Declares a successful JSON response of type `T`. If the route has several media types, declare JSON first:
+    /// generated clients decode only the first.
     pub fn json<T: ToSchema>(mut self, description: &'static str) -> Self {
         let schema = self.reference::<T>();
         self.success(JSON, description, schema)
@@ -278,7 +279,7 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
         self
     }
 
-    /// Declares a successful response with a media type: text for `text/*`, any object for JSON, and otherwise bytes.
+    /// Declares a successful response with a media type: text for `text/*`, any object for `application/json`, and otherwise bytes.
     pub fn text(self, media_type: &'static str, description: &'static str) -> Self {
         self.success(media_type, description, schema_of(media_type))
     }
@@ -377,7 +378,7 @@ fn boxed<S: 'static, H: Handler<T, S>, T: 'static>(handler: H) -> AnyHandler<S> 
 fn schema_of(media_type: &str) -> RefOr<Schema> {
     if media_type.starts_with("text/") {
         String::schema()
-    } else if media_type.contains("json") {
+    } else if media_type == JSON {
         ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(true))).into()
     } else {
         let binary = SchemaFormat::KnownFormat(KnownFormat::Binary);

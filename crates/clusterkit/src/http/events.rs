@@ -36,8 +36,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
                 "last-event-id",
                 "Id of the last event that the client has seen. The stream continues after it.",
             )
-            .text(EVENT_STREAM, "Stream of events. Each has an id, a kind and its fields as JSON.")
-            .json::<EventList>("List of events.")
+            .json::<EventList>("List or stream of events. Each has an id, a kind and its fields as JSON.")
+            .text(EVENT_STREAM, "Stream of events.")
             .fails(&[code::INVALID_VALUE, code::TOO_BUSY, code::UNKNOWN_FIELD]),
     ]
 }

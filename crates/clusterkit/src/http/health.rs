@@ -17,7 +17,7 @@ use crate::node::{Phase, Shared};
 
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     let live = |endpoint: Endpoint<Api>| {
-        endpoint.query::<ProbeQuery>().text(TEXT, "Node is alive.").json::<Live>("Node is alive.").probe()
+        endpoint.query::<ProbeQuery>().json::<Live>("Node is alive.").text(TEXT, "Node is alive.").probe()
     };
     vec![
         live(Endpoint::get("/livez", livez)).summary("Liveness probe: checks only that this node runs."),
@@ -25,8 +25,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
         Endpoint::get("/readyz", readyz)
             .summary("Readiness probe: status 503 while the node isn't ready for traffic.")
             .query::<ProbeQuery>()
-            .text(TEXT, "The node is ready for traffic.")
             .json::<Ready>("The node is ready for traffic.")
+            .text(TEXT, "The node is ready for traffic.")
             .probe(),
         Endpoint::get("/ready", ready)
             .summary("Readiness probe, the same as `/readyz` but always JSON.")
