@@ -403,6 +403,9 @@ fn describe(error: &Error) -> String {
         _ if matches!(error, Error::OutcomeUnknown { .. }) => format!(
             "the request to {node} has failed: {reason}; if it was a write, it may have taken effect, so check the result before you repeat it"
         ),
+        AttemptError::Lost(_) => format!(
+            "cannot reach {node}: {reason}; check that a node is running there, and that this is its --http-addr, not --listen"
+        ),
         _ => format!(
             "cannot reach {node}: {reason}; check that a node is running there, or set --url or CK_URL to another node"
         ),
@@ -453,6 +456,19 @@ mod tests {
         // On a slow machine, the deadline can end the last attempt.
         let is_timed_out = matches!(reasons.iter().last().expect("an attempt").cause, AttemptError::TimedOut);
         assert_eq!(describe(&error).starts_with("cannot reach"), is_timed_out, "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_port_that_closes_connections_may_be_the_node_port() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let addr = listener.local_addr().expect("an address").to_string();
+        tokio::spawn(async move {
+            while let Ok((connection, _)) = listener.accept().await {
+                drop(connection.readable().await);
+            }
+        });
+        let error = Admin::new(&addr).expect("an address").status().await.expect_err("no response");
+        assert!(describe(&error).contains("--http-addr, not --listen"), "{}", describe(&error));
     }
 
     #[tokio::test]
