@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::error::Error;
+use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +23,8 @@ pub use crate::node::message::JoinRefusal;
 ///
 /// The message is a complete line that already includes the causes. Don't print
 /// [`source`](std::error::Error::source) after it: the source is meant for programs.
-#[derive(Debug, Clone, thiserror::Error)]
+/// `Debug` prints the same message, because that is what users see if `main` returns the error.
+#[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// A certificate cannot be read, created or used. Start the node again once the cause is fixed.
@@ -149,6 +151,12 @@ pub enum StartError {
         /// The reported failure.
         source: Arc<dyn Error + Send + Sync>,
     },
+}
+
+impl fmt::Debug for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl From<InvalidSettings> for StartError {
@@ -572,6 +580,11 @@ pub(crate) fn reason_of(error: &(dyn Error + Send + Sync + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_error_that_main_returns_has_its_advice() {
+        assert_eq!(format!("{:?}", StartError::Removed), StartError::Removed.to_string());
+    }
 
     #[test]
     fn an_address_that_responds_wrongly_is_listed_once() {
