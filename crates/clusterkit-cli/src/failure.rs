@@ -404,7 +404,7 @@ fn describe(error: &Error) -> String {
             "the request to {node} has failed: {reason}; if it was a write, it may have taken effect, so check the result before you repeat it"
         ),
         AttemptError::Lost(_) => format!(
-            "cannot reach {node}: {reason}; check that a node is running there, and that this is its --http-addr, not --listen"
+            "cannot reach {node}: {reason}; check that this is the --http-addr, not --listen, of a running node, or set --url or CK_URL to another node"
         ),
         _ => format!(
             "cannot reach {node}: {reason}; check that a node is running there, or set --url or CK_URL to another node"
