@@ -1,9 +1,11 @@
 //! Keeps the programs of the nodes running, like an operator and the service manager of an operating system.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use clusterkit::StartError;
+use clusterkit_core::text::ErrorChain;
 use clusterkit_sim::cluster::{Cluster, Progress, Task};
 
 use crate::faults::Faults;
@@ -100,7 +102,7 @@ impl Watched {
         }
         if let Some(error) = cluster.failure(number) {
             let has_left = matches!(error.downcast_ref(), Some(StartError::Left | StartError::Removed));
-            let why = format!("{error:?}");
+            let why = ErrorChain(error).to_string();
             if has_left && !faults.may_leave(number) {
                 return Err(UnexplainedFailure {
                     number,
@@ -131,7 +133,7 @@ impl Watched {
         self.failures += 1;
         cluster.kill(number);
         // Until there is free space on the disk, this error is correct.
-        let is_full = why.contains("StorageFull") && faults.may_fail(number);
+        let is_full = why.contains(&ErrorKind::StorageFull.to_string()) && faults.may_fail(number);
         if self.failures < FAILURES_MAX || is_full {
             return Ok(format!("node {number} failed to start: {why}"));
         }
