@@ -4,8 +4,9 @@ use std::error::Error;
 
 use clusterkit_core::id::{Epoch, NodeId};
 use clusterkit_storage::checked::ReadFileError;
+use clusterkit_storage::disk::Operation;
 use clusterkit_storage::shared_log::OpenError as LogOpenError;
-use clusterkit_storage::state_store::OpenError as StateOpenError;
+use clusterkit_storage::state_store::{DamageKind, OpenError as StateOpenError, StateError};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{
@@ -204,11 +205,44 @@ impl OpenError {
              from other nodes; if they lack it, see \"Partitions that wait for missing data\" in docs/operations.md)"
         } else if self.is_damage() {
             " (if other nodes have replicas of all partitions, move the directory of the partitions away and start the node again, to copy the data from them; otherwise see \"A damaged log\" in docs/operations.md)"
+        } else if self.is_failed_read() {
+            " (check the disk, then restart; if the error remains, see \"An unreadable file\" in docs/operations.md)"
         } else if causes.any(|cause| cause.downcast_ref::<std::io::Error>().is_some()) {
             " (check the disk, its free space and the permissions of the files, then start the node again)"
         } else {
             ""
         }
+    }
+
+    fn is_failed_read(&self) -> bool {
+        match self {
+            Self::Identity(ReadFileError::Disk(error))
+            | Self::Log(LogOpenError::Format(ReadFileError::Disk(error)))
+            | Self::StateOpen(StateOpenError::Manifest(ReadFileError::Disk(error)))
+            | Self::Log(LogOpenError::Disk(error) | LogOpenError::Unreadable(error))
+            | Self::Disk(error) => error.operation == Operation::Read,
+            Self::StateOpen(StateOpenError::State(error)) => is_failed_state_read(error),
+            _ => false,
+        }
+    }
+}
+
+/// Returns what to do after an error of the state store.
+pub(crate) fn state_advice(error: &StateError) -> &'static str {
+    if matches!(error, StateError::Engine(_)) {
+        "restart the node"
+    } else if is_failed_state_read(error) {
+        "check the disk, then restart; if the error remains, see \"An unreadable file\" in docs/operations.md"
+    } else {
+        "check the disk and its free space, then restart"
+    }
+}
+
+fn is_failed_state_read(error: &StateError) -> bool {
+    match error {
+        StateError::Disk(error) => error.operation == Operation::Read,
+        StateError::Damaged(damage) => damage.kind == DamageKind::Unreadable,
+        _ => false,
     }
 }
 

@@ -12,7 +12,7 @@ use clusterkit_core::forming::{SearchProblem, Unreachable};
 use clusterkit_core::id::{ClusterId, InvalidNodeId, NodeId, StoreId};
 use clusterkit_core::text::ErrorChain;
 use clusterkit_storage::checked::{ReadFileError, WriteFileError};
-use clusterkit_storage::disk::{DiskError, LockError};
+use clusterkit_storage::disk::{DiskError, LockError, Operation};
 use clusterkit_storage::shared_log::{self, OpenError, ReadError};
 use clusterkit_wire::versioned::DecodeError;
 
@@ -350,8 +350,13 @@ pub enum DataDirError {
     /// failed, that may be partly done, and the next start completes it. Start the node again once the cause
     /// is fixed.
     #[error(
-        "cannot use the data directory {}: {}; check the path, its permissions, the disk and its free space",
-        dir.display(), ErrorChain(source)
+        "cannot use the data directory {}: {}; {}",
+        dir.display(), ErrorChain(source),
+        if source.operation == Operation::Read {
+            "check the disk, then restart; if the error remains, see \"An unreadable file\" in docs/operations.md"
+        } else {
+            "check the path, its permissions, the disk and its free space"
+        }
     )]
     Disk {
         /// The data directory.

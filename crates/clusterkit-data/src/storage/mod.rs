@@ -177,9 +177,6 @@ pub enum StorageError {
     #[error("a thread of the storage panicked; restart the node, and report the panic message as a bug")]
     Panicked,
     /// The state store failed.
-    #[error(
-        "the state store failed; {}",
-        if matches!(.0, StateError::Engine(_)) { "restart the node" } else { "check the disk and its free space, then restart" }
-    )]
+    #[error("the state store failed; {}", crate::error::state_advice(.0))]
     State(#[source] StateError),
 }

@@ -151,10 +151,7 @@ pub enum OpenError {
     #[error("the system provides no random numbers: {0}; check that getrandom is allowed")]
     Randomness(getrandom::Error),
     /// The state store failed.
-    #[error(
-        "the state store cannot be recovered; {}",
-        if matches!(.0, StateError::Engine(_)) { "restart" } else { "check the disk and its free space, then restart" }
-    )]
+    #[error("the state store cannot be recovered; {}", crate::error::state_advice(.0))]
     State(#[source] StateError),
     /// The state store can't be opened.
     #[error("the state store cannot be opened{}", self.advice())]

@@ -251,8 +251,8 @@ fn newest_table(
     reader.unreadable_from(0, 0).map_or(Ok(None), |error| Err(unreadable(&error)))
 }
 
-fn unreadable(error: &Arc<DiskError>) -> OpenError {
-    let source = io::Error::new(error.kind(), Arc::clone(error));
+fn unreadable(error: &DiskError) -> OpenError {
+    let source = io::Error::new(error.kind(), error.source.to_string());
     OpenError::Unreadable(DiskError::new(error.operation, &error.path, source))
 }
 

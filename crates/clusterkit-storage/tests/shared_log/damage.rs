@@ -956,6 +956,16 @@ fn an_unreadable_table_is_not_reported_as_a_missing_segment() {
 }
 
 #[test]
+fn an_unreadable_page_is_reported_with_the_error_of_the_operating_system() {
+    let disk = SimDisk::new();
+    reopen(&disk).close().unwrap();
+    let bad = BadPage { disk, path: Path::new(DIR).join("0000000001.seg"), page: 0 };
+    let opened = SharedLog::open(Arc::new(bad), Path::new(DIR), &options());
+    let Err(OpenError::Unreadable(error)) = opened else { panic!("{opened:?}") };
+    assert_eq!(error.source.to_string(), std::io::ErrorKind::Other.to_string());
+}
+
+#[test]
 fn a_log_without_a_valid_table_reports_an_unreadable_page_instead_of_missing_segments() {
     let (disk, path) = (SimDisk::new(), Path::new(DIR).join("0000000001.seg"));
     let options = Options { segment_bytes: 4 * PAGE_BYTES as u64, ..options() };

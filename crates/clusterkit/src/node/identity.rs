@@ -220,7 +220,8 @@ mod tests {
         check_refused(
             &disk,
             "cannot use the data directory /data: cannot read /data/identity: simulated input/output \
-             error; check the path, its permissions, the disk and its free space",
+             error; check the disk, then restart; if the error remains, see \"An unreadable file\" in \
+             docs/operations.md",
         );
         drop(open(&disk).expect("the disk works again and the file is intact"));
 

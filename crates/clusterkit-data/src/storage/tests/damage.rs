@@ -226,6 +226,34 @@ fn a_failed_read_at_the_start_discards_nothing() {
     }
 }
 
+/// A restart doesn't help if a sector is bad, or if the file system has found a wrong checksum.
+#[test]
+fn a_failed_read_names_the_procedure_for_an_unreadable_file() {
+    let made = SimDisk::new();
+    drop(node(&made));
+    let mut messages = Vec::new();
+    for before in 0.. {
+        let disk = made.fork();
+        disk.fail(clusterkit_storage::disk::Operation::Read, before);
+        messages.extend(open(&disk).err().map(|error| error.to_string()));
+        if disk.will_fail(clusterkit_storage::disk::Operation::Read) {
+            break;
+        }
+    }
+    assert!(!messages.is_empty());
+
+    let (mut node, _) = Node::open(&made);
+    made.fail(clusterkit_storage::disk::Operation::Read, 0);
+    node.apply(key(1), 100, &[record(1, 100, set("50=1"))]);
+    node.maintain();
+    let events = node.events();
+    let Some(StorageEvent::Failed(error)) = events.last() else { panic!("{events:?}") };
+    messages.push(error.to_string());
+
+    messages.retain(|message| !message.contains("An unreadable file"));
+    assert_eq!(messages, [""; 0]);
+}
+
 #[test]
 fn a_damaged_record_is_harmless_if_the_state_has_the_whole_log() {
     for is_applied in [true, false] {

@@ -328,7 +328,8 @@ mod tests {
         disk.fail(Operation::Read, 0);
         let error = open(&disk).unwrap_err().to_string();
         let text = "cannot use the data directory /data/raft: cannot read /data/raft/snapshot: \
-                    simulated input/output error; check the path, its permissions, the disk and its free space";
+                    simulated input/output error; check the disk, then restart; if the error remains, \
+                    see \"An unreadable file\" in docs/operations.md";
         assert_eq!(error, text);
 
         let mut files = open(&disk).unwrap();
