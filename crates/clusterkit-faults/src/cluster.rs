@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
+use crate::disk::FileSystem;
 use crate::failure::Failure;
 use crate::http::{self, Request};
 use crate::limits::{HEAL_TIMEOUT, LOOK_PAUSE, STATUS_TIMEOUT};
@@ -36,6 +37,8 @@ const PANICKED: &str = "panicked";
 /// Text in the error of a node whose data directory cannot be repaired. Must match the error messages of
 /// the crate `clusterkit`.
 const EMPTY_DATA_DIR_HINT: &str = "start with an empty --data-dir";
+/// Text in the error of a node whose disk can't read a file. Btrfs reports lost writes in this way.
+const UNREADABLE_FILE_HINT: &str = "An unreadable file";
 
 /// Addresses, directory and start command of a node.
 #[derive(Debug, Clone)]
@@ -59,7 +62,7 @@ pub(crate) enum UnexpectedEnd {
     Restart,
     /// Report a violation.
     Violation,
-    /// Restart the node, with an empty data directory if its error asks for that.
+    /// Restart the node, with an empty data directory if its error asks for that or a file is unreadable.
     RestartEmpty,
 }
 
@@ -100,6 +103,8 @@ pub(crate) struct Cluster {
     binary: PathBuf,
     partitions: u32,
     home: PathBuf,
+    /// File system for the faults that give each node a simulated disk.
+    pub(crate) file_system: FileSystem,
     pub(crate) sites: Vec<NodeConfig>,
     /// For each node: how to handle an unexpected end.
     ends: Vec<UnexpectedEnd>,
@@ -121,7 +126,7 @@ impl Cluster {
         let (ends, running) =
             (vec![UnexpectedEnd::Violation; sites.len()], sites.iter().map(|_| None).collect());
         let (binary, home) = (binary.to_owned(), home.to_owned());
-        Ok(Self { binary, partitions, home, sites, ends, nodes: running })
+        Ok(Self { binary, partitions, home, file_system: FileSystem::default(), sites, ends, nodes: running })
     }
 
     /// Returns the directory of this run.
@@ -259,7 +264,8 @@ impl Cluster {
         if ends == UnexpectedEnd::Violation || !words.starts_with(ERROR) {
             return Err(Failure::Ended { node: self.sites[index].id.clone(), words });
         }
-        if ends == UnexpectedEnd::RestartEmpty && words.contains(EMPTY_DATA_DIR_HINT) {
+        let is_unusable = words.contains(EMPTY_DATA_DIR_HINT) || words.contains(UNREADABLE_FILE_HINT);
+        if ends == UnexpectedEnd::RestartEmpty && is_unusable {
             fs::remove_dir_all(&self.sites[index].dir)?;
         }
         thread::sleep(LOOK_PAUSE);

@@ -24,6 +24,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
+use disk::FileSystem;
 use faults::FaultKind;
 use limits::NODES_MAX;
 use load::LoadConfig;
@@ -124,6 +125,9 @@ struct Faults {
     /// Number of partitions
     #[arg(long, value_name = "N", default_value = "16")]
     partitions: u32,
+    /// File system of the disks that fill up, fail or lose power
+    #[arg(long, value_name = "NAME", value_enum, default_value_t)]
+    file_system: FileSystem,
     /// Number of client operations per second
     #[arg(long, value_name = "N", default_value = "4000", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
@@ -257,6 +261,7 @@ impl Faults {
             strikes,
             nodes: self.nodes,
             partitions: self.partitions,
+            file_system: self.file_system,
             load,
             floor: self.floor,
             seed: self.seed.unwrap_or_else(|| u64::from(std::process::id())) + u64::from(round),

@@ -10,6 +10,7 @@ use clusterkit_sim::linearizability::{
 };
 
 use crate::cluster::Cluster;
+use crate::disk::FileSystem;
 use crate::failure::Failure;
 use crate::faults::{self, Fault, FaultContext, FaultKind};
 use crate::limits::{REST_MEASURED, REST_PERCENT_MAX, REST_TIMEOUT, STRIKES_TELLING};
@@ -28,6 +29,7 @@ pub(crate) struct Plan {
     pub(crate) strikes: u32,
     pub(crate) nodes: u32,
     pub(crate) partitions: u32,
+    pub(crate) file_system: FileSystem,
     pub(crate) load: LoadConfig,
     /// Minimum number of writes per second. With fewer, the run is invalid.
     pub(crate) floor: f64,
@@ -70,6 +72,7 @@ pub(crate) fn run(plan: &Plan) -> Report {
 fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure> {
     let mut fault = plan.kind.fault();
     let mut cluster = Cluster::plan(&plan.binary, home, plan.nodes, plan.partitions)?;
+    cluster.file_system = plan.file_system;
     let mut story = FaultLog::new(&home.join("story.txt"), plan.is_told)?;
     faults::prepare(fault.as_mut(), &mut cluster)?;
     cluster.start_all()?;

@@ -1,10 +1,11 @@
 //! Simulated disks with power failures and disk errors.
 //!
-//! Each disk is a file with an ext4 file system, mounted through a loop device. This process serves the
+//! Each disk is a file with a real file system, mounted through a loop device. This process serves the
 //! file through FUSE, so it sees every write and every flush of the block device. As on a real disk, a
 //! write stays in a volatile cache until the next flush.
 
 mod cache;
+mod file_system;
 mod fuse;
 mod wire;
 
@@ -22,6 +23,7 @@ use crate::system::{has, run_words};
 use cache::Cache;
 pub(crate) use cache::DiskBehavior;
 use clusterkit_random::Random;
+pub(crate) use file_system::FileSystem;
 
 /// Size of each disk, in bytes. The image is sparse, so only written blocks use space.
 const DISK_BYTES: u64 = 4 << 30;
@@ -35,13 +37,13 @@ pub(crate) struct Disk {
     /// Directory at which the FUSE file system with the image is mounted.
     server: PathBuf,
     folder: PathBuf,
+    file_system: FileSystem,
 }
 
 /// Returns an error if the machine lacks something that the disks need.
-pub(crate) fn require() -> Result<(), Failure> {
-    let programs = ["mkfs.ext4", "e2fsck", "losetup", "mount", "umount"];
-    let missing =
-        programs.iter().find(|program| !has(program)).map(|program| format!("`{program}` is missing"));
+pub(crate) fn require(file_system: FileSystem) -> Result<(), Failure> {
+    let mut programs = file_system.programs().iter().chain(&["losetup", "mount", "umount"]);
+    let missing = programs.find(|program| !has(program)).map(|program| format!("`{program}` is missing"));
     let fuse = (!Path::new("/dev/fuse").exists()).then(|| "there is no /dev/fuse".to_owned());
     let loops = (!Path::new("/dev/loop-control").exists()).then(|| "there are no loop devices".to_owned());
     missing.or(fuse).or(loops).map_or(Ok(()), |lacking| Err(Failure::Lacking(lacking)))
@@ -49,7 +51,7 @@ pub(crate) fn require() -> Result<(), Failure> {
 
 impl Disk {
     /// Creates a disk with an empty file system, and mounts it at `folder`. Its files are beside `folder`.
-    pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
+    pub(crate) fn new(folder: &Path, file_system: FileSystem) -> Result<Self, Failure> {
         let image =
             File::options().read(true).write(true).create_new(true).open(folder.with_extension("image"))?;
         image.set_len(DISK_BYTES)?;
@@ -57,19 +59,16 @@ impl Disk {
         let server = folder.with_extension("disk");
         fs::create_dir_all(&server)?;
         fuse::serve(cache.clone(), &server)?;
-        let disk = Self { cache, server, folder: folder.to_owned() };
+        let disk = Self { cache, server, folder: folder.to_owned(), file_system };
         disk.until_served()?;
-        let image = disk.image();
-        run_words(&[
-            "mkfs.ext4",
-            "-q",
-            "-F",
-            "-E",
-            "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
-            &image,
-        ])?;
+        file_system.format(&disk.image())?;
         disk.mount()?;
         Ok(disk)
+    }
+
+    /// Returns the directory at which the disk is mounted.
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
     }
 
     fn image(&self) -> String {
@@ -129,9 +128,7 @@ impl Disk {
         self.unmount()?;
         self.set(DiskBehavior::Healthy);
         self.forget()?;
-        // Repairs what the journal does not cover. e2fsck also returns an error code if it has repaired
-        // something.
-        drop(run_words(&["e2fsck", "-fy", &self.image()]));
+        self.file_system.repair(&self.image());
         self.mount()
     }
 

@@ -1,18 +1,20 @@
 //! Full disks.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{FallocateFlags, fallocate, syncfs};
+use rustix::io::Errno;
+
+use super::power::install;
 use super::{Fault, FaultContext, FaultTiming};
 use crate::cluster::{Cluster, UnexpectedEnd};
+use crate::disk::Disk;
 use crate::failure::Failure;
-use crate::namespaces;
-use crate::system::run_words;
 
-/// Size of each node's disk, in MiB.
-const DISK_MEBIBYTES: u64 = 1_024;
-const MEBIBYTE: usize = 1 << 20;
+const MEBIBYTE: u64 = 1 << 20;
+/// Sizes of the steps in which a disk is filled, in bytes. The last step is one block.
+const STEPS_BYTES: [u64; 3] = [64 * MEBIBYTE, MEBIBYTE, 4_096];
 /// Maximum free space on a full disk, in MiB. With more than about 64 MiB, a node still accepts commands
 /// that delete data, and below that no writes.
 const LEFT_MEBIBYTES_MAX: u64 = 96;
@@ -20,7 +22,7 @@ const LEFT_MEBIBYTES_MAX: u64 = 96;
 /// Fills the disk of a node.
 #[derive(Debug, Default)]
 pub(super) struct FullDisk {
-    folders: Vec<PathBuf>,
+    disks: Vec<Disk>,
     victim: usize,
     /// Number of nodes that ended. Nodes should wait for free space instead.
     ended: u64,
@@ -28,35 +30,37 @@ pub(super) struct FullDisk {
 
 /// Fills a file system except for `left` MiB.
 fn fill(ballast: &Path, left: u64) -> std::io::Result<()> {
-    let (mut file, zeros) = (File::create(ballast)?, vec![0; MEBIBYTE]);
-    let mut written = 0;
-    loop {
-        match file.write(&zeros) {
-            Ok(0) => break,
-            Ok(count) => written += count as u64,
-            Err(error) if error.kind() == ErrorKind::StorageFull => break,
-            Err(error) => return Err(error),
+    let file = File::create(ballast)?;
+    let mut length = 0;
+    for step_bytes in STEPS_BYTES {
+        loop {
+            match fallocate(&file, FallocateFlags::empty(), length, step_bytes) {
+                Ok(()) => length += step_bytes,
+                Err(Errno::NOSPC) => break,
+                Err(error) => return Err(error.into()),
+            }
         }
     }
-    file.set_len(written.saturating_sub(left * MEBIBYTE as u64))
+    if left > 0 {
+        file.set_len(length.saturating_sub(left * MEBIBYTE))?;
+    }
+    Ok(())
 }
 
 impl FullDisk {
     fn ballast(&self) -> PathBuf {
-        self.folders[self.victim].join("ballast")
+        self.disks[self.victim].folder().join("ballast")
+    }
+
+    /// Syncs the victim's file system. Without a sync, Btrfs reports freed space only after half a minute.
+    fn sync(&self) -> std::io::Result<()> {
+        Ok(syncfs(File::open(self.disks[self.victim].folder())?)?)
     }
 }
 
 impl Fault for FullDisk {
     fn prepare(&mut self, cluster: &mut Cluster) -> Result<(), Failure> {
-        namespaces::require()?;
-        for site in &mut cluster.sites {
-            let (size, folder) = (format!("size={DISK_MEBIBYTES}m"), site.dir.display().to_string());
-            run_words(&["mount", "-t", "tmpfs", "-o", &size, "clusterkit-faults", &folder])?;
-            self.folders.push(site.dir.clone());
-            site.dir = site.dir.join("node");
-            fs::create_dir(&site.dir)?;
-        }
+        self.disks = install(cluster)?;
         Ok(())
     }
 
@@ -65,13 +69,13 @@ impl Fault for FullDisk {
     }
 
     fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.victim = stage.random.index(self.folders.len());
+        self.victim = stage.random.index(self.disks.len());
         // In half of the cases no space is left at all.
         let left = if stage.random.percent(50) { 0 } else { stage.random.below(LEFT_MEBIBYTES_MAX) };
         stage.story.tell(format!("{} has {left} MiB left", stage.cluster.sites[self.victim].id));
         stage.cluster.allow_end(self.victim, UnexpectedEnd::Restart);
         fill(&self.ballast(), left)?;
-        Ok(())
+        Ok(self.sync()?)
     }
 
     fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
@@ -79,19 +83,10 @@ impl Fault for FullDisk {
         self.ended += u64::from(has_ended);
         stage.story.tell("space is available again");
         fs::remove_file(self.ballast())?;
-        Ok(())
+        Ok(self.sync()?)
     }
 
     fn remarks(&self) -> Vec<String> {
         vec![format!("{} nodes ended because of the full disk", self.ended)]
-    }
-}
-
-impl Drop for FullDisk {
-    fn drop(&mut self) {
-        for folder in &self.folders {
-            // If unmounting fails, the mount disappears with the namespace of this process.
-            drop(run_words(&["umount", "-l", &folder.display().to_string()]));
-        }
     }
 }

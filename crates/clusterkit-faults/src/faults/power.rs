@@ -14,11 +14,11 @@ use crate::namespaces;
 /// Creates a simulated disk for each node.
 pub(super) fn install(cluster: &mut Cluster) -> Result<Vec<Disk>, Failure> {
     namespaces::require()?;
-    disk::require()?;
+    disk::require(cluster.file_system)?;
     let mut disks = Vec::new();
     for site in &mut cluster.sites {
-        disks.push(Disk::new(&site.dir)?);
-        // The root directory of the file system contains `lost+found`, so the node uses a subdirectory.
+        disks.push(Disk::new(&site.dir, cluster.file_system)?);
+        // The root directory of ext4 contains `lost+found`, so the node uses a subdirectory.
         site.dir = site.dir.join("node");
         fs::create_dir(&site.dir)?;
     }
