@@ -15,7 +15,7 @@ use serde::Deserialize;
 use crate::disk::FileSystem;
 use crate::failure::Failure;
 use crate::http::{self, Request};
-use crate::limits::{HEAL_TIMEOUT, LOOK_PAUSE, STATUS_TIMEOUT};
+use crate::limits::{HEAL_TIMEOUT, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::usage;
 
 /// First port for the nodes. The range is below the ports that operating systems assign to outgoing
@@ -27,7 +27,7 @@ const PORTS_PER_RUN: u32 = 50;
 /// Maximum number of replicas of a partition. A smaller cluster has one on each node.
 const COPIES_MAX: usize = 3;
 /// Size of the end of a log that is searched for the last message, in bytes.
-const LAST_WORDS_BYTES: usize = 2_000;
+const LAST_OUTPUT_BYTES: usize = 2_000;
 /// Line in a node's log that separates the output of its processes.
 const BEGINNING: &str = "--- a process begins";
 /// Prefix of the line with which a node reports why it ended.
@@ -51,7 +51,7 @@ pub(crate) struct NodeConfig {
     /// Data directory.
     pub(crate) dir: PathBuf,
     /// Words before the command, for example to start the node in its own network namespace.
-    pub(crate) wrap: Vec<String>,
+    pub(crate) command_prefix: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Cluster {
     home: PathBuf,
     /// File system for the faults that give each node a simulated disk.
     pub(crate) file_system: FileSystem,
-    pub(crate) sites: Vec<NodeConfig>,
+    pub(crate) configs: Vec<NodeConfig>,
     /// For each node: how to handle an unexpected end.
     ends: Vec<UnexpectedEnd>,
     nodes: Vec<Option<Child>>,
@@ -116,17 +116,32 @@ impl Cluster {
     pub(crate) fn plan(binary: &Path, home: &Path, nodes: u32, partitions: u32) -> Result<Self, Failure> {
         let mut ports = Ports::new();
         let mut addr = || ports.next().ok_or_else(|| std::io::Error::other("there is no free port"));
-        let mut sites = Vec::new();
+        let mut configs = Vec::new();
         for number in 1..=nodes {
             let id = format!("node-{number}");
             let (http, node, dir) = (addr()?, addr()?, home.join(&id).join("data"));
             fs::create_dir_all(&dir)?;
-            sites.push(NodeConfig { id, http, node, dir, wrap: Vec::new(), environment: Vec::new() });
+            configs.push(NodeConfig {
+                id,
+                http,
+                node,
+                dir,
+                command_prefix: Vec::new(),
+                environment: Vec::new(),
+            });
         }
         let (ends, running) =
-            (vec![UnexpectedEnd::Violation; sites.len()], sites.iter().map(|_| None).collect());
+            (vec![UnexpectedEnd::Violation; configs.len()], configs.iter().map(|_| None).collect());
         let (binary, home) = (binary.to_owned(), home.to_owned());
-        Ok(Self { binary, partitions, home, file_system: FileSystem::default(), sites, ends, nodes: running })
+        Ok(Self {
+            binary,
+            partitions,
+            home,
+            file_system: FileSystem::default(),
+            configs,
+            ends,
+            nodes: running,
+        })
     }
 
     /// Returns the directory of this run.
@@ -135,7 +150,7 @@ impl Cluster {
     }
 
     pub(crate) fn start_all(&mut self) -> Result<(), Failure> {
-        (0..self.sites.len()).try_for_each(|index| self.start(index))
+        (0..self.configs.len()).try_for_each(|index| self.start(index))
     }
 
     /// Starts a node, unless it is running.
@@ -153,32 +168,32 @@ impl Cluster {
     /// Returns the command that starts a node. The node ends with this process, which holds the other end
     /// of its standard input.
     fn command(&self, index: usize) -> Command {
-        let site = &self.sites[index];
-        let mut words = site.wrap.clone();
+        let config = &self.configs[index];
+        let mut words = config.command_prefix.clone();
         words.push(self.binary.display().to_string());
         let mut command = Command::new(&words[0]);
         let settings = std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CK_"));
         for (name, _) in settings {
             command.env_remove(name);
         }
-        command.envs(site.environment.iter().cloned()).args(&words[1..]).args(["serve", "--parent-pipe"]);
-        command.args(["--insecure", "--log-format", "text", "--node-id", &site.id]);
-        command.args(["--http-addr", &site.http.to_string(), "--listen", &site.node.to_string()]);
+        command.envs(config.environment.iter().cloned()).args(&words[1..]).args(["serve", "--parent-pipe"]);
+        command.args(["--insecure", "--log-format", "text", "--node-id", &config.id]);
+        command.args(["--http-addr", &config.http.to_string(), "--listen", &config.node.to_string()]);
         command.args([
             "--expect",
-            &self.sites.len().to_string(),
+            &self.configs.len().to_string(),
             "--partitions",
             &self.partitions.to_string(),
         ]);
-        command.args(["--replication-factor", &self.sites.len().min(COPIES_MAX).to_string()]);
-        let seeds: Vec<String> = self.sites.iter().map(|site| site.node.to_string()).collect();
-        command.args(["--seeds", &seeds.join(","), "--data-dir"]).arg(&site.dir);
+        command.args(["--replication-factor", &self.configs.len().min(COPIES_MAX).to_string()]);
+        let seeds: Vec<String> = self.configs.iter().map(|config| config.node.to_string()).collect();
+        command.args(["--seeds", &seeds.join(","), "--data-dir"]).arg(&config.dir);
         command
     }
 
     /// Returns the path of a node's log, which contains the output of all its processes.
     pub(crate) fn log(&self, index: usize) -> PathBuf {
-        self.home.join(format!("{}.log", self.sites[index].id))
+        self.home.join(format!("{}.log", self.configs[index].id))
     }
 
     /// Kills a node with SIGKILL, if it is running.
@@ -228,14 +243,14 @@ impl Cluster {
         Ok(has_ended)
     }
 
-    /// Waits until a node ends by itself. Returns false after the timeout `patience`.
-    pub(crate) fn until_ended(&mut self, index: usize, patience: Duration) -> Result<bool, Failure> {
+    /// Waits until a node ends by itself. Returns false after the timeout `timeout`.
+    pub(crate) fn wait_until_ended(&mut self, index: usize, timeout: Duration) -> Result<bool, Failure> {
         let begun = Instant::now();
         while !self.take_ended(index)? {
-            if begun.elapsed() >= patience {
+            if begun.elapsed() >= timeout {
                 return Ok(false);
             }
-            thread::sleep(LOOK_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(true)
     }
@@ -243,7 +258,7 @@ impl Cluster {
     /// Allows a node to end after a fault, until the cluster has recovered.
     pub(crate) fn allow_end(&mut self, index: usize, ends: UnexpectedEnd) {
         // After a recovery, nodes with earlier faults must not end any more.
-        if self.topology().is_some_and(|topology| self.is_whole(&topology)) {
+        if self.topology().is_some_and(|topology| self.is_complete(&topology)) {
             self.ends.fill(UnexpectedEnd::Violation);
         }
         self.ends[index] = ends;
@@ -260,23 +275,23 @@ impl Cluster {
     }
 
     fn restart_ended(&mut self, index: usize) -> Result<(), Failure> {
-        let (words, ends) = (self.last_words(index), self.ends[index]);
+        let (words, ends) = (self.last_output(index), self.ends[index]);
         if ends == UnexpectedEnd::Violation || !words.starts_with(ERROR) {
-            return Err(Failure::Ended { node: self.sites[index].id.clone(), words });
+            return Err(Failure::Ended { node: self.configs[index].id.clone(), words });
         }
         let is_unusable = words.contains(EMPTY_DATA_DIR_HINT) || words.contains(UNREADABLE_FILE_HINT);
         if ends == UnexpectedEnd::RestartEmpty && is_unusable {
-            fs::remove_dir_all(&self.sites[index].dir)?;
+            fs::remove_dir_all(&self.configs[index].dir)?;
         }
-        thread::sleep(LOOK_PAUSE);
+        thread::sleep(POLL_INTERVAL);
         self.start(index)
     }
 
     /// Returns the error with which a node has ended, or the last line of its output.
-    pub(crate) fn last_words(&self, index: usize) -> String {
+    pub(crate) fn last_output(&self, index: usize) -> String {
         let bytes = fs::read(self.log(index)).unwrap_or_default();
         let tail =
-            String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(LAST_WORDS_BYTES)..]).into_owned();
+            String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(LAST_OUTPUT_BYTES)..]).into_owned();
         let tail = tail.rsplit(BEGINNING).next().unwrap_or_default().trim_end();
         let error = tail.lines().rev().find(|line| line.starts_with(ERROR));
         error.or(tail.lines().next_back()).unwrap_or("nothing").to_owned()
@@ -288,13 +303,14 @@ impl Cluster {
 
     /// Returns the index of a node.
     pub(crate) fn index_of(&self, id: &str) -> Option<usize> {
-        self.sites.iter().position(|site| site.id == id)
+        self.configs.iter().position(|config| config.id == id)
     }
 
     /// Requests `target` from all running nodes, and returns the valid responses.
     fn ask<T: for<'de> Deserialize<'de>>(&self, target: &'static str) -> impl Iterator<Item = T> {
-        let ask =
-            move |index: usize| http::ask(self.sites[index].http, &Request::get(target), STATUS_TIMEOUT).ok();
+        let ask = move |index: usize| {
+            http::ask(self.configs[index].http, &Request::get(target), STATUS_TIMEOUT).ok()
+        };
         let answers = self.running().into_iter().filter_map(ask).filter(http::Response::is_ok);
         answers.filter_map(|answer| answer.json())
     }
@@ -312,7 +328,7 @@ impl Cluster {
 
     /// Returns the partitions that a node leads, by index, with their epochs.
     pub(crate) fn led(&self, index: usize) -> BTreeMap<usize, u64> {
-        let (id, topology) = (self.sites[index].id.as_str(), self.topology());
+        let (id, topology) = (self.configs[index].id.as_str(), self.topology());
         let partitions = topology.into_iter().flat_map(|topology| topology.partitions).enumerate();
         let led = partitions.filter(|(_, partition)| partition.leader.as_deref() == Some(id));
         led.map(|(place, partition)| (place, partition.epoch)).collect()
@@ -320,11 +336,11 @@ impl Cluster {
 
     /// Returns the first panic message of each node.
     pub(crate) fn panics(&self) -> Vec<String> {
-        let panics = (0..self.sites.len()).flat_map(|index| {
+        let panics = (0..self.configs.len()).flat_map(|index| {
             let log = fs::read(self.log(index)).unwrap_or_default();
             let lines = String::from_utf8_lossy(&log).into_owned();
             let panic = lines.lines().find(|line| line.contains(PANICKED)).map(str::to_owned);
-            panic.map(|line| format!("{}: {line}", self.sites[index].id))
+            panic.map(|line| format!("{}: {line}", self.configs[index].id))
         });
         panics.collect()
     }
@@ -333,7 +349,7 @@ impl Cluster {
     pub(crate) fn leader(&self) -> Option<usize> {
         let topology = self.topology()?;
         let leads = |index: &usize| {
-            let id = self.sites[*index].id.as_str();
+            let id = self.configs[*index].id.as_str();
             topology.partitions.iter().filter(|partition| partition.leader.as_deref() == Some(id)).count()
         };
         self.running().into_iter().max_by_key(leads)
@@ -346,7 +362,7 @@ impl Cluster {
         loop {
             self.check_alive()?;
             let topology = self.topology();
-            if topology.as_ref().is_some_and(|topology| self.is_whole(topology)) {
+            if topology.as_ref().is_some_and(|topology| self.is_complete(topology)) {
                 self.ends.fill(UnexpectedEnd::Violation);
                 return Ok(begun.elapsed());
             }
@@ -359,24 +375,24 @@ impl Cluster {
                     last,
                 });
             }
-            thread::sleep(LOOK_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn is_whole(&self, topology: &Topology) -> bool {
-        let copies = self.sites.len().min(COPIES_MAX);
-        let is_whole = |one: &PartitionView| one.health == "ok" && one.in_sync.len() >= copies;
-        topology.nodes.iter().filter(|node| node.status == "alive").count() == self.sites.len()
+    fn is_complete(&self, topology: &Topology) -> bool {
+        let copies = self.configs.len().min(COPIES_MAX);
+        let is_complete = |one: &PartitionView| one.health == "ok" && one.in_sync.len() >= copies;
+        topology.nodes.iter().filter(|node| node.status == "alive").count() == self.configs.len()
             && !topology.partitions.is_empty()
-            && topology.partitions.iter().all(is_whole)
+            && topology.partitions.iter().all(is_complete)
             && self.is_ready()
     }
 
     /// Returns true if every node reports that it is ready. Other nodes notice a lost node only after a
     /// while.
     fn is_ready(&self) -> bool {
-        let ask = |site: &NodeConfig| http::ask(site.http, &Request::get("/readyz"), STATUS_TIMEOUT);
-        self.sites.iter().all(|site| ask(site).is_ok_and(|answer| answer.is_ok()))
+        let ask = |config: &NodeConfig| http::ask(config.http, &Request::get("/readyz"), STATUS_TIMEOUT);
+        self.configs.iter().all(|config| ask(config).is_ok_and(|answer| answer.is_ok()))
     }
 
     /// Measures the CPU usage of all nodes, and returns that of the busiest in percent of a core.
@@ -442,8 +458,8 @@ mod tests {
     /// Returns a cluster of two nodes whose processes print `words` and end at once.
     fn ending(home: &Path, words: &str) -> Cluster {
         let mut cluster = Cluster::plan(Path::new("none"), home, 2, 1).expect("planned");
-        for site in &mut cluster.sites {
-            site.wrap = ["sh", "-c", &format!("echo '{words}'")].map(str::to_owned).to_vec();
+        for config in &mut cluster.configs {
+            config.command_prefix = ["sh", "-c", &format!("echo '{words}'")].map(str::to_owned).to_vec();
         }
         cluster
     }
@@ -456,19 +472,19 @@ mod tests {
             cluster.allow_end(0, ends);
             for (index, expect) in expect.into_iter().enumerate() {
                 cluster.start(index).expect("started");
-                assert!(cluster.until_ended(index, HEAL_TIMEOUT).expect("waited for"));
-                let revived = cluster.restart_ended(index);
-                assert_eq!(revived.is_ok(), expect, "{ends:?} {words} {index}");
-                let is_finding = revived.is_err_and(|failure| matches!(failure, Failure::Ended { .. }));
+                assert!(cluster.wait_until_ended(index, HEAL_TIMEOUT).expect("waited for"));
+                let restarted = cluster.restart_ended(index);
+                assert_eq!(restarted.is_ok(), expect, "{ends:?} {words} {index}");
+                let is_finding = restarted.is_err_and(|failure| matches!(failure, Failure::Ended { .. }));
                 assert_eq!(is_finding, !expect);
             }
-            let is_emptied = !cluster.sites[0].dir.exists();
+            let is_emptied = !cluster.configs[0].dir.exists();
             assert_eq!(
                 is_emptied,
                 ends == UnexpectedEnd::RestartEmpty && words.contains(EMPTY_DATA_DIR_HINT),
                 "{ends:?} {words}"
             );
-            assert!(cluster.sites[1].dir.exists(), "{ends:?} {words}");
+            assert!(cluster.configs[1].dir.exists(), "{ends:?} {words}");
         };
         let damaged = format!("{ERROR}the data is damaged; {EMPTY_DATA_DIR_HINT}");
         check(UnexpectedEnd::Violation, &damaged, [false, false]);

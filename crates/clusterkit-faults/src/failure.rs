@@ -7,8 +7,8 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// A program that the test suite needs has failed.
-    #[error("`{command}` failed: {said}")]
-    Command { command: String, said: String },
+    #[error("`{command}` failed: {stderr_text}")]
+    Command { command: String, stderr_text: String },
     /// The process of a node ended without having been stopped.
     #[error("{node} ended unexpectedly: {words}")]
     Ended { node: String, words: String },

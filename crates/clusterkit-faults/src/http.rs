@@ -86,17 +86,13 @@ impl Connection {
         Self { addr, stream: None }
     }
 
-    /// Sends a request, and waits for the response up to the timeout `patience`. After a timeout the
+    /// Sends a request, and waits for the response up to the timeout `timeout`. After a timeout the
     /// connection is closed.
-    pub(crate) fn ask(
-        &mut self,
-        request: &Request<'_>,
-        patience: Duration,
-    ) -> Result<Response, RequestError> {
-        let deadline = Instant::now() + patience;
+    pub(crate) fn ask(&mut self, request: &Request<'_>, timeout: Duration) -> Result<Response, RequestError> {
+        let deadline = Instant::now() + timeout;
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => connect(self.addr, patience).map_err(|_| RequestError::Unsent)?,
+            None => connect(self.addr, timeout).map_err(|_| RequestError::Unsent)?,
         };
         let answer =
             exchange(&mut stream, self.addr, request, deadline).map_err(|_| RequestError::Unanswered)?;
@@ -110,13 +106,13 @@ impl Connection {
 pub(crate) fn ask(
     addr: SocketAddr,
     request: &Request<'_>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Response, RequestError> {
-    Connection::new(addr).ask(request, patience)
+    Connection::new(addr).ask(request, timeout)
 }
 
-fn connect(addr: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&addr, patience.min(CONNECT_TIMEOUT))?;
+fn connect(addr: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&addr, timeout.min(CONNECT_TIMEOUT))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -8,20 +8,20 @@ pub(crate) const NODES_MAX: u32 = 9;
 pub(crate) const HEAL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time until nodes are idle after the load has ended and all replicas are in sync. Until then they
 /// write checkpoints and finish catching up.
-pub(crate) const REST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum CPU usage of a node without load, in percent of a core. A single spinning task uses 100 %.
-pub(crate) const REST_PERCENT_MAX: f64 = 25.0;
+pub(crate) const IDLE_PERCENT_MAX: f64 = 25.0;
 /// Duration of a measurement of the CPU usage.
-pub(crate) const REST_MEASURED: Duration = Duration::from_secs(2);
+pub(crate) const IDLE_MEASURED: Duration = Duration::from_secs(2);
 /// Number of faults after which at least one must have had an effect.
-pub(crate) const STRIKES_TELLING: u32 = 5;
+pub(crate) const FAULTS_WITHOUT_EFFECT_MAX: u32 = 5;
 /// Maximum time without an acknowledged write in a partition while enough of its replicas are connected, on
 /// a machine with other load. A lost leader is normally replaced within one or two seconds.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);
 /// Maximum time until a node under load has to stop if its disk neither writes nor syncs.
 pub(crate) const ENDING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval for polling a condition.
-pub(crate) const LOOK_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of a request for the state of the cluster.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 

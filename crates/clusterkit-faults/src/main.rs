@@ -7,6 +7,7 @@
 mod cluster;
 mod disk;
 mod failure;
+mod fault_log;
 mod faults;
 mod http;
 mod limits;
@@ -15,7 +16,6 @@ mod namespaces;
 mod proof;
 mod report;
 mod run;
-mod story;
 mod system;
 mod usage;
 
@@ -33,7 +33,7 @@ use report::{Report, Total, Verdict};
 use run::Plan;
 
 /// Maximum number of faults injected into one cluster.
-const STRIKES_PER_ROUND: u32 = 200;
+const FAULTS_PER_ROUND: u32 = 200;
 /// Exit code of a run that neither passed nor failed.
 const EXIT_INVALID: u8 = 3;
 
@@ -160,11 +160,11 @@ fn main() -> ExitCode {
 }
 
 fn self_test(options: &Lin) -> ExitCode {
-    let tell = |case: &Case| match options.json {
+    let record = |case: &Case| match options.json {
         true => println!("{}", serde_json::to_string(case).expect("a case is valid JSON")),
         false => println!("{case}"),
     };
-    match proof::run(options.seed, tell) {
+    match proof::run(options.seed, record) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -181,8 +181,8 @@ fn faults(options: &Faults) -> ExitCode {
         return ExitCode::from(EXIT_INVALID);
     }
     let mut worst = Verdict::Skipped;
-    for (kind, strikes) in options.kinds() {
-        worst = worst.max(strike(options, kind, strikes));
+    for (kind, fault_count) in options.kinds() {
+        worst = worst.max(inject(options, kind, fault_count));
     }
     match worst {
         Verdict::Passed => ExitCode::SUCCESS,
@@ -191,18 +191,18 @@ fn faults(options: &Faults) -> ExitCode {
     }
 }
 
-/// Injects a kind of fault the given number of times. Starts a new cluster for every [`STRIKES_PER_ROUND`]
+/// Injects a kind of fault the given number of times. Starts a new cluster for every [`FAULTS_PER_ROUND`]
 /// faults, which limits the size of the histories and shows violations early.
-fn strike(options: &Faults, kind: FaultKind, strikes: u32) -> Verdict {
+fn inject(options: &Faults, kind: FaultKind, fault_count: u32) -> Verdict {
     let (mut worst, mut total) = (Verdict::Skipped, Total::default());
-    for round in 0..strikes.div_ceil(STRIKES_PER_ROUND) {
-        let left = strikes - round * STRIKES_PER_ROUND;
-        let report = run::run(&options.plan(kind, left.min(STRIKES_PER_ROUND), round));
+    for round in 0..fault_count.div_ceil(FAULTS_PER_ROUND) {
+        let left = fault_count - round * FAULTS_PER_ROUND;
+        let report = run::run(&options.plan(kind, left.min(FAULTS_PER_ROUND), round));
         worst = worst.max(report.verdict);
         show(&report, options.json);
         total.add(&report);
-        if strikes > STRIKES_PER_ROUND && !options.json {
-            println!("{kind}: total so far: {total} of {strikes}");
+        if fault_count > FAULTS_PER_ROUND && !options.json {
+            println!("{kind}: total so far: {total} of {fault_count}");
         }
     }
     worst
@@ -238,27 +238,27 @@ impl Faults {
             (FaultKind::Clock, self.clocks, 10),
             (FaultKind::Mixture, self.mixed, 14),
         ];
-        let wanted = |(kind, strikes, few): (FaultKind, Option<u32>, u32)| {
-            Some((kind, strikes.or(self.all.then_some(few))?))
+        let wanted = |(kind, fault_count, few): (FaultKind, Option<u32>, u32)| {
+            Some((kind, fault_count.or(self.all.then_some(few))?))
         };
         kinds.into_iter().filter_map(wanted).collect()
     }
 
-    fn plan(&self, kind: FaultKind, strikes: u32, round: u32) -> Plan {
+    fn plan(&self, kind: FaultKind, fault_count: u32, round: u32) -> Plan {
         let load = LoadConfig {
             processes: 12,
             registers: 16,
             operations_per_key: self.key_operations,
             writers: 12,
             counters: 12,
-            direct: if kind.asks_directly() { 4 } else { 0 },
+            direct: if kind.reads_from_leaders() { 4 } else { 0 },
             rate: self.rate,
             partitions: self.partitions,
         };
         Plan {
             binary: self.binary.clone(),
             kind,
-            strikes,
+            fault_count,
             nodes: self.nodes,
             partitions: self.partitions,
             file_system: self.file_system,
@@ -266,7 +266,7 @@ impl Faults {
             floor: self.floor,
             seed: self.seed.unwrap_or_else(|| u64::from(std::process::id())) + u64::from(round),
             home: self.home.clone().unwrap_or_else(std::env::temp_dir),
-            is_told: self.trace,
+            prints_trace: self.trace,
         }
     }
 }

@@ -16,7 +16,7 @@ const WAY: &str = "unshare --mount --net --propagation private";
 /// Restarts this program in its own mount and network namespaces, if the system allows that. Returns only
 /// in the restarted process, or if namespaces are not available.
 pub(crate) fn enter() -> io::Result<()> {
-    if is_apart() {
+    if is_unshared() {
         // A new network namespace has no working loopback interface yet.
         return system::run("ip link set lo up").map(drop).map_err(io::Error::other);
     }
@@ -30,7 +30,7 @@ pub(crate) fn enter() -> io::Result<()> {
     Err(command.exec())
 }
 
-fn is_apart() -> bool {
+fn is_unshared() -> bool {
     std::env::var_os(MARK).is_some()
 }
 
@@ -38,5 +38,5 @@ fn is_apart() -> bool {
 /// created there.
 pub(crate) fn require() -> Result<(), Failure> {
     let lacking = "needs root, `unshare` and `ip` to create mounts and networks in its own namespaces";
-    if is_apart() { Ok(()) } else { Err(Failure::Lacking(lacking.to_owned())) }
+    if is_unshared() { Ok(()) } else { Err(Failure::Lacking(lacking.to_owned())) }
 }

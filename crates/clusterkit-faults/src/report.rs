@@ -38,7 +38,7 @@ pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) nodes: u32,
     /// Number of faults injected.
-    pub(crate) strikes: u32,
+    pub(crate) fault_count: u32,
     /// Duration of the load, in seconds.
     pub(crate) seconds: f64,
     /// Number of acknowledged writes, to registers, keys and counters.
@@ -52,7 +52,7 @@ pub(crate) struct Report {
     pub(crate) duplicated: u64,
     /// Number of writes that took effect although the client received an error which says that they had
     /// not.
-    pub(crate) undead: u64,
+    pub(crate) written_though_refused: u64,
     /// Number of keys with a value that no client has written.
     pub(crate) wrong: u64,
     /// Number of operations in the histories with a known outcome.
@@ -74,7 +74,7 @@ pub(crate) struct Report {
     /// Time until the cluster had recovered in the end, in seconds.
     pub(crate) healed_seconds: f64,
     /// CPU usage of the busiest node after the load has ended, in percent of a core.
-    pub(crate) rest_percent: f64,
+    pub(crate) idle_percent: f64,
     pub(crate) findings: u64,
     /// Violations, reasons for an invalid or skipped run, and remarks.
     pub(crate) notes: Vec<String>,
@@ -87,7 +87,7 @@ impl Report {
             verdict: Verdict::Invalid,
             seed,
             nodes,
-            strikes: 0,
+            fault_count: 0,
             seconds: 0.0,
             writes: 0,
             writes_per_second: 0.0,
@@ -96,7 +96,7 @@ impl Report {
             unknown: 0,
             lost: 0,
             duplicated: 0,
-            undead: 0,
+            written_though_refused: 0,
             wrong: 0,
             operations: 0,
             direct: 0,
@@ -107,7 +107,7 @@ impl Report {
             longest_gap: 0.0,
             gaps: BTreeMap::new(),
             healed_seconds: 0.0,
-            rest_percent: 0.0,
+            idle_percent: 0.0,
             findings: 0,
             notes: Vec::new(),
         }
@@ -133,14 +133,14 @@ impl Report {
 /// Totals of several runs with the same kind of fault.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Total {
-    strikes: u32,
+    fault_count: u32,
     acknowledged: u64,
     findings: u64,
 }
 
 impl Total {
     pub(crate) fn add(&mut self, report: &Report) {
-        self.strikes += report.strikes;
+        self.fault_count += report.fault_count;
         self.acknowledged += report.acknowledged;
         self.findings += report.findings;
     }
@@ -148,21 +148,21 @@ impl Total {
 
 impl fmt::Display for Total {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { strikes, acknowledged, findings } = self;
+        let Self { fault_count, acknowledged, findings } = self;
         write!(
             f,
-            "{acknowledged} writes of ledgers checked, {findings} violations; faults injected: {strikes}"
+            "{acknowledged} writes of ledgers checked, {findings} violations; faults injected: {fault_count}"
         )
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { fault, verdict, strikes, nodes, seed, .. } = self;
+        let Self { fault, verdict, fault_count, nodes, seed, .. } = self;
         if *verdict == Verdict::Skipped {
             return write!(f, "{fault}: {verdict}: {}", self.notes.join("; "));
         }
-        writeln!(f, "{fault}: {verdict}: injected {strikes} times, {nodes} nodes, seed {seed}")?;
+        writeln!(f, "{fault}: {verdict}: injected {fault_count} times, {nodes} nodes, seed {seed}")?;
         writeln!(
             f,
             "  {} writes acknowledged in {:.0} s, {:.0} per second; {} refused, {} unknown",
@@ -171,7 +171,7 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "  ledger: {} acknowledged; {} lost, {} duplicated, {} written though refused, {} wrong values",
-            self.acknowledged, self.lost, self.duplicated, self.undead, self.wrong
+            self.acknowledged, self.lost, self.duplicated, self.written_though_refused, self.wrong
         )?;
         let linearizable = if self.linearizable { "linearizable" } else { "NOT proven linearizable" };
         writeln!(
@@ -188,7 +188,7 @@ impl fmt::Display for Report {
             self.longest_gap, self.quiet_gap
         )?;
         self.gaps.iter().try_for_each(|(shape, gap)| write!(f, "; {shape} {gap:.2} s"))?;
-        let (healed, rest) = (self.healed_seconds, self.rest_percent);
+        let (healed, rest) = (self.healed_seconds, self.idle_percent);
         write!(f, "\n  recovered after {healed:.1} s, CPU usage without load {rest:.1} % of a core")?;
         self.notes.iter().try_for_each(|note| write!(f, "\n  {note}"))
     }

@@ -12,11 +12,11 @@ use clusterkit_sim::linearizability::{
 use crate::cluster::Cluster;
 use crate::disk::FileSystem;
 use crate::failure::Failure;
+use crate::fault_log::FaultLog;
 use crate::faults::{self, Fault, FaultContext, FaultKind};
-use crate::limits::{REST_MEASURED, REST_PERCENT_MAX, REST_TIMEOUT, STRIKES_TELLING};
+use crate::limits::{FAULTS_WITHOUT_EFFECT_MAX, IDLE_MEASURED, IDLE_PERCENT_MAX, IDLE_TIMEOUT};
 use crate::load::{LedgerResult, Load, LoadConfig, LoadState, Operation, RecordedResponses, WriteGap};
 use crate::report::{Report, Verdict};
-use crate::story::FaultLog;
 use clusterkit_random::Random;
 
 type RegisterHistory = History<RegisterInput, RegisterOutput>;
@@ -26,7 +26,7 @@ type RegisterHistory = History<RegisterInput, RegisterOutput>;
 pub(crate) struct Plan {
     pub(crate) binary: PathBuf,
     pub(crate) kind: FaultKind,
-    pub(crate) strikes: u32,
+    pub(crate) fault_count: u32,
     pub(crate) nodes: u32,
     pub(crate) partitions: u32,
     pub(crate) file_system: FileSystem,
@@ -36,7 +36,7 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     /// Directory for the files of runs that did not pass.
     pub(crate) home: PathBuf,
-    pub(crate) is_told: bool,
+    pub(crate) prints_trace: bool,
 }
 
 /// Executes a run. Its files are kept if it does not pass.
@@ -73,80 +73,88 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     let mut fault = plan.kind.fault();
     let mut cluster = Cluster::plan(&plan.binary, home, plan.nodes, plan.partitions)?;
     cluster.file_system = plan.file_system;
-    let mut story = FaultLog::new(&home.join("story.txt"), plan.is_told)?;
+    let mut fault_log = FaultLog::new(&home.join("faults.txt"), plan.prints_trace)?;
     faults::prepare(fault.as_mut(), &mut cluster)?;
     cluster.start_all()?;
     cluster.wait_until_recovered()?;
     let mut random = Random::new(plan.seed);
-    let addrs: Vec<_> = cluster.sites.iter().map(|site| site.http).collect();
+    let addrs: Vec<_> = cluster.configs.iter().map(|config| config.http).collect();
     let load = Load::start(&addrs, &plan.load, &mut random)?;
     let (traffic, begun) = (load.traffic.clone(), Instant::now());
-    story.begin(traffic.origin());
-    let mut stage =
-        FaultContext { cluster: &mut cluster, random: &mut random, traffic: &traffic, story: &mut story };
-    let struck = strike(plan.strikes, fault.as_mut(), &mut stage, report);
+    fault_log.begin(traffic.origin());
+    let mut context = FaultContext {
+        cluster: &mut cluster,
+        random: &mut random,
+        traffic: &traffic,
+        fault_log: &mut fault_log,
+    };
+    let injected = inject(plan.fault_count, fault.as_mut(), &mut context, report);
     (report.seconds, report.writes) = (begun.elapsed().as_secs_f64(), traffic.answered().0);
     report.direct = traffic.all_answered_directly();
     let mut recorded = load.stop();
     report.notes.extend(fault.remarks());
     let mut sum = LedgerResult::default();
-    let settled = struck.and_then(|()| settle(&mut cluster, &mut story, &mut recorded, &mut sum, report));
+    let settled =
+        injected.and_then(|()| settle(&mut cluster, &mut fault_log, &mut recorded, &mut sum, report));
     // Findings and histories also count if the run has stopped early.
-    judge_findings(sum, &traffic, report);
-    let history = judge_histories(recorded.operations, report);
+    check_findings(sum, &traffic, report);
+    let history = check_histories(recorded.operations, report);
     // A few faults may have had no effect by chance.
-    if let Some(why) =
-        fault.reason_without_effect().filter(|_| settled.is_ok() && report.strikes >= STRIKES_TELLING)
+    if let Some(why) = fault
+        .reason_without_effect()
+        .filter(|_| settled.is_ok() && report.fault_count >= FAULTS_WITHOUT_EFFECT_MAX)
     {
         report.set_worse_verdict(Verdict::Invalid, why);
     }
     for panic in cluster.panics() {
         report.set_worse_verdict(Verdict::Failed, panic);
     }
-    let judged = settled.and_then(|()| judge_rest(&cluster, report));
-    if judged.is_ok() {
-        judge_load(plan.floor, report);
+    let checked = settled.and_then(|()| check_idle_cpu(&cluster, report));
+    if checked.is_ok() {
+        check_throughput(plan.floor, report);
     }
-    if judged.is_err() || report.verdict > Verdict::Passed {
+    if checked.is_err() || report.verdict > Verdict::Passed {
         let text = history.map(|history| history.text::<Register>()).unwrap_or_default();
         let written = fs::write(home.join("history.txt"), text);
         // A violation is more important than a history that could not be written.
-        return judged.and(written.map_err(Failure::from));
+        return checked.and(written.map_err(Failure::from));
     }
-    judged
+    checked
 }
 
 /// Injects the fault the given number of times. Each fault is always lifted again.
-fn strike(
-    strikes: u32,
+fn inject(
+    fault_count: u32,
     fault: &mut dyn Fault,
-    stage: &mut FaultContext<'_>,
+    context: &mut FaultContext<'_>,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let rhythm = fault.rhythm();
-    thread::sleep(rhythm.rests.end);
-    report.quiet_gap = stage.traffic.take_gap().length.as_secs_f64();
+    let timing = fault.timing();
+    thread::sleep(timing.pause_range.end);
+    report.quiet_gap = context.traffic.take_gap().length.as_secs_f64();
     // The variant of the fault during which the last gap began.
     let mut cause = None;
-    for _ in 0..strikes {
+    for _ in 0..fault_count {
         let begun = Instant::now();
-        let struck = fault.strike(stage);
-        thread::sleep(stage.random.duration(&rhythm.lasts));
+        let injected = fault.inject(context);
+        thread::sleep(context.random.duration(&timing.duration_range));
         // Lifting a fault that wasn't injected can fail too, which must not hide a finding.
-        let failures = [struck.err(), fault.lift(stage).err()].into_iter().flatten();
+        let failures = [injected.err(), fault.lift(context).err()].into_iter().flatten();
         if let Some(failure) = failures.min_by_key(|failure| !failure.is_finding()) {
             return Err(failure);
         }
-        report.strikes += 1;
-        thread::sleep(stage.random.duration(&rhythm.rests));
-        let WriteGap { length, age } = stage.traffic.take_gap();
+        report.fault_count += 1;
+        thread::sleep(context.random.duration(&timing.pause_range));
+        let WriteGap { length, age } = context.traffic.take_gap();
         let gap = length.as_secs_f64();
-        stage.story.tell(format!("longest time without an acknowledged write in a partition: {gap:.2} s"));
+        context
+            .fault_log
+            .record(format!("longest time without an acknowledged write in a partition: {gap:.2} s"));
         // An older gap began during an earlier fault.
         let is_own = age.as_secs_f64() <= begun.elapsed().as_secs_f64() + 1.0;
         cause = cause.filter(|_| !is_own).or(fault.variant());
         report.note_gap(cause, gap);
-        let longest = fault.write_gap_max(stage.cluster.sites.len()).filter(|_| is_own);
+        let longest = fault.write_gap_max(context.cluster.configs.len()).filter(|_| is_own);
         if let Some(longest) = longest.filter(|longest| gap > longest.as_secs_f64()) {
             let what = fault.variant().map(|shape| format!(" ({shape})")).unwrap_or_default();
             let reason = format!(
@@ -154,7 +162,7 @@ fn strike(
             );
             report.set_worse_verdict(Verdict::Failed, reason);
         }
-        stage.cluster.check_alive()?;
+        context.cluster.check_alive()?;
     }
     Ok(())
 }
@@ -162,28 +170,29 @@ fn strike(
 /// Waits until the cluster has recovered, and compares its data with the ledger.
 fn settle(
     cluster: &mut Cluster,
-    story: &mut FaultLog,
+    fault_log: &mut FaultLog,
     recorded: &mut RecordedResponses,
     sum: &mut LedgerResult,
     report: &mut Report,
 ) -> Result<(), Failure> {
     report.healed_seconds = cluster.wait_until_recovered()?.as_secs_f64();
-    story.tell("all replicas are in sync");
-    recorded.check_ledger(report.fault.asks_copies(), sum)?;
-    if report.fault.asks_copies() && sum.copies == 0 {
+    fault_log.record("all replicas are in sync");
+    recorded.check_ledger(report.fault.reads_from_replicas(), sum)?;
+    if report.fault.reads_from_replicas() && sum.copies == 0 {
         report.set_worse_verdict(Verdict::Invalid, "no node could be asked for its own replicas");
     }
     Ok(())
 }
 
 /// Reports the comparison with the ledger, and the violations that clients and faults have noted.
-fn judge_findings(mut sum: LedgerResult, traffic: &LoadState, report: &mut Report) {
+fn check_findings(mut sum: LedgerResult, traffic: &LoadState, report: &mut Report) {
     sum.findings.extend(traffic.take_findings());
     report.copies = sum.copies;
     report.acknowledged = sum.acknowledged;
     report.refused = sum.refused;
     report.unknown = sum.unknown;
-    (report.lost, report.duplicated, report.undead) = (sum.lost, sum.duplicated, sum.undead);
+    (report.lost, report.duplicated, report.written_though_refused) =
+        (sum.lost, sum.duplicated, sum.written_though_refused);
     report.wrong = sum.wrong;
     if sum.findings.count > 0 {
         report.findings += sum.findings.count;
@@ -193,7 +202,7 @@ fn judge_findings(mut sum: LedgerResult, traffic: &LoadState, report: &mut Repor
 }
 
 /// Checks the operations on each register for linearizability, and returns them as a history.
-fn judge_histories(operations: Vec<Operation>, report: &mut Report) -> Option<RegisterHistory> {
+fn check_histories(operations: Vec<Operation>, report: &mut Report) -> Option<RegisterHistory> {
     let history = match History::new(operations) {
         Ok(history) => history,
         Err(error) => {
@@ -216,15 +225,15 @@ fn judge_histories(operations: Vec<Operation>, report: &mut Report) -> Option<Re
 }
 
 /// Checks that nodes without load use little CPU.
-fn judge_rest(cluster: &Cluster, report: &mut Report) -> Result<(), Failure> {
+fn check_idle_cpu(cluster: &Cluster, report: &mut Report) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
-        report.rest_percent = cluster.busiest(REST_MEASURED)?;
-        if report.rest_percent <= REST_PERCENT_MAX {
+        report.idle_percent = cluster.busiest(IDLE_MEASURED)?;
+        if report.idle_percent <= IDLE_PERCENT_MAX {
             return Ok(());
         }
-        if begun.elapsed() > REST_TIMEOUT {
-            let used = format!("a node without load uses {:.0} % of a core", report.rest_percent);
+        if begun.elapsed() > IDLE_TIMEOUT {
+            let used = format!("a node without load uses {:.0} % of a core", report.idle_percent);
             report.set_worse_verdict(Verdict::Failed, used);
             return Ok(());
         }
@@ -232,7 +241,7 @@ fn judge_rest(cluster: &Cluster, report: &mut Report) -> Result<(), Failure> {
 }
 
 /// Checks that there were enough writes for the run to be meaningful.
-fn judge_load(floor: f64, report: &mut Report) {
+fn check_throughput(floor: f64, report: &mut Report) {
     report.writes_per_second = report.writes as f64 / report.seconds;
     if report.writes_per_second < floor {
         let reason = format!(
@@ -254,12 +263,12 @@ mod tests {
     struct FailsTwice(Vec<Failure>);
 
     impl Fault for FailsTwice {
-        fn rhythm(&self) -> FaultTiming {
+        fn timing(&self) -> FaultTiming {
             let brief = Duration::ZERO..Duration::from_millis(1);
-            FaultTiming { lasts: brief.clone(), rests: brief }
+            FaultTiming { duration_range: brief.clone(), pause_range: brief }
         }
 
-        fn strike(&mut self, _: &mut FaultContext<'_>) -> Result<(), Failure> {
+        fn inject(&mut self, _: &mut FaultContext<'_>) -> Result<(), Failure> {
             Err(self.0.remove(0))
         }
 
@@ -271,17 +280,18 @@ mod tests {
     #[test]
     fn a_failed_command_does_not_hide_a_finding() {
         let home = tempfile::tempdir().expect("a folder");
-        let mut stage = FaultContext {
+        let mut context = FaultContext {
             cluster: &mut Cluster::plan(Path::new("none"), home.path(), 1, 1).expect("planned"),
             random: &mut Random::new(1),
             traffic: &LoadState::new(&[], 1),
-            story: &mut FaultLog::new(&home.path().join("story.txt"), false).expect("a file"),
+            fault_log: &mut FaultLog::new(&home.path().join("faults.txt"), false).expect("a file"),
         };
         let finding = || Failure::Ended { node: "node-1".to_owned(), words: "a panic".to_owned() };
-        let command = || Failure::Command { command: "umount".to_owned(), said: "target is busy".to_owned() };
+        let command =
+            || Failure::Command { command: "umount".to_owned(), stderr_text: "target is busy".to_owned() };
         for failures in [vec![finding(), command()], vec![command(), finding()]] {
             let mut report = Report::new(FaultKind::Crash, 1, 1);
-            let result = strike(1, &mut FailsTwice(failures), &mut stage, &mut report);
+            let result = inject(1, &mut FailsTwice(failures), &mut context, &mut report);
             assert!(matches!(result, Err(Failure::Ended { .. })), "{result:?}");
         }
     }

@@ -13,7 +13,7 @@ pub(crate) fn run(line: &str) -> Result<String, Failure> {
 pub(crate) fn run_words(words: &[&str]) -> Result<String, Failure> {
     let (program, arguments) = words.split_first().expect("a command has at least one word");
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    let failed = |said: String| Failure::Command { command: words.join(" "), said };
+    let failed = |stderr_text: String| Failure::Command { command: words.join(" "), stderr_text };
     let output = output.map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

@@ -6,6 +6,6 @@ use std::process::Command;
 fn all_planted_mistakes_are_detected_and_nothing_else() {
     let output = Command::new(env!("CARGO_BIN_EXE_clusterkit-faults")).args(["lin", "--self-test"]).output();
     let output = output.expect("the program runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.lines().count() > 10, "{said}");
+    let stderr_text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stderr_text.lines().count() > 10, "{stderr_text}");
 }

@@ -22,7 +22,7 @@ fn options(time: Duration) -> Options {
 fn no_seed_violates_an_invariant_and_all_clusters_recover() {
     for seed in 0..SEEDS {
         let report = run(seed, &options(TIME));
-        assert!(report.breach.is_none(), "seed {seed}: {:?}", report.breach);
+        assert!(report.violation.is_none(), "seed {seed}: {:?}", report.violation);
         assert!(report.heals.0 > 0 && report.committed > 0, "seed {seed}: {report:?}");
     }
 }
@@ -30,7 +30,7 @@ fn no_seed_violates_an_invariant_and_all_clusters_recover() {
 #[test]
 fn a_cluster_without_faults_serves_requests() {
     let report = run(1, &Options { without_faults: true, shape: Some((3, 1, 3)), ..options(TIME) });
-    assert!(report.breach.is_none(), "{:?}", report.breach);
+    assert!(report.violation.is_none(), "{:?}", report.violation);
     assert!(report.committed > 30, "{} committed", report.committed);
 }
 
@@ -56,7 +56,7 @@ fn planted_mistakes_are_detected() {
     ];
     for mistake in quick {
         let options = Options { mistake: Some(mistake), ..options(MUTANT_TIME) };
-        let is_found = (0..MUTANT_SEEDS).any(|seed| run(seed, &options).breach.is_some());
+        let is_found = (0..MUTANT_SEEDS).any(|seed| run(seed, &options).violation.is_some());
         assert!(is_found, "no violation found with the mistake {}", mistake.name());
     }
 }

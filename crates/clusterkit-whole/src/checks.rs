@@ -93,14 +93,14 @@ impl Simulation {
     }
 
     /// Completes all remaining jobs. Every job must be available, unless it has failed too often.
-    pub(crate) fn work_off(&mut self) -> Result<(), String> {
+    pub(crate) fn complete_remaining(&mut self) -> Result<(), String> {
         let end = self.cluster.elapsed() + WORK_OFF_TIME_MAX;
         let mut waiting = self.jobs.waiting();
         while !waiting.is_empty() {
             let node = self.nodes().into_keys().next().ok_or("no node is up")?;
             // If the node ends in the meantime, for example because it was asked to leave, it is unknown
             // which jobs it received.
-            let Some(had) = self.cluster.run_on(node, |node| jobs::take_and_end(node.queue)) else {
+            let Some(had) = self.cluster.run_on(node, |node| jobs::lease_and_complete(node.queue)) else {
                 return Ok(());
             };
             waiting.retain(|number, _| !had.contains(number));
@@ -140,8 +140,9 @@ impl Simulation {
                 return Err(format!("{node} and its edge exist: {found:?}, expected {is_expected:?}"));
             }
         }
-        let is_whole = |node: Node| async move { graph::are_whole(node.graph).await.then_some(()).ok_or(()) };
-        self.learn(end, is_whole).map_err(|_| "some edges are known at one end only".to_owned())?;
+        let check_edges =
+            |node: Node| async move { graph::are_edges_complete(node.graph).await.then_some(()).ok_or(()) };
+        self.learn(end, check_edges).map_err(|_| "some edges are known at one end only".to_owned())?;
         self.graphs.are_checked();
         Ok(())
     }
@@ -228,9 +229,9 @@ impl Simulation {
             match self.cluster.run_on(number, reading) {
                 None => return Ok(None),
                 Some(Response::Known(found, _)) if is_wanted(&found) => return Ok(Some(found)),
-                Some(said) if self.cluster.elapsed() > end => {
+                Some(text) if self.cluster.elapsed() > end => {
                     return Err(format!(
-                        "node {number} keeps returning this for key {key}, read {consistency:?}: {said}"
+                        "node {number} keeps returning this for key {key}, read {consistency:?}: {text}"
                     ));
                 }
                 Some(_) => self.step(true)?,

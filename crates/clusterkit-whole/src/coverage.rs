@@ -46,7 +46,7 @@ impl Activity {
 
     /// Returns in how many of a thousand milliseconds a fault occurs at once during this activity. The value
     /// is higher for shorter activities.
-    pub(crate) fn attracts_permille(self) -> u64 {
+    pub(crate) fn fault_permille(self) -> u64 {
         match self {
             Self::Handoff => 50,
             Self::Move => 20,

@@ -127,7 +127,7 @@ impl Fault {
 
     /// Returns true if the fault only takes effect with a later write. It is counted when it has taken
     /// effect.
-    pub(crate) fn comes_later(self) -> bool {
+    pub(crate) fn is_deferred(self) -> bool {
         matches!(self, Self::CutPowerInWrite | Self::SyncFails)
     }
 
@@ -149,7 +149,7 @@ impl Fault {
 
     /// Returns true if the fault may destroy durable data of a machine. A cluster tolerates this on one
     /// machine at a time.
-    fn harms(self) -> bool {
+    fn loses_data(self) -> bool {
         matches!(self, Self::BitFlip | Self::DiskAway | Self::DiskLost | Self::MachineLost | Self::SyncFails)
     }
 
@@ -191,7 +191,7 @@ pub(crate) struct Faults {
     /// Faults that wait for a later write, by machine.
     ordered: BTreeMap<u32, Fault>,
     /// The machine that has lost data since the last recovery.
-    harmed: Option<u32>,
+    machine_with_loss: Option<u32>,
     /// The machine whose address has changed since the last recovery. If all addresses changed at once, the
     /// nodes could not find each other.
     moved: Option<u32>,
@@ -200,8 +200,8 @@ pub(crate) struct Faults {
     /// Machines whose nodes were asked to leave.
     leaving: BTreeSet<u32>,
     /// Machines whose nodes were asked to leave since the last recovery.
-    going: BTreeSet<u32>,
-    /// True if the machine in `harmed` may have lost data that was not noticed yet, such as a bit of a file
+    asked_to_leave: BTreeSet<u32>,
+    /// True if the machine in `machine_with_loss` may have lost data that was not noticed yet, such as a bit of a file
     /// that is seldom read.
     is_latent: bool,
     /// Normal latency between two nodes.
@@ -229,11 +229,11 @@ impl Faults {
             next_at: Duration::ZERO,
             ongoing: Vec::new(),
             ordered: BTreeMap::new(),
-            harmed: None,
+            machine_with_loss: None,
             moved: None,
             disturbed: BTreeSet::new(),
             leaving: BTreeSet::new(),
-            going: BTreeSet::new(),
+            asked_to_leave: BTreeSet::new(),
             is_latent: false,
             latency,
             delayed: BTreeMap::new(),
@@ -242,13 +242,13 @@ impl Faults {
         }
     }
 
-    pub(crate) fn harmed(&self) -> Option<u32> {
-        self.harmed
+    pub(crate) fn machine_with_loss(&self) -> Option<u32> {
+        self.machine_with_loss
     }
 
     /// Returns true if a node may stop with an error, because its disk was disturbed.
     pub(crate) fn may_fail(&self, number: u32) -> bool {
-        self.disturbed.contains(&number) || self.harmed == Some(number)
+        self.disturbed.contains(&number) || self.machine_with_loss == Some(number)
     }
 
     /// Returns true if a node may find that it is no longer a member of the cluster.
@@ -257,7 +257,7 @@ impl Faults {
     }
 
     /// Makes the next fault occur at once.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn expedite(&mut self) {
         self.next_at = Duration::ZERO;
     }
 
@@ -273,25 +273,25 @@ impl Faults {
 
     /// Ends faults whose time is over, and begins the next fault when it is due. Returns this fault and its
     /// description.
-    pub(crate) fn step(&mut self, scene: &mut FaultTargets<'_>) -> Option<(Fault, String)> {
-        let now = scene.cluster.elapsed();
+    pub(crate) fn step(&mut self, targets: &mut FaultTargets<'_>) -> Option<(Fault, String)> {
+        let now = targets.cluster.elapsed();
         let over = self.ongoing.extract_if(.., |(until, _)| *until <= now);
         let over: Vec<End> = over.map(|(_, end)| end).collect();
-        over.into_iter().for_each(|end| self.end(scene, end));
-        self.lose_packets(scene);
+        over.into_iter().for_each(|end| self.end(targets, end));
+        self.lose_packets(targets);
         if now < self.next_at {
             return None;
         }
-        self.next_at = now + scene.random.millis(50, self.pause_max);
-        let fault = scene.random.pick(&self.kinds)?;
-        let said = self.begin(fault, scene)?;
-        Some((fault, said))
+        self.next_at = now + targets.random.millis(50, self.pause_max);
+        let fault = targets.random.pick(&self.kinds)?;
+        let text = self.begin(fault, targets)?;
+        Some((fault, text))
     }
 
     /// Ends all faults.
-    pub(crate) fn end_all(&mut self, scene: &mut FaultTargets<'_>) {
-        std::mem::take(&mut self.ongoing).into_iter().for_each(|(_, end)| self.end(scene, end));
-        let cluster = &mut *scene.cluster;
+    pub(crate) fn end_all(&mut self, targets: &mut FaultTargets<'_>) {
+        std::mem::take(&mut self.ongoing).into_iter().for_each(|(_, end)| self.end(targets, end));
+        let cluster = &mut *targets.cluster;
         self.ordered.clear();
         for number in 1..=NODES_MAX {
             cluster.set_clock_error_ppm(number, 0);
@@ -307,24 +307,24 @@ impl Faults {
 
     /// Notes that the cluster has recovered. Another machine may lose data from now on, unless this one may
     /// have damage that was not noticed yet.
-    pub(crate) fn is_whole(&mut self) {
+    pub(crate) fn note_recovered(&mut self) {
         // Nodes that were asked recently may not have begun to leave.
-        self.leaving = std::mem::take(&mut self.going);
+        self.leaving = std::mem::take(&mut self.asked_to_leave);
         if !self.is_latent {
-            self.harmed = None;
+            self.machine_with_loss = None;
         }
         self.moved = None;
-        self.disturbed.retain(|number| self.harmed == Some(*number));
+        self.disturbed.retain(|number| self.machine_with_loss == Some(*number));
     }
 
-    fn end(&mut self, scene: &mut FaultTargets<'_>, end: End) {
-        let cluster = &mut *scene.cluster;
+    fn end(&mut self, targets: &mut FaultTargets<'_>, end: End) {
+        let cluster = &mut *targets.cluster;
         match end {
-            End::Copies => scene.operator.set_copies(COPIES),
+            End::Copies => targets.operator.set_copies(COPIES),
             End::DiskAway(number, disk) => {
                 cluster.kill(number);
                 drop(cluster.exchange_disk(number, disk));
-                scene.supervisor.start_at(number, cluster.elapsed());
+                targets.supervisor.start_at(number, cluster.elapsed());
             }
             End::Delay(number) => {
                 self.delayed.remove(&number);
@@ -363,13 +363,13 @@ impl Faults {
 
     /// Begins a fault and returns its description. Returns `None` if the fault can't occur together with the
     /// current ones.
-    fn begin(&mut self, fault: Fault, scene: &mut FaultTargets<'_>) -> Option<String> {
-        let running = scene.cluster.running();
+    fn begin(&mut self, fault: Fault, targets: &mut FaultTargets<'_>) -> Option<String> {
+        let running = targets.cluster.running();
         let number = match fault {
-            Fault::KillController => controller(scene.cluster)?,
-            _ => scene.random.pick(&running)?,
+            Fault::KillController => controller(targets.cluster)?,
+            _ => targets.random.pick(&running)?,
         };
-        if fault.harms() && *self.harmed.get_or_insert(number) != number {
+        if fault.loses_data() && *self.machine_with_loss.get_or_insert(number) != number {
             return None;
         }
         if fault == Fault::AddressChange && *self.moved.get_or_insert(number) != number {
@@ -380,50 +380,50 @@ impl Faults {
         }
         self.is_latent |= fault == Fault::BitFlip;
         let others: Vec<u32> = running.into_iter().filter(|other| *other != number).collect();
-        let (said, end) = match fault {
+        let (text, end) = match fault {
             Fault::BitFlip | Fault::DiskFull | Fault::SlowDisk | Fault::SyncFails => {
                 if fault != Fault::SlowDisk {
                     self.disturbed.insert(number);
                 }
-                disturb_disk(fault, number, scene)?
+                disturb_disk(fault, number, targets)?
             }
-            Fault::Bridge | Fault::OneWay | Fault::Partition => cut(fault, number, scene),
-            Fault::ClockJump | Fault::ClockSkew | Fault::Pause => disturb_time(fault, number, scene),
+            Fault::Bridge | Fault::OneWay | Fault::Partition => cut(fault, number, targets),
+            Fault::ClockJump | Fault::ClockSkew | Fault::Pause => disturb_time(fault, number, targets),
             Fault::CutPower
             | Fault::CutPowerInWrite
             | Fault::CutPowerOfAll
             | Fault::DiskLost
             | Fault::Kill
             | Fault::KillController
-            | Fault::AddressChange => (end_process(fault, number, &others, scene), None),
+            | Fault::AddressChange => (end_process(fault, number, &others, targets), None),
             Fault::ReplicationFactor | Fault::DiskAway | Fault::DisksFull | Fault::MachineLost => {
-                self.change_machines(fault, number, &others, scene)?
+                self.change_machines(fault, number, &others, targets)?
             }
             Fault::Delay | Fault::PacketLoss | Fault::Reset => {
-                self.disturb_network(fault, number, &others, scene)?
+                self.disturb_network(fault, number, &others, targets)?
             }
             Fault::Drain | Fault::Join | Fault::Leave | Fault::Stop => {
                 if matches!(fault, Fault::Drain | Fault::Leave) {
                     // With fewer nodes there would be no place for all replicas, so no node could leave.
-                    if others.iter().filter(|other| !self.going.contains(other)).count() < 3 {
+                    if others.iter().filter(|other| !self.asked_to_leave.contains(other)).count() < 3 {
                         return None;
                     }
                     self.leaving.insert(number);
-                    self.going.insert(number);
+                    self.asked_to_leave.insert(number);
                 }
-                change_members(fault, number, scene)?
+                change_members(fault, number, targets)?
             }
         };
-        if fault.comes_later() {
+        if fault.is_deferred() {
             self.ordered.insert(number, fault);
         } else if fault.ends_process() {
             // Faults that wait for a write of this process no longer take effect.
             self.ordered.remove(&number);
         }
         if let Some(end) = end {
-            self.ongoing.push((scene.cluster.elapsed() + scene.random.millis(50, 12_000), end));
+            self.ongoing.push((targets.cluster.elapsed() + targets.random.millis(50, 12_000), end));
         }
-        Some(said)
+        Some(text)
     }
 
     fn change_machines(
@@ -431,25 +431,25 @@ impl Faults {
         fault: Fault,
         number: u32,
         others: &[u32],
-        scene: &mut FaultTargets<'_>,
+        targets: &mut FaultTargets<'_>,
     ) -> Option<(String, Option<End>)> {
         Some(match fault {
             Fault::DisksFull => {
                 let all = others.iter().chain([&number]);
                 self.disturbed.extend(all.clone());
-                let disks: Vec<_> = all.map(|number| scene.cluster.disk(*number).clone()).collect();
-                disks.iter().for_each(|disk| _ = fill(disk, scene.random));
+                let disks: Vec<_> = all.map(|number| targets.cluster.disk(*number).clone()).collect();
+                disks.iter().for_each(|disk| _ = fill(disk, targets.random));
                 ("all disks".to_owned(), Some(End::DisksFull(disks)))
             }
             Fault::ReplicationFactor => {
-                let copies = scene.random.between(3, 5) as u32;
-                scene.operator.set_copies(copies);
+                let copies = targets.random.between(3, 5) as u32;
+                targets.operator.set_copies(copies);
                 (format!("{copies}"), Some(End::Copies))
             }
             Fault::DiskAway => {
-                scene.cluster.kill(number);
-                let disk = scene.cluster.exchange_disk(number, SimDisk::new());
-                scene.supervisor.start_at(number, scene.cluster.elapsed());
+                targets.cluster.kill(number);
+                let disk = targets.cluster.exchange_disk(number, SimDisk::new());
+                targets.supervisor.start_at(number, targets.cluster.elapsed());
                 (format!("node {number}"), Some(End::DiskAway(number, disk)))
             }
             _ => {
@@ -457,13 +457,13 @@ impl Faults {
                 if others.len() < 3 {
                     return None;
                 }
-                scene.cluster.kill(number);
-                scene.cluster.erase_disk(number);
-                scene.supervisor.forget(number);
-                scene.operator.replace(number);
+                targets.cluster.kill(number);
+                targets.cluster.erase_disk(number);
+                targets.supervisor.forget(number);
+                targets.operator.replace(number);
                 // An earlier command may start the node too early. It then finds that it was removed.
                 self.leaving.insert(number);
-                self.going.insert(number);
+                self.asked_to_leave.insert(number);
                 (format!("node {number}"), None)
             }
         })
@@ -474,30 +474,30 @@ impl Faults {
         fault: Fault,
         number: u32,
         others: &[u32],
-        scene: &mut FaultTargets<'_>,
+        targets: &mut FaultTargets<'_>,
     ) -> Option<(String, Option<End>)> {
         match fault {
             Fault::Delay => {
-                let latency = scene.random.millis(2, 150);
+                let latency = targets.random.millis(2, 150);
                 self.delayed.insert(number, latency);
-                delay(scene.cluster, number, latency);
+                delay(targets.cluster, number, latency);
                 Some((format!("node {number} by {latency:?}"), Some(End::Delay(number))))
             }
             Fault::PacketLoss => {
-                self.loss_permille = scene.random.between(1, 40);
+                self.loss_permille = targets.random.between(1, 40);
                 Some((format!("{} of 1,000", self.loss_permille), Some(End::Loss)))
             }
             _ => {
-                let other = scene.random.pick(others)?;
-                scene.cluster.reset(number, other);
+                let other = targets.random.pick(others)?;
+                targets.cluster.reset(number, other);
                 Some((format!("nodes {number} and {other}"), None))
             }
         }
     }
 }
 
-fn disturb_disk(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> Option<(String, Option<End>)> {
-    let FaultTargets { cluster, random, .. } = scene;
+fn disturb_disk(fault: Fault, number: u32, targets: &mut FaultTargets<'_>) -> Option<(String, Option<End>)> {
+    let FaultTargets { cluster, random, .. } = targets;
     let disk = cluster.disk(number);
     match fault {
         Fault::BitFlip => Some((format!("node {number}, {}", flip_bit(disk, random)?), None)),
@@ -519,10 +519,10 @@ fn disturb_disk(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> Opti
 }
 
 /// Cuts the connections between machines, whether their programs are running or not.
-fn cut(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (String, Option<End>) {
-    let FaultTargets { cluster, random, .. } = scene;
+fn cut(fault: Fault, number: u32, targets: &mut FaultTargets<'_>) -> (String, Option<End>) {
+    let FaultTargets { cluster, random, .. } = targets;
     let others = (1..=NODES_MAX).filter(|other| *other != number);
-    let said = match fault {
+    let text = match fault {
         Fault::Bridge => {
             let (one, other): (Vec<u32>, Vec<u32>) = others.partition(|_| random.permille(500));
             cluster.partition(&[&one, &other]);
@@ -543,11 +543,11 @@ fn cut(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (String, Opti
             format!("{one:?} | {other:?}")
         }
     };
-    (said, Some(End::Heal))
+    (text, Some(End::Heal))
 }
 
-fn disturb_time(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (String, Option<End>) {
-    let FaultTargets { cluster, random, .. } = scene;
+fn disturb_time(fault: Fault, number: u32, targets: &mut FaultTargets<'_>) -> (String, Option<End>) {
+    let FaultTargets { cluster, random, .. } = targets;
     match fault {
         Fault::ClockJump => {
             let by_ms = random.between(0, 7_200_000) as i64 - 3_600_000;
@@ -566,8 +566,8 @@ fn disturb_time(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> (Str
     }
 }
 
-fn end_process(fault: Fault, number: u32, others: &[u32], scene: &mut FaultTargets<'_>) -> String {
-    let FaultTargets { cluster, supervisor, random, .. } = scene;
+fn end_process(fault: Fault, number: u32, others: &[u32], targets: &mut FaultTargets<'_>) -> String {
+    let FaultTargets { cluster, supervisor, random, .. } = targets;
     let all: Vec<u32> = others.iter().copied().chain([number]).collect();
     let hit = if fault == Fault::CutPowerOfAll { all } else { vec![number] };
     for number in &hit {
@@ -594,8 +594,12 @@ fn cut_power_in_write(cluster: &mut Cluster<Node>, number: u32, random: &mut Ran
     format!("node {number}, after {changes} more changes of its disk")
 }
 
-fn change_members(fault: Fault, number: u32, scene: &mut FaultTargets<'_>) -> Option<(String, Option<End>)> {
-    let FaultTargets { cluster, supervisor, .. } = scene;
+fn change_members(
+    fault: Fault,
+    number: u32,
+    targets: &mut FaultTargets<'_>,
+) -> Option<(String, Option<End>)> {
+    let FaultTargets { cluster, supervisor, .. } = targets;
     if fault == Fault::Join {
         let new = (1..=NODES_MAX).find(|new| !supervisor.knows(*new))?;
         supervisor.start_at(new, cluster.elapsed());

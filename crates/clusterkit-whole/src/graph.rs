@@ -76,7 +76,7 @@ impl Graphs {
     ) -> Result<Vec<String>, String> {
         let mut trace_lines = Vec::new();
         for client in 0..CLIENTS {
-            if let Some((ask, reply)) = self.hear(client) {
+            if let Some((ask, reply)) = self.take_completed(client) {
                 trace_lines.push(format!("graph client {client}: {ask:?} -> {reply:?}"));
                 self.note(ask, &reply)?;
             }
@@ -87,7 +87,7 @@ impl Graphs {
         Ok(trace_lines)
     }
 
-    fn hear(&mut self, client: usize) -> Option<(Request, Response)> {
+    fn take_completed(&mut self, client: usize) -> Option<(Request, Response)> {
         let (_, task) = self.clients[client].as_mut()?;
         let reply = match task.progress() {
             Progress::Done(reply) => reply,
@@ -118,7 +118,7 @@ impl Graphs {
                 Request::Make { number: self.number_next, to: random.below(self.number_next + 1) }
             }
         };
-        let task = cluster.spawn_on(node, move |node| carry_out(node.graph, ask));
+        let task = cluster.spawn_on(node, move |node| execute(node.graph, ask));
         self.clients[client] = Some((ask, task));
     }
 
@@ -163,7 +163,7 @@ fn edge(number: u64) -> ElementId {
     ElementId::new(format!("{{n{number}}}e")).expect("the id is valid")
 }
 
-async fn carry_out(graph: GraphStore, ask: Request) -> Response {
+async fn execute(graph: GraphStore, ask: Request) -> Response {
     let options = RequestOptions { deadline: DEADLINE, ..RequestOptions::default() };
     let operations = match ask {
         Request::Make { number, to } => vec![
@@ -198,7 +198,7 @@ pub(crate) async fn look(
 }
 
 /// Returns true if all edges are known at both ends. Returns false if this can't be determined.
-pub(crate) async fn are_whole(graph: GraphStore) -> bool {
+pub(crate) async fn are_edges_complete(graph: GraphStore) -> bool {
     let check = graph.compare_edges(&RequestOptions::default()).await;
     check.is_ok_and(|check| check.equal)
 }

@@ -123,12 +123,12 @@ impl Jobs {
     ) -> Result<Vec<String>, String> {
         let mut trace_lines = Vec::new();
         for client in 0..CLIENTS as usize {
-            if let Some((ask, reply)) = self.hear(client) {
-                let said = match &reply {
+            if let Some((ask, reply)) = self.take_completed(client) {
+                let text = match &reply {
                     Response::Refused(why) => format!("refused: {why}"),
                     other => format!("{other:?}"),
                 };
-                trace_lines.push(format!("worker {client}: {ask:?} -> {said}"));
+                trace_lines.push(format!("worker {client}: {ask:?} -> {text}"));
                 self.note(&ask, &reply)?;
             }
             if self.clients[client].is_none() && !ends && random.permille(ASKS_PERMILLE) {
@@ -138,7 +138,7 @@ impl Jobs {
         Ok(trace_lines)
     }
 
-    fn hear(&mut self, client: usize) -> Option<(Request, Response)> {
+    fn take_completed(&mut self, client: usize) -> Option<(Request, Response)> {
         let (_, task) = self.clients[client].as_mut()?;
         let reply = match task.progress() {
             Progress::Done(reply) => reply,
@@ -172,7 +172,7 @@ impl Jobs {
             _ => Request::Lease { queue },
         };
         let asked = ask.clone();
-        let task = cluster.spawn_on(node, |node| carry_out(node.queue, asked));
+        let task = cluster.spawn_on(node, |node| execute(node.queue, asked));
         self.clients[client] = Some((ask, task));
     }
 
@@ -295,7 +295,7 @@ fn held(until: LogTime) -> (LogTime, LogTime) {
 
 /// Leases jobs from all queues, and completes them. Returns their numbers, whether the completion was
 /// acknowledged or not.
-pub(crate) async fn take_and_end(queue: QueueStore) -> Vec<u64> {
+pub(crate) async fn lease_and_complete(queue: QueueStore) -> Vec<u64> {
     let options = RequestOptions::default();
     let mut numbers = Vec::new();
     for name in (0..QUEUES).map(queue_name) {
@@ -323,7 +323,7 @@ fn number_in(payload: &[u8]) -> Option<u64> {
     std::str::from_utf8(payload).ok()?.parse().ok()
 }
 
-async fn carry_out(queue: QueueStore, ask: Request) -> Response {
+async fn execute(queue: QueueStore, ask: Request) -> Response {
     let options = RequestOptions { deadline: DEADLINE, ..RequestOptions::default() };
     let outcome = match ask {
         Request::Spread { queue: name } => {

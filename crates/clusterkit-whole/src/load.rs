@@ -11,7 +11,7 @@ use clusterkit_sim::linearizability::{
     RegisterOutput, Report, Timestamp, Value, check,
 };
 
-use crate::operation::{Request, Response, carry_out};
+use crate::operation::{Request, Response, execute};
 use crate::run::Node;
 
 /// Number of clients.
@@ -83,7 +83,7 @@ impl Load {
     ) -> Vec<CompletedRequest> {
         let mut completed = Vec::new();
         for client in 0..CLIENTS {
-            completed.extend(self.hear(client));
+            completed.extend(self.take_completed(client));
             let is_idle = self.clients[client as usize].is_none();
             if is_idle && !ends && random.permille(ASKS_PERMILLE) {
                 self.ask(cluster, random, client);
@@ -92,7 +92,7 @@ impl Load {
         completed
     }
 
-    fn hear(&mut self, client: u32) -> Option<CompletedRequest> {
+    fn take_completed(&mut self, client: u32) -> Option<CompletedRequest> {
         let waiting = self.clients[client as usize].as_mut()?;
         let reply = match waiting.task.progress() {
             Progress::Done(reply) => reply,
@@ -156,7 +156,7 @@ impl Load {
         let invocation = Invocation { process, key: Key(ask.key), invoked, input: ask.input.clone() };
         let operation = self.recorder.invoke(invocation);
         let asked = ask.clone();
-        let task = cluster.spawn_on(number, |node| carry_out(node.kv, asked));
+        let task = cluster.spawn_on(number, |node| execute(node.kv, asked));
         self.clients[client as usize] = Some(Waiting { operation, ask, task });
     }
 

@@ -62,12 +62,12 @@ fn main() -> ExitCode {
         eprint!("{USAGE}");
         return ExitCode::from(2);
     };
-    let is_well = match &arguments {
+    let has_passed = match &arguments {
         Arguments { is_single: true, .. } => single(&arguments),
         Arguments { mutants: true, .. } => mutants(&arguments),
         _ => many(&arguments),
     };
-    if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn arguments(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
@@ -127,8 +127,8 @@ fn single(arguments: &Arguments) -> bool {
     }
     let time = Duration::from_secs_f64(arguments.minutes * 60.0);
     std::thread::spawn(move || end_late(seed, START_TIME_MAX + time));
-    let Arguments { mutant, trace: is_told, .. } = *arguments;
-    let options = Options { time, faults: arguments.faults.clone(), mutant, prints_trace: is_told };
+    let Arguments { mutant, trace: prints_trace, .. } = *arguments;
+    let options = Options { time, faults: arguments.faults.clone(), mutant, prints_trace };
     // Hash maps take a random number once per thread. This thread may have taken one already, for example for
     // logs, which would change the run.
     let running = std::thread::spawn(move || {
@@ -145,7 +145,10 @@ fn single(arguments: &Arguments) -> bool {
 /// Ends the process if its run exceeds this real time.
 fn end_late(seed: u64, time_max: Duration) {
     std::thread::sleep(time_max);
-    println!("{}", OutputLine::Breach(format!("seed {seed} did not end within {time_max:?} of real time")));
+    println!(
+        "{}",
+        OutputLine::Violation(format!("seed {seed} did not end within {time_max:?} of real time"))
+    );
     std::process::exit(1);
 }
 
@@ -161,34 +164,34 @@ fn many(arguments: &Arguments) -> bool {
                     if seed >= arguments.seeds.end {
                         return;
                     }
-                    let said = child(seed, arguments, arguments.mutant);
-                    let is_same = !arguments.twice || child(seed, arguments, arguments.mutant) == said;
-                    sum.lock().expect("no thread panics").add(seed, &said, is_same);
+                    let text = child(seed, arguments, arguments.mutant);
+                    let is_same = !arguments.twice || child(seed, arguments, arguments.mutant) == text;
+                    sum.lock().expect("no thread panics").add(seed, &text, is_same);
                 }
             });
         }
     });
     let sum = sum.into_inner().expect("no thread panics");
-    sum.say(begun.elapsed());
-    sum.is_well(arguments.faults.len() == Fault::ALL.len())
+    sum.print(begun.elapsed());
+    sum.has_passed(arguments.faults.len() == Fault::ALL.len())
 }
 
 /// Plants one mistake after the other, and searches for a seed that detects it.
 fn mutants(arguments: &Arguments) -> bool {
     let all: Vec<PlantedMistake> =
         arguments.mutant.map_or_else(|| PlantedMistake::all().collect(), |mutant| vec![mutant]);
-    let (next, is_well) = (AtomicUsize::new(0), AtomicBool::new(true));
+    let (next, has_passed) = (AtomicUsize::new(0), AtomicBool::new(true));
     println!("{:26} {:>6}  description -> detected violation", "mistake", "seed");
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads {
             scope.spawn(|| {
                 while let Some(mutant) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    is_well.fetch_and(find_detecting_seed(*mutant, arguments), Ordering::Relaxed);
+                    has_passed.fetch_and(find_detecting_seed(*mutant, arguments), Ordering::Relaxed);
                 }
             });
         }
     });
-    is_well.into_inner()
+    has_passed.into_inner()
 }
 
 /// Returns true if a seed detects this mistake.
@@ -197,20 +200,20 @@ fn find_detecting_seed(mutant: PlantedMistake, arguments: &Arguments) -> bool {
     if arguments.faults.len() == Fault::ALL.len() {
         arguments.faults = mutant.exposing_faults().to_vec();
     }
-    let breach = |seed, mutant| {
+    let violation = |seed, mutant| {
         let mut sum = Summary::default();
         sum.add(seed, &child(seed, &arguments, mutant), true);
-        sum.first_breach()
+        sum.first_violation()
     };
     let found = arguments.seeds.clone().find_map(|seed| {
-        let found = breach(seed, Some(mutant))?;
+        let found = violation(seed, Some(mutant))?;
         // A violation that also occurs without the mistake doesn't count.
-        breach(seed, None).is_none().then_some((seed, found))
+        violation(seed, None).is_none().then_some((seed, found))
     });
-    let (name, says) = (mutant.to_string(), mutant.description());
+    let (name, description) = (mutant.to_string(), mutant.description());
     match &found {
-        Some((seed, breach)) => println!("{name:26} {seed:>6}  {says} -> {breach}"),
-        None => println!("{name:26} {:>6}  {says} -> NOT FOUND", "-"),
+        Some((seed, violation)) => println!("{name:26} {seed:>6}  {description} -> {violation}"),
+        None => println!("{name:26} {:>6}  {description} -> NOT FOUND", "-"),
     }
     found.is_some()
 }
@@ -229,6 +232,6 @@ fn child(seed: u64, arguments: &Arguments, mutant: Option<PlantedMistake>) -> St
         .output();
     match output {
         Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
-        Err(error) => OutputLine::Breach(format!("could not start a process: {error}")).to_string(),
+        Err(error) => OutputLine::Violation(format!("could not start a process: {error}")).to_string(),
     }
 }

@@ -77,7 +77,7 @@ impl PlantedMistake {
             Self::ForgetsJobs => "some operations on jobs are acknowledged but not carried out",
             Self::ForgetsKeys => "some writes to keys are acknowledged but not carried out",
             Self::OneDiffers => "one node ignores some commands that the others apply",
-            Self::Rule(mistake) => mistake.says(),
+            Self::Rule(mistake) => mistake.description(),
         }
     }
 

@@ -57,7 +57,7 @@ fn value(bytes: &Bytes) -> Value {
     Value(text.parse().expect("only numbers were written"))
 }
 
-pub(crate) async fn carry_out(kv: KvStore, ask: Request) -> Response {
+pub(crate) async fn execute(kv: KvStore, ask: Request) -> Response {
     let key = name(ask.key);
     let write = match ask.input {
         RegisterInput::Read => return read(&kv, &key, ReadConsistency::Linearizable).await,

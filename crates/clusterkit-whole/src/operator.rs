@@ -21,12 +21,12 @@ pub(crate) const COPIES: u32 = 3;
 pub(crate) struct Operator {
     lost: BTreeSet<u32>,
     copies: u32,
-    look_at: Duration,
+    check_at: Duration,
 }
 
 impl Default for Operator {
     fn default() -> Self {
-        Self { lost: BTreeSet::new(), copies: COPIES, look_at: Duration::ZERO }
+        Self { lost: BTreeSet::new(), copies: COPIES, check_at: Duration::ZERO }
     }
 }
 
@@ -49,10 +49,10 @@ impl Operator {
     /// Checks the effects of the commands, and repeats them if necessary.
     pub(crate) fn step(&mut self, cluster: &mut Cluster<Node>, supervisor: &mut Supervisor) {
         let now = cluster.elapsed();
-        if now < self.look_at {
+        if now < self.check_at {
             return;
         }
-        self.look_at = now + LOOK_PAUSE;
+        self.check_at = now + LOOK_PAUSE;
         let Some((asked, kit)) = ready(cluster) else { return };
         let topology = kit.topology();
         for number in self.lost.clone() {

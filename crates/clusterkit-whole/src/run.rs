@@ -79,25 +79,26 @@ pub struct Report {
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Report {
     let mut world = Simulation::new(seed, options);
-    let breach = world.run(options).err();
-    if let Some(breach) = &breach {
-        world.trace(breach);
+    let violation = world.run(options).err();
+    if let Some(violation) = &violation {
+        world.trace(violation);
     }
     let Simulation { cluster, load, mut report, .. } = world;
-    (report.violation, report.time, report.operations) = (breach, cluster.elapsed(), load.known);
+    (report.violation, report.time, report.operations) = (violation, cluster.elapsed(), load.known);
     report
 }
 
 async fn program(
-    seat: NodeEnvironment,
+    environment: NodeEnvironment,
     witness: ApplyChecker,
     mutant: Option<PlantedMistake>,
 ) -> Result<Node, StartError> {
-    let settings = mutant.map_or_else(|| seat.data(), |mutant| mutant.plant(seat.data()));
+    let settings = mutant.map_or_else(|| environment.data(), |mutant| mutant.plant(environment.data()));
     // Nodes with different numbers of shards work together, and the number may change with a restart.
-    let settings = settings.shards(1 << ((seat.clock().wall().0 + u64::from(seat.number())) % 3));
-    let data = Data::new(settings, Machine { witness, number: seat.number(), mutant });
-    let kit = data.start(seat.builder().partitions(PARTITIONS)).await?;
+    let settings =
+        settings.shards(1 << ((environment.clock().wall().0 + u64::from(environment.number())) % 3));
+    let data = Data::new(settings, Machine { witness, number: environment.number(), mutant });
+    let kit = data.start(environment.builder().partitions(PARTITIONS)).await?;
     let graph = GraphStore::new(data.clone());
     let (kv, queue) = (KvStore::new(data.clone()), QueueStore::new(data.clone()));
     let (own_kv, own_queue, own_graph) = (kv.clone(), queue.clone(), graph.clone());
@@ -118,7 +119,7 @@ pub(crate) struct Simulation {
     witness: ApplyChecker,
     random: Random,
     report: Report,
-    is_told: bool,
+    prints_trace: bool,
 }
 
 impl Simulation {
@@ -126,7 +127,9 @@ impl Simulation {
         let (mut random, witness) = (Random::new(seed), ApplyChecker::default());
         let (seen, mutant) = (witness.clone(), options.mutant);
         Self {
-            cluster: Cluster::new(random.next_u64(), move |seat| program(seat, seen.clone(), mutant)),
+            cluster: Cluster::new(random.next_u64(), move |environment| {
+                program(environment, seen.clone(), mutant)
+            }),
             supervisor: Supervisor::default(),
             operator: Operator::default(),
             faults: Faults::new(&mut random, &options.faults),
@@ -136,7 +139,7 @@ impl Simulation {
             witness,
             random,
             report: Report::default(),
-            is_told: options.prints_trace,
+            prints_trace: options.prints_trace,
         }
     }
 
@@ -155,7 +158,7 @@ impl Simulation {
             self.heal()?;
             self.check()?;
         }
-        self.work_off()?;
+        self.complete_remaining()?;
         self.is_served()
     }
 
@@ -184,16 +187,16 @@ impl Simulation {
         for fault in self.faults.take_effective(cluster) {
             steps.iter().for_each(|step| self.report.coverage.count(fault, *step));
         }
-        let attracted = steps.iter().map(|step| step.attracts_permille()).max().unwrap_or_default();
+        let attracted = steps.iter().map(|step| step.fault_permille()).max().unwrap_or_default();
         if random.permille(attracted) {
-            self.faults.hurry();
+            self.faults.expedite();
         }
-        let mut scene = FaultTargets { cluster, supervisor, operator, random };
-        if let Some((fault, said)) = self.faults.step(&mut scene) {
-            if !fault.comes_later() {
+        let mut targets = FaultTargets { cluster, supervisor, operator, random };
+        if let Some((fault, text)) = self.faults.step(&mut targets) {
+            if !fault.is_deferred() {
                 steps.into_iter().for_each(|step| self.report.coverage.count(fault, step));
             }
-            self.trace(&format!("{fault:?}: {said}"));
+            self.trace(&format!("{fault:?}: {text}"));
         }
     }
 
@@ -201,25 +204,25 @@ impl Simulation {
     pub(crate) fn step(&mut self, ends: bool) -> Result<(), String> {
         self.cluster.step();
         self.operator.step(&mut self.cluster, &mut self.supervisor);
-        let looked_after = self.supervisor.step(&mut self.cluster, &self.faults);
-        let said = looked_after.map_err(|failed| format!("node {} {}", failed.number, failed.what))?;
-        said.iter().for_each(|line| self.trace(line));
+        let checked = self.supervisor.step(&mut self.cluster, &self.faults);
+        let lines = checked.map_err(|failed| format!("node {} {}", failed.number, failed.what))?;
+        lines.iter().for_each(|line| self.trace(line));
         let completed = self.load.step(&self.cluster, &mut self.random, ends);
         completed.iter().for_each(|request| self.note(request));
         let trace_lines = self.jobs.step(&self.cluster, &mut self.random, ends)?;
         trace_lines.iter().for_each(|line| self.trace(line));
         let trace_lines = self.graphs.step(&self.cluster, &mut self.random, ends)?;
         trace_lines.iter().for_each(|line| self.trace(line));
-        self.witness.breach().map_or(Ok(()), Err)
+        self.witness.violation().map_or(Ok(()), Err)
     }
 
     /// Ends all faults, and waits until the cluster has recovered.
     fn heal(&mut self) -> Result<(), String> {
         self.end_faults();
-        self.supervisor.hurry();
+        self.supervisor.expedite();
         self.trace("all faults end");
         let begun = self.cluster.elapsed();
-        while !self.is_whole() {
+        while !self.is_recovered() {
             if self.cluster.elapsed() - begun > HEAL_TIME_MAX {
                 return Err(format!(
                     "not recovered {HEAL_TIME_MAX:?} after all faults ended: {}",
@@ -231,11 +234,11 @@ impl Simulation {
         let took = self.cluster.elapsed() - begun;
         self.trace(&format!("everything has recovered after {took:?}"));
         self.report.heals = (self.report.heals.0 + 1, self.report.heals.1.max(took));
-        self.faults.is_whole();
+        self.faults.note_recovered();
         Ok(())
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_recovered(&self) -> bool {
         self.operator.is_idle()
             && self.supervisor.all_up(&self.cluster)
             && self.nodes().values().all(|node| node.kit.health().is_healthy())
@@ -267,7 +270,7 @@ impl Simulation {
         // FNV-1a: every change of a line changes the hash.
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3);
         self.report.hash = bytes.fold(self.report.hash ^ 0xCBF2_9CE4_8422_2325, mix);
-        if self.is_told {
+        if self.prints_trace {
             println!("{:>9.3} {line}", at as f64 / 1_000.0);
         }
     }

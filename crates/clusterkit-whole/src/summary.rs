@@ -10,12 +10,12 @@ use clusterkit_whole::{Activity, Coverage, Fault, INVALID, Report};
 /// Maximum length of a violation in the output, in characters.
 const LINE_MAX: usize = 400;
 /// Maximum length of a violation where it only shows which check failed, in characters.
-const BREACH_SHORT_MAX: usize = 100;
+const VIOLATION_SHORT_MAX: usize = 100;
 
 /// A line in the output of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum OutputLine {
-    Breach(String),
+    Violation(String),
     Met { fault: Fault, step: Activity, count: u64 },
     Ran { hash: u64, time_ms: u64, operations: u64, heals: u64, heal_ms_max: u64 },
 }
@@ -31,15 +31,16 @@ impl OutputLine {
             heals: report.heals.0,
             heal_ms_max: report.heals.1.as_millis() as u64,
         };
-        let breach = report.violation.iter().map(|breach| Self::Breach(breach.replace('\n', " / ")));
-        met.chain([ran]).chain(breach).collect()
+        let violation =
+            report.violation.iter().map(|violation| Self::Violation(violation.replace('\n', " / ")));
+        met.chain([ran]).chain(violation).collect()
     }
 }
 
 impl fmt::Display for OutputLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Breach(text) => write!(f, "breach {text}"),
+            Self::Violation(text) => write!(f, "violation {text}"),
             Self::Met { fault, step, count } => write!(f, "met {fault:?} {step:?} {count}"),
             Self::Ran { hash, time_ms, operations, heals, heal_ms_max } => {
                 write!(f, "ran {hash} {time_ms} {operations} {heals} {heal_ms_max}")
@@ -56,7 +57,7 @@ impl FromStr for OutputLine {
         let words: Vec<&str> = rest.split(' ').collect();
         let number = |at: usize| words.get(at).and_then(|word| word.parse::<u64>().ok()).ok_or(());
         match kind {
-            "breach" => Ok(Self::Breach(rest.to_owned())),
+            "violation" => Ok(Self::Violation(rest.to_owned())),
             "met" => Ok(Self::Met {
                 fault: words.first().and_then(|word| Fault::named(word)).ok_or(())?,
                 step: words.get(1).and_then(|word| Activity::named(word)).ok_or(())?,
@@ -97,7 +98,7 @@ pub(crate) struct Summary {
     heal_max: (Duration, u64),
     hash: u64,
     coverage: Coverage,
-    breaches: BTreeMap<u64, String>,
+    violations: BTreeMap<u64, String>,
     /// Runs in which clients completed too few requests.
     invalid: Vec<u64>,
     differing: Vec<u64>,
@@ -106,16 +107,16 @@ pub(crate) struct Summary {
 impl Summary {
     /// Adds the output of a seed's process. `is_same` is false if a second run of the seed had another
     /// result.
-    pub(crate) fn add(&mut self, seed: u64, said: &str, is_same: bool) {
+    pub(crate) fn add(&mut self, seed: u64, text: &str, is_same: bool) {
         self.runs += 1;
         if !is_same {
             self.differing.push(seed);
         }
         let mut has_ended = false;
-        for line in said.lines().filter_map(|line| line.parse().ok()) {
+        for line in text.lines().filter_map(|line| line.parse().ok()) {
             match line {
-                OutputLine::Breach(text) if text.starts_with(INVALID) => self.invalid.push(seed),
-                OutputLine::Breach(text) => drop(self.breaches.insert(seed, text)),
+                OutputLine::Violation(text) if text.starts_with(INVALID) => self.invalid.push(seed),
+                OutputLine::Violation(text) => drop(self.violations.insert(seed, text)),
                 OutputLine::Met { fault, step, count } => self.coverage.add(fault, step, count),
                 OutputLine::Ran { hash, time_ms, operations, heals, heal_ms_max } => {
                     has_ended = true;
@@ -129,36 +130,36 @@ impl Summary {
             }
         }
         if !has_ended {
-            self.breaches.entry(seed).or_insert_with(|| "the process died".to_owned());
+            self.violations.entry(seed).or_insert_with(|| "the process died".to_owned());
         }
         if self.runs.is_multiple_of(PROGRESS_RUNS) {
-            eprintln!("{} runs done, {} violations", self.runs, self.breaches.len());
+            eprintln!("{} runs done, {} violations", self.runs, self.violations.len());
         }
     }
 
     /// Returns the first violation. A process that died has not detected one.
-    pub(crate) fn first_breach(&self) -> Option<String> {
-        let (_, breach) = self.breaches.first_key_value().filter(|_| self.ended > 0)?;
-        Some(breach.chars().take(BREACH_SHORT_MAX).collect())
+    pub(crate) fn first_violation(&self) -> Option<String> {
+        let (_, violation) = self.violations.first_key_value().filter(|_| self.ended > 0)?;
+        Some(violation.chars().take(VIOLATION_SHORT_MAX).collect())
     }
 
     /// Returns true if there is no violation, and if everything was tried that this number of runs has to
     /// try.
-    pub(crate) fn is_well(&self, draws_all: bool) -> bool {
+    pub(crate) fn has_passed(&self, draws_all: bool) -> bool {
         let is_covered = !draws_all || self.runs < RUNS_THAT_MEET_ALL || self.coverage.gaps().is_empty();
         let invalid = self.invalid.len() as u64 * RUNS_PER_INVALID_ONE;
-        self.breaches.is_empty() && self.differing.is_empty() && is_covered && invalid <= self.runs
+        self.violations.is_empty() && self.differing.is_empty() && is_covered && invalid <= self.runs
     }
 
     /// Prints the summary.
-    pub(crate) fn say(&self, elapsed: Duration) {
+    pub(crate) fn print(&self, elapsed: Duration) {
         println!("Number of faults during each activity of the cluster:\n{}", self.coverage);
         let gaps = self.coverage.gaps();
         if !gaps.is_empty() {
             println!("combinations that never occurred (run more seeds): {gaps:?}");
         }
-        for (seed, breach) in &self.breaches {
-            println!("seed {seed}: {}", breach.chars().take(LINE_MAX).collect::<String>());
+        for (seed, violation) in &self.violations {
+            println!("seed {seed}: {}", violation.chars().take(LINE_MAX).collect::<String>());
         }
         self.invalid
             .iter()
@@ -177,7 +178,7 @@ impl Summary {
             self.heal_max.0.as_secs_f64(),
             self.heal_max.1,
             self.hash,
-            self.breaches.len() + self.differing.len(),
+            self.violations.len() + self.differing.len(),
         );
     }
 }

@@ -57,7 +57,7 @@ impl Supervisor {
     }
 
     /// Starts all nodes now that are to be started later.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn expedite(&mut self) {
         self.nodes
             .values_mut()
             .for_each(|watched| watched.start_at = watched.start_at.map(|_| Duration::ZERO));
@@ -74,11 +74,11 @@ impl Supervisor {
         cluster: &mut Cluster<Node>,
         faults: &Faults,
     ) -> Result<Vec<String>, UnexplainedFailure> {
-        let mut said = Vec::new();
+        let mut lines = Vec::new();
         for (number, watched) in &mut self.nodes {
-            said.extend(watched.step(*number, faults, cluster)?);
+            lines.extend(watched.step(*number, faults, cluster)?);
         }
-        Ok(said)
+        Ok(lines)
     }
 }
 
@@ -119,7 +119,7 @@ impl Watched {
         if cluster.node(number).is_none() {
             return Ok(None);
         }
-        self.look_after(number, faults, cluster)
+        self.check_running(number, faults, cluster)
     }
 
     /// Handles a program that failed to start. Replaces its disk if the disk may be the cause.
@@ -137,7 +137,7 @@ impl Watched {
         if self.failures < FAILURES_MAX || is_full {
             return Ok(format!("node {number} failed to start: {why}"));
         }
-        if faults.harmed() != Some(number) {
+        if faults.machine_with_loss() != Some(number) {
             return Err(UnexplainedFailure { number, what: format!("cannot start: {why}") });
         }
         self.failures = 0;
@@ -146,7 +146,7 @@ impl Watched {
     }
 
     /// Checks whether a program that was up has stopped.
-    fn look_after(
+    fn check_running(
         &mut self,
         number: u32,
         faults: &Faults,

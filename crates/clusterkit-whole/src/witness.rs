@@ -35,7 +35,7 @@ pub(crate) struct ApplyChecker(Arc<Mutex<Applied>>);
 struct Applied {
     commands: BTreeMap<Place, (Bytes, Bytes)>,
     values: BTreeMap<Bytes, Place>,
-    breach: Option<String>,
+    violation: Option<String>,
 }
 
 impl ApplyChecker {
@@ -44,8 +44,8 @@ impl ApplyChecker {
     }
 
     /// Returns the first violation, if there is one.
-    pub(crate) fn breach(&self) -> Option<String> {
-        self.applied().breach.clone()
+    pub(crate) fn violation(&self) -> Option<String> {
+        self.applied().violation.clone()
     }
 }
 
@@ -54,14 +54,15 @@ impl Applied {
         let new = || (Bytes::copy_from_slice(command), answer.clone());
         let (known, answered) = self.commands.entry(place).or_insert_with(new);
         if **known != *command {
-            self.breach.get_or_insert_with(|| format!("replicas applied different commands at {place:?}"));
+            self.violation.get_or_insert_with(|| format!("replicas applied different commands at {place:?}"));
         } else if answered != answer {
-            self.breach.get_or_insert_with(|| format!("replicas returned different responses at {place:?}"));
+            self.violation
+                .get_or_insert_with(|| format!("replicas returned different responses at {place:?}"));
         }
         let Some(value) = value(command) else { return };
         let first = *self.values.entry(value.clone()).or_insert(place);
         if first != place {
-            self.breach
+            self.violation
                 .get_or_insert_with(|| format!("{value:?} was written at {first:?} and again at {place:?}"));
         }
     }
@@ -145,7 +146,7 @@ mod tests {
             let write = KvCommand::Write(Write::put("key", *value)).encode(&Namespace::default());
             witness.applied().add((PartitionId(0), *offset), &write, &Bytes::from_static(b"done"));
         }
-        witness.breach()
+        witness.violation()
     }
 
     #[test]
@@ -164,8 +165,8 @@ mod tests {
         for answer in ["done", "done"] {
             witness.applied().add(place, b"?", &answer.into());
         }
-        assert_eq!(witness.breach(), None);
+        assert_eq!(witness.violation(), None);
         witness.applied().add(place, b"?", &"refused".into());
-        assert!(witness.breach().expect("expected a violation").contains("response"));
+        assert!(witness.violation().expect("expected a violation").contains("response"));
     }
 }

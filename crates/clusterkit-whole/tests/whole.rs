@@ -7,9 +7,9 @@ use std::process::Command;
 fn whole(arguments: &[&str]) -> String {
     let output =
         Command::new(env!("CARGO_BIN_EXE_whole")).args(arguments).output().expect("the binary was built");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{arguments:?}: {said}\n{}", String::from_utf8_lossy(&output.stderr));
-    said
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{arguments:?}: {text}\n{}", String::from_utf8_lossy(&output.stderr));
+    text
 }
 
 #[test]

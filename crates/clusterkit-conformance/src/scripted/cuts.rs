@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::nodes::{Cluster, Reaction};
-use super::{DEADLINE_MS, connect, get_a, hanging_leader, holds_once, until};
+use super::{DEADLINE_MS, connect, get_a, hanging_leader, retry_until_true, until};
 use crate::driver::Language;
 
 pub(super) async fn a_dead_node_is_asked_if_no_other_node_responds(language: Language) {
@@ -15,13 +15,14 @@ pub(super) async fn a_dead_node_is_asked_if_no_other_node_responds(language: Lan
     cluster.dead = Some("n2");
     cluster.publish(2, "crc16-slots", &[("n1", 1)]);
     let client = connect(&language, &cluster).await;
-    holds_once(async || client.call("get", json!({"key": "a", "deadline_ms": 1_000})).await.is_ok()).await;
+    retry_until_true(async || client.call("get", json!({"key": "a", "deadline_ms": 1_000})).await.is_ok())
+        .await;
 }
 
 pub(super) async fn calls_with_short_deadlines_open_the_circuit_breaker(language: Language) {
     let cluster = Cluster::start(hanging_leader).await;
     let client = connect(&language, &cluster).await;
-    holds_once(async || {
+    retry_until_true(async || {
         for _ in 0..4 {
             drop(client.call("get", json!({"key": "a", "deadline_ms": 100})).await);
         }
@@ -31,7 +32,7 @@ pub(super) async fn calls_with_short_deadlines_open_the_circuit_breaker(language
 }
 
 pub(super) async fn requests_that_wait_for_the_limit_respect_the_circuit_breaker(language: Language) {
-    holds_once(async || {
+    retry_until_true(async || {
         let cluster = Cluster::start(|seen, before| match (seen.node, before) {
             ("n1", 0) => Reaction::Hang,
             ("n1", _) => Reaction::Cut,
@@ -68,7 +69,8 @@ pub(super) async fn the_end_of_a_stream_refreshes_the_topology(language: Languag
     let first = Reaction::json("id: 0:5:1\n\n").with("content-type", "text/event-stream");
     let change = json!({"kind": "deleted", "partition": 0, "key": "a", "version": 5, "position": "0:6:1"});
     let cluster =
-        Cluster::playing([first, Reaction::HangAfter(format!("id: 0:5:1\n\ndata: {change}\n\n"))]).await;
+        Cluster::with_reactions([first, Reaction::HangAfter(format!("id: 0:5:1\n\ndata: {change}\n\n"))])
+            .await;
     let client = connect(&language, &cluster).await;
     until(|| cluster.waiting() == 1).await;
     let watch = async {

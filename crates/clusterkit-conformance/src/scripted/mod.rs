@@ -2,6 +2,7 @@
 
 mod cuts;
 mod nodes;
+mod workers;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +16,12 @@ use self::cuts::{
     requests_that_wait_for_the_limit_respect_the_circuit_breaker, the_end_of_a_stream_refreshes_the_topology,
     watches_at_another_server_open_the_circuit_breaker,
 };
-use self::nodes::{Cluster, Reaction, Seen};
+use self::nodes::{Cluster, Reaction, RecordedRequest};
+use self::workers::{
+    a_worker_asks_for_no_more_jobs_than_one_lease_allows,
+    a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
+    a_worker_extends_a_lease_that_took_long_to_get, a_worker_pauses_if_its_queue_is_missing_at_once,
+};
 use crate::driver::{Driver, Language, latin1};
 use crate::{Case, cases};
 
@@ -114,7 +120,7 @@ async fn until(holds: impl Fn() -> bool) {
 }
 
 /// Repeats a check that a stalled machine can fail, until it returns true.
-async fn holds_once(check: impl AsyncFn() -> bool) {
+async fn retry_until_true(check: impl AsyncFn() -> bool) {
     for _ in 0..ATTEMPTS_MAX {
         if check().await {
             return;
@@ -136,7 +142,7 @@ fn redirect(addr: &str, epoch: u64) -> Reaction {
     Reaction::problem(421, "not_leader", &format!(r#","leader":"{addr}","epoch":{epoch}"#))
 }
 
-fn hanging_leader(seen: &Seen, _: usize) -> Reaction {
+fn hanging_leader(seen: &RecordedRequest, _: usize) -> Reaction {
     if seen.node == "n1" { Reaction::Hang } else { Reaction::put(9) }
 }
 
@@ -152,7 +158,7 @@ async fn keys_are_hashed_as_in_the_shared_vectors(language: Language) {
             .map(|at| u8::from_str_radix(&hex[2 * at..][..2], 16).unwrap() as char)
             .collect(),
     };
-    let (keys, cluster) = (cases.iter().map(key).collect::<Vec<_>>(), Cluster::playing([]).await);
+    let (keys, cluster) = (cases.iter().map(key).collect::<Vec<_>>(), Cluster::with_reactions([]).await);
     let client = language.driver();
     for hash in ["crc16-slots", "fnv1a32", "md5-be32", "sha256-be32"] {
         for count in [7, 1_000] {
@@ -199,7 +205,7 @@ async fn responses_become_the_errors_of_the_shared_vectors(language: Language) {
 }
 
 async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: Language) {
-    let (client, mut cluster) = (language.driver(), Cluster::playing([]).await);
+    let (client, mut cluster) = (language.driver(), Cluster::with_reactions([]).await);
     for seeds in [json!(["nowhere"]), json!(["ftp://a:1"]), json!(["http://a:1", "https://b:1"])] {
         client.fails("connect", json!({"seeds": seeds}), "invalid_argument").await;
     }
@@ -214,7 +220,7 @@ async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: La
 }
 
 async fn a_foreign_seed_does_not_end_the_wait_for_another_seed(language: Language) {
-    let (starting, foreign) = (Cluster::playing([]).await, Cluster::playing([]).await);
+    let (starting, foreign) = (Cluster::with_reactions([]).await, Cluster::with_reactions([]).await);
     starting.publish(0, "crc16-slots", &[]);
     foreign.publish_text("<html>");
     let (client, starting, foreign) = (language.driver(), &starting.addrs["n1"], &foreign.addrs["n1"]);
@@ -224,7 +230,7 @@ async fn a_foreign_seed_does_not_end_the_wait_for_another_seed(language: Languag
 }
 
 async fn a_node_without_a_cluster_does_not_count_as_connected(language: Language) {
-    let cluster = Cluster::playing([]).await;
+    let cluster = Cluster::with_reactions([]).await;
     // Like a real node, a scripted node responds with 304 to a client that has no topology either.
     cluster.publish(0, "crc16-slots", &[]);
     let connect = json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": 500});
@@ -232,16 +238,16 @@ async fn a_node_without_a_cluster_does_not_count_as_connected(language: Language
 }
 
 async fn seeds_that_hang_leave_time_for_the_others(language: Language) {
-    let cluster = Cluster::playing([]).await;
+    let cluster = Cluster::with_reactions([]).await;
     let hanging = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
     let [first, second] = hanging.each_ref().map(|listener| listener.local_addr().unwrap());
     let options = json!({"seeds": [first, second, cluster.addrs["n1"]], "deadline_ms": 4_000});
     let client = language.driver();
-    holds_once(async || client.call("connect", options.clone()).await.is_ok()).await;
+    retry_until_true(async || client.call("connect", options.clone()).await.is_ok()).await;
 }
 
 async fn a_token_is_not_sent_to_another_machine_without_tls(language: Language) {
-    let mut cluster = Cluster::playing([]).await;
+    let mut cluster = Cluster::with_reactions([]).await;
     // Not a loopback address, but connections to it reach this machine.
     cluster.addrs.insert("n1", cluster.addrs["n1"].replace("127.0.0.1", "0.0.0.0"));
     cluster.publish(2, "crc16-slots", &[("n1", 1)]);
@@ -252,7 +258,7 @@ async fn a_token_is_not_sent_to_another_machine_without_tls(language: Language) 
 }
 
 async fn writes_go_to_the_leader_with_increasing_request_numbers(language: Language) {
-    let cluster = Cluster::playing([Reaction::put(7), Reaction::json(r#"{"existed":true}"#)]).await;
+    let cluster = Cluster::with_reactions([Reaction::put(7), Reaction::json(r#"{"existed":true}"#)]).await;
     let client = connect(&language, &cluster).await;
     assert_eq!(client.ok("put", put_a()).await, 7);
     assert_eq!(client.ok("delete", json!({"key": "a"})).await, true);
@@ -261,7 +267,7 @@ async fn writes_go_to_the_leader_with_increasing_request_numbers(language: Langu
 
 async fn a_write_without_a_whole_response_is_repeated_with_the_same_number(language: Language) {
     for reaction in [Reaction::Cut, Reaction::CutHalfWay] {
-        let cluster = Cluster::playing([reaction]).await;
+        let cluster = Cluster::with_reactions([reaction]).await;
         assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
         let (lines, seen) = (cluster.lines(), cluster.seen());
         assert_eq!(lines[..2], [OPEN, "n1 PUT /v1/kv/a direct 1.1.1"]);
@@ -275,7 +281,7 @@ async fn a_write_without_a_whole_response_is_repeated_with_the_same_number(langu
 }
 
 async fn a_lease_without_a_response_is_not_repeated(language: Language) {
-    let cluster = Cluster::playing([Reaction::put(9), Reaction::Cut]).await;
+    let cluster = Cluster::with_reactions([Reaction::put(9), Reaction::Cut]).await;
     let client = connect(&language, &cluster).await;
     // Some HTTP libraries resend a request that fails on a connection that was used before.
     get_a(&client).await;
@@ -288,7 +294,8 @@ async fn a_lease_without_a_response_is_not_repeated(language: Language) {
 async fn a_rate_limited_write_gets_a_new_number_unless_it_was_perhaps_executed(language: Language) {
     let limited = Reaction::problem(429, "rate_limited", "");
     let cluster =
-        Cluster::playing([limited.clone(), Reaction::problem(504, "outcome_unknown", ""), limited]).await;
+        Cluster::with_reactions([limited.clone(), Reaction::problem(504, "outcome_unknown", ""), limited])
+            .await;
     assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
     assert_eq!(
         cluster.lines()[1..],
@@ -297,7 +304,8 @@ async fn a_rate_limited_write_gets_a_new_number_unless_it_was_perhaps_executed(l
 }
 
 async fn request_numbers_in_use_stay_within_the_window(language: Language) {
-    let script = |seen: &Seen, _| if seen.body == "slow" { Reaction::Hang } else { Reaction::put(9) };
+    let script =
+        |seen: &RecordedRequest, _| if seen.body == "slow" { Reaction::Hang } else { Reaction::put(9) };
     let cluster = Cluster::start(script).await;
     let client = connect(&language, &cluster).await;
     let others = async {
@@ -349,7 +357,7 @@ async fn the_leader_of_a_redirect_is_remembered(language: Language) {
 }
 
 async fn a_redirect_with_an_older_epoch_is_not_followed(language: Language) {
-    let cluster = Cluster::playing([redirect("nowhere:1", 4)]).await;
+    let cluster = Cluster::with_reactions([redirect("nowhere:1", 4)]).await;
     cluster.publish(2, "crc16-slots", &[("n1", 5)]);
     get_a(&connect(&language, &cluster).await).await;
     assert_eq!(cluster.lines(), ["n1 GET /v1/kv/a direct", "n1 GET /v1/kv/a"]);
@@ -383,7 +391,7 @@ async fn a_write_that_spans_a_switch_of_clusters_leaves_no_session_behind(langua
 /// After the loss of its majority, a cluster can be recovered from a surviving node. It then has another id.
 async fn a_client_switches_to_a_recovered_cluster_at_the_same_addresses(language: Language) {
     let mut cluster =
-        Cluster::playing([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
+        Cluster::with_reactions([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
     let client = connect(&language, &cluster).await;
     client.ok("put", put_a()).await;
     cluster.id = "recovered";
@@ -400,7 +408,7 @@ async fn a_client_switches_to_a_recovered_cluster_at_the_same_addresses(language
 }
 
 async fn a_dead_node_gets_no_requests_while_there_is_no_leader(language: Language) {
-    let mut cluster = Cluster::playing([]).await;
+    let mut cluster = Cluster::with_reactions([]).await;
     cluster.dead = Some("n1");
     cluster.publish(2, "crc16-slots", &[("", 1)]);
     let client = connect(&language, &cluster).await;
@@ -414,7 +422,7 @@ async fn a_dead_node_gets_no_requests_while_there_is_no_leader(language: Languag
 async fn a_dead_node_gets_no_requests_after_the_others_have_refused(language: Language) {
     let refusal = Reaction::problem(503, "unavailable", "").with("retry-after", "0");
     let expired = Reaction::problem(410, "session_expired", "");
-    let mut cluster = Cluster::playing([refusal.clone(), refusal, expired]).await;
+    let mut cluster = Cluster::with_reactions([refusal.clone(), refusal, expired]).await;
     cluster.dead = Some("n1");
     cluster.publish(2, "crc16-slots", &[("n1", 1)]);
     // The session is replaced only if no attempt has an unknown outcome.
@@ -423,7 +431,7 @@ async fn a_dead_node_gets_no_requests_after_the_others_have_refused(language: La
 }
 
 async fn a_leader_at_the_address_of_a_dead_node_gets_its_requests(language: Language) {
-    let mut cluster = Cluster::playing([]).await;
+    let mut cluster = Cluster::with_reactions([]).await;
     cluster.addrs.insert("old", cluster.addrs["n1"].clone());
     cluster.dead = Some("old");
     cluster.publish(2, "crc16-slots", &[("n1", 1)]);
@@ -443,13 +451,13 @@ async fn a_dead_node_gets_no_watches(language: Language) {
 }
 
 async fn a_watch_leaves_a_node_that_is_declared_dead(language: Language) {
-    holds_once(async || {
+    retry_until_true(async || {
         let stream = |key: &str, offset: u64| {
             let position = format!("0:{}:1", offset + 1);
             let change = json!({"kind": "deleted", "partition": 0, "key": key, "version": offset, "position": position});
             Reaction::HangAfter(format!("id: 0:{offset}:1\n\ndata: {change}\n\n"))
         };
-        let mut cluster = Cluster::playing([stream("a", 5), stream("b", 6)]).await;
+        let mut cluster = Cluster::with_reactions([stream("a", 5), stream("b", 6)]).await;
         let client = connect(&language, &cluster).await;
         client.ok("watch", json!({"prefix": ""})).await;
         cluster.dead = Some(cluster.seen()[0].node);
@@ -466,7 +474,7 @@ async fn a_watch_leaves_a_node_that_is_declared_dead(language: Language) {
 }
 
 async fn a_read_moves_on_from_a_replica_that_hangs(language: Language) {
-    let cluster = Cluster::playing([Reaction::Hang]).await;
+    let cluster = Cluster::with_reactions([Reaction::Hang]).await;
     let client = connect(&language, &cluster).await;
     // Shorter than the time that a leader gets for one attempt.
     let entry = client.ok("get", json!({"key": "a", "read": "any", "deadline_ms": 2_400})).await;
@@ -477,14 +485,14 @@ async fn a_read_moves_on_from_a_replica_that_hangs(language: Language) {
 
 async fn another_node_is_asked_instead_of_waiting_for_a_stopping_one(language: Language) {
     let cluster =
-        Cluster::playing([Reaction::problem(503, "unavailable", "").with("retry-after", "30")]).await;
+        Cluster::with_reactions([Reaction::problem(503, "unavailable", "").with("retry-after", "30")]).await;
     get_a(&connect(&language, &cluster).await).await;
     let seen = cluster.seen();
     assert!(seen.len() == 2 && seen[1].node != "n1", "{seen:?}");
 }
 
 async fn an_expired_session_is_replaced_if_no_write_has_used_it(language: Language) {
-    let cluster = Cluster::playing([Reaction::problem(410, "session_expired", "")]).await;
+    let cluster = Cluster::with_reactions([Reaction::problem(410, "session_expired", "")]).await;
     assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
     assert_eq!(cluster.lines(), [OPEN, "n1 PUT /v1/kv/a direct 1.1.1", OPEN, "n1 PUT /v1/kv/a direct 1.2.1"]);
 }
@@ -499,7 +507,7 @@ async fn replacing_expired_sessions_is_rate_limited(language: Language) {
 async fn a_write_is_unknown_if_its_session_expires_after_an_unknown_attempt(language: Language) {
     let reactions =
         [Reaction::problem(504, "outcome_unknown", ""), Reaction::problem(410, "session_expired", "")];
-    let cluster = Cluster::playing(reactions).await;
+    let cluster = Cluster::with_reactions(reactions).await;
     let error = connect(&language, &cluster).await.fails("put", put_a(), "outcome_unknown").await;
     assert_eq!(cluster.lines(), [OPEN, "n1 PUT /v1/kv/a direct 1.1.1", "n1 PUT /v1/kv/a direct 1.1.1"]);
     assert_eq!(error["request_id"], cluster.seen()[1].request_id);
@@ -513,7 +521,8 @@ async fn a_write_with_an_unknown_attempt_is_repeated_despite_a_refusal(language:
         (421, "unknown_host"),
         (404, ""),
     ];
-    let cluster = Cluster::playing(reactions.map(|(status, code)| Reaction::problem(status, code, ""))).await;
+    let cluster =
+        Cluster::with_reactions(reactions.map(|(status, code)| Reaction::problem(status, code, ""))).await;
     assert_eq!(connect(&language, &cluster).await.ok("put", put_a()).await, 9);
     assert_eq!(cluster.lines()[1..], ["n1 PUT /v1/kv/a direct 1.1.1"; 6]);
 }
@@ -530,7 +539,7 @@ async fn without_a_response_a_write_is_unknown_and_a_read_is_unavailable(languag
 
 async fn a_retry_after_beyond_the_deadline_ends_the_call_at_once(language: Language) {
     let cluster =
-        Cluster::playing([Reaction::problem(429, "overloaded", "").with("retry-after", "30")]).await;
+        Cluster::with_reactions([Reaction::problem(429, "overloaded", "").with("retry-after", "30")]).await;
     let (client, started) = (connect(&language, &cluster).await, Instant::now());
     let error = client.fails("get", json!({"key": "a"}), "overloaded").await;
     assert!(started.elapsed() < Duration::from_millis(DEADLINE_MS));
@@ -553,7 +562,7 @@ async fn the_retry_budget_limits_the_retries_of_all_calls(language: Language) {
 
 async fn requests_that_fail_together_open_the_circuit_breaker_only_briefly(language: Language) {
     const CALL_COUNT: usize = 12;
-    holds_once(async || {
+    retry_until_true(async || {
         let cluster =
             Cluster::start(|_, before| if before < CALL_COUNT { Reaction::Hang } else { Reaction::put(9) })
                 .await;
@@ -582,7 +591,7 @@ async fn the_circuit_breaker_keeps_requests_from_a_failing_node(language: Langua
 }
 
 async fn requests_to_an_unreachable_leader_go_to_other_nodes(language: Language) {
-    let mut cluster = Cluster::playing([Reaction::json(r#"{"jobs":[]}"#)]).await;
+    let mut cluster = Cluster::with_reactions([Reaction::json(r#"{"jobs":[]}"#)]).await;
     cluster.move_away("n1").await;
     cluster.publish(2, "crc16-slots", &[("n1", 1)]);
     let client = connect(&language, &cluster).await;
@@ -619,7 +628,7 @@ async fn a_client_of_a_cut_off_node_learns_the_new_topology_from_others(language
 }
 
 async fn the_topology_is_followed_until_the_client_is_closed(language: Language) {
-    let cluster = Cluster::playing([]).await;
+    let cluster = Cluster::with_reactions([]).await;
     let client = connect(&language, &cluster).await;
     cluster.publish(5, "crc16-slots", &[("n2", 2)]);
     while client.ok("route_version", json!({})).await != 5 {
@@ -634,7 +643,8 @@ async fn the_topology_is_followed_until_the_client_is_closed(language: Language)
 
 async fn a_response_with_a_newer_epoch_or_version_refreshes_the_topology(language: Language) {
     for header in ["ck-epoch", "ck-topology"] {
-        let cluster = Cluster::playing([Reaction::put(9).with("ck-partition", "0").with(header, "8")]).await;
+        let cluster =
+            Cluster::with_reactions([Reaction::put(9).with("ck-partition", "0").with(header, "8")]).await;
         let client = connect(&language, &cluster).await;
         until(|| cluster.waiting() == 1).await;
         get_a(&client).await;
@@ -644,7 +654,7 @@ async fn a_response_with_a_newer_epoch_or_version_refreshes_the_topology(languag
 }
 
 async fn with_an_unknown_hash_requests_go_to_any_node_and_writes_are_not_repeated(language: Language) {
-    let cluster = Cluster::playing([Reaction::put(9), Reaction::Cut]).await;
+    let cluster = Cluster::with_reactions([Reaction::put(9), Reaction::Cut]).await;
     cluster.publish(2, "of-tomorrow", &[("n1", 1)]);
     let client = connect(&language, &cluster).await;
     assert_eq!(client.ok("partitions", json!({"keys": ["a"]})).await, json!([null]));
@@ -654,7 +664,7 @@ async fn with_an_unknown_hash_requests_go_to_any_node_and_writes_are_not_repeate
 }
 
 async fn connections_are_reused(language: Language) {
-    let cluster = Cluster::playing([]).await;
+    let cluster = Cluster::with_reactions([]).await;
     let client = connect(&language, &cluster).await;
     for _ in 0..20 {
         get_a(&client).await;
@@ -681,7 +691,7 @@ async fn concurrent_requests_to_a_node_are_limited(language: Language) {
 }
 
 async fn a_request_that_has_waited_for_the_limit_goes_to_the_new_leader(language: Language) {
-    holds_once(async || {
+    retry_until_true(async || {
         let no_jobs = Reaction::json(r#"{"jobs":[]}"#).with("etag", "\"9\"");
         let cluster =
             Cluster::start(move |seen, _| if seen.node == "n1" { Reaction::Hang } else { no_jobs.clone() })
@@ -709,7 +719,8 @@ async fn a_request_that_has_waited_for_the_limit_goes_to_the_new_leader(language
 }
 
 async fn a_session_read_names_the_offset_of_the_last_write(language: Language) {
-    let cluster = Cluster::playing([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
+    let cluster =
+        Cluster::with_reactions([Reaction::put(9).with("ck-partition", "0").with("ck-index", "17")]).await;
     let client = connect(&language, &cluster).await;
     client.ok("put", put_a()).await;
     client.ok("get", json!({"key": "a", "read": "session"})).await;
@@ -725,7 +736,7 @@ async fn check_places(language: &Language, op: &str, arguments: Value, mut respo
     ]);
     let newer = response.to_string();
     let older = newer.replace(":17", ":16");
-    let cluster = Cluster::playing([Reaction::json(&newer), Reaction::json(&older)]).await;
+    let cluster = Cluster::with_reactions([Reaction::json(&newer), Reaction::json(&older)]).await;
     cluster.publish(2, "crc16-slots", &[("n1", 1), ("n1", 1)]);
     let client = connect(language, &cluster).await;
     for _ in 0..2 {
@@ -765,7 +776,7 @@ async fn a_key_that_is_read_twice_from_any_replica_needs_no_leader(language: Lan
 }
 
 /// Responds to a batch: each read finds nothing, and each write gets version 4.
-fn batch(seen: &Seen, _: usize) -> Reaction {
+fn batch(seen: &RecordedRequest, _: usize) -> Reaction {
     let Ok(batch) = serde_json::from_str::<Value>(&seen.body) else {
         return Reaction::problem(404, "not_found_key", "");
     };
@@ -798,7 +809,7 @@ async fn an_invalid_key_in_a_batch_fails_alone(language: Language) {
 }
 
 async fn the_deadlines_of_unavailable_keys_in_a_batch_do_not_add_up(language: Language) {
-    holds_once(async || {
+    retry_until_true(async || {
         let [unavailable, too_large] =
             ["unavailable", "too_large"].map(|code| json!({"error": {"code": code, "detail": code}}));
         let results = json!({"results": [unavailable, unavailable, too_large, {"entry": {"found": false}}]});
@@ -827,7 +838,8 @@ async fn batches_of_large_values_fit_into_the_limits(language: Language) {
         format!(r#"{{"entry":{{"found":true,"version":1,"value_base64":"{}"}}}}"#, "eHh4".repeat(1_200_000));
     let found = Reaction::json(&format!(r#"{{"results":[{}]}}"#, [entry.as_str(); 4].join(",")));
     let cluster =
-        Cluster::playing([found, Reaction::json(r#"{"results":[{"version":4},{"version":4}]}"#)]).await;
+        Cluster::with_reactions([found, Reaction::json(r#"{"results":[{"version":4},{"version":4}]}"#)])
+            .await;
     let client = connect(&language, &cluster).await;
     let read = client.ok("get_many", json!({"keys": ["a", "b", "c", "d"]})).await;
     assert_eq!(
@@ -843,7 +855,7 @@ async fn batches_of_large_values_fit_into_the_limits(language: Language) {
 
 async fn a_refusal_without_a_body_is_denied(language: Language) {
     for status in [401, 403] {
-        let cluster = Cluster::playing([Reaction::Respond(status, Vec::new(), String::new())]).await;
+        let cluster = Cluster::with_reactions([Reaction::Respond(status, Vec::new(), String::new())]).await;
         connect(&language, &cluster).await.fails("exists", json!({"key": "a"}), "denied").await;
     }
 }
@@ -860,39 +872,22 @@ async fn a_404_of_another_server_does_not_mean_that_a_key_is_missing(language: L
 /// A proxy that normalizes paths turns `/v1/kv/%2E` into `/v1/kv`, which lists keys.
 async fn the_response_of_another_route_does_not_mean_that_a_key_exists(language: Language) {
     for operation in ["get", "exists"] {
-        let cluster = Cluster::playing([Reaction::json("")]).await;
+        let cluster = Cluster::with_reactions([Reaction::json("")]).await;
         connect(&language, &cluster).await.fails(operation, json!({"key": "."}), "protocol").await;
     }
 }
 
 async fn a_404_of_another_server_leaves_no_doubt_about_a_prefix_delete(language: Language) {
     let foreign = Reaction::Respond(404, Vec::new(), String::new());
-    let cluster = Cluster::playing([foreign, Reaction::problem(403, "permission_denied", "")]).await;
+    let cluster = Cluster::with_reactions([foreign, Reaction::problem(403, "permission_denied", "")]).await;
     connect(&language, &cluster).await.fails("delete_prefix", json!({"prefix": "u:"}), "denied").await;
-}
-
-/// A node holds `ready` for a missing queue, but the worker must not rely on that.
-async fn a_worker_pauses_if_its_queue_is_missing_at_once(language: Language) {
-    let cluster = Cluster::start(|_, _| Reaction::problem(404, "", "")).await;
-    let (client, started) = (connect(&language, &cluster).await, Instant::now());
-    client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 30_000})).await;
-    until(|| cluster.lines().iter().filter(|line| line.contains("/ready")).count() >= 4).await;
-    assert!(started.elapsed() >= Duration::from_millis(500));
-}
-
-async fn a_worker_asks_for_no_more_jobs_than_one_lease_allows(language: Language) {
-    let cluster = Cluster::start(|_, _| Reaction::Hang).await;
-    let client = connect(&language, &cluster).await;
-    client.ok("worker_start", json!({"queue": "q", "concurrency": 2_000, "visibility_ms": 30_000})).await;
-    until(|| !cluster.seen().is_empty()).await;
-    assert_eq!(serde_json::from_str::<Value>(&cluster.seen()[0].body).unwrap()["max_jobs"], 1_024);
 }
 
 async fn a_scan_continues_after_an_empty_page(language: Language) {
     let empty = Reaction::json(r#"{"items":[],"next_cursor":"c1"}"#);
     let last =
         r#"{"items":[{"key":"u:1","version":3,"value_bytes":1,"value_base64":"dg=="}],"next_cursor":null}"#;
-    let cluster = Cluster::playing([empty, Reaction::json(last)]).await;
+    let cluster = Cluster::with_reactions([empty, Reaction::json(last)]).await;
     let scan = json!({"prefix": "u:", "page_entries": 10});
     assert_eq!(connect(&language, &cluster).await.ok("scan", scan).await, json!([["u:1", "v"]]));
 }
@@ -901,7 +896,7 @@ async fn a_scan_continues_with_the_cursor_after_an_error(language: Language) {
     let page =
         r#"{"items":[{"key":"u:1","version":3,"value_bytes":1,"value_base64":"dg=="}],"next_cursor":"c1"}"#;
     let last = Reaction::json(r#"{"items":[],"next_cursor":null}"#);
-    let cluster = Cluster::playing([Reaction::json(page), Reaction::Cut, last]).await;
+    let cluster = Cluster::with_reactions([Reaction::json(page), Reaction::Cut, last]).await;
     let scan = json!({"prefix": "u:", "page_entries": 10, "ns": "blue"});
     assert_eq!(connect(&language, &cluster).await.ok("scan", scan).await, json!([["u:1", "v"]]));
     let first = "GET /v1/kv?limit=10&ns=blue&prefix=u:&values=true";
@@ -916,16 +911,18 @@ async fn a_partly_executed_prefix_delete_has_an_unknown_outcome(language: Langua
 }
 
 async fn a_prefix_delete_is_repeated_after_a_refusal(language: Language) {
-    let cluster =
-        Cluster::playing([Reaction::problem(503, "unavailable", ""), Reaction::json(r#"{"deleted":2}"#)])
-            .await;
+    let cluster = Cluster::with_reactions([
+        Reaction::problem(503, "unavailable", ""),
+        Reaction::json(r#"{"deleted":2}"#),
+    ])
+    .await;
     assert_eq!(connect(&language, &cluster).await.ok("delete_prefix", json!({"prefix": "u:"})).await, 2);
 }
 
 async fn a_prefix_delete_that_may_be_under_way_is_not_repeated(language: Language) {
     for unknown in [Reaction::Cut, Reaction::problem(504, "outcome_unknown", "")] {
         let refusal = Reaction::problem(503, "unavailable", "");
-        let cluster = Cluster::playing([refusal, unknown, Reaction::json(r#"{"deleted":2}"#)]).await;
+        let cluster = Cluster::with_reactions([refusal, unknown, Reaction::json(r#"{"deleted":2}"#)]).await;
         let client = connect(&language, &cluster).await;
         client.fails("delete_prefix", json!({"prefix": "u:"}), "outcome_unknown").await;
         assert_eq!(cluster.seen().len(), 2);
@@ -943,7 +940,7 @@ async fn a_watch_resumes_after_its_last_position(language: Language) {
     // `b` and `c` are changed by one command, during which the first stream breaks off.
     let first = format!("id: 0:5:1\n\n: alive\n\n{}{}", put("a", Some("0:6:1")), put("b", None));
     let second = format!("id: 0:6:1\n\n{}{}", put("b", None), put("c", Some("0:7:1")));
-    let cluster = Cluster::playing([stream(first), stream(second), Reaction::Hang]).await;
+    let cluster = Cluster::with_reactions([stream(first), stream(second), Reaction::Hang]).await;
     let client = connect(&language, &cluster).await;
     client.ok("watch", json!({"prefix": ""})).await;
     for key in ["a", "b", "c"] {
@@ -953,45 +950,4 @@ async fn a_watch_resumes_after_its_last_position(language: Language) {
         );
     }
     assert_eq!([&cluster.seen()[0].body, &cluster.seen()[1].body], ["", "0:6:1"]);
-}
-
-fn leased() -> Reaction {
-    let job = json!({
-        "id": "0-1-2-0", "queue": "q", "payload": 1, "headers": {}, "priority": 0, "tries": 1, "lease_id": "7",
-        "leased_until_ms": 2_000, "enqueued_at_ms": 1_000,
-    });
-    Reaction::json(&json!({"jobs": [job]}).to_string())
-}
-
-async fn a_worker_extends_a_lease_that_took_long_to_get(language: Language) {
-    holds_once(async || {
-        // More than two thirds of the lease.
-        let delay = Reaction::problem(429, "overloaded", "").with("retry-after", "3");
-        let extended = Reaction::json(r#"{"success":true}"#);
-        let cluster = Cluster::playing([delay, leased(), extended, Reaction::Hang]).await;
-        let client = connect(&language, &cluster).await;
-        client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 4_400})).await;
-        tokio::select! {
-            _ = client.call("worker_cancelled", json!({})) => false,
-            () = until(|| cluster.lines().iter().any(|line| line.contains("/v1/extend"))) => true,
-        }
-    })
-    .await;
-}
-
-async fn a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost(language: Language) {
-    let reactions = [
-        leased(),
-        Reaction::json(r#"{"success":true}"#),
-        Reaction::problem(409, "stale_lease", ""),
-        Reaction::Hang,
-    ];
-    let cluster = Cluster::playing(reactions).await;
-    let client = connect(&language, &cluster).await;
-    client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 4_500})).await;
-    let job = client.ok("worker_next", json!({})).await;
-    assert_eq!(client.ok("worker_cancelled", json!({})).await, job["id"]);
-    let lines = cluster.lines();
-    assert_eq!(lines[2..4], ["n1 POST /v1/extend direct 1.1.1", "n1 POST /v1/extend direct 1.1.2"]);
-    assert!(lines.iter().all(|line| !line.contains("ack")), "{lines:?}");
 }

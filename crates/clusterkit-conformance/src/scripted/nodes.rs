@@ -61,7 +61,7 @@ impl Reaction {
 
 /// A received request, without random and time-dependent parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct RecordedRequest {
     pub(crate) node: &'static str,
     /// Method and target without escapes and with sorted parameters, followed by `direct` and the request number if the request has them.
     pub(crate) line: String,
@@ -71,7 +71,7 @@ pub(crate) struct Seen {
     pub(crate) port: u16,
 }
 
-type Script = dyn Fn(&Seen, usize) -> Reaction + Send + Sync;
+type Script = dyn Fn(&RecordedRequest, usize) -> Reaction + Send + Sync;
 
 /// A cluster of scripted nodes, its topology, and the received requests.
 pub(crate) struct Cluster {
@@ -82,7 +82,7 @@ pub(crate) struct Cluster {
     pub(crate) id: &'static str,
     /// The node that gets no new topologies, if set.
     pub(crate) cut_off: Arc<OnceLock<&'static str>>,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
     topology: watch::Sender<(u64, String)>,
     /// Number of clients that wait for a newer topology.
     waiting: Arc<AtomicUsize>,
@@ -90,7 +90,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts nodes that react with `reactions` in this order, and then with success.
-    pub(crate) async fn playing(reactions: impl Into<Vec<Reaction>>) -> Self {
+    pub(crate) async fn with_reactions(reactions: impl Into<Vec<Reaction>>) -> Self {
         let reactions = reactions.into();
         Self::start(move |_, before| reactions.get(before).cloned().unwrap_or_else(|| Reaction::put(9))).await
     }
@@ -98,7 +98,9 @@ impl Cluster {
     /// Starts the nodes `n1`, `n2` and `n3`, which respond according to `script`. Its arguments are the
     /// request and the number of requests before it. Requests for new sessions succeed without calling
     /// `script`. There is one partition, with the leader `n1` and a replica on each node.
-    pub(crate) async fn start(script: impl Fn(&Seen, usize) -> Reaction + Send + Sync + 'static) -> Self {
+    pub(crate) async fn start(
+        script: impl Fn(&RecordedRequest, usize) -> Reaction + Send + Sync + 'static,
+    ) -> Self {
         let (topology, script) = (watch::Sender::new((0, String::new())), Arc::new(script));
         let (seen, waiting) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicUsize::new(0)));
         let cut_off = Arc::new(OnceLock::new());
@@ -176,7 +178,7 @@ impl Cluster {
         self.waiting.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<RecordedRequest> {
         self.seen.lock().expect("no thread panics while it holds the lock").clone()
     }
 }
@@ -185,7 +187,7 @@ struct Node {
     name: &'static str,
     script: Arc<Script>,
     cut_off: Arc<OnceLock<&'static str>>,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
     topology: watch::Sender<(u64, String)>,
     waiting: Arc<AtomicUsize>,
 }
@@ -214,7 +216,7 @@ impl Node {
         if request.uri().path() == "/v1/topology" {
             return Ok(self.topology(&request).await);
         }
-        let seen = self.see(request, port).await?;
+        let seen = self.record_request(request, port).await?;
         let (act, opened) = {
             let mut all = self.seen.lock().expect("no thread panics while it holds the lock");
             let opened = all.iter().filter(|seen| is_opening(seen)).count() + 1;
@@ -277,7 +279,11 @@ impl Node {
     }
 
     /// Fails if the client gives up before it has sent the body, so that scripts see only complete requests.
-    async fn see(&self, request: Request<Incoming>, port: u16) -> Result<Seen, Reaction> {
+    async fn record_request(
+        &self,
+        request: Request<Incoming>,
+        port: u16,
+    ) -> Result<RecordedRequest, Reaction> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map_err(|_| Reaction::Cut)?.to_bytes();
         let mut query: Vec<_> = head.uri.query().unwrap_or_default().split('&').collect();
@@ -291,7 +297,7 @@ impl Node {
         }
         let (body, request_id) =
             (String::from_utf8_lossy(&body).into(), header(&head.headers, "x-request-id").into());
-        Ok(Seen { node: self.name, line, body, request_id, port })
+        Ok(RecordedRequest { node: self.name, line, body, request_id, port })
     }
 }
 
@@ -307,7 +313,7 @@ fn not_modified() -> Response<Body> {
     Response::builder().status(304).body(Body::default()).expect("an answer")
 }
 
-fn is_opening(seen: &Seen) -> bool {
+fn is_opening(seen: &RecordedRequest) -> bool {
     seen.line.contains("/v1/kv/sessions")
 }
 

@@ -1,13 +1,13 @@
 //! Protocol rules that can be disabled on purpose, to check that the simulations notice.
 
 macro_rules! mistakes {
-    ($($name:ident, $says:literal;)*) => {
+    ($($name:ident, $description:literal;)*) => {
         /// Protocol rule that is disabled on purpose. Without the feature `mistakes`, no rule can be
         /// disabled.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         #[allow(clippy::exhaustive_enums, reason = "tests go through all of them")]
         pub enum Mistake {
-            $(#[doc = $says] $name,)*
+            $(#[doc = $description] $name,)*
         }
 
         impl Mistake {
@@ -24,9 +24,9 @@ macro_rules! mistakes {
 
             /// Returns a description of the wrong behaviour.
             #[must_use]
-            pub fn says(self) -> &'static str {
+            pub fn description(self) -> &'static str {
                 match self {
-                    $(Self::$name => $says,)*
+                    $(Self::$name => $description,)*
                 }
             }
         }

@@ -40,7 +40,7 @@ pub(super) struct Cache {
     bytes: u64,
     /// Blocks written since the last flush, by block number.
     volatile: BTreeMap<u64, Box<[u8; BLOCK_BYTES]>>,
-    mood: DiskBehavior,
+    behavior: DiskBehavior,
     /// Number of reads that failed on purpose.
     reads_failed: Cell<u64>,
 }
@@ -51,12 +51,12 @@ fn broken() -> io::Error {
 }
 
 impl Cache {
-    pub(super) fn new(platters: File, bytes: u64) -> Self {
+    pub(super) fn new(image: File, bytes: u64) -> Self {
         Self {
-            image: platters,
+            image,
             bytes,
             volatile: BTreeMap::new(),
-            mood: DiskBehavior::Healthy,
+            behavior: DiskBehavior::Healthy,
             reads_failed: Cell::new(0),
         }
     }
@@ -65,22 +65,22 @@ impl Cache {
         self.bytes
     }
 
-    pub(super) fn mood(&self) -> DiskBehavior {
-        self.mood
+    pub(super) fn behavior(&self) -> DiskBehavior {
+        self.behavior
     }
 
     pub(super) fn reads_failed(&self) -> u64 {
         self.reads_failed.get()
     }
 
-    pub(super) fn set(&mut self, mood: DiskBehavior) {
-        self.mood = mood;
+    pub(super) fn set(&mut self, behavior: DiskBehavior) {
+        self.behavior = behavior;
     }
 
     pub(super) fn read(&self, offset: u64, count: usize) -> io::Result<Vec<u8>> {
-        if matches!(self.mood, DiskBehavior::Dead | DiskBehavior::FailingReads) {
-            let is_meant = u64::from(self.mood == DiskBehavior::FailingReads);
-            self.reads_failed.update(|count| count + is_meant);
+        if matches!(self.behavior, DiskBehavior::Dead | DiskBehavior::FailingReads) {
+            let is_injected = u64::from(self.behavior == DiskBehavior::FailingReads);
+            self.reads_failed.update(|count| count + is_injected);
             return Err(broken());
         }
         let count = count.min(usize::try_from(self.bytes.saturating_sub(offset)).unwrap_or(usize::MAX));
@@ -100,7 +100,7 @@ impl Cache {
     }
 
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        if matches!(self.mood, DiskBehavior::Dead | DiskBehavior::FailingWrites)
+        if matches!(self.behavior, DiskBehavior::Dead | DiskBehavior::FailingWrites)
             || offset + bytes.len() as u64 > self.bytes
         {
             return Err(broken());
@@ -128,11 +128,13 @@ impl Cache {
 
     /// Makes all written blocks durable.
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        if matches!(self.mood, DiskBehavior::Dead | DiskBehavior::FailingSyncs | DiskBehavior::FailingWrites)
-        {
+        if matches!(
+            self.behavior,
+            DiskBehavior::Dead | DiskBehavior::FailingSyncs | DiskBehavior::FailingWrites
+        ) {
             return Err(broken());
         }
-        if self.mood == DiskBehavior::Lying {
+        if self.behavior == DiskBehavior::Lying {
             return Ok(());
         }
         for (number, block) in std::mem::take(&mut self.volatile) {
@@ -142,13 +144,13 @@ impl Cache {
     }
 
     pub(super) fn cut(&mut self, random: &mut Random) -> usize {
-        self.mood = DiskBehavior::Silent;
+        self.behavior = DiskBehavior::Silent;
         let volatile = std::mem::take(&mut self.volatile);
         let (count, kept, tears) = (volatile.len(), random.below(101), random.percent(TEAR_PERCENT));
         for (number, block) in volatile {
-            let is_whole = random.percent(kept);
+            let is_complete = random.percent(kept);
             for (sector, bytes) in (0_u64..).zip(block.chunks(SECTOR_BYTES)) {
-                if if tears { random.percent(kept) } else { is_whole } {
+                if if tears { random.percent(kept) } else { is_complete } {
                     let offset = number * BLOCK_BYTES as u64 + sector * SECTOR_BYTES as u64;
                     self.image.write_all_at(bytes, offset).expect("the directory of the run has free space");
                 }
@@ -217,12 +219,12 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_fails_according_to_its_mood() {
-        let check = |mood, expect: [bool; 3]| {
+    fn a_disk_fails_according_to_its_behavior() {
+        let check = |behavior, expect: [bool; 3]| {
             let mut cache = cache();
-            cache.set(mood);
+            cache.set(behavior);
             let found = [cache.read(0, 1).is_ok(), cache.write(0, &[1]).is_ok(), cache.flush().is_ok()];
-            assert_eq!(found, expect, "{mood:?}");
+            assert_eq!(found, expect, "{behavior:?}");
         };
         check(DiskBehavior::Healthy, [true, true, true]);
         check(DiskBehavior::FailingReads, [false, true, true]);

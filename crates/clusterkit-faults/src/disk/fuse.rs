@@ -28,8 +28,8 @@ pub(super) fn serve(cache: Arc<Mutex<Cache>>, folder: &Path) -> Result<(), Failu
     // The kernel needs the device as a file descriptor, which is that of standard input.
     command.args(["-i", "-t", "fuse", "-o", "fd=0,rootmode=40000,user_id=0,group_id=0", "clusterkit-faults"]);
     let output = command.arg(folder).stdin(Stdio::from(input)).output()?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    let failed = || Failure::Lacking(format!("cannot mount a FUSE file system: {said}"));
+    let stderr_text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    let failed = || Failure::Lacking(format!("cannot mount a FUSE file system: {stderr_text}"));
     output.status.success().then_some(()).ok_or_else(failed)
 }
 
@@ -68,7 +68,7 @@ fn framed(unique: u64, answer: io::Result<FuseResponse>) -> Vec<u8> {
 fn answer(cache: &Mutex<Cache>, request: FuseRequest<'_>) -> Option<io::Result<FuseResponse>> {
     let mut cache = loop {
         let cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.mood() != DiskBehavior::Silent {
+        if cache.behavior() != DiskBehavior::Silent {
             break cache;
         }
         drop(cache);

@@ -18,7 +18,7 @@ use std::time::Instant;
 use rustix::fs::{Advice, fadvise};
 
 use crate::failure::Failure;
-use crate::limits::{LOOK_PAUSE, STATUS_TIMEOUT};
+use crate::limits::{POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::system::{has, run_words};
 use cache::Cache;
 pub(crate) use cache::DiskBehavior;
@@ -60,7 +60,7 @@ impl Disk {
         fs::create_dir_all(&server)?;
         fuse::serve(cache.clone(), &server)?;
         let disk = Self { cache, server, folder: folder.to_owned(), file_system };
-        disk.until_served()?;
+        disk.wait_until_served()?;
         file_system.format(&disk.image())?;
         disk.mount()?;
         Ok(disk)
@@ -75,13 +75,13 @@ impl Disk {
         self.server.join(fuse::NAME).display().to_string()
     }
 
-    fn until_served(&self) -> Result<(), Failure> {
+    fn wait_until_served(&self) -> Result<(), Failure> {
         let begun = Instant::now();
         while fs::metadata(self.image()).is_err() {
             if begun.elapsed() > STATUS_TIMEOUT {
                 return Err(Failure::Lacking("FUSE does not work on this machine".to_owned()));
             }
-            thread::sleep(LOOK_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -95,8 +95,8 @@ impl Disk {
     }
 
     /// Changes the behaviour of the disk.
-    pub(crate) fn set(&self, mood: DiskBehavior) {
-        self.cache().set(mood);
+    pub(crate) fn set(&self, behavior: DiskBehavior) {
+        self.cache().set(behavior);
     }
 
     /// Returns the number of reads that failed [on purpose](DiskBehavior::FailingReads).
@@ -140,22 +140,22 @@ impl Disk {
                 return Err(error);
             }
             tries += 1;
-            thread::sleep(LOOK_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
-        self.until_loose()
+        self.wait_until_released()
     }
 
     /// Waits until the loop device is released, which happens shortly after the file system was unmounted.
-    fn until_loose(&self) -> Result<(), Failure> {
+    fn wait_until_released(&self) -> Result<(), Failure> {
         for _ in 0..UNMOUNTS_MAX {
             if run_words(&["losetup", "-j", &self.image()])?.trim().is_empty() {
                 return Ok(());
             }
-            thread::sleep(LOOK_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         Err(Failure::Command {
             command: "umount".to_owned(),
-            said: "the loop device is still in use".to_owned(),
+            stderr_text: "the loop device is still in use".to_owned(),
         })
     }
 }

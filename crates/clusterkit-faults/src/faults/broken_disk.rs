@@ -9,7 +9,7 @@ use crate::disk::{Disk, DiskBehavior};
 use crate::failure::Failure;
 use crate::limits::ENDING_TIMEOUT;
 
-const MOODS: [(DiskBehavior, &str); 3] = [
+const BEHAVIORS: [(DiskBehavior, &str); 3] = [
     (DiskBehavior::FailingSyncs, "syncs fail"),
     (DiskBehavior::FailingWrites, "writes fail"),
     (DiskBehavior::FailingReads, "reads fail"),
@@ -23,14 +23,14 @@ const MOODS: [(DiskBehavior, &str); 3] = [
 pub(super) struct BrokenDisk {
     disks: Vec<Disk>,
     victim: usize,
-    struck: usize,
+    injected: usize,
     ended: u64,
     last: Option<(DiskBehavior, &'static str)>,
 }
 
 /// Returns how long a node may continue after its disk has failed; `None` if it need not end.
-fn patience(mood: DiskBehavior) -> Option<Duration> {
-    matches!(mood, DiskBehavior::FailingSyncs | DiskBehavior::FailingWrites).then_some(ENDING_TIMEOUT)
+fn timeout(behavior: DiskBehavior) -> Option<Duration> {
+    matches!(behavior, DiskBehavior::FailingSyncs | DiskBehavior::FailingWrites).then_some(ENDING_TIMEOUT)
 }
 
 impl BrokenDisk {
@@ -39,15 +39,16 @@ impl BrokenDisk {
     }
 
     /// Checks that the node has ended while its disk still fails.
-    fn judge(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        let Some((mood, name)) = self.last else { return Ok(()) };
-        let patience = patience(mood);
-        let has_ended = stage.cluster.until_ended(self.victim, patience.unwrap_or_default())?;
+    fn check_outcome(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        let Some((behavior, name)) = self.last else { return Ok(()) };
+        let timeout = timeout(behavior);
+        let has_ended = context.cluster.wait_until_ended(self.victim, timeout.unwrap_or_default())?;
         self.ended += u64::from(has_ended);
-        if !has_ended && patience.is_some() {
-            stage
-                .traffic
-                .find(format!("{} is still running although {name}", stage.cluster.sites[self.victim].id));
+        if !has_ended && timeout.is_some() {
+            context.traffic.find(format!(
+                "{} is still running although {name}",
+                context.cluster.configs[self.victim].id
+            ));
         }
         Ok(())
     }
@@ -59,39 +60,39 @@ impl Fault for BrokenDisk {
         Ok(())
     }
 
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(500..4_000, 3_000..6_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        let (mood, name) = MOODS[self.struck % MOODS.len()];
-        self.struck += 1;
-        self.last = Some((mood, name));
-        self.victim = stage.random.index(self.disks.len());
-        stage.story.tell(format!("{name} of {}", stage.cluster.sites[self.victim].id));
-        stage.cluster.allow_end(self.victim, UnexpectedEnd::Restart);
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        let (behavior, name) = BEHAVIORS[self.injected % BEHAVIORS.len()];
+        self.injected += 1;
+        self.last = Some((behavior, name));
+        self.victim = context.random.index(self.disks.len());
+        context.fault_log.record(format!("{name} of {}", context.cluster.configs[self.victim].id));
+        context.cluster.allow_end(self.victim, UnexpectedEnd::Restart);
         let disk = &self.disks[self.victim];
-        if mood == DiskBehavior::FailingReads {
-            stage.cluster.kill(self.victim)?;
+        if behavior == DiskBehavior::FailingReads {
+            context.cluster.kill(self.victim)?;
             disk.restart()?;
-            stage.cluster.start(self.victim)?;
+            context.cluster.start(self.victim)?;
         }
-        disk.set(mood);
+        disk.set(behavior);
         Ok(())
     }
 
     /// The disk is repaired together with a restart of the machine, since a file system keeps its error
     /// state until it is mounted again.
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.judge(stage)?;
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        self.check_outcome(context)?;
         let (disk, victim) = (&self.disks[self.victim], self.victim);
         disk.fail_requests();
-        stage.cluster.kill(victim)?;
-        disk.cut_power(stage.random);
+        context.cluster.kill(victim)?;
+        disk.cut_power(context.random);
         disk.fail_requests();
         disk.restart()?;
-        stage.story.tell(format!("start {}", stage.cluster.sites[victim].id));
-        stage.cluster.start(victim)
+        context.fault_log.record(format!("start {}", context.cluster.configs[victim].id));
+        context.cluster.start(victim)
     }
 
     fn variant(&self) -> Option<&'static str> {
@@ -99,12 +100,12 @@ impl Fault for BrokenDisk {
     }
 
     fn reason_without_effect(&self) -> Option<String> {
-        let is_read = self.struck < MOODS.len() || self.reads_failed() > 0;
+        let is_read = self.injected < BEHAVIORS.len() || self.reads_failed() > 0;
         (!is_read).then(|| "no read of a disk failed".to_owned())
     }
 
     fn remarks(&self) -> Vec<String> {
-        let ended = format!("{} of {} nodes ended because of disk errors", self.ended, self.struck);
+        let ended = format!("{} of {} nodes ended because of disk errors", self.ended, self.injected);
         vec![ended, format!("{} disk reads failed", self.reads_failed())]
     }
 }

@@ -85,12 +85,12 @@ fn between(random: &mut Random, most: i64) -> i64 {
 
 /// Suspends the node that leads the most partitions for about as long as other nodes need to take over.
 /// Then its lease depends on what its clock shows.
-fn pause_leader(stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-    let Some(leader) = stage.cluster.leader() else { return Ok(()) };
-    stage.story.tell(format!("suspend {} for a moment", stage.cluster.sites[leader].id));
-    stage.cluster.signal(leader, Signal::STOP)?;
-    std::thread::sleep(stage.random.duration(&PAUSE));
-    stage.cluster.signal(leader, Signal::CONT)
+fn pause_leader(context: &mut FaultContext<'_>) -> Result<(), Failure> {
+    let Some(leader) = context.cluster.leader() else { return Ok(()) };
+    context.fault_log.record(format!("suspend {} for a moment", context.cluster.configs[leader].id));
+    context.cluster.signal(leader, Signal::STOP)?;
+    std::thread::sleep(context.random.duration(&PAUSE));
+    context.cluster.signal(leader, Signal::CONT)
 }
 
 /// Compiles the library in `directory`, and returns the library's path.
@@ -109,38 +109,42 @@ impl Fault for Clocks {
         }
         let home = cluster.home().to_owned();
         let library = compile_library(&home)?;
-        for site in &mut cluster.sites {
-            let path = home.join(format!("{}.clock", site.id));
+        for config in &mut cluster.configs {
+            let path = home.join(format!("{}.clock", config.id));
             self.clocks.push(Clock::new(&path)?);
-            site.environment.push(("CLUSTERKIT_CLOCK".to_owned(), path.display().to_string()));
-            site.environment.push(("LD_PRELOAD".to_owned(), library.clone()));
+            config.environment.push(("CLUSTERKIT_CLOCK".to_owned(), path.display().to_string()));
+            config.environment.push(("LD_PRELOAD".to_owned(), library.clone()));
         }
         Ok(())
     }
 
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(1_000..8_000, 200..2_000)
     }
 
     /// Each clock gets a random rate. In half of the cases all rates deviate by the maximum.
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        let is_worst = stage.random.percent(50);
-        for (clock, site) in self.clocks.iter_mut().zip(&stage.cluster.sites) {
-            let rate = between(stage.random, RATE_MAX);
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        let is_worst = context.random.percent(50);
+        for (clock, config) in self.clocks.iter_mut().zip(&context.cluster.configs) {
+            let rate = between(context.random, RATE_MAX);
             let rate = if is_worst { rate.signum() * RATE_MAX } else { rate };
-            let wall = if stage.random.percent(50) { between(stage.random, HOUR) } else { clock.wall };
-            stage.story.tell(format!("{}: rate {rate} ppm, wall {} s", site.id, wall / 1_000_000_000));
+            let wall = if context.random.percent(50) { between(context.random, HOUR) } else { clock.wall };
+            context.fault_log.record(format!(
+                "{}: rate {rate} ppm, wall {} s",
+                config.id,
+                wall / 1_000_000_000
+            ));
             clock.set(rate, wall)?;
         }
-        if stage.random.percent(70) {
-            pause_leader(stage)?;
+        if context.random.percent(70) {
+            pause_leader(context)?;
         }
         Ok(())
     }
 
     /// Restores the rates. Wall clocks keep their offset until the next jump.
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.story.tell("clock rates are correct again");
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.fault_log.record("clock rates are correct again");
         self.clocks.iter_mut().try_for_each(|clock| clock.set(0, clock.wall))
     }
 }

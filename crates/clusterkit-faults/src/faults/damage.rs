@@ -54,7 +54,7 @@ fn written_bytes(path: &Path) -> io::Result<u64> {
     Ok(fs::read(path)?.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1))
 }
 
-fn harm(path: &Path, random: &mut Random) -> io::Result<String> {
+fn damage_file(path: &Path, random: &mut Random) -> io::Result<String> {
     let written = written_bytes(path)?;
     let file = File::options().read(true).write(true).open(path)?;
     if random.percent(TRUNCATE_PERCENT) {
@@ -74,27 +74,27 @@ fn flip(file: &File, place: u64, bit: u64) -> io::Result<()> {
 }
 
 impl Fault for Damage {
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(0..1_500, 500..2_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.victim = stage.random.index(stage.cluster.sites.len());
-        stage.cluster.allow_end(self.victim, UnexpectedEnd::RestartEmpty);
-        stage.cluster.kill(self.victim)?;
-        let site = &stage.cluster.sites[self.victim];
-        let files = files(&site.dir)?;
-        let file = &files[stage.random.index(files.len())];
-        let done = harm(file, stage.random)?;
-        let name = file.strip_prefix(&site.dir).unwrap_or(file);
-        stage.story.tell(format!("{}: {}: {done}", site.id, name.display()));
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        self.victim = context.random.index(context.cluster.configs.len());
+        context.cluster.allow_end(self.victim, UnexpectedEnd::RestartEmpty);
+        context.cluster.kill(self.victim)?;
+        let config = &context.cluster.configs[self.victim];
+        let files = files(&config.dir)?;
+        let file = &files[context.random.index(files.len())];
+        let done = damage_file(file, context.random)?;
+        let name = file.strip_prefix(&config.dir).unwrap_or(file);
+        context.fault_log.record(format!("{}: {}: {done}", config.id, name.display()));
         Ok(())
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.cluster.start(self.victim)?;
-        let healed = stage.cluster.wait_until_recovered()?;
-        stage.story.tell(format!("recovered after {:.1} s", healed.as_secs_f64()));
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.cluster.start(self.victim)?;
+        let healed = context.cluster.wait_until_recovered()?;
+        context.fault_log.record(format!("recovered after {:.1} s", healed.as_secs_f64()));
         Ok(())
     }
 }

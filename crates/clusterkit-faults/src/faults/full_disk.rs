@@ -64,24 +64,24 @@ impl Fault for FullDisk {
         Ok(())
     }
 
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(1_000..8_000, 2_000..5_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.victim = stage.random.index(self.disks.len());
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        self.victim = context.random.index(self.disks.len());
         // In half of the cases no space is left at all.
-        let left = if stage.random.percent(50) { 0 } else { stage.random.below(LEFT_MEBIBYTES_MAX) };
-        stage.story.tell(format!("{} has {left} MiB left", stage.cluster.sites[self.victim].id));
-        stage.cluster.allow_end(self.victim, UnexpectedEnd::Restart);
+        let left = if context.random.percent(50) { 0 } else { context.random.below(LEFT_MEBIBYTES_MAX) };
+        context.fault_log.record(format!("{} has {left} MiB left", context.cluster.configs[self.victim].id));
+        context.cluster.allow_end(self.victim, UnexpectedEnd::Restart);
         fill(&self.ballast(), left)?;
         Ok(self.sync()?)
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        let has_ended = stage.cluster.restart_if_ended(self.victim)?;
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        let has_ended = context.cluster.restart_if_ended(self.victim)?;
         self.ended += u64::from(has_ended);
-        stage.story.tell("space is available again");
+        context.fault_log.record("space is available again");
         fs::remove_file(self.ballast())?;
         Ok(self.sync()?)
     }

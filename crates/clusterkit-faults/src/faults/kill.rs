@@ -11,19 +11,19 @@ pub(super) struct Kill {
 
 impl Fault for Kill {
     /// Kills a node about every two seconds.
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(200..1_400, 600..1_800)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.victim = stage.random.index(stage.cluster.sites.len());
-        stage.story.tell(format!("kill {}", stage.cluster.sites[self.victim].id));
-        stage.cluster.kill(self.victim)
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        self.victim = context.random.index(context.cluster.configs.len());
+        context.fault_log.record(format!("kill {}", context.cluster.configs[self.victim].id));
+        context.cluster.kill(self.victim)
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.story.tell(format!("start {}", stage.cluster.sites[self.victim].id));
-        stage.cluster.start(self.victim)
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.fault_log.record(format!("start {}", context.cluster.configs[self.victim].id));
+        context.cluster.start(self.victim)
     }
 }
 
@@ -33,17 +33,17 @@ pub(super) struct KillAll;
 
 impl Fault for KillAll {
     /// The pause is usually long enough to elect leaders and to write, but sometimes too short.
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(0..300, 2_000..6_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.story.tell("kill all");
-        stage.cluster.kill_all()
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.fault_log.record("kill all");
+        context.cluster.kill_all()
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.story.tell("start all");
-        stage.cluster.start_all()
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.fault_log.record("start all");
+        context.cluster.start_all()
     }
 }

@@ -27,29 +27,29 @@ impl Fault for LyingDisk {
     }
 
     /// The pause is long enough for new writes, and for the lost replicas to be rebuilt.
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(0..1_000, 4_000..8_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.cluster.wait_until_recovered()?;
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.cluster.wait_until_recovered()?;
         let disk = &self.disks[VICTIM];
         disk.set(DiskBehavior::Lying);
-        std::thread::sleep(stage.random.duration(&self.rhythm().rests));
-        stage.cluster.allow_end(VICTIM, UnexpectedEnd::RestartEmpty);
-        let forgotten = disk.cut_power(stage.random);
+        std::thread::sleep(context.random.duration(&self.timing().pause_range));
+        context.cluster.allow_end(VICTIM, UnexpectedEnd::RestartEmpty);
+        let forgotten = disk.cut_power(context.random);
         self.forgotten += forgotten;
-        let id = &stage.cluster.sites[VICTIM].id;
-        stage.story.tell(format!("power cut of {id}, {forgotten} blocks lost"));
-        stage.cluster.signal(VICTIM, Signal::KILL)?;
+        let id = &context.cluster.configs[VICTIM].id;
+        context.fault_log.record(format!("power cut of {id}, {forgotten} blocks lost"));
+        context.cluster.signal(VICTIM, Signal::KILL)?;
         disk.fail_requests();
-        stage.cluster.kill(VICTIM)
+        context.cluster.kill(VICTIM)
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
         self.disks[VICTIM].restart()?;
-        stage.story.tell(format!("start {}", stage.cluster.sites[VICTIM].id));
-        stage.cluster.start(VICTIM)
+        context.fault_log.record(format!("start {}", context.cluster.configs[VICTIM].id));
+        context.cluster.start(VICTIM)
     }
 
     fn reason_without_effect(&self) -> Option<String> {

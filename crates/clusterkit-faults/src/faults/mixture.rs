@@ -23,13 +23,13 @@ pub(super) struct MixedFaults {
     faults: Vec<(&'static str, Box<dyn Fault>)>,
     /// Kinds that this machine does not support, with the reasons.
     skipped: Vec<String>,
-    struck: usize,
+    injected: usize,
 }
 
 impl MixedFaults {
     /// Returns the kind that was injected last.
     fn last(&mut self) -> &mut dyn Fault {
-        let turn = (self.struck - 1) % self.faults.len();
+        let turn = (self.injected - 1) % self.faults.len();
         self.faults[turn].1.as_mut()
     }
 }
@@ -49,28 +49,28 @@ impl Fault for MixedFaults {
         Ok(())
     }
 
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(300..2_000, 500..1_500)
     }
 
     /// Waits until the cluster has recovered, since a damaged file may cost a replica.
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.cluster.wait_until_recovered()?;
-        self.struck += 1;
-        self.last().strike(stage)
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.cluster.wait_until_recovered()?;
+        self.injected += 1;
+        self.last().inject(context)
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        if self.struck > 0 { self.last().lift(stage) } else { Ok(()) }
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        if self.injected > 0 { self.last().lift(context) } else { Ok(()) }
     }
 
     fn variant(&self) -> Option<&'static str> {
-        let last = self.struck.checked_sub(1)?;
+        let last = self.injected.checked_sub(1)?;
         Some(self.faults[last % self.faults.len()].0)
     }
 
     fn write_gap_max(&self, nodes: usize) -> Option<Duration> {
-        let last = self.struck.checked_sub(1)?;
+        let last = self.injected.checked_sub(1)?;
         self.faults[last % self.faults.len()].1.write_gap_max(nodes)
     }
 

@@ -19,8 +19,8 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::failure::Failure;
+use crate::fault_log::FaultLog;
 use crate::load::LoadState;
-use crate::story::FaultLog;
 use clusterkit_random::Random;
 
 /// The resources that a fault can use while it is injected.
@@ -28,21 +28,21 @@ pub(crate) struct FaultContext<'a> {
     pub(crate) cluster: &'a mut Cluster,
     pub(crate) random: &'a mut Random,
     pub(crate) traffic: &'a LoadState,
-    pub(crate) story: &'a mut FaultLog,
+    pub(crate) fault_log: &'a mut FaultLog,
 }
 
 /// How long a fault lasts, and the pause after it.
 #[derive(Debug, Clone)]
 pub(crate) struct FaultTiming {
-    pub(crate) lasts: Range<Duration>,
-    pub(crate) rests: Range<Duration>,
+    pub(crate) duration_range: Range<Duration>,
+    pub(crate) pause_range: Range<Duration>,
 }
 
 impl FaultTiming {
-    /// Creates a rhythm from ranges in milliseconds.
-    fn of(lasts: Range<u64>, rests: Range<u64>) -> Self {
+    /// Creates a timing from ranges in milliseconds.
+    fn of(duration_range: Range<u64>, pause_range: Range<u64>) -> Self {
         let time = |range: Range<u64>| Duration::from_millis(range.start)..Duration::from_millis(range.end);
-        Self { lasts: time(lasts), rests: time(rests) }
+        Self { duration_range: time(duration_range), pause_range: time(pause_range) }
     }
 }
 
@@ -55,13 +55,13 @@ pub(crate) trait Fault {
     }
 
     /// Returns the duration of the fault and of the pause after it.
-    fn rhythm(&self) -> FaultTiming;
+    fn timing(&self) -> FaultTiming;
 
     /// Injects the fault. The affected nodes are drawn at random.
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure>;
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure>;
 
     /// Lifts the fault, so that all nodes can recover.
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure>;
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure>;
 
     /// Returns the variant that was injected last, if there are several.
     fn variant(&self) -> Option<&'static str> {
@@ -89,9 +89,9 @@ pub(crate) trait Fault {
 /// Prepares a fault. If a command fails, the machine does not support the fault, and the settings of the
 /// nodes are restored.
 pub(crate) fn prepare(fault: &mut dyn Fault, cluster: &mut Cluster) -> Result<(), Failure> {
-    let sites = cluster.sites.clone();
+    let configs = cluster.configs.clone();
     fault.prepare(cluster).map_err(|failure| {
-        cluster.sites = sites;
+        cluster.configs = configs;
         match failure {
             Failure::Command { .. } => Failure::Lacking(failure.to_string()),
             failure => failure,
@@ -136,12 +136,12 @@ impl FaultKind {
     }
 
     /// Returns true if leaders that may have been deposed are asked directly, to detect stale reads.
-    pub(crate) fn asks_directly(self) -> bool {
+    pub(crate) fn reads_from_leaders(self) -> bool {
         matches!(self, Self::Clock | Self::Mixture | Self::Partition | Self::Pause)
     }
 
     /// Returns true if each node's own replicas are read in the end, because they may be damaged.
-    pub(crate) fn asks_copies(self) -> bool {
+    pub(crate) fn reads_from_replicas(self) -> bool {
         matches!(self, Self::Damage | Self::LyingDisk | Self::Mixture)
     }
 
@@ -181,19 +181,19 @@ mod tests {
 
     impl Fault for Half {
         fn prepare(&mut self, cluster: &mut Cluster) -> Result<(), Failure> {
-            cluster.sites[0].wrap.push("nowhere".to_owned());
+            cluster.configs[0].command_prefix.push("nowhere".to_owned());
             run("false").map(drop)
         }
 
-        fn rhythm(&self) -> FaultTiming {
+        fn timing(&self) -> FaultTiming {
             FaultTiming::of(0..1, 0..1)
         }
 
-        fn strike(&mut self, _stage: &mut FaultContext<'_>) -> Result<(), Failure> {
+        fn inject(&mut self, _context: &mut FaultContext<'_>) -> Result<(), Failure> {
             Ok(())
         }
 
-        fn lift(&mut self, _stage: &mut FaultContext<'_>) -> Result<(), Failure> {
+        fn lift(&mut self, _context: &mut FaultContext<'_>) -> Result<(), Failure> {
             Ok(())
         }
     }
@@ -204,6 +204,6 @@ mod tests {
         let mut cluster = Cluster::plan(Path::new("none"), home.path(), 1, 1).expect("planned");
         let failure = prepare(&mut Half, &mut cluster).expect_err("`false` fails");
         assert!(matches!(&failure, Failure::Lacking(reason) if reason.contains("`false`")), "{failure:?}");
-        assert!(cluster.sites[0].wrap.is_empty());
+        assert!(cluster.configs[0].command_prefix.is_empty());
     }
 }

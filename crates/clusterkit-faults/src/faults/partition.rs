@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use super::{Fault, FaultContext, FaultTiming};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::limits::{FAILOVER_MAX, LOOK_PAUSE, STATUS_TIMEOUT};
+use crate::limits::{FAILOVER_MAX, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::namespaces;
 use crate::system::run;
 
 /// One in this many cuts is longer than the time in which other nodes should take over. Not a multiple of
 /// the number of shapes, so that every shape gets long cuts.
-const STRIKES_PER_LONG_ONE: usize = 5;
+const FAULTS_PER_LONG_ONE: usize = 5;
 const HTTP_PORT: u16 = 8_080;
 const NODE_PORT: u16 = 7_000;
 
@@ -57,10 +57,10 @@ const SHAPES: [Shape; 6] =
 #[derive(Debug, Default)]
 pub(super) struct Partition {
     /// Processes that only keep the network namespaces of the nodes alive.
-    keepers: Vec<Child>,
+    holders: Vec<Child>,
     /// Pairs of nodes (from, to) between which packets are dropped.
     cuts: Vec<(usize, usize)>,
-    struck: usize,
+    injected: usize,
     shape: Option<Shape>,
 }
 
@@ -74,12 +74,12 @@ impl Partition {
     /// Creates the network namespace of a node, and connects it to the router.
     fn connect(&mut self, cluster: &mut Cluster, node: usize) -> Result<(), Failure> {
         // The process ends together with this one, which holds the other end of its standard input.
-        let mut keeper = Command::new("unshare");
-        keeper.args(["--net", "cat"]).stdin(Stdio::piped()).stdout(Stdio::null());
-        self.keepers.push(keeper.spawn()?);
-        let pid = self.keepers[node].id();
+        let mut holder = Command::new("unshare");
+        holder.args(["--net", "cat"]).stdin(Stdio::piped()).stdout(Stdio::null());
+        self.holders.push(holder.spawn()?);
+        let pid = self.holders[node].id();
         let inside = format!("/proc/{pid}/ns/net");
-        until_apart(&inside)?;
+        wait_until_unshared(&inside)?;
         let (wire, own, router) = (format!("wire{node}"), address(node, false), address(node, true));
         run(&format!("ip link add {wire} type veth peer name eth0 netns {pid}"))?;
         run(&format!("ip addr add {router}/24 dev {wire}"))?;
@@ -89,23 +89,23 @@ impl Partition {
         run(&format!("{enter} ip addr add {own}/24 dev eth0"))?;
         run(&format!("{enter} ip link set eth0 up"))?;
         run(&format!("{enter} ip route add default via {router}"))?;
-        let site = &mut cluster.sites[node];
-        site.http = SocketAddr::from((own, HTTP_PORT));
-        site.node = SocketAddr::from((own, NODE_PORT));
-        site.wrap = enter.split(' ').map(str::to_owned).collect();
+        let config = &mut cluster.configs[node];
+        config.http = SocketAddr::from((own, HTTP_PORT));
+        config.node = SocketAddr::from((own, NODE_PORT));
+        config.command_prefix = enter.split(' ').map(str::to_owned).collect();
         Ok(())
     }
 }
 
 /// Waits until a process has entered its own network namespace.
-fn until_apart(network: &str) -> Result<(), Failure> {
+fn wait_until_unshared(network: &str) -> Result<(), Failure> {
     let ours = std::fs::read_link("/proc/self/ns/net")?;
     let begun = Instant::now();
     while std::fs::read_link(network).is_ok_and(|found| found == ours) {
         if begun.elapsed() > STATUS_TIMEOUT {
             return Err(Failure::Lacking("cannot create a network namespace".to_owned()));
         }
-        thread::sleep(LOOK_PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
@@ -130,22 +130,22 @@ fn alone(node: usize, count: usize) -> Vec<(usize, usize)> {
     between(&(0..count).map(|other| (other == node, other != node)).collect::<Vec<_>>())
 }
 
-fn cuts(shape: Shape, stage: &mut FaultContext<'_>) -> Vec<(usize, usize)> {
-    let count = stage.cluster.sites.len();
-    let first = stage.random.index(count);
+fn cuts(shape: Shape, context: &mut FaultContext<'_>) -> Vec<(usize, usize)> {
+    let count = context.cluster.configs.len();
+    let first = context.random.index(count);
     let in_turn = |place: usize| (place + count - first) % count;
     match shape {
         Shape::Bridge => {
             let side = |place| (in_turn(place) <= count / 2, in_turn(place) >= count / 2);
             between(&(0..count).map(side).collect::<Vec<_>>())
         }
-        Shape::Controller => alone(stage.cluster.controller().unwrap_or(first), count),
+        Shape::Controller => alone(context.cluster.controller().unwrap_or(first), count),
         Shape::Deaf => alone(first, count).into_iter().filter(|(_, to)| *to == first).collect(),
         Shape::Halves => {
             let side = |place| (in_turn(place) <= count / 2, in_turn(place) > count / 2);
             between(&(0..count).map(side).collect::<Vec<_>>())
         }
-        Shape::Leader => alone(stage.cluster.leader().unwrap_or(first), count),
+        Shape::Leader => alone(context.cluster.leader().unwrap_or(first), count),
         Shape::Mute => alone(first, count).into_iter().filter(|(from, _)| *from == first).collect(),
     }
 }
@@ -160,32 +160,32 @@ impl Fault for Partition {
         for of in ["all", "default"] {
             std::fs::write(format!("/proc/sys/net/ipv4/conf/{of}/rp_filter"), "0").map_err(refused)?;
         }
-        (0..cluster.sites.len()).try_for_each(|node| self.connect(cluster, node))
+        (0..cluster.configs.len()).try_for_each(|node| self.connect(cluster, node))
     }
 
     /// Some cuts are too short to be noticed; others outlast silent connections.
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(500..9_000, 2_000..5_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        let shape = SHAPES[self.struck % SHAPES.len()];
-        self.struck += 1;
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        let shape = SHAPES[self.injected % SHAPES.len()];
+        self.injected += 1;
         self.shape = Some(shape);
-        let cuts = cuts(shape, stage);
-        stage.story.tell(format!("{}: packets dropped between {cuts:?}", shape.name()));
+        let cuts = cuts(shape, context);
+        context.fault_log.record(format!("{}: packets dropped between {cuts:?}", shape.name()));
         for (from, to) in cuts {
             rule("add", from, to)?;
             self.cuts.push((from, to));
         }
-        if self.struck.is_multiple_of(STRIKES_PER_LONG_ONE) {
+        if self.injected.is_multiple_of(FAULTS_PER_LONG_ONE) {
             thread::sleep(FAILOVER_MAX);
         }
         Ok(())
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        stage.story.tell("all nodes are connected");
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        context.fault_log.record("all nodes are connected");
         self.cuts.drain(..).try_for_each(|(from, to)| rule("del", from, to))
     }
 
@@ -203,10 +203,10 @@ impl Fault for Partition {
 
 impl Drop for Partition {
     fn drop(&mut self) {
-        for keeper in &mut self.keepers {
+        for holder in &mut self.holders {
             // The process may have ended already.
-            drop(keeper.kill());
-            drop(keeper.wait());
+            drop(holder.kill());
+            drop(holder.wait());
         }
     }
 }

@@ -19,7 +19,7 @@ const LONG: Range<Duration> = FAILOVER_MAX..Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Pause {
     victim: usize,
-    struck: u64,
+    injected: u64,
     /// Partitions that the suspended node led, with their epochs.
     led: BTreeMap<usize, u64>,
     /// Number of pauses in which other nodes took over.
@@ -28,46 +28,46 @@ pub(super) struct Pause {
     answered: u64,
     /// Number of pauses after which the resumed node answered direct reads.
     answering: u64,
-    is_awake: bool,
+    is_resumed: bool,
 }
 
 impl Pause {
-    fn count_answers(&mut self, stage: &FaultContext<'_>) {
-        if self.is_awake {
-            let led = stage.cluster.led(self.victim);
+    fn count_answers(&mut self, context: &FaultContext<'_>) {
+        if self.is_resumed {
+            let led = context.cluster.led(self.victim);
             self.deposed +=
                 u64::from(self.led.iter().any(|(partition, epoch)| led.get(partition) != Some(epoch)));
-            self.answering += u64::from(stage.traffic.answered_directly(self.victim) > self.answered);
+            self.answering += u64::from(context.traffic.answered_directly(self.victim) > self.answered);
         }
-        self.is_awake = false;
+        self.is_resumed = false;
     }
 }
 
 impl Fault for Pause {
     /// Most pauses are close to the time after which other nodes take over, which is a second. So some
     /// nodes are still leaders when they resume.
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(200..2_000, 800..2_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.count_answers(stage);
-        self.victim = stage.cluster.leader().unwrap_or_default();
-        self.led = stage.cluster.led(self.victim);
-        self.struck += 1;
-        stage.story.tell(format!("suspend {}", stage.cluster.sites[self.victim].id));
-        stage.cluster.signal(self.victim, Signal::STOP)?;
-        if self.struck.is_multiple_of(PAUSES_PER_LONG_ONE) {
-            std::thread::sleep(stage.random.duration(&LONG));
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        self.count_answers(context);
+        self.victim = context.cluster.leader().unwrap_or_default();
+        self.led = context.cluster.led(self.victim);
+        self.injected += 1;
+        context.fault_log.record(format!("suspend {}", context.cluster.configs[self.victim].id));
+        context.cluster.signal(self.victim, Signal::STOP)?;
+        if self.injected.is_multiple_of(PAUSES_PER_LONG_ONE) {
+            std::thread::sleep(context.random.duration(&LONG));
         }
         Ok(())
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        self.answered = stage.traffic.answered_directly(self.victim);
-        self.is_awake = true;
-        stage.story.tell(format!("resume {}", stage.cluster.sites[self.victim].id));
-        stage.cluster.signal(self.victim, Signal::CONT)
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        self.answered = context.traffic.answered_directly(self.victim);
+        self.is_resumed = true;
+        context.fault_log.record(format!("resume {}", context.cluster.configs[self.victim].id));
+        context.cluster.signal(self.victim, Signal::CONT)
     }
 
     fn write_gap_max(&self, nodes: usize) -> Option<Duration> {

@@ -16,11 +16,11 @@ pub(super) fn install(cluster: &mut Cluster) -> Result<Vec<Disk>, Failure> {
     namespaces::require()?;
     disk::require(cluster.file_system)?;
     let mut disks = Vec::new();
-    for site in &mut cluster.sites {
-        disks.push(Disk::new(&site.dir, cluster.file_system)?);
+    for config in &mut cluster.configs {
+        disks.push(Disk::new(&config.dir, cluster.file_system)?);
         // The root directory of ext4 contains `lost+found`, so the node uses a subdirectory.
-        site.dir = site.dir.join("node");
-        fs::create_dir(&site.dir)?;
+        config.dir = config.dir.join("node");
+        fs::create_dir(&config.dir)?;
     }
     Ok(disks)
 }
@@ -48,33 +48,33 @@ impl Fault for PowerCut {
         Ok(())
     }
 
-    fn rhythm(&self) -> FaultTiming {
+    fn timing(&self) -> FaultTiming {
         FaultTiming::of(0..1_000, 2_000..6_000)
     }
 
-    fn strike(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
-        let all = 0..stage.cluster.sites.len();
-        self.victims = if self.is_common { all.collect() } else { vec![stage.random.index(all.len())] };
+    fn inject(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
+        let all = 0..context.cluster.configs.len();
+        self.victims = if self.is_common { all.collect() } else { vec![context.random.index(all.len())] };
         for victim in &self.victims {
-            let volatile = self.disks[*victim].cut_power(stage.random);
-            stage.story.tell(format!(
+            let volatile = self.disks[*victim].cut_power(context.random);
+            context.fault_log.record(format!(
                 "power cut of {}, {volatile} blocks not flushed",
-                stage.cluster.sites[*victim].id
+                context.cluster.configs[*victim].id
             ));
             self.volatile += volatile;
         }
         // A process that waits for its disk ends only once the disk responds, so the signals are sent
         // before `abandon`.
-        self.victims.iter().try_for_each(|victim| stage.cluster.signal(*victim, Signal::KILL))?;
+        self.victims.iter().try_for_each(|victim| context.cluster.signal(*victim, Signal::KILL))?;
         self.victims.iter().for_each(|victim| self.disks[*victim].fail_requests());
-        self.victims.iter().try_for_each(|victim| stage.cluster.kill(*victim))
+        self.victims.iter().try_for_each(|victim| context.cluster.kill(*victim))
     }
 
-    fn lift(&mut self, stage: &mut FaultContext<'_>) -> Result<(), Failure> {
+    fn lift(&mut self, context: &mut FaultContext<'_>) -> Result<(), Failure> {
         for victim in self.victims.drain(..) {
             self.disks[victim].restart()?;
-            stage.story.tell(format!("start {}", stage.cluster.sites[victim].id));
-            stage.cluster.start(victim)?;
+            context.fault_log.record(format!("start {}", context.cluster.configs[victim].id));
+            context.cluster.start(victim)?;
         }
         Ok(())
     }

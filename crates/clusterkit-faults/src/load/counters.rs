@@ -152,12 +152,12 @@ pub(super) fn check(
         let value = read(client, counter.number)?;
         sum.acknowledged += counter.acknowledged;
         sum.unknown += counter.unknown;
-        judge(counter, value, sum);
+        check_outcome(counter, value, sum);
     }
     Ok(())
 }
 
-fn judge(counter: &Counter, value: u64, sum: &mut LedgerResult) {
+fn check_outcome(counter: &Counter, value: u64, sum: &mut LedgerResult) {
     let Counter { number, acknowledged, unknown, .. } = counter;
     let (lost, duplicated) =
         (acknowledged.saturating_sub(value), value.saturating_sub(acknowledged + unknown));
@@ -199,7 +199,7 @@ mod tests {
     fn lost_and_repeated_increments_are_counted() {
         let check = |(acknowledged, unknown), value, expect: (u64, u64)| {
             let mut sum = LedgerResult::default();
-            judge(&Counter { acknowledged, unknown, ..Counter::default() }, value, &mut sum);
+            check_outcome(&Counter { acknowledged, unknown, ..Counter::default() }, value, &mut sum);
             assert_eq!((sum.lost, sum.duplicated), expect, "{acknowledged} {unknown} {value}");
         };
         check((5, 0), 5, (0, 0));

@@ -16,7 +16,7 @@ use crate::http::{Connection, Request};
 use clusterkit_random::Random;
 
 /// Timeout of a read.
-const PATIENCE: Duration = Duration::from_millis(150);
+const TIMEOUT: Duration = Duration::from_millis(150);
 /// Minimum pause between two reads.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -35,7 +35,7 @@ pub(super) fn run(
         let (key, input) = (keys.draw(&mut random), RegisterInput::Read);
         let (target, invoked) = (target(key), traffic.now());
         let headers = [("ck-route", "direct")];
-        let answer = connection.ask(&Request { headers: &headers, ..Request::get(&target) }, PATIENCE);
+        let answer = connection.ask(&Request { headers: &headers, ..Request::get(&target) }, TIMEOUT);
         let outcome = outcome(&input, answer.as_ref(), traffic.now());
         if let Some(absurd) = unexpected_response(&input, answer.as_ref()) {
             traffic.find(absurd);

@@ -15,7 +15,7 @@ use crate::http::{Connection, Request, Response};
 use crate::limits::{HEAL_TIMEOUT, RETRY_PAUSE};
 
 /// Timeout of a write.
-const PATIENCE: Duration = Duration::from_millis(300);
+const TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause between two writes.
 const PAUSE: Duration = Duration::from_millis(25);
 /// Number of keys tried per partition, until there is a key for each partition.
@@ -111,9 +111,9 @@ fn partition(answer: &Response) -> Option<usize> {
 
 /// Writes a key, and returns the response if the write was acknowledged.
 fn put(connection: &mut Connection, key: &str) -> Option<Response> {
-    let target = format!("/v1/kv/{key}?timeout={}ms", PATIENCE.as_millis());
+    let target = format!("/v1/kv/{key}?timeout={}ms", TIMEOUT.as_millis());
     let request = Request { method: "PUT", target: &target, ..Request::default() };
-    connection.ask(&request, PATIENCE).ok().filter(Response::is_ok)
+    connection.ask(&request, TIMEOUT).ok().filter(Response::is_ok)
 }
 
 /// Writes the key of a partition until the load ends.

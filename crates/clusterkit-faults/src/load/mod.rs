@@ -225,7 +225,7 @@ pub(crate) struct LedgerResult {
     pub(crate) duplicated: u64,
     /// Number of writes that took effect although the client received an error which says that they had
     /// not.
-    pub(crate) undead: u64,
+    pub(crate) written_though_refused: u64,
     /// Number of keys with a value that no client has written.
     pub(crate) wrong: u64,
     /// Number of keys that were read correctly from a node's own replica.
@@ -309,9 +309,13 @@ impl Load {
 
 impl RecordedResponses {
     /// Checks everything that was written, once the cluster has recovered. Registers are read once more for
-    /// their histories, and all other keys are compared with the ledger. If `asks_copies` is true, some
+    /// their histories, and all other keys are compared with the ledger. If `reads_from_replicas` is true, some
     /// keys are also read from each node's own replicas. After an error, `sum` has the results so far.
-    pub(crate) fn check_ledger(&mut self, asks_copies: bool, sum: &mut LedgerResult) -> Result<(), Failure> {
+    pub(crate) fn check_ledger(
+        &mut self,
+        reads_from_replicas: bool,
+        sum: &mut LedgerResult,
+    ) -> Result<(), Failure> {
         let process = self.operations.iter().map(|one| one.process.0).max().map_or(0, |last| last + 1);
         let client = Client::new(self.traffic.clone(), self.random.fork());
         let reader = Registers::new(client, self.keys.clone(), process);
@@ -319,7 +323,7 @@ impl RecordedResponses {
         let mut client = Client::new(self.traffic.clone(), self.random.fork());
         puts::check(&mut client, &self.puts, sum)?;
         counters::check(&mut client, &self.counters, sum)?;
-        if asks_copies {
+        if reads_from_replicas {
             puts::check_copies(&self.traffic, &self.puts, sum);
         }
         Ok(())

@@ -147,7 +147,7 @@ pub(super) fn check(client: &mut Client, all: &[Puts], sum: &mut LedgerResult) -
     for puts in all {
         for (number, put) in puts.puts.iter().enumerate() {
             let key = format!("p{}.{number}", puts.writer);
-            judge(&key, *put, found.remove(&key).as_ref(), sum);
+            check_outcome(&key, *put, found.remove(&key).as_ref(), sum);
         }
     }
     // A batch that was interrupted has either been recorded completely, or was never sent.
@@ -184,7 +184,7 @@ pub(super) fn check_copies(traffic: &LoadState, all: &[Puts], sum: &mut LedgerRe
     }
 }
 
-fn judge(key: &str, put: Put, found: Option<&Found>, sum: &mut LedgerResult) {
+fn check_outcome(key: &str, put: Put, found: Option<&Found>, sum: &mut LedgerResult) {
     match put {
         Put::Acknowledged { .. } => sum.acknowledged += 1,
         Put::Refused => sum.refused += 1,
@@ -206,7 +206,7 @@ fn judge(key: &str, put: Put, found: Option<&Found>, sum: &mut LedgerResult) {
             sum.findings.add(format!("{key} has version {found}, but was acknowledged at {version}"));
         }
         (Put::Refused, Some(version)) => {
-            sum.undead += 1;
+            sum.written_though_refused += 1;
             sum.findings.add(format!("{key} exists at version {version}, but the write was refused"));
         }
         _ => {}
@@ -241,12 +241,20 @@ mod tests {
         let check_value = |put, found: Option<(u64, &str)>, expect: [u64; 4]| {
             let mut sum = LedgerResult::default();
             let entry = found.map(|(version, value)| Found { version, value_base64: value.to_owned() });
-            judge("k", put, entry.as_ref(), &mut sum);
-            assert_eq!([sum.lost, sum.duplicated, sum.undead, sum.wrong], expect, "{put:?} {found:?}");
+            check_outcome("k", put, entry.as_ref(), &mut sum);
+            assert_eq!(
+                [sum.lost, sum.duplicated, sum.written_though_refused, sum.wrong],
+                expect,
+                "{put:?} {found:?}"
+            );
             assert_eq!(sum.findings.count, expect.iter().sum::<u64>());
         };
-        let check = |put, found: Option<u64>, [lost, duplicated, undead]: [u64; 3]| {
-            check_value(put, found.map(|version| (version, "aw==")), [lost, duplicated, undead, 0]);
+        let check = |put, found: Option<u64>, [lost, duplicated, written_though_refused]: [u64; 3]| {
+            check_value(
+                put,
+                found.map(|version| (version, "aw==")),
+                [lost, duplicated, written_though_refused, 0],
+            );
         };
         let acknowledged = Put::Acknowledged { version: 7 };
         check(acknowledged, Some(7), [0, 0, 0]);

@@ -19,7 +19,7 @@ use clusterkit_random::Random;
 pub(crate) type Operation = AnyOperation<RegisterInput, RegisterOutput>;
 
 /// Maximum number of attempts for the last read of a register.
-const LOOKS_MAX: usize = 100;
+const READS_MAX: usize = 100;
 
 /// The registers. Some are in use at the same time, and each is replaced after a number of operations,
 /// since short histories are cheap to check.
@@ -85,7 +85,7 @@ impl Registers {
             pace.wait();
             let key = self.keys.draw(&mut self.client.random);
             let input = self.plan(key);
-            self.do_one(key, input);
+            self.perform(key, input);
         }
         self.operations
     }
@@ -94,17 +94,17 @@ impl Registers {
     pub(super) fn read_all(mut self) -> Vec<Operation> {
         let keys = self.keys.clone();
         for key in keys.all() {
-            let is_told = (0..LOOKS_MAX).any(|_| {
-                self.do_one(key, RegisterInput::Read);
+            let is_known = (0..READS_MAX).any(|_| {
+                self.perform(key, RegisterInput::Read);
                 let last = self.operations.last();
-                let is_told =
+                let is_known =
                     last.is_some_and(|last| last.key == key && matches!(last.outcome, Outcome::Known { .. }));
-                if !is_told {
+                if !is_known {
                     thread::sleep(RETRY_PAUSE);
                 }
-                is_told
+                is_known
             });
-            if !is_told {
+            if !is_known {
                 self.client.traffic.find(format!("register {key} could not be read after the recovery"));
             }
         }
@@ -128,7 +128,7 @@ impl Registers {
         Value(self.values << 16 | u64::from(self.process))
     }
 
-    fn do_one(&mut self, key: Key, input: RegisterInput) {
+    fn perform(&mut self, key: Key, input: RegisterInput) {
         let place = self.keys.place(key);
         let tag = self.seen[place].as_ref().map(|seen| seen.tag.clone()).unwrap_or_default();
         let invoked = self.client.traffic.now();
@@ -210,8 +210,8 @@ pub(super) fn unexpected_response(
         (input, answer.status),
         (_, 200) | (RegisterInput::Read, 404) | (RegisterInput::CompareAndSet { .. }, 412)
     );
-    let is_absurd = !is_expected && outcome::of_answer(answer) == WriteOutcome::UnexpectedError;
-    is_absurd.then(|| {
+    let is_unexpected = !is_expected && outcome::of_answer(answer) == WriteOutcome::UnexpectedError;
+    is_unexpected.then(|| {
         format!("unexpected response to {input}: {} {}", answer.status, String::from_utf8_lossy(&answer.body))
     })
 }

@@ -92,7 +92,7 @@ struct FaultyRegister {
 
 impl FaultyRegister {
     /// Executes an operation, and returns the response.
-    fn carry_out(&mut self, input: &RegisterInput, takes_effect: bool) -> RegisterOutput {
+    fn execute(&mut self, input: &RegisterInput, takes_effect: bool) -> RegisterOutput {
         // This value has most likely been overwritten.
         let old = self.past.iter().rev().nth(PROCESSES / 2).copied();
         let is_read = matches!(input, RegisterInput::Read);
@@ -141,7 +141,7 @@ fn record(random: &mut Random, count: usize, anomaly: Option<Anomaly>) -> Vec<Op
             register.anomaly = anomaly;
         }
         let takes_effect = !one.is_unknown || random.percent(50);
-        let output = register.carry_out(&one.input, takes_effect);
+        let output = register.execute(&one.input, takes_effect);
         let returned = Timestamp(one.returned);
         let outcome = if one.is_unknown { Outcome::Unknown } else { Outcome::Known { returned, output } };
         let (process, invoked) =
@@ -156,7 +156,7 @@ fn history(operations: Vec<Operation>) -> RegisterHistory {
 }
 
 /// Returns a history of an atomic register.
-pub(super) fn sound(random: &mut Random, count: usize) -> RegisterHistory {
+pub(super) fn valid(random: &mut Random, count: usize) -> RegisterHistory {
     history(record(random, count, None))
 }
 

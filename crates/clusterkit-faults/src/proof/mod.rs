@@ -11,7 +11,7 @@ use clusterkit_sim::linearizability::{History, Limits, Register, Verdict, check}
 use serde::Serialize;
 
 use crate::failure::Failure;
-use crate::limits::{HEAL_TIMEOUT, LOOK_PAUSE};
+use crate::limits::{HEAL_TIMEOUT, POLL_INTERVAL};
 use crate::load::{LedgerResult, Load, LoadConfig, LoadState};
 use clusterkit_random::Random;
 use histories::Anomaly;
@@ -36,32 +36,32 @@ pub(crate) struct Case {
     /// Number of planted mistakes.
     pub(crate) planted: u64,
     pub(crate) found: u64,
-    pub(crate) is_well: bool,
+    pub(crate) is_correct: bool,
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, planted, found, is_well } = self;
-        let verdict = if *is_well { "ok" } else { "WRONG" };
+        let Self { name, planted, found, is_correct } = self;
+        let verdict = if *is_correct { "ok" } else { "WRONG" };
         write!(f, "{verdict:<6}{planted:>6} planted {found:>6} found  {name}")
     }
 }
 
-/// Runs all cases, and passes each result to `tell`. Returns true if all of them are correct.
-pub(crate) fn run(seed: u64, mut tell: impl FnMut(&Case)) -> Result<bool, Failure> {
-    let mut is_well = true;
-    let mut judge = |case: Case| {
-        is_well &= case.is_well;
-        tell(&case);
+/// Runs all cases, and passes each result to `record`. Returns true if all of them are correct.
+pub(crate) fn run(seed: u64, mut record: impl FnMut(&Case)) -> Result<bool, Failure> {
+    let mut is_correct = true;
+    let mut check_outcome = |case: Case| {
+        is_correct &= case.is_correct;
+        record(&case);
     };
-    judge(sound(seed));
-    Anomaly::ALL.into_iter().for_each(|anomaly| judge(planted(anomaly, seed)));
-    judge(long(seed, None));
-    judge(long(seed, Some(Anomaly::StaleRead)));
+    check_outcome(valid(seed));
+    Anomaly::ALL.into_iter().for_each(|anomaly| check_outcome(planted(anomaly, seed)));
+    check_outcome(long(seed, None));
+    check_outcome(long(seed, Some(Anomaly::StaleRead)));
     for mistake in Mistake::ALL {
-        judge(recorded(mistake, seed)?);
+        check_outcome(recorded(mistake, seed)?);
     }
-    Ok(is_well)
+    Ok(is_correct)
 }
 
 fn is_broken(history: &histories::RegisterHistory) -> bool {
@@ -73,10 +73,15 @@ fn is_linearizable(history: &histories::RegisterHistory) -> bool {
 }
 
 /// Checks that histories without mistakes are linearizable.
-fn sound(seed: u64) -> Case {
-    let histories = (seed..seed + HISTORIES).map(|seed| histories::sound(&mut Random::new(seed), OPERATIONS));
+fn valid(seed: u64) -> Case {
+    let histories = (seed..seed + HISTORIES).map(|seed| histories::valid(&mut Random::new(seed), OPERATIONS));
     let found = histories.filter(|one| !is_linearizable(one)).count() as u64;
-    Case { name: format!("{HISTORIES} histories without a mistake"), planted: 0, found, is_well: found == 0 }
+    Case {
+        name: format!("{HISTORIES} histories without a mistake"),
+        planted: 0,
+        found,
+        is_correct: found == 0,
+    }
 }
 
 fn planted(anomaly: Anomaly, seed: u64) -> Case {
@@ -84,8 +89,8 @@ fn planted(anomaly: Anomaly, seed: u64) -> Case {
     let histories: Vec<_> = (seed..seed + HISTORIES).filter_map(plant).collect();
     let (planted, found) =
         (histories.len() as u64, histories.iter().filter(|one| is_broken(one)).count() as u64);
-    let is_well = found == planted && planted > HISTORIES / 2;
-    Case { name: format!("histories with a {anomaly}"), planted, found, is_well }
+    let is_correct = found == planted && planted > HISTORIES / 2;
+    Case { name: format!("histories with a {anomaly}"), planted, found, is_correct }
 }
 
 /// Checks that a long history on one register gets the right verdict in time.
@@ -96,31 +101,31 @@ fn long(seed: u64, anomaly: Option<Anomaly>) -> Case {
         Some(anomaly) => {
             (0..HISTORIES).find_map(|_| histories::planted(&mut random, OPERATIONS_LONG, anomaly))
         }
-        None => Some(histories::sound(&mut random, OPERATIONS_LONG)),
+        None => Some(histories::valid(&mut random, OPERATIONS_LONG)),
     };
     let history = history.unwrap_or_else(|| History::new(Vec::new()).expect("an empty history is valid"));
     let begun = Instant::now();
     let report = check(&Register::default(), &history, Limits::default());
     let (elapsed, planted) = (begun.elapsed(), u64::from(anomaly.is_some()));
     let (is_broken, is_ordered) = (matches!(report.verdict, Verdict::Broken(_)), report.is_linearizable());
-    let is_well = elapsed < LONG_MAX && if planted > 0 { is_broken } else { is_ordered };
+    let is_correct = elapsed < LONG_MAX && if planted > 0 { is_broken } else { is_ordered };
     let name = format!("{OPERATIONS_LONG} operations on one register, in {:.2} s", elapsed.as_secs_f64());
-    Case { name, planted, found: u64::from(is_broken), is_well }
+    Case { name, planted, found: u64::from(is_broken), is_correct }
 }
 
 /// Waits until the store has received enough requests and made enough mistakes.
-fn until_asked(store: &Store, traffic: &LoadState) -> Result<(), Failure> {
+fn wait_for_requests(store: &Store, traffic: &LoadState) -> Result<(), Failure> {
     let begun = Instant::now();
     let is_enough = || {
         let (written, read) = traffic.answered();
-        written + read >= REQUESTS && (store.makes_none() || store.planted() >= MISTAKES)
+        written + read >= REQUESTS && (store.is_correct() || store.planted() >= MISTAKES)
     };
     while !is_enough() {
         if begun.elapsed() > HEAL_TIMEOUT {
             let last = format!("{} mistakes were made", store.planted());
             return Err(Failure::Waited { wanted: "enough mistakes", waited: HEAL_TIMEOUT, last });
         }
-        std::thread::sleep(LOOK_PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
@@ -133,7 +138,7 @@ fn noticed(mistake: Mistake, sum: &LedgerResult, history: &histories::RegisterHi
         Mistake::DuplicateWrite | Mistake::ForgottenSession => sum.duplicated,
         Mistake::LostIncrement | Mistake::LostWrite => sum.lost,
         Mistake::None => sum.findings.count + u64::from(!is_linearizable(history)),
-        Mistake::RefusedWrite => sum.undead,
+        Mistake::RefusedWrite => sum.written_though_refused,
         Mistake::WrongValue => sum.wrong,
     }
 }
@@ -153,7 +158,7 @@ fn recorded(mistake: Mistake, seed: u64) -> Result<Case, Failure> {
         partitions: 0,
     };
     let load = Load::start(&[store.addr()], &shape, &mut random)?;
-    until_asked(&store, &load.traffic)?;
+    wait_for_requests(&store, &load.traffic)?;
     store.behave();
     let traffic = load.traffic.clone();
     let (mut responses, mut sum) = (load.stop(), LedgerResult::default());
@@ -161,13 +166,13 @@ fn recorded(mistake: Mistake, seed: u64) -> Result<Case, Failure> {
     sum.findings.extend(traffic.take_findings());
     let history = History::new(responses.operations).map_err(std::io::Error::other)?;
     let (planted, found) = (store.planted(), noticed(mistake, &sum, &history));
-    let is_well = match mistake {
+    let is_correct = match mistake {
         Mistake::None => found == 0,
         // A single mistake is enough to make a history invalid.
         Mistake::BlindSwap | Mistake::StaleLeader | Mistake::StaleRead => found > 0 && planted > 0,
         _ => found == planted && planted > 0,
     };
-    Ok(Case { name: format!("store with {mistake}"), planted, found, is_well })
+    Ok(Case { name: format!("store with {mistake}"), planted, found, is_correct })
 }
 
 #[cfg(test)]

@@ -148,7 +148,7 @@ impl Store {
         self.shared.behaves.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn makes_none(&self) -> bool {
+    pub(super) fn is_correct(&self) -> bool {
         self.shared.mistake == Mistake::None
     }
 
@@ -200,9 +200,9 @@ fn problem(status: u16, code: &str) -> RawResponse {
 impl Shared {
     /// Returns true if the mistake is to be made in the current request, which allows it.
     fn errs(&self, mistake: Mistake) -> bool {
-        let is_it = mistake == self.mistake && !self.behaves.load(Ordering::Relaxed);
+        let is_selected = mistake == self.mistake && !self.behaves.load(Ordering::Relaxed);
         let rarity = mistake.rarity();
-        let errs = is_it && self.chances.fetch_add(1, Ordering::Relaxed) % rarity == rarity - 1;
+        let errs = is_selected && self.chances.fetch_add(1, Ordering::Relaxed) % rarity == rarity - 1;
         self.planted.fetch_add(u64::from(errs), Ordering::Relaxed);
         errs
     }

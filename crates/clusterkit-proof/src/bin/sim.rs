@@ -122,7 +122,7 @@ struct Sum {
     committed: u64,
     hash: u64,
     coverage: Coverage,
-    breaches: BTreeMap<u64, Report>,
+    violations: BTreeMap<u64, Report>,
     /// Seeds of runs that committed too few records.
     invalid: Vec<u64>,
     differing: Vec<u64>,
@@ -141,17 +141,17 @@ impl Sum {
         if !is_same {
             self.differing.push(report.seed);
         }
-        if report.breach.is_some() {
-            self.breaches.insert(report.seed, report);
+        if report.violation.is_some() {
+            self.violations.insert(report.seed, report);
         } else if report.committed < report.time.as_secs() * RECORDS_PER_SECOND_MIN {
             self.invalid.push(report.seed);
         }
         if self.runs.is_multiple_of(PROGRESS_RUNS) {
-            eprintln!("{} runs done, {} violations", self.runs, self.breaches.len());
+            eprintln!("{} runs done, {} violations", self.runs, self.violations.len());
         }
     }
 
-    fn say(&self, elapsed: Duration) {
+    fn print(&self, elapsed: Duration) {
         let seconds = elapsed.as_secs_f64();
         println!(
             "{} runs, {} steps, {:.0} steps/s, {:.1} simulated hours ({:.0} x real time), {} records",
@@ -167,7 +167,7 @@ impl Sum {
             self.heals,
             self.heal_max.as_secs_f64(),
             self.hash,
-            self.breaches.len(),
+            self.violations.len(),
         );
     }
 }
@@ -189,11 +189,11 @@ fn seeds(arguments: &Arguments) -> bool {
         println!("{}", sum.coverage);
         println!("never occurred together: {}", sum.coverage.gaps().join(", "));
     }
-    show_breaches(&sum, &options);
+    show_violations(&sum, &options);
     sum.differing.iter().for_each(|seed| println!("seed {seed} gave two different runs"));
     sum.invalid.iter().for_each(|seed| println!("seed {seed} is invalid: too few records were committed"));
-    sum.say(start.elapsed());
-    sum.breaches.is_empty() && sum.differing.is_empty() && sum.invalid.is_empty()
+    sum.print(start.elapsed());
+    sum.violations.is_empty() && sum.differing.is_empty() && sum.invalid.is_empty()
 }
 
 fn work(next: &AtomicU64, end: u64, options: &Options, twice: bool, sum: &Mutex<Sum>) {
@@ -208,19 +208,22 @@ fn work(next: &AtomicU64, end: u64, options: &Options, twice: bool, sum: &Mutex<
     }
 }
 
-fn show_breaches(sum: &Sum, options: &Options) {
-    for (seed, report) in sum.breaches.iter().take(SHOWN_MAX) {
+fn show_violations(sum: &Sum, options: &Options) {
+    for (seed, report) in sum.violations.iter().take(SHOWN_MAX) {
         let traced = run(*seed, &Options { traces: true, ..options.clone() });
-        if let Some(breach) = traced.breach {
-            breach.story.iter().for_each(|line| println!("{line}"));
-            println!("seed {seed} violates {} at {:?}: {}\n", breach.invariant, report.time, breach.text);
+        if let Some(violation) = traced.violation {
+            violation.trace_tail.iter().for_each(|line| println!("{line}"));
+            println!(
+                "seed {seed} violates {} at {:?}: {}\n",
+                violation.invariant, report.time, violation.text
+            );
         }
     }
-    for (seed, breach) in
-        sum.breaches.iter().filter_map(|(seed, report)| Some((seed, report.breach.as_ref()?)))
+    for (seed, violation) in
+        sum.violations.iter().filter_map(|(seed, report)| Some((seed, report.violation.as_ref()?)))
     {
-        let line: String = breach.text.lines().next().unwrap_or_default().chars().take(LINE_MAX).collect();
-        println!("seed {seed}: {} {line}", breach.invariant);
+        let line: String = violation.text.lines().next().unwrap_or_default().chars().take(LINE_MAX).collect();
+        println!("seed {seed}: {} {line}", violation.invariant);
     }
 }
 
@@ -250,15 +253,16 @@ fn mutant(mistake: Mistake, arguments: &Arguments) -> bool {
     let time = Duration::from_secs_f64(arguments.minutes.unwrap_or(1.0) * 60.0);
     match find_seed(mistake, seeds.start, seeds.end - seeds.start, time) {
         Some(found) => {
-            let (name, broken, says) = (mistake.name(), &found.breach.invariant, mistake.says());
+            let (name, broken, description) =
+                (mistake.name(), &found.violation.invariant, mistake.description());
             println!(
-                "{name:26} {:>8} {:>7} {:>12} {broken:>10}  {says}",
+                "{name:26} {:>8} {:>7} {:>12} {broken:>10}  {description}",
                 found.seed, found.seeds, found.steps
             );
             true
         }
         None => {
-            println!("{:26} {:>8} NOT FOUND  {}", mistake.name(), "-", mistake.says());
+            println!("{:26} {:>8} NOT FOUND  {}", mistake.name(), "-", mistake.description());
             false
         }
     }

@@ -188,7 +188,7 @@ impl ModelState {
         let is_strict = self.is_enabled(Rule::HandoffToUntainted);
         let members = if is_strict { configuration.electable() } else { configuration.in_sync };
         if !members.and(self.control.live).has(target) {
-            return is_current && self.refuse_farewell(partition);
+            return is_current && self.refuse_without_successor(partition);
         }
         self.configuration(partition).target = NONE;
         self.appoint(partition, target, EpochCause::Handoff);
@@ -206,14 +206,14 @@ impl ModelState {
             return false;
         }
         let others = self.candidates(partition).without(usize::from(message.from));
-        let Some(elected) = others.pick(choice) else { return self.refuse_farewell(partition) };
+        let Some(elected) = others.pick(choice) else { return self.refuse_without_successor(partition) };
         self.appoint(partition, elected, EpochCause::Stop(message.from));
         true
     }
 
     /// Refuses a Handoff or Stop for which there is no successor. The higher version lets the leader
     /// resume.
-    fn refuse_farewell(&mut self, partition: usize) -> bool {
+    fn refuse_without_successor(&mut self, partition: usize) -> bool {
         let answers = self.is_enabled(Rule::RefusedHandoverRaisesVersion);
         if answers {
             self.configuration(partition).version += 1;
@@ -421,7 +421,7 @@ impl ModelState {
         if !self.is_stuck(partition) || !is_complete || !self.control.live.has(chosen) {
             return false;
         }
-        self.judge_unclean(partition, chosen);
+        self.check_unclean_election(partition, chosen);
         let configuration = self.configuration(partition);
         configuration.tainted = configuration.tainted.without(chosen);
         self.appoint(partition, chosen, EpochCause::Election);
@@ -430,7 +430,7 @@ impl ModelState {
 
     /// Checks I12: an unclean election may lose committed records only if as many disks as the minimum size
     /// of the in-sync set have lost data.
-    fn judge_unclean(&mut self, partition: usize, chosen: usize) {
+    fn check_unclean_election(&mut self, partition: usize, chosen: usize) {
         let ghost = &self.ghosts[partition];
         if self.records[partition].starts_with(self.status[partition][chosen].tip, ghost.committed) {
             return;

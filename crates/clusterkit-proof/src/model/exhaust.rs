@@ -178,7 +178,7 @@ impl Model for Search {
     }
 
     fn within_boundary(&self, visit: &Visit) -> bool {
-        visit.world.verdict != Verdict::Over && !visit.world.bag.is_full()
+        visit.world.verdict != Verdict::Over && !visit.world.in_flight.is_full()
     }
 }
 
@@ -242,7 +242,7 @@ fn push_steps(action: Action, world: &ModelState, steps: &mut Vec<Step>) {
         message,
     };
     if action.carries_message() {
-        return steps.extend(world.bag.all().iter().map(|message| step(0, 0, 0, *message)));
+        return steps.extend(world.in_flight.all().iter().map(|message| step(0, 0, 0, *message)));
     }
     let nodes = world.setting.nodes;
     let leading = world.leading[usize::from(PARTITION)];
@@ -297,7 +297,7 @@ impl Hash for Visit {
         world.leaders[at][..world.setting.nodes].hash(state);
         world.leading[at].hash(state);
         world.records[at].all().hash(state);
-        let mut messages = world.bag.all().to_vec();
+        let mut messages = world.in_flight.all().to_vec();
         messages.sort_unstable();
         messages.hash(state);
         let ghost = &world.ghosts[at];

@@ -64,7 +64,7 @@ impl ModelState {
             return false;
         }
         self.nodes[node].is_up = true;
-        self.promise_everybody(node);
+        self.promise_all_nodes(node);
         for partition in 0..PARTITIONS {
             let end = self.log_end(node, partition);
             let notices = self.is_enabled(Rule::DamageStepsOut);

@@ -22,14 +22,14 @@ impl Healing {
         if let Some(dead) = self.dead {
             turn.step(Action::CrashProcess, 0, dead, 0, 0);
         }
-        let is_healed = turn.rounds(Recovery::is_whole);
+        let is_healed = turn.rounds(Recovery::is_recovered);
         if !is_healed {
             return turn.is_excused();
         }
         for partition in 0..PARTITIONS {
             turn.write(partition);
         }
-        if !turn.rounds(Recovery::is_whole) {
+        if !turn.rounds(Recovery::is_recovered) {
             return turn.is_excused();
         }
         (0..PARTITIONS).all(|partition| turn.reads(partition)) || turn.is_excused()
@@ -134,9 +134,9 @@ impl Recovery<'_> {
         for _ in 0..4 * MESSAGES_MAX {
             let is_due =
                 |message: &&Message| message.kind != Kind::Support || self.world.is_support_due(message);
-            let Some(message) = self.world.bag.all().iter().find(is_due).copied() else { return };
+            let Some(message) = self.world.in_flight.all().iter().find(is_due).copied() else { return };
             self.take(&Step { action: Action::Deliver, partition: 0, node: 0, other: 0, choice: 0, message });
-            if self.world.bag.all().contains(&message) {
+            if self.world.in_flight.all().contains(&message) {
                 return;
             }
         }
@@ -158,11 +158,11 @@ impl Recovery<'_> {
         !self.world.leaders[partition][leader].barrier.is_open
     }
 
-    fn is_whole(&self) -> bool {
-        (0..PARTITIONS).all(|partition| self.is_partition_whole(partition))
+    fn is_recovered(&self) -> bool {
+        (0..PARTITIONS).all(|partition| self.is_partition_recovered(partition))
     }
 
-    fn is_partition_whole(&self, partition: usize) -> bool {
+    fn is_partition_recovered(&self, partition: usize) -> bool {
         let world = &*self.world;
         let configuration = &world.control.partitions[partition];
         let leader = usize::from(configuration.leader);

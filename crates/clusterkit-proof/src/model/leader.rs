@@ -132,9 +132,9 @@ impl ModelState {
 
     /// Sends `message`, and returns false if the same message is already in flight.
     pub(crate) fn send(&mut self, message: Message) -> bool {
-        let is_new = !self.bag.all().contains(&message);
+        let is_new = !self.in_flight.all().contains(&message);
         if is_new {
-            self.bag.send(message);
+            self.in_flight.send(message);
         }
         is_new
     }
@@ -204,7 +204,7 @@ impl ModelState {
             w: attach.y,
             ..self.to_follower(node, partition, usize::from(attach.from))
         };
-        self.bag.send(message);
+        self.in_flight.send(message);
         true
     }
 
@@ -218,7 +218,7 @@ impl ModelState {
             record: self.records[partition].cut(replica.tip, replica.log_start),
             ..self.to_follower(node, partition, usize::from(attach.from))
         };
-        self.bag.send(message);
+        self.in_flight.send(message);
         true
     }
 
@@ -283,7 +283,7 @@ impl ModelState {
         } else if !records.starts_with(before, committed) {
             self.fail(Invariant::I6);
         }
-        self.answers_stand(partition);
+        self.check_acknowledged_committed(partition);
         self.touch(node, partition);
     }
 
@@ -294,13 +294,13 @@ impl ModelState {
             && let Some(free) = ghost.answered.iter_mut().find(|slot| **slot == ROOT)
         {
             *free = record;
-            self.answers_stand(partition);
+            self.check_acknowledged_committed(partition);
         }
     }
 
     /// I7: checks that acknowledged writes have been committed once the committed log has reached their
     /// offsets.
-    fn answers_stand(&mut self, partition: usize) {
+    fn check_acknowledged_committed(&mut self, partition: usize) {
         let records = &self.records[partition];
         let ghost = &mut self.ghosts[partition];
         let mut is_lost = false;
@@ -399,7 +399,7 @@ impl ModelState {
         };
         let version = self.view(node, partition).version;
         self.leaders[partition][node].proposal = Proposal { version, in_sync: change.in_sync, message };
-        self.bag.send(message);
+        self.in_flight.send(message);
         self.touch(node, partition);
         true
     }
@@ -495,7 +495,7 @@ impl ModelState {
         leader.silence = if kind == Kind::Handoff { PendingHandover::Handoff } else { PendingHandover::Stop };
         leader.handover_message = message;
         leader.barrier.is_open = false;
-        self.bag.send(message);
+        self.in_flight.send(message);
         self.touch(node, partition);
     }
 

@@ -44,7 +44,7 @@ impl ModelState {
         let named = if self.is_enabled(Rule::AnswerNamesVersion) { version } else { 0 };
         let answer =
             Message { kind: Kind::Support, from: message.to, to: message.from, x: named, ..*message };
-        self.bag.send(answer);
+        self.in_flight.send(answer);
         true
     }
 
@@ -117,7 +117,7 @@ impl ModelState {
 
     /// L3: after a restart a node has forgotten its promises, and so counts as having promised support to
     /// all nodes.
-    pub(crate) fn promise_everybody(&mut self, node: usize) {
+    pub(crate) fn promise_all_nodes(&mut self, node: usize) {
         let until = self.clock(node) + SUPPORT * RATE;
         if self.is_enabled(Rule::PromisesOutliveRestart) {
             self.nodes[node].promised = [until; NODES_MAX];
@@ -143,7 +143,7 @@ impl ModelState {
         };
         for follower in asked {
             let head = self.to_follower(node, partition, follower);
-            self.bag.send(Message { kind: Kind::Barrier, x: round, ..head });
+            self.in_flight.send(Message { kind: Kind::Barrier, x: round, ..head });
         }
         self.complete_barrier(node, partition);
         true

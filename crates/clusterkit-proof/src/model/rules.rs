@@ -51,12 +51,12 @@ pub enum Purpose {
 }
 
 macro_rules! rules {
-    ($($name:ident, $purpose:expr, $says:literal;)*) => {
+    ($($name:ident, $purpose:expr, $description:literal;)*) => {
         /// A rule of the protocol that can be disabled in the model.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
         pub enum Rule {
-            $(#[doc = $says] $name,)*
+            $(#[doc = $description] $name,)*
         }
 
         impl Rule {
@@ -83,9 +83,9 @@ macro_rules! rules {
 
             /// Returns the text of the rule, with its number in the protocol.
             #[must_use]
-            pub fn says(self) -> &'static str {
+            pub fn description(self) -> &'static str {
                 match self {
-                    $(Self::$name => $says,)*
+                    $(Self::$name => $description,)*
                 }
             }
         }

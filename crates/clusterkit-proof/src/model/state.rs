@@ -234,7 +234,7 @@ pub(crate) struct ModelState {
     /// For each partition: nodes that believe that they lead it.
     pub(crate) leading: [NodeSet; PARTITIONS],
     pub(crate) records: [Records; PARTITIONS],
-    pub(crate) bag: MessagesInFlight,
+    pub(crate) in_flight: MessagesInFlight,
     pub(crate) ghosts: [CheckState; PARTITIONS],
     /// For each partition: replicas that the last step has changed.
     pub(crate) touched: [NodeSet; PARTITIONS],
@@ -269,7 +269,7 @@ impl ModelState {
             leaders: Default::default(),
             leading: [NodeSet::EMPTY; PARTITIONS],
             records: [Records::new(), Records::new()],
-            bag: MessagesInFlight::new(),
+            in_flight: MessagesInFlight::new(),
             ghosts: [ghost; PARTITIONS],
             touched: [NodeSet::EMPTY; PARTITIONS],
             is_touched: false,
@@ -294,7 +294,7 @@ impl ModelState {
         self.replicas = Default::default();
         self.leaders = Default::default();
         self.leading = [NodeSet::EMPTY; PARTITIONS];
-        self.bag.clear();
+        self.in_flight.clear();
         for partition in 0..PARTITIONS {
             self.records[partition].clear();
             let ghost = &mut self.ghosts[partition];

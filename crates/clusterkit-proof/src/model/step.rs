@@ -90,10 +90,10 @@ impl ModelState {
     }
 
     fn take_message_step(&mut self, step: &Step) -> Outcome {
-        let Some(at) = self.bag.find(&step.message) else { return Outcome::Refused };
-        let message = self.bag.all()[at];
+        let Some(at) = self.in_flight.find(&step.message) else { return Outcome::Refused };
+        let message = self.in_flight.all()[at];
         if step.action == Action::Lose {
-            self.bag.remove(at);
+            self.in_flight.remove(at);
             return Outcome::Taken;
         }
         if message.kind == Kind::Support && !self.is_support_due(&message) {
@@ -103,7 +103,7 @@ impl ModelState {
             return Outcome::Refused;
         }
         if step.action == Action::Deliver {
-            self.bag.remove(at);
+            self.in_flight.remove(at);
         }
         match (self.handle(&message, step.choice), step.action) {
             (true, _) => Outcome::Taken,

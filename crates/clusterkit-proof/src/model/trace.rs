@@ -82,7 +82,7 @@ impl Trace {
             if world.verdict != Verdict::Fine {
                 break;
             }
-            let held = world.bag.find(&step.message).map(|at| world.bag.all()[at]);
+            let held = world.in_flight.find(&step.message).map(|at| world.in_flight.all()[at]);
             let message = held.filter(|_| step.action.carries_message()).unwrap_or(step.message);
             if world.take_step(step) != Outcome::Refused {
                 taken.push(Step { message, ..*step });

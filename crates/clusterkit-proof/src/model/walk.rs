@@ -135,7 +135,7 @@ impl Walker {
         let (first, second) = ((random >> 24) as u16, (random >> 40) as u16);
         let (mut node, mut message) = (scaled(first, world.setting.nodes), Message::default());
         if action.carries_message() {
-            let held = world.bag.all();
+            let held = world.in_flight.all();
             message = *held.get(scaled(first, held.len()))?;
         } else if action.is_of_leader() {
             let leading = world.leading[usize::from(partition)];

@@ -248,16 +248,16 @@ impl World {
 
 // Responses.
 impl World {
-    pub(super) fn hear_answer(&mut self, client: usize, answer: &ClientResponse) {
+    pub(super) fn handle_response(&mut self, client: usize, answer: &ClientResponse) {
         let Some(operation) = self.clients[client].under_way.get(&answer.op).cloned() else { return };
         match answer.outcome {
             Outcome::Done { epoch, offset, effect } => {
-                self.hear_done(client, answer, &operation, SessionId { epoch, offset }, effect);
+                self.handle_done(client, answer, &operation, SessionId { epoch, offset }, effect);
             }
-            Outcome::Known { first } => self.hear_known(client, answer, &operation, first),
-            Outcome::Refused { leader } => self.hear_refused(client, answer, &operation, leader),
+            Outcome::Known { first } => self.handle_known(client, answer, &operation, first),
+            Outcome::Refused { leader } => self.handle_refused(client, answer, &operation, leader),
             Outcome::Unknown => self.ask_again(client, answer.op),
-            Outcome::Value { applied } => self.hear_value(client, answer, &operation, applied),
+            Outcome::Value { applied } => self.handle_value(client, answer, &operation, applied),
             Outcome::Written { offset } => {
                 self.end(client, answer, &operation);
                 let _ = offset;
@@ -277,7 +277,7 @@ impl World {
         }
     }
 
-    fn hear_done(
+    fn handle_done(
         &mut self,
         client: usize,
         answer: &ClientResponse,
@@ -299,7 +299,7 @@ impl World {
         }
     }
 
-    fn hear_known(
+    fn handle_known(
         &mut self,
         client: usize,
         answer: &ClientResponse,
@@ -311,7 +311,7 @@ impl World {
         self.note_acknowledged(client, operation.partition, first + 1);
     }
 
-    fn hear_refused(
+    fn handle_refused(
         &mut self,
         client: usize,
         answer: &ClientResponse,
@@ -338,7 +338,7 @@ impl World {
         }
     }
 
-    fn hear_value(
+    fn handle_value(
         &mut self,
         client: usize,
         answer: &ClientResponse,

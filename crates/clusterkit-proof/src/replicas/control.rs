@@ -238,7 +238,7 @@ impl World {
                 Command::SetInSync(proposal)
             }
             ControlPlaneRequest::Stalled { partition, version, epoch } => {
-                return self.hear_stalled(from, partition, version, epoch);
+                return self.handle_stalled(from, partition, version, epoch);
             }
         };
         self.propose_commands(vec![command]);

@@ -73,7 +73,7 @@ impl World {
         let heard = vec![self.now; self.nodes.len()];
         self.controller = Controller { term, seated: true, heard, ..Controller::default() };
         self.tell(None, || format!("controller of term {term} starts"));
-        self.after(self.settings.look_pause, Event::Controller { term });
+        self.after(self.settings.controller_interval, Event::Controller { term });
     }
 
     /// Stops the controller. Another one takes over after a while.
@@ -92,8 +92,8 @@ impl World {
         if !self.controller.seated {
             return self.start_controller();
         }
-        self.after(self.settings.look_pause, Event::Controller { term });
-        self.hear_heartbeats();
+        self.after(self.settings.controller_interval, Event::Controller { term });
+        self.handle_heartbeats();
         let topology = Arc::clone(&self.control.topology);
         let mut commands = Vec::from_iter(self.verdicts(&topology));
         for record in &topology.partitions {
@@ -118,7 +118,7 @@ impl World {
 
 // Failure detection.
 impl World {
-    fn hear_heartbeats(&mut self) {
+    fn handle_heartbeats(&mut self) {
         let (now, loss) = (self.now, self.network.loss_permille);
         for node in 0..self.nodes.len() {
             let state = &self.nodes[node];
@@ -221,7 +221,7 @@ impl World {
     }
 
     /// A node reports its log position, once it knows that the epoch has ended.
-    pub(super) fn tell_position(&mut self, node: usize, term: u64, partition: PartitionId, epoch: Epoch) {
+    pub(super) fn report_position(&mut self, node: usize, term: u64, partition: PartitionId, epoch: Epoch) {
         let Some(replicas) = self.nodes[node].replicas(partition) else { return };
         if replicas.is_salvaging(partition) {
             return;
@@ -239,7 +239,7 @@ impl World {
         }
     }
 
-    pub(super) fn hear_position(&mut self, term: u64, vote: &PositionReport) {
+    pub(super) fn handle_position(&mut self, term: u64, vote: &PositionReport) {
         if term != self.controller.term {
             return;
         }
@@ -295,7 +295,7 @@ impl World {
 // Stalled leaders, handovers and moves.
 impl World {
     /// Rule F6: replaces a leader that cannot commit any more.
-    pub(super) fn hear_stalled(
+    pub(super) fn handle_stalled(
         &mut self,
         from: usize,
         partition: PartitionId,

@@ -88,7 +88,7 @@ fn short(count: u64) -> String {
 impl World {
     /// Counts a step for each fault that is active or has just ended.
     pub(super) fn cover(&mut self, step: Step) {
-        let mut recent = self.mischief.recent(self.now);
+        let mut recent = self.active_faults.recent(self.now);
         self.coverage.counts[0][step as usize] += 1;
         while recent != 0 {
             let kind = recent.trailing_zeros() as usize;

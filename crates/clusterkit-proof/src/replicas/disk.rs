@@ -220,7 +220,7 @@ impl Disk {
     }
 
     /// Deletes the data of all replicas for which `which` returns true.
-    pub(super) fn put_aside(&mut self, which: impl Fn(&Store) -> bool) {
+    pub(super) fn discard_stores(&mut self, which: impl Fn(&Store) -> bool) {
         self.stores.retain(|_, store| !which(store));
     }
 }

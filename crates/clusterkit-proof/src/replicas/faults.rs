@@ -101,7 +101,7 @@ impl World {
             return;
         }
         self.coverage.note_fault(kind);
-        self.mischief.note(kind, self.now + lasts);
+        self.active_faults.note(kind, self.now + lasts);
         self.tell(None, || format!("fault {kind:?} at n{node} for {lasts:?}"));
         self.do_fault(kind, node, lasts);
     }
@@ -356,7 +356,7 @@ impl World {
     fn wipe(&mut self, node: usize, lasts: Duration) {
         self.kill(node);
         let state = &mut self.nodes[node];
-        state.disk.put_aside(|_| true);
+        state.disk.discard_stores(|_| true);
         state.store = StoreId(state.store.0 + 100);
         state.lost_something = true;
         self.after(lasts, Event::Start(node));

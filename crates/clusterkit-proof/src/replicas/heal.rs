@@ -81,12 +81,12 @@ impl World {
     fn find_unhealthy(&self) -> Option<(PartitionId, String)> {
         let topology = &self.control.topology;
         topology.partitions.iter().find_map(|record| {
-            let why = self.unwell_because(record.id);
+            let why = self.unhealthy_reason(record.id);
             why.map(|why| (record.id, why))
         })
     }
 
-    fn unwell_because(&self, partition: PartitionId) -> Option<String> {
+    fn unhealthy_reason(&self, partition: PartitionId) -> Option<String> {
         let record = self.control.topology.partition(partition)?;
         let Some(leader) = record.leader.as_ref().map(index) else { return Some("no leader".to_owned()) };
         let Some(status) = self.status(leader, partition) else {

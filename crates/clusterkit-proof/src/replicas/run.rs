@@ -31,7 +31,7 @@ pub struct Report {
     /// How often each step of the protocol happened during each kind of fault.
     pub coverage: Coverage,
     /// The first violation of an invariant, if any.
-    pub breach: Option<ViolationReport>,
+    pub violation: Option<ViolationReport>,
 }
 
 /// A violation of an invariant.
@@ -44,7 +44,7 @@ pub struct ViolationReport {
     /// Description of the violation.
     pub text: String,
     /// The last lines of the trace. Empty unless [`Options::traces`] is set.
-    pub story: Vec<String>,
+    pub trace_tail: Vec<String>,
 }
 
 /// Runs one seed. The same seed and options always give the same run.
@@ -58,11 +58,11 @@ pub fn run(seed: u64, options: &Options) -> Report {
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         world.violate("assertion", None, || text.unwrap_or_default());
     }
-    let breach = world.violation.as_ref().map(|violation| ViolationReport {
+    let violation = world.violation.as_ref().map(|violation| ViolationReport {
         invariant: violation.invariant.to_owned(),
         partition: violation.partition,
         text: violation.text.clone(),
-        story: world.trace.tail(violation.partition),
+        trace_tail: world.trace.tail(violation.partition),
     });
     Report {
         seed,
@@ -72,7 +72,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
         heals,
         committed: world.ghosts.iter().map(super::checkers::TruePartition::end).sum(),
         coverage: world.coverage.clone(),
-        breach,
+        violation,
     }
 }
 
@@ -91,13 +91,13 @@ fn live(world: &mut World, time: Duration, heals: &mut (u64, Duration)) {
     }
 }
 
-/// Runs one seed, and passes each line of its trace to `say`.
-pub fn print_trace(seed: u64, options: &Options, mut say: impl FnMut(&str)) {
+/// Runs one seed, and passes each line of its trace to `print`.
+pub fn print_trace(seed: u64, options: &Options, mut print: impl FnMut(&str)) {
     let options = Options { traces: true, ..options.clone() };
     let mut world = World::new(seed, &options);
     let mut heals = (0, Duration::ZERO);
     let _ = catch_unwind(AssertUnwindSafe(|| live(&mut world, options.time, &mut heals)));
-    world.trace.lines().for_each(&mut say);
+    world.trace.lines().for_each(&mut print);
 }
 
 /// A seed that detects a mistake.
@@ -110,7 +110,7 @@ pub struct Finding {
     /// Number of events in all these runs.
     pub steps: u64,
     /// The violation that the mistake caused.
-    pub breach: ViolationReport,
+    pub violation: ViolationReport,
 }
 
 /// Searches for a seed that detects `mistake`. Starts with the seed `first`, and runs at most `seeds_max`
@@ -122,8 +122,8 @@ pub fn find_seed(mistake: Mistake, first: u64, seeds_max: u64, time: Duration) -
     for seed in first..first + seeds_max {
         let report = run(seed, &options);
         steps += report.steps;
-        if let Some(breach) = report.breach {
-            return Some(Finding { seed, seeds: seed - first + 1, steps, breach });
+        if let Some(violation) = report.violation {
+            return Some(Finding { seed, seeds: seed - first + 1, steps, violation });
         }
     }
     None

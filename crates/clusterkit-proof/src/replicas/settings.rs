@@ -57,7 +57,7 @@ pub(super) struct Settings {
     pub(super) slow_work: u64,
     /// Interval of the controller, silence after which a node is declared dead, and silence after which it
     /// is replaced.
-    pub(super) look_pause: Duration,
+    pub(super) controller_interval: Duration,
     pub(super) dead_after: Duration,
     pub(super) gone_after: Duration,
     /// True if changes count as durable as soon as the operating system has them. A power failure then
@@ -97,7 +97,7 @@ impl Settings {
             late,
             control_loss,
             slow_work,
-            look_pause: random.millis(30, 120),
+            controller_interval: random.millis(30, 120),
             dead_after: random.millis(300, 1_200),
             gone_after: random.millis(2_000, 12_000),
             acks_before_sync: random.permille(250),

@@ -55,7 +55,7 @@ impl World {
     pub(super) fn run_actions(&mut self, node: usize, touched: Option<PartitionId>) {
         let mut count = 0;
         while let Some(action) = self.nodes[node].shards_mut().iter_mut().find_map(Replicas::poll_action) {
-            self.carry_out(node, action);
+            self.execute(node, action);
             count += 1;
             if count > ACTIONS_AT_ONCE_MAX {
                 return self
@@ -225,9 +225,9 @@ impl World {
 
 // Actions.
 impl World {
-    fn carry_out(&mut self, node: usize, action: Action) {
+    fn execute(&mut self, node: usize, action: Action) {
         match action {
-            Action::Alarm { partition, alarm } => self.hear_alarm(node, partition, &alarm),
+            Action::Alarm { partition, alarm } => self.handle_alarm(node, partition, &alarm),
             Action::Apply { replica, first, records } => self.begin_apply(node, replica, first, records),
             Action::FailRead { read, error } => self.fail_read(node, read, &error),
             Action::Fetch { replica, token, range, bytes_max } => {
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    fn hear_alarm(&mut self, node: usize, partition: PartitionId, alarm: &Alarm) {
+    fn handle_alarm(&mut self, node: usize, partition: PartitionId, alarm: &Alarm) {
         self.tell(Some(partition), || format!("n{node} alarm {alarm:?}"));
         self.cover(Step::Alarm);
         if matches!(alarm, Alarm::Damaged) {
@@ -266,7 +266,7 @@ impl World {
             if !part.is_empty()
                 && let Some(end) = self.apply(node, key, first, &part)
             {
-                self.tell_applied(node, key, end);
+                self.report_applied(node, key, end);
             }
             let first = first + part.len() as u64;
             let delay = self.random.millis(1, 300);
@@ -280,10 +280,10 @@ impl World {
             let run = self.nodes[node].disk.run;
             return self.after(delay, Event::AppliedReported { node, run, key, end });
         }
-        self.tell_applied(node, key, end);
+        self.report_applied(node, key, end);
     }
 
-    fn tell_applied(&mut self, node: usize, key: ReplicaKey, end: u64) {
+    fn report_applied(&mut self, node: usize, key: ReplicaKey, end: u64) {
         let (local, wall_ms) = self.clocks(node);
         if let Some(replicas) = self.nodes[node].replicas_mut(key.partition) {
             replicas.handle_applied(local, wall_ms, key, end);
@@ -292,7 +292,7 @@ impl World {
 
     pub(super) fn applied_reported(&mut self, node: usize, run: u64, key: ReplicaKey, end: u64) {
         if self.nodes[node].runs(run) {
-            self.tell_applied(node, key, end);
+            self.report_applied(node, key, end);
             self.run_actions(node, Some(key.partition));
         }
     }

@@ -182,7 +182,7 @@ pub(super) struct World {
     pub(super) controller: Controller,
     pub(super) clients: Vec<Client>,
     pub(super) ghosts: Vec<TruePartition>,
-    pub(super) mischief: ActiveFaults,
+    pub(super) active_faults: ActiveFaults,
     /// True while no faults are injected.
     pub(super) are_faults_stopped: bool,
     /// Until then, a replica may be dropped on request of the simulation. Meanwhile no disk may lose data.
@@ -217,7 +217,7 @@ impl World {
             controller: Controller::default(),
             clients: (0..settings.clients).map(|index| Client::new(index, settings.partitions)).collect(),
             ghosts: (0..settings.partitions).map(|_| TruePartition::default()).collect(),
-            mischief: ActiveFaults::default(),
+            active_faults: ActiveFaults::default(),
             are_faults_stopped: options.without_faults,
             drops_until: Instant::ORIGIN,
             coverage: Coverage::default(),
@@ -285,14 +285,14 @@ impl World {
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::ClientResponse { client, answer } => self.hear_answer(client, &answer),
+            Event::ClientResponse { client, answer } => self.handle_response(client, &answer),
             Event::AppliedReported { node, run, key, end } => self.applied_reported(node, run, key, end),
             Event::Applied { node, run, key, first, records } => {
                 self.applied(node, run, key, first, &records);
             }
             Event::Ask { node, request } => self.serve(node, *request),
             Event::AskPosition { node, term, partition, epoch } => {
-                self.tell_position(node, term, partition, epoch);
+                self.report_position(node, term, partition, epoch);
             }
             Event::Client(client) => self.client_tick(client),
             Event::Command(commands) => self.write_commands(&commands),
@@ -305,7 +305,7 @@ impl World {
                 self.fetched(node, run, key, token, first, records);
             }
             Event::Finish { node, run, read, evaluated } => self.finish(node, run, read, &evaluated),
-            Event::Position { term, vote } => self.hear_position(term, &vote),
+            Event::Position { term, vote } => self.handle_position(term, &vote),
             Event::Publish => self.publish_again(),
             Event::Register { node, run } => self.register(node, run),
             Event::Registered { node, run, incarnation } => self.registered(node, run, incarnation),

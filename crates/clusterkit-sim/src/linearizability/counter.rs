@@ -26,13 +26,13 @@ pub enum CounterOutput {
 /// A 64-bit counter that starts at zero and wraps around.
 #[derive(Debug, Clone, Default)]
 pub struct Counter {
-    foresight: Option<OutputHints>,
+    hints: Option<OutputHints>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct OutputHints {
     /// Position of the last operation that returned the value of the counter.
-    last_told: Option<usize>,
+    last_returned: Option<usize>,
     /// True if the counter never decreases.
     is_growing: bool,
 }
@@ -68,27 +68,27 @@ impl Specification for Counter {
         &self,
         operations: impl Iterator<Item = (&'a CounterInput, Option<&'a CounterOutput>)>,
     ) -> Self {
-        let (mut last_told, mut sum) = (None, Some(0_i64));
+        let (mut last_returned, mut sum) = (None, Some(0_i64));
         for (at, (input, output)) in operations.enumerate() {
             if matches!(output, Some(CounterOutput::Value(_))) {
-                last_told = Some(at);
+                last_returned = Some(at);
             }
             if let CounterInput::Add(amount) = input {
                 sum = sum.filter(|_| *amount >= 0).and_then(|sum| sum.checked_add(*amount));
             }
         }
-        Self { foresight: Some(OutputHints { last_told, is_growing: sum.is_some() }) }
+        Self { hints: Some(OutputHints { last_returned, is_growing: sum.is_some() }) }
     }
 
     fn last_use(&self, input: &CounterInput) -> Option<usize> {
         match input {
             CounterInput::Add(0) | CounterInput::Read => None,
-            CounterInput::Add(_) => self.foresight.map_or(Some(usize::MAX), |foresight| foresight.last_told),
+            CounterInput::Add(_) => self.hints.map_or(Some(usize::MAX), |hints| hints.last_returned),
         }
     }
 
     fn is_output_impossible(&self, state: &i64, _input: &CounterInput, output: &CounterOutput) -> bool {
-        let is_growing = self.foresight.is_some_and(|foresight| foresight.is_growing);
+        let is_growing = self.hints.is_some_and(|hints| hints.is_growing);
         is_growing && matches!(output, CounterOutput::Value(value) if value < state)
     }
 }

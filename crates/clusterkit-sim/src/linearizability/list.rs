@@ -32,7 +32,7 @@ pub enum ListOutput {
 /// An append-only list, with append and read of all elements. It is empty at first.
 #[derive(Debug, Clone, Default)]
 pub struct List {
-    foresight: Option<Arc<OutputHints>>,
+    hints: Option<Arc<OutputHints>>,
 }
 
 /// Information about states from the outputs of a history.
@@ -83,17 +83,17 @@ impl Specification for List {
         &self,
         operations: impl Iterator<Item = (&'a ListInput, Option<&'a ListOutput>)>,
     ) -> Self {
-        let mut foresight = OutputHints::default();
+        let mut hints = OutputHints::default();
         let outputs = operations.enumerate().filter_map(|(at, (_, output))| Some((at, output?)));
-        outputs.for_each(|(at, output)| foresight.learn(at, output));
-        foresight.other = Value::unlike(|value| foresight.elements.contains_key(&value));
-        Self { foresight: Some(Arc::new(foresight)) }
+        outputs.for_each(|(at, output)| hints.learn(at, output));
+        hints.other = Value::unlike(|value| hints.elements.contains_key(&value));
+        Self { hints: Some(Arc::new(hints)) }
     }
 
     fn last_use(&self, input: &ListInput) -> Option<usize> {
         match input {
             ListInput::Append(value) => {
-                self.foresight.as_ref().map_or(Some(usize::MAX), |foresight| foresight.last_shown(*value))
+                self.hints.as_ref().map_or(Some(usize::MAX), |hints| hints.last_shown(*value))
             }
             ListInput::Read => None,
         }
@@ -108,9 +108,9 @@ impl Specification for List {
     }
 
     fn simplified(&self, input: &ListInput) -> ListInput {
-        match (input, &self.foresight) {
-            (ListInput::Append(value), Some(foresight)) if !foresight.elements.contains_key(value) => {
-                ListInput::Append(foresight.other)
+        match (input, &self.hints) {
+            (ListInput::Append(value), Some(hints)) if !hints.elements.contains_key(value) => {
+                ListInput::Append(hints.other)
             }
             _ => input.clone(),
         }
@@ -119,10 +119,10 @@ impl Specification for List {
 
 impl List {
     fn append(&self, state: &SharedList, value: Value) -> Option<SharedList> {
-        let Some(foresight) = &self.foresight else { return Some(state.append(value)) };
-        match foresight.longest.get(state.len()) {
+        let Some(hints) = &self.hints else { return Some(state.append(value)) };
+        match hints.longest.get(state.len()) {
             Some(foreseen) => (*foreseen == value).then(|| state.append(value)),
-            None => Some(state.append(foresight.other)),
+            None => Some(state.append(hints.other)),
         }
     }
 }

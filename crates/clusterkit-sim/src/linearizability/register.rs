@@ -55,7 +55,7 @@ pub enum RegisterOutput {
 /// A register with read, write, delete and compare-and-set. It is empty at first.
 #[derive(Debug, Clone, Default)]
 pub struct Register {
-    foresight: Option<Arc<HistoryFacts>>,
+    hints: Option<Arc<HistoryFacts>>,
 }
 
 /// Information about states from the outputs of a history.
@@ -112,10 +112,10 @@ impl Specification for Register {
         &self,
         operations: impl Iterator<Item = (&'a RegisterInput, Option<&'a RegisterOutput>)>,
     ) -> Self {
-        let mut foresight = HistoryFacts::default();
-        operations.enumerate().for_each(|(at, (input, output))| foresight.learn(at, input, output));
-        foresight.other = Value::unlike(|value| foresight.names(value));
-        Self { foresight: Some(Arc::new(foresight)) }
+        let mut hints = HistoryFacts::default();
+        operations.enumerate().for_each(|(at, (input, output))| hints.learn(at, input, output));
+        hints.other = Value::unlike(|value| hints.names(value));
+        Self { hints: Some(Arc::new(hints)) }
     }
 
     fn last_use(&self, input: &RegisterInput) -> Option<usize> {
@@ -124,7 +124,7 @@ impl Specification for Register {
             RegisterInput::Delete => None,
             RegisterInput::CompareAndSet { value, .. } | RegisterInput::Write(value) => Some(*value),
         };
-        self.foresight.as_ref().map_or(Some(usize::MAX), |foresight| foresight.last_owed(after))
+        self.hints.as_ref().map_or(Some(usize::MAX), |hints| hints.last_owed(after))
     }
 
     fn suspects(&self, operations: &[&Operation<RegisterInput, RegisterOutput>]) -> Vec<usize> {
@@ -132,7 +132,7 @@ impl Specification for Register {
     }
 
     fn simplified(&self, input: &RegisterInput) -> RegisterInput {
-        let simple = |value| self.foresight.as_ref().map_or(value, |foresight| foresight.simple(value));
+        let simple = |value| self.hints.as_ref().map_or(value, |hints| hints.simple(value));
         match input {
             RegisterInput::CompareAndSet { expected, value } => {
                 RegisterInput::CompareAndSet { expected: *expected, value: simple(*value) }

@@ -225,7 +225,7 @@ impl<'a, S: Specification> Search<'a, S> {
             return None;
         }
         let state = self.step(configuration.state, &optional.input, None)?;
-        if state == configuration.state || !self.is_of_use(level, configuration, state) {
+        if state == configuration.state || !self.is_useful(level, configuration, state) {
             return None;
         }
         let mut next = Configuration { state, ..configuration.clone() };
@@ -235,7 +235,7 @@ impl<'a, S: Specification> Search<'a, S> {
 
     /// Returns true if an operation that depends on the state can follow the change to `state`. If only blind
     /// operations can follow, the change is useless.
-    fn is_of_use(&mut self, level: usize, configuration: &Configuration, state: u32) -> bool {
+    fn is_useful(&mut self, level: usize, configuration: &Configuration, state: u32) -> bool {
         let required = self.schedule.levels[level].open.iter().map(|at| &self.schedule.required[*at]);
         let mut waiting = required.filter(|one| !one.is_blind && !configuration.effective.contains(one.slot));
         waiting.any(|one| self.step(state, &one.input, Some(one.output)).is_some())

@@ -61,7 +61,7 @@ where
     ///
     /// Returns a [`TextError`] if `text` is not a history of this specification.
     pub fn read<S: Specification<Input = I, Output = O>>(text: &str) -> Result<Self, TextError> {
-        let mut lines = text.lines().zip(1..).filter(|(line, _)| says_something(line));
+        let mut lines = text.lines().zip(1..).filter(|(line, _)| has_content(line));
         let expected = S::NAME;
         let name = lines.next().and_then(|(line, _)| line.trim().strip_prefix("history "));
         if name.is_none_or(|name| name.trim() != expected) {
@@ -76,10 +76,10 @@ where
 /// specifications.
 #[must_use]
 pub fn specification_name(text: &str) -> Option<&str> {
-    text.lines().find(|line| says_something(line))?.trim().strip_prefix("history ").map(str::trim)
+    text.lines().find(|line| has_content(line))?.trim().strip_prefix("history ").map(str::trim)
 }
 
-fn says_something(line: &str) -> bool {
+fn has_content(line: &str) -> bool {
     let line = line.trim();
     !line.is_empty() && !line.starts_with('#')
 }

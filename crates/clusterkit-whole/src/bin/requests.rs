@@ -101,7 +101,7 @@ fn leader(cluster: &Cluster<Node>) -> u32 {
 fn measure(cluster: &mut Cluster<Node>, name: &str, node: u32, request: Request, count: u32) {
     for number in 0..count {
         let end = cluster.elapsed() + INTERVAL;
-        let outcome = cluster.run_on(node, |node| carry_out(node, request, number));
+        let outcome = cluster.run_on(node, |node| execute(node, request, number));
         outcome.expect("the node is running").expect("the cluster is healthy");
         assert!(cluster.elapsed() < end, "{name} took longer than {INTERVAL:?}");
         cluster.run_for(end - cluster.elapsed());
@@ -109,7 +109,7 @@ fn measure(cluster: &mut Cluster<Node>, name: &str, node: u32, request: Request,
     println!("{name}");
 }
 
-async fn carry_out(node: Node, request: Request, number: u32) -> Result<(), ServiceError> {
+async fn execute(node: Node, request: Request, number: u32) -> Result<(), ServiceError> {
     let options = RequestOptions::default();
     let key = Bytes::from(format!("key-{number}"));
     let value = vec![7; VALUE_BYTES];

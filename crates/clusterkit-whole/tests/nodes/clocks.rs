@@ -124,7 +124,8 @@ fn fail_over(cluster: &mut Cluster<Node>) -> u32 {
 
 /// Sets the clock of node 1 ahead, and checks that nothing expires after `fault`, when node 1 leads `led_count` of six partitions.
 fn check_clock_ahead(led_count: usize, fault: impl FnOnce(&mut Cluster<Node>)) {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(6)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(6)));
     cluster.form(NODES);
     let keys = || (0..30).map(|number| format!("key-{number}"));
     let put_all = move |node: Node| async move {

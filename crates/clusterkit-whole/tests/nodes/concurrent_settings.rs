@@ -15,7 +15,9 @@ const PARTITIONS: u32 = 3;
 
 /// Forms a cluster in which the partitions are at different distances from each node.
 fn cluster() -> Cluster<Node> {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(PARTITIONS)));
+    let mut cluster = Cluster::new(1, |environment| {
+        start(environment.data(), environment.builder().partitions(PARTITIONS))
+    });
     cluster.form(NODES);
     cluster.delay(1, 2, Duration::from_millis(20));
     cluster.delay(3, 1, Duration::from_millis(5));

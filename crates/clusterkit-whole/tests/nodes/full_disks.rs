@@ -19,8 +19,8 @@ const VALUE_BYTES: usize = 100_000;
 const KEYS: u32 = 1_000;
 
 fn formed(seed: u64) -> Cluster<Node> {
-    let mut cluster = Cluster::new(seed, |seat| {
-        start(seat.data().disk_reserve(RESERVE_BYTES), seat.builder().partitions(4))
+    let mut cluster = Cluster::new(seed, |environment| {
+        start(environment.data().disk_reserve(RESERVE_BYTES), environment.builder().partitions(4))
     });
     cluster.form(NODES);
     cluster

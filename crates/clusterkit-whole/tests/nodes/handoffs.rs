@@ -32,8 +32,9 @@ fn a_planned_stop_leaves_no_forwarded_write_with_an_unknown_outcome() {
 
 #[test]
 fn a_move_away_from_a_slow_leader_leaves_no_write_with_an_unknown_outcome() {
-    let mut cluster =
-        Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(1).replication_factor(1)));
+    let mut cluster = Cluster::new(1, |environment| {
+        start(environment.data(), environment.builder().partitions(1).replication_factor(1))
+    });
     cluster.form(NODES);
     put(&mut cluster, 1, "first");
     for sync_ms in [20, 50, 100, 150].into_iter().flat_map(|sync_ms| [sync_ms; 3]) {
@@ -76,8 +77,9 @@ fn a_forwarded_write_does_not_wait_for_a_frozen_leader_until_its_deadline() {
 
 #[test]
 fn a_write_to_all_replicas_waits_for_a_new_replica() {
-    let mut cluster =
-        Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(1).replication_factor(1)));
+    let mut cluster = Cluster::new(1, |environment| {
+        start(environment.data(), environment.builder().partitions(1).replication_factor(1))
+    });
     cluster.form(NODES);
     put(&mut cluster, 1, "first");
     let leader = leader(&cluster).unwrap();

@@ -17,7 +17,8 @@ use super::{NODES, start};
 #[test]
 fn too_many_lanes_leave_no_queue_in_any_partition() {
     const COUNT: u32 = LANES_MAX + 1;
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(COUNT)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(COUNT)));
     cluster.form(1);
     let checked = cluster.run_on(1, |node| async move {
         let (name, options) = (QueueName::new("jobs").unwrap(), RequestOptions::default());
@@ -60,7 +61,8 @@ fn leases_that_alternate_with_other_requests_do_not_starve_a_lane() {
 
 #[test]
 fn an_empty_lane_does_not_hide_that_the_lane_with_jobs_refuses_leases() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(2)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(2)));
     cluster.form(NODES);
     cluster.kill(3);
     cluster.run_for(Duration::from_secs(5));

@@ -26,8 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Starts five nodes with this number of replicas of each partition, and writes a value under each key.
 fn formed(copies: u32) -> Cluster<Node> {
-    let mut cluster = Cluster::new(1, move |seat| {
-        start(seat.data(), seat.builder().partitions(PARTITIONS).replication_factor(copies))
+    let mut cluster = Cluster::new(1, move |environment| {
+        start(environment.data(), environment.builder().partitions(PARTITIONS).replication_factor(copies))
     });
     cluster.form(5);
     write_all(&mut cluster);
@@ -272,7 +272,8 @@ fn a_survivor_continues_in_a_new_cluster_when_the_majority_is_lost() {
 #[test]
 fn an_old_copy_of_one_disk_does_not_overwrite_the_others_after_an_outage() {
     for restored in [1, 2] {
-        let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(6)));
+        let mut cluster =
+            Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(6)));
         cluster.form(3);
         cluster.run_for(Duration::from_secs(1));
         let copy = cluster.disk(restored).fork();

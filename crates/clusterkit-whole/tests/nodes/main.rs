@@ -57,7 +57,8 @@ async fn launch(options: Options, builder: Builder) -> Result<Node, StartError> 
 
 /// Starts three nodes, each with a replica of one partition.
 fn cluster() -> Cluster<Node> {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(1)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(1)));
     cluster.form(NODES);
     cluster
 }

@@ -33,7 +33,8 @@ fn a_scan_without_room_returns_its_first_entry() {
 
 #[test]
 fn a_scan_of_many_partitions_returns_a_page_before_its_timeout() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(64)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(64)));
     cluster.form(NODES);
     (2..=NODES).for_each(|other| cluster.delay(1, other, Duration::from_millis(50)));
     let (begun, deadline) = (cluster.elapsed(), Duration::from_secs(1));
@@ -131,8 +132,8 @@ fn requests_go_around_a_broken_link() {
 
 #[test]
 fn requests_go_around_a_node_that_cannot_reach_the_leader_either() {
-    let mut cluster = Cluster::new(1, |seat| {
-        start(seat.data(), seat.builder().partitions(4).replication_factor(1).min_in_sync(1))
+    let mut cluster = Cluster::new(1, |environment| {
+        start(environment.data(), environment.builder().partitions(4).replication_factor(1).min_in_sync(1))
     });
     cluster.form(4);
     let kit = cluster.node(1).unwrap().kit;
@@ -158,7 +159,8 @@ fn requests_go_around_a_node_that_cannot_reach_the_leader_either() {
 
 #[test]
 fn two_nodes_that_are_cut_off_from_the_controller_reach_their_former_partitions() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(5)));
     cluster.form(5);
     // Some followers haven't attached yet, so they won't tell their leaders of new epochs.
     let controller = number(&cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap());
@@ -180,7 +182,8 @@ fn two_nodes_that_are_cut_off_from_the_controller_reach_their_former_partitions(
 
 #[test]
 fn a_node_without_a_controller_makes_a_detour_through_a_node_that_has_returned() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(5)));
     cluster.form(5);
     let controller = number(&cluster.node(1).unwrap().kit.protocol().control_plane().controller.unwrap());
     let others: Vec<u32> = (1..=5).filter(|node| *node != controller).collect();
@@ -249,7 +252,8 @@ fn an_isolated_node_serves_again_when_its_connections_are_back() {
 
 #[test]
 fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
-    let mut cluster = Cluster::new(1, |seat| launch(seat.data(), seat.builder().partitions(1)));
+    let mut cluster =
+        Cluster::new(1, |environment| launch(environment.data(), environment.builder().partitions(1)));
     cluster.form(NODES);
     cluster.wait_until("the cluster is healthy", |cluster| {
         cluster.node(1).is_some_and(|node| node.kit.health().is_healthy())
@@ -291,7 +295,8 @@ fn a_node_without_a_majority_answers_from_its_old_data_and_rejoins_later() {
 
 /// Returns a cluster whose nodes have lost power, and a node that hadn't applied many committed records.
 fn with_backlog() -> (Cluster<Node>, u32) {
-    let mut cluster = Cluster::new(1, |seat| launch(seat.data(), seat.builder().partitions(1)));
+    let mut cluster =
+        Cluster::new(1, |environment| launch(environment.data(), environment.builder().partitions(1)));
     cluster.form(NODES);
     cluster
         .wait_until("the cluster is healthy", |cluster| cluster.node(1).unwrap().kit.health().is_healthy());

@@ -24,9 +24,11 @@ fn formed(
     node_count: u32,
     configure: impl Fn(Builder) -> Builder + Copy + Send + Sync + 'static,
 ) -> Cluster<Node> {
-    let mut cluster = Cluster::new(1, move |seat| async move {
-        let node = start(seat.data().copy_rate(COPY_RATE_MIN), configure(seat.builder().insecure())).await?;
-        seat.serve(clusterkit::http::router(&node.kit)).await?;
+    let mut cluster = Cluster::new(1, move |environment| async move {
+        let node =
+            start(environment.data().copy_rate(COPY_RATE_MIN), configure(environment.builder().insecure()))
+                .await?;
+        environment.serve(clusterkit::http::router(&node.kit)).await?;
         Ok::<_, BoxError>(node)
     });
     cluster.form(node_count);

@@ -63,7 +63,8 @@ fn a_write_fails_at_once_if_the_followers_are_dead() {
 /// The lane with the job doesn't commit the lease in time, and the other lane answers that it is empty.
 #[test]
 fn an_empty_lane_does_not_hide_the_unknown_outcome_of_a_lease() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(2)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(2)));
     cluster.form(NODES);
     let (name, options) = (|| QueueName::new("jobs").unwrap(), RequestOptions::default);
     let filled = cluster.run_on(1, move |node| async move {
@@ -82,7 +83,8 @@ fn an_empty_lane_does_not_hide_the_unknown_outcome_of_a_lease() {
 
 #[test]
 fn a_burst_of_forwarded_writes_does_not_block_their_replication() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(64)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(64)));
     cluster.form(NODES);
     cluster
         .wait_until("the cluster is healthy", |cluster| cluster.node(1).unwrap().kit.health().is_healthy());

@@ -14,7 +14,8 @@ use super::{Node, RequestOptions, Write, number, put, start};
 
 #[test]
 fn a_watch_does_not_return_to_an_unreachable_leader_after_each_event() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(5)));
     cluster.form(5);
     let node = cluster.node(1).unwrap();
     let partition = node.kit.partition(b"key").unwrap();
@@ -44,7 +45,8 @@ fn a_watch_does_not_return_to_an_unreachable_leader_after_each_event() {
 
 #[test]
 fn the_position_of_a_watch_without_a_replica_follows_a_new_epoch_at_once() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(5)));
     cluster.form(5);
     put(&mut cluster, 1, "value");
     let node = cluster.node(1).unwrap();
@@ -67,7 +69,8 @@ fn the_position_of_a_watch_without_a_replica_follows_a_new_epoch_at_once() {
 
 #[test]
 fn watches_continue_at_a_node_that_is_cut_off_only_from_the_controller() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(3)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(3)));
     cluster.form(3);
     let kit = cluster.node(1).unwrap().kit;
     let controller = number(&kit.protocol().control_plane().controller.unwrap());
@@ -115,7 +118,8 @@ fn a_watch_ends_when_its_node_is_cut_off() {
 
 #[test]
 fn a_filtered_watch_is_not_woken_by_other_events_and_loses_none_of_its_own() {
-    let mut cluster = Cluster::new(1, |seat| start(seat.data(), seat.builder().partitions(5)));
+    let mut cluster =
+        Cluster::new(1, |environment| start(environment.data(), environment.builder().partitions(5)));
     cluster.form(5);
     let node = cluster.node(1).unwrap();
     let partition = node.kit.partition(b"key").unwrap();

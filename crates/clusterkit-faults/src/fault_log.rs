@@ -24,7 +24,7 @@ impl FaultLog {
         self.origin = origin;
     }
 
-    pub(crate) fn tell(&mut self, what: impl AsRef<str>) {
+    pub(crate) fn record(&mut self, what: impl AsRef<str>) {
         let line = format!("{:>9.3} s  {}", self.origin.elapsed().as_secs_f64(), what.as_ref());
         // Write errors are ignored, since a run does not depend on its log.
         drop(writeln!(self.file, "{line}"));
