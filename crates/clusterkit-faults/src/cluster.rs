@@ -243,7 +243,7 @@ impl Cluster {
         Ok(has_ended)
     }
 
-    /// Waits until a node ends by itself. Returns false after the timeout `timeout`.
+    /// Waits until a node ends by itself. Returns false after `timeout`.
     pub(crate) fn wait_until_ended(&mut self, index: usize, timeout: Duration) -> Result<bool, Failure> {
         let begun = Instant::now();
         while !self.take_ended(index)? {

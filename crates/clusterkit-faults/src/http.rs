@@ -86,7 +86,7 @@ impl Connection {
         Self { addr, stream: None }
     }
 
-    /// Sends a request, and waits for the response up to the timeout `timeout`. After a timeout the
+    /// Sends a request, and waits for the response up to `timeout`. After a timeout the
     /// connection is closed.
     pub(crate) fn ask(&mut self, request: &Request<'_>, timeout: Duration) -> Result<Response, RequestError> {
         let deadline = Instant::now() + timeout;

@@ -14,7 +14,7 @@ pub(crate) const IDLE_PERCENT_MAX: f64 = 25.0;
 /// Duration of a measurement of the CPU usage.
 pub(crate) const IDLE_MEASURED: Duration = Duration::from_secs(2);
 /// Number of faults after which at least one must have had an effect.
-pub(crate) const FAULTS_WITHOUT_EFFECT_MAX: u32 = 5;
+pub(crate) const FAULTS_FOR_EFFECT_MIN: u32 = 5;
 /// Maximum time without an acknowledged write in a partition while enough of its replicas are connected, on
 /// a machine with other load. A lost leader is normally replaced within one or two seconds.
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(10);

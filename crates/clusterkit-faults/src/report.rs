@@ -188,8 +188,8 @@ impl fmt::Display for Report {
             self.longest_gap, self.quiet_gap
         )?;
         self.gaps.iter().try_for_each(|(shape, gap)| write!(f, "; {shape} {gap:.2} s"))?;
-        let (healed, rest) = (self.healed_seconds, self.idle_percent);
-        write!(f, "\n  recovered after {healed:.1} s, CPU usage without load {rest:.1} % of a core")?;
+        let (healed, idle) = (self.healed_seconds, self.idle_percent);
+        write!(f, "\n  recovered after {healed:.1} s, CPU usage without load {idle:.1} % of a core")?;
         self.notes.iter().try_for_each(|note| write!(f, "\n  {note}"))
     }
 }

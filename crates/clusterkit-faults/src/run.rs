@@ -14,7 +14,7 @@ use crate::disk::FileSystem;
 use crate::failure::Failure;
 use crate::fault_log::FaultLog;
 use crate::faults::{self, Fault, FaultContext, FaultKind};
-use crate::limits::{FAULTS_WITHOUT_EFFECT_MAX, IDLE_MEASURED, IDLE_PERCENT_MAX, IDLE_TIMEOUT};
+use crate::limits::{FAULTS_FOR_EFFECT_MIN, IDLE_MEASURED, IDLE_PERCENT_MAX, IDLE_TIMEOUT};
 use crate::load::{LedgerResult, Load, LoadConfig, LoadState, Operation, RecordedResponses, WriteGap};
 use crate::report::{Report, Verdict};
 use clusterkit_random::Random;
@@ -102,7 +102,7 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     // A few faults may have had no effect by chance.
     if let Some(why) = fault
         .reason_without_effect()
-        .filter(|_| settled.is_ok() && report.fault_count >= FAULTS_WITHOUT_EFFECT_MAX)
+        .filter(|_| settled.is_ok() && report.fault_count >= FAULTS_FOR_EFFECT_MIN)
     {
         report.set_worse_verdict(Verdict::Invalid, why);
     }

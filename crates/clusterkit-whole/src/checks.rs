@@ -17,7 +17,7 @@ use crate::{graph, jobs, witness};
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
 /// Maximum time until every job was leased. A worker may still hold a job, or the job may have to wait after
 /// several failures.
-const WORK_OFF_TIME_MAX: Duration = Duration::from_secs(120);
+const COMPLETION_TIME_MAX: Duration = Duration::from_secs(120);
 /// Pause before an empty queue is used again.
 const EMPTY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -94,7 +94,7 @@ impl Simulation {
 
     /// Completes all remaining jobs. Every job must be available, unless it has failed too often.
     pub(crate) fn complete_remaining(&mut self) -> Result<(), String> {
-        let end = self.cluster.elapsed() + WORK_OFF_TIME_MAX;
+        let end = self.cluster.elapsed() + COMPLETION_TIME_MAX;
         let mut waiting = self.jobs.waiting();
         while !waiting.is_empty() {
             let node = self.nodes().into_keys().next().ok_or("no node is up")?;
@@ -229,9 +229,9 @@ impl Simulation {
             match self.cluster.run_on(number, reading) {
                 None => return Ok(None),
                 Some(Response::Known(found, _)) if is_wanted(&found) => return Ok(Some(found)),
-                Some(text) if self.cluster.elapsed() > end => {
+                Some(response) if self.cluster.elapsed() > end => {
                     return Err(format!(
-                        "node {number} keeps returning this for key {key}, read {consistency:?}: {text}"
+                        "node {number} keeps returning this for key {key}, read {consistency:?}: {response}"
                     ));
                 }
                 Some(_) => self.step(true)?,

@@ -264,11 +264,11 @@ impl Faults {
     /// Returns the faults that waited for a later write, and have now taken effect.
     pub(crate) fn take_effective(&mut self, cluster: &Cluster<Node>) -> Vec<Fault> {
         let running = cluster.running();
-        let struck = self.ordered.extract_if(.., |number, fault| match fault {
+        let injected = self.ordered.extract_if(.., |number, fault| match fault {
             Fault::SyncFails => !cluster.disk(*number).will_fail(Operation::Sync),
             _ => !running.contains(number),
         });
-        struck.map(|(_, fault)| fault).collect()
+        injected.map(|(_, fault)| fault).collect()
     }
 
     /// Ends faults whose time is over, and begins the next fault when it is due. Returns this fault and its

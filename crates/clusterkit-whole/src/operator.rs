@@ -12,7 +12,7 @@ use crate::run::Node;
 use crate::supervisor::Supervisor;
 
 /// Time between two checks of the topology.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Default number of replicas of a partition.
 pub(crate) const COPIES: u32 = 3;
 
@@ -52,7 +52,7 @@ impl Operator {
         if now < self.check_at {
             return;
         }
-        self.check_at = now + LOOK_PAUSE;
+        self.check_at = now + POLL_INTERVAL;
         let Some((asked, kit)) = ready(cluster) else { return };
         let topology = kit.topology();
         for number in self.lost.clone() {

@@ -19,7 +19,7 @@ use clusterkit_random::Random;
 pub(crate) type Operation = AnyOperation<RegisterInput, RegisterOutput>;
 
 /// Maximum number of attempts for the last read of a register.
-const READS_MAX: usize = 100;
+const READ_ATTEMPTS_MAX: usize = 100;
 
 /// The registers. Some are in use at the same time, and each is replaced after a number of operations,
 /// since short histories are cheap to check.
@@ -94,7 +94,7 @@ impl Registers {
     pub(super) fn read_all(mut self) -> Vec<Operation> {
         let keys = self.keys.clone();
         for key in keys.all() {
-            let is_known = (0..READS_MAX).any(|_| {
+            let is_known = (0..READ_ATTEMPTS_MAX).any(|_| {
                 self.perform(key, RegisterInput::Read);
                 let last = self.operations.last();
                 let is_known =

@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     if options.is_exhaustive {
         return if exhaustive(&options) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
-    let is_well = match (options.is_mutations, options.steps) {
+    let has_passed = match (options.is_mutations, options.steps) {
         (true, _) => mutations(&options),
         (false, Some(steps)) => walk(&options, steps),
         (false, None) => {
@@ -69,7 +69,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn options(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
@@ -124,7 +124,7 @@ fn exhaustive(options: &Options) -> bool {
         Some(bounds) => search("custom bounds", bounds, options),
         None => Bounds::SETS
             .iter()
-            .fold(true, |is_well, (about, bounds)| search(about, *bounds, options) && is_well),
+            .fold(true, |has_passed, (about, bounds)| search(about, *bounds, options) && has_passed),
     }
 }
 
@@ -181,12 +181,12 @@ fn progress(walk: &Walk, start: Instant) {
 
 fn mutations(options: &Options) -> bool {
     let rules = if options.without.is_empty() { Rule::ALL } else { &options.without };
-    let mut is_well = true;
+    let mut has_passed = true;
     println!("{:28} {:>12} {:>8} {:>12} {:>6}", "disabled rule", "expected", "found", "steps", "trace");
     for rule in rules {
-        is_well &= mutation(*rule, options);
+        has_passed &= mutation(*rule, options);
     }
-    is_well
+    has_passed
 }
 
 fn mutation(rule: Rule, options: &Options) -> bool {
@@ -199,8 +199,8 @@ fn mutation(rule: Rule, options: &Options) -> bool {
     };
     let bound = options.steps.unwrap_or(bound);
     let found = find_violation(rule, options.seed, bound);
-    let is_well = found.is_some() == is_safety;
-    let mark = if is_well { "" } else { "  UNEXPECTED" };
+    let has_passed = found.is_some() == is_safety;
+    let mark = if has_passed { "" } else { "  UNEXPECTED" };
     match &found {
         Some(finding) => println!(
             "{:28} {expected:>12} {:>8} {:>12} {:>6}{mark}",
@@ -214,5 +214,5 @@ fn mutation(rule: Rule, options: &Options) -> bool {
     if let Some(finding) = found.filter(|_| options.shows_traces) {
         println!("{}", finding.trace);
     }
-    is_well
+    has_passed
 }

@@ -61,8 +61,8 @@ fn main() -> ExitCode {
     };
     // A failed assertion is reported as a violation, together with its seed.
     std::panic::set_hook(Box::new(|_| {}));
-    let is_well = if arguments.mutants { mutants(&arguments) } else { seeds(&arguments) };
-    if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let has_passed = if arguments.mutants { mutants(&arguments) } else { seeds(&arguments) };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn arguments(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
@@ -229,7 +229,7 @@ fn show_violations(sum: &Sum, options: &Options) {
 
 fn mutants(arguments: &Arguments) -> bool {
     let all: Vec<Mistake> = arguments.mutant.map_or_else(|| Mistake::ALL.to_vec(), |mistake| vec![mistake]);
-    let (next, is_well) = (AtomicU64::new(0), AtomicBool::new(true));
+    let (next, has_passed) = (AtomicU64::new(0), AtomicBool::new(true));
     println!(
         "{:26} {:>8} {:>7} {:>12} {:>10}  description",
         "mistake", "seed", "seeds", "steps", "violation"
@@ -239,13 +239,13 @@ fn mutants(arguments: &Arguments) -> bool {
             scope.spawn(|| {
                 while let Some(mistake) = all.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
                     if !mutant(*mistake, arguments) {
-                        is_well.store(false, Ordering::Relaxed);
+                        has_passed.store(false, Ordering::Relaxed);
                     }
                 }
             });
         }
     });
-    is_well.into_inner()
+    has_passed.into_inner()
 }
 
 fn mutant(mistake: Mistake, arguments: &Arguments) -> bool {

@@ -36,8 +36,8 @@ impl ModelState {
         self.expect(self.some_disk_holds_committed(partition), Invariant::I12);
     }
 
-    fn expect(&mut self, is_well: bool, invariant: Invariant) {
-        if !is_well {
+    fn expect(&mut self, has_passed: bool, invariant: Invariant) {
+        if !has_passed {
             self.fail(invariant);
         }
     }

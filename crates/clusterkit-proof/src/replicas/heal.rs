@@ -14,7 +14,7 @@ use super::world::{Event, World};
 /// Maximum duration of a recovery.
 const HEAL_MAX: Duration = Duration::from_secs(30);
 /// Interval at which the state of the cluster is checked.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl World {
     /// Stops all faults, and waits until the cluster has recovered. Then checks that every partition serves
@@ -24,7 +24,7 @@ impl World {
         self.stop_faults();
         let limit = began + HEAL_MAX;
         while self.now < limit && self.violation.is_none() && self.find_unhealthy().is_some() {
-            self.run_until(self.now + LOOK_PAUSE);
+            self.run_until(self.now + POLL_INTERVAL);
         }
         if let Some((partition, why)) = self.find_unhealthy() {
             self.violate("I15", Some(partition), || format!("after {HEAL_MAX:?} without faults: {why}"));
