@@ -1,9 +1,14 @@
 //! The blocking form of the Rust client.
 
-use clusterkit_client::blocking::Client;
-use clusterkit_client::{ElementId, GraphOperation, LeaseOptions, Options, Properties, WatchEvent};
+use std::time::Duration;
 
-use crate::harness::DEADLINE;
+use clusterkit_client::blocking::Client;
+use clusterkit_client::{
+    Ack, ElementId, Error, GraphOperation, LeaseOptions, NewJob, Options, Properties, PutOptions, Read, Ttl,
+    WatchEvent,
+};
+
+use crate::harness::{DEADLINE, eventually};
 use crate::http::single;
 
 #[test]
@@ -34,6 +39,78 @@ fn all_services_are_used_without_async_code() {
     let id = ElementId::new("ann").unwrap();
     graph.execute(&[GraphOperation::CreateNode { id: id.clone(), properties: Properties::new() }]).unwrap();
     assert_eq!(graph.node("ann").unwrap().map(|node| node.id), Some(id));
+}
+
+#[test]
+fn conditions_and_options_of_writes_reach_the_node() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let client = Client::connect([&plan.http], Options::default()).unwrap();
+    let kv = client.kv().deadline(DEADLINE).read(Read::Linearizable).ack(Ack::All);
+    let async_kv = client.as_async().kv().deadline(DEADLINE);
+    let value = |key| kv.get(key).unwrap().map(|entry| entry.value);
+
+    let first = kv.put("a", "1").unwrap();
+    let second = kv.compare_and_set("a", first, "2").unwrap();
+    assert!(matches!(kv.compare_and_set("a", first, "3"), Err(Error::VersionMismatch { .. })));
+    assert!(matches!(kv.compare_and_set("missing", first, "3"), Err(Error::VersionMismatch { .. })));
+    let delete = |version| client.block_on(async_kv.delete_version("a", version));
+    assert!(matches!(delete(first), Err(Error::VersionMismatch { .. })));
+    assert_eq!(value("a").unwrap(), "2");
+    delete(second).unwrap();
+    assert!(matches!(delete(second), Err(Error::VersionMismatch { .. })));
+    assert!(!kv.delete("a").unwrap());
+
+    let hour = Duration::from_secs(3_600);
+    kv.put_with("b", "1", &PutOptions::default().ttl(hour)).unwrap();
+    kv.put_with("b", "2", &PutOptions::default().keep_ttl().ack(Ack::InSync)).unwrap();
+    assert!(matches!(kv.ttl("b").unwrap(), Ttl::Expires(left) if left <= hour));
+    assert_eq!(client.block_on(async_kv.decr("b", 5)).unwrap(), -3);
+
+    client.block_on(async_kv.put_unconfirmed("c", "3", Some(hour))).unwrap();
+    assert_eq!(eventually("the unconfirmed write", || value("c")), "3");
+    assert!(matches!(kv.ttl("c").unwrap(), Ttl::Expires(_)));
+
+    let found: Vec<_> = kv.get_many(["c", "a"]).into_iter().map(|entry| entry.unwrap().is_some()).collect();
+    assert_eq!(found, [true, false]);
+    let keys = client.block_on(async_kv.scan("c").unwrap().keys_only().next_page()).unwrap().unwrap();
+    assert!(matches!(&keys[..], [entry] if entry.key == "c" && entry.value.is_none()), "{keys:?}");
+}
+
+#[test]
+fn a_failed_job_is_leased_again_with_its_headers() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let client = Client::connect([&plan.http], Options::default().deadline(DEADLINE)).unwrap();
+    let queue = client.queue("jobs").unwrap().namespace("other").unwrap();
+    queue.enqueue(NewJob::from("work").header("trace", "7")).unwrap();
+    let lease = || {
+        assert!(queue.ready(Duration::from_secs(20)).unwrap());
+        queue.lease(&LeaseOptions::default()).unwrap().remove(0)
+    };
+
+    let first = lease();
+    queue.extend(&first, Duration::from_secs(600)).unwrap();
+    queue.nack(&first, "busy", Some(Duration::ZERO)).unwrap();
+    let second = lease();
+    assert_eq!((&second.id, second.headers["trace"].as_str()), (&first.id, "7"));
+    assert!(matches!(queue.ack(&first), Err(Error::LeaseLost { .. })));
+    queue.ack(&second).unwrap();
+}
+
+#[test]
+fn replication_settings_are_changed_through_the_client() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let client = Client::connect([&plan.http], Options::default().deadline(DEADLINE)).unwrap();
+    let admin = client.as_async().admin();
+    for is_new in [true, false] {
+        assert_eq!(client.block_on(admin.set_replication_factor(5)).unwrap().changed, is_new);
+        assert_eq!(client.block_on(admin.set_min_in_sync(Some(4))).unwrap().changed, is_new);
+    }
+    assert!(client.block_on(admin.set_min_in_sync(None)).unwrap().changed);
+    let refused = client.block_on(admin.set_replication_factor(0));
+    assert!(matches!(refused, Err(Error::InvalidArgument { .. })), "{refused:?}");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 
 use crate::harness::{DEADLINE, NodePlan};
-use crate::http::{ask, serves};
+use crate::http::{ask, serves, single};
 
 /// Attacks the key that is named like the host of the page, and reports what it could read. The page first runs on a
 /// foreign host. Then it runs on a host that the node allows, to show that the attack works.
@@ -109,4 +109,27 @@ fn a_foreign_page_in_chromium_cannot_read_or_change_a_key() {
     assert_eq!(reports, ["evil.example/nothing", "friend.example/read"]);
     assert_eq!(request("GET", "evil.example", "").body, "secret");
     assert_eq!(request("GET", "friend.example", "").status(), 404);
+}
+
+#[test]
+fn only_the_page_of_a_member_passes_a_preflight() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let preflight = |origin: &str| {
+        let headers = [&format!("origin: {origin}"), "access-control-request-method: PUT"];
+        ask(&plan.http, "OPTIONS", "/v1/kv/a", &headers, "")
+    };
+
+    let member = format!("http://{}", plan.http);
+    let allowed = preflight(&member);
+    assert_eq!((allowed.status(), allowed.header("access-control-allow-origin")), (204, Some(&*member)));
+    assert!(allowed.header("access-control-allow-methods").is_some_and(|methods| methods.contains("PUT")));
+    for foreign in ["http://evil.example", "http://127.0.0.1:1", "null"] {
+        let refused = preflight(foreign);
+        assert_eq!(
+            (refused.status(), refused.header("access-control-allow-origin")),
+            (405, None),
+            "{foreign}"
+        );
+    }
 }

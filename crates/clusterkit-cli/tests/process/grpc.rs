@@ -102,6 +102,21 @@ async fn values_are_written_conditionally_read_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn getset_returns_the_old_value_and_tells_an_empty_one_from_none() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let mut client = client(&plan).await;
+
+    for (new, old) in [("", None), ("one", Some("")), ("two", Some("one"))] {
+        let written = fine(client.get_set(put("a", new))).await.written.expect("written");
+        assert_eq!(written.old_value, old.map(Bytes::from));
+    }
+    let (code, _) =
+        refused(client.get_set(v1::PutRequest { condition: if_version(0), ..put("a", "x") })).await;
+    assert_eq!((code, value(&mut client, "a").await), (Code::Aborted, Some("two".into())));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counters_appends_and_times_to_live_work() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);

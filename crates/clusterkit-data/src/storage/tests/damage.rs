@@ -255,6 +255,35 @@ fn a_failed_read_names_the_procedure_for_an_unreadable_file() {
 }
 
 #[test]
+fn a_damaged_record_that_compaction_finds_marks_only_its_replica() {
+    let disk = SimDisk::new();
+    let (mut node, _) = Node::open(&disk);
+    node.create(key(1));
+    node.create(key(2));
+    node.append(key(1), 0, &[record(1, 1, set("a=needle"))]);
+    damage_needle(&disk);
+    // Each of these records needs a segment of its own, and keeps it, until there are enough for a compaction.
+    let records = [record(1, 1, set([b"a=", &[0; 16 << 10][..]].concat()))];
+    let found = (0..100).find_map(|first| {
+        node.append(key(2), first, &records);
+        node.maintain();
+        Some(damaged(&node.events())).filter(|keys| !keys.is_empty())
+    });
+    assert_eq!(found, Some(vec![key(1)]));
+    assert!(!node.shared().has_failed());
+}
+
+/// Flips a bit of the word `needle` in the first page of the log.
+fn damage_needle(disk: &SimDisk) {
+    let log = Path::new(DIR).join("log");
+    let segment = log.join(disk.list(&log).unwrap().into_iter().min().unwrap());
+    let mut bytes = [0; 4_096];
+    disk.open(&segment, clusterkit_storage::disk::OpenMode::Read).unwrap().read_at(0, &mut bytes).unwrap();
+    let at = bytes.windows(6).position(|found| found == b"needle").unwrap();
+    disk.flip_bit(&segment, at as u64, 0).unwrap();
+}
+
+#[test]
 fn a_damaged_record_is_harmless_if_the_state_has_the_whole_log() {
     for is_applied in [true, false] {
         let disk = SimDisk::new();
@@ -267,15 +296,7 @@ fn a_damaged_record_is_harmless_if_the_state_has_the_whole_log() {
         // A later entry proves that the records were synced.
         node.create(key(2));
         drop(node);
-        let log = Path::new(DIR).join("log");
-        let segment = log.join(disk.list(&log).unwrap().into_iter().min().unwrap());
-        let mut bytes = [0; 4_096];
-        disk.open(&segment, clusterkit_storage::disk::OpenMode::Read)
-            .unwrap()
-            .read_at(0, &mut bytes)
-            .unwrap();
-        let at = bytes.windows(6).position(|found| found == b"needle").unwrap();
-        disk.flip_bit(&segment, at as u64, 0).unwrap();
+        damage_needle(&disk);
         for end in [2, 3] {
             let (mut node, recovered) = Node::open(&disk);
             let replica = &recovered[&key(1)];

@@ -212,6 +212,29 @@ fn a_damaged_row_does_not_stop_checkpoints() {
     assert_eq!(store.checkpoint().unwrap().offsets.into_iter().collect::<Vec<_>>(), [(ReplicaKey(1), 9)]);
 }
 
+#[test]
+fn changes_of_a_damaged_replica_do_not_hold_back_those_of_others() {
+    let options = Options { file_count: 1, ..Options::default() };
+    let store = RedbStore::open(Arc::new(SimDisk::new()), Path::new(DIR), &options).unwrap();
+    let put = |replica, number| {
+        let change = Change::Put { key: key(number), value: value(replica, number) };
+        store.apply(ReplicaKey(replica), &[change], number).unwrap();
+    };
+    (1..=3).for_each(|replica| put(replica, 1));
+    store.inner.file_of(ReplicaKey(2)).corrupt_row(ReplicaKey(2)).unwrap();
+    // The second checkpoint still has the changes that the first one couldn't write.
+    for number in [2, 3] {
+        (1..=3).for_each(|replica| put(replica, number));
+        let durable = store.checkpoint().unwrap();
+        assert_eq!(Vec::from_iter(durable.offsets), [(ReplicaKey(1), number), (ReplicaKey(3), number)]);
+        let [damage] = &durable.damages[..] else { panic!("{:?}", durable.damages) };
+        assert_eq!((damage.kind, damage.replica), (DamageKind::Row, Some(ReplicaKey(2))));
+    }
+    for replica in 1..=3 {
+        assert_eq!(store.get(ReplicaKey(replica), &key(3)).unwrap(), Some(value(replica, 3)));
+    }
+}
+
 fn open_pages(disk: &SimDisk) -> Backend {
     let path = Path::new(DIR).join("000.pages");
     let identity = Identity { store: 0, file: 0 };
