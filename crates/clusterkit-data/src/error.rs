@@ -6,13 +6,13 @@ use clusterkit_core::id::{Epoch, NodeId};
 use clusterkit_storage::checked::ReadFileError;
 use clusterkit_storage::disk::Operation;
 use clusterkit_storage::shared_log::OpenError as LogOpenError;
-use clusterkit_storage::state_store::{DamageKind, OpenError as StateOpenError, StateError};
+use clusterkit_storage::state_store::{OpenError as StateOpenError, StateError};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{
     COMMAND_BYTES_MAX, COMMAND_CHANGES_MAX, KEY_BYTES_MAX, RESPONSE_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use crate::storage::{OpenError, STATE_NAME};
+use crate::storage::{OpenError, STATE_NAME, is_failed_read};
 
 /// A write failed. Nothing was written, unless the error is [`OutcomeUnknown`](Self::OutcomeUnknown).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -241,7 +241,7 @@ pub(crate) fn state_advice(error: &StateError) -> &'static str {
 fn is_failed_state_read(error: &StateError) -> bool {
     match error {
         StateError::Disk(error) => error.operation == Operation::Read,
-        StateError::Damaged(damage) => damage.kind == DamageKind::Unreadable,
+        StateError::Damaged(damage) => is_failed_read(damage),
         _ => false,
     }
 }

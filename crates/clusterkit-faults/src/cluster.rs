@@ -481,7 +481,7 @@ mod tests {
             let is_emptied = !cluster.configs[0].dir.exists();
             assert_eq!(
                 is_emptied,
-                ends == UnexpectedEnd::RestartEmpty && words.contains(EMPTY_DATA_DIR_HINT),
+                ends == UnexpectedEnd::RestartEmpty && words.contains("damaged"),
                 "{ends:?} {words}"
             );
             assert!(cluster.configs[1].dir.exists(), "{ends:?} {words}");
@@ -490,6 +490,8 @@ mod tests {
         check(UnexpectedEnd::Violation, &damaged, [false, false]);
         check(UnexpectedEnd::Restart, &damaged, [true, false]);
         check(UnexpectedEnd::RestartEmpty, &damaged, [true, false]);
+        let unreadable = format!("{ERROR}a block is damaged; see {UNREADABLE_FILE_HINT}");
+        check(UnexpectedEnd::RestartEmpty, &unreadable, [true, false]);
         check(UnexpectedEnd::RestartEmpty, "error: no room", [true, false]);
         check(UnexpectedEnd::RestartEmpty, "a panic", [false, false]);
     }

@@ -87,6 +87,7 @@ pub use self::open::OpenError;
 pub(crate) use self::open::{LOG_NAME, NodeStorage, Options, STATE_NAME, StateOptions, set_aside};
 pub(crate) use self::query_worker::{QueryResult, QueryWorker, QueuedQuery};
 pub(crate) use self::queue::{Queue, StateQueue};
+pub(crate) use self::shared::is_failed_read;
 pub(crate) use self::snapshot::{Receiver, Snapshots};
 pub(crate) use self::state_worker::{Batch, StateInput, StateWorker};
 pub(crate) use self::tails::KeptTail;

@@ -259,7 +259,7 @@ impl Shared {
 
 /// Returns true if a file is out of service only because a read failed. This stops the storage. A repair would discard the file,
 /// although the error may be transient, and may hit the only copy or the disks of all replicas.
-pub(super) fn is_failed_read(damage: &Damage) -> bool {
+pub(crate) fn is_failed_read(damage: &Damage) -> bool {
     damage.kind == DamageKind::Unreadable
 }
 

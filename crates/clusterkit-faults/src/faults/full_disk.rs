@@ -41,6 +41,7 @@ fn fill(ballast: &Path, left: u64) -> std::io::Result<()> {
             }
         }
     }
+    // A step that failed can leave blocks allocated, and any truncation frees them.
     if left > 0 {
         file.set_len(length.saturating_sub(left * MEBIBYTE))?;
     }

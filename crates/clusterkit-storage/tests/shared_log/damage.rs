@@ -947,16 +947,7 @@ impl DiskFile for BadFile {
 }
 
 #[test]
-fn an_unreadable_table_is_not_reported_as_a_missing_segment() {
-    let disk = SimDisk::new();
-    reopen(&disk).close().unwrap();
-    let bad = BadPage { disk, path: Path::new(DIR).join("0000000001.seg"), page: 0 };
-    let opened = SharedLog::open(Arc::new(bad), Path::new(DIR), &options());
-    assert!(matches!(opened, Err(OpenError::Unreadable(_))), "{opened:?}");
-}
-
-#[test]
-fn an_unreadable_page_is_reported_with_the_error_of_the_operating_system() {
+fn an_unreadable_table_is_reported_with_its_cause_and_not_as_a_missing_segment() {
     let disk = SimDisk::new();
     reopen(&disk).close().unwrap();
     let bad = BadPage { disk, path: Path::new(DIR).join("0000000001.seg"), page: 0 };
