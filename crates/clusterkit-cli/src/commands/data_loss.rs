@@ -15,6 +15,9 @@ use crate::failure::{Failure, Result};
 const ELECTION_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of these requests.
 const ELECTION_POLLS_MAX: u32 = 15;
+/// Output of `dismiss` if it changes nothing. Partitions may still be unavailable.
+const NOTHING_DISMISSED: &str =
+    "no data loss to dismiss; `clusterkit data-loss list` shows whether partitions still wait for replicas";
 
 pub(crate) async fn run(RemoteCommand { command, to }: RemoteCommand<cli::DataLoss, Remote>) -> Result {
     match command {
@@ -71,7 +74,8 @@ async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result 
         if !status::is_current(&admin.status().await?) {
             return Err(Failure::Outdated { addr: admin.addr().to_owned() });
         }
-        return print(output, &Changed { changed: false }, |_| "no partition is affected".to_owned());
+        let text = if accepts { "no partition waits for missing replicas" } else { NOTHING_DISMISSED };
+        return print(output, &Changed { changed: false }, |_| text.to_owned());
     }
     let affected = counted(partitions.len(), "partition");
     if accepts {
@@ -91,7 +95,7 @@ async fn decide(mut partitions: Vec<u32>, to: &Remote, accepts: bool) -> Result 
         let changed = admin.dismiss_data_loss(partitions).await?;
         print(output, &changed, |done| match done.changed {
             true => format!("the data loss of {affected} is dismissed"),
-            false => "no partition is affected".to_owned(),
+            false => NOTHING_DISMISSED.to_owned(),
         })
     }
 }

@@ -636,6 +636,13 @@ fn a_loss_that_was_just_accepted_is_dismissed() {
 }
 
 #[test]
+fn dismissing_nothing_does_not_claim_that_all_partitions_are_available() {
+    let responses = vec![(200, json!({"partitions": []})), (200, json!({"changed": false}))];
+    let dismissed = run_at_scripted_node("data-loss dismiss 0", responses);
+    assert!(dismissed.stdout.contains("whether partitions still wait"), "{dismissed:?}");
+}
+
+#[test]
 fn an_outdated_node_does_not_confirm_that_no_partition_has_lost_data() {
     let responses = vec![(200, json!({"partitions": []})), (200, json!(Status::default()))];
     run_at_scripted_node("data-loss accept --yes", responses).assert_refused(1, "ask another node");
