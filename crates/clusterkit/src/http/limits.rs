@@ -81,6 +81,10 @@ pub const PAGE_LIMIT_DEFAULT: usize = 1_000;
 pub const PAGE_LIMIT_MAX: usize = 1_000;
 /// Default number of nodes on a page of `/nodes`.
 pub const NODES_PAGE_LIMIT_DEFAULT: usize = 50;
+/// Time without a controller after which a node asks its clients to connect again. Longer than an election.
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_secs(3);
+/// Minimum age of a connection whose client is asked to connect again. Limits the handshakes while no node has a controller.
+pub(crate) const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Memory that is counted for every request in addition to a large body and response, in bytes.
 pub const REQUEST_BASE_BYTES: usize = 8 * 1024;
 /// Maximum length of a request id that a client sends, in bytes. A longer id is replaced by a new one.

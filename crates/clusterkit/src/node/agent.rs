@@ -282,6 +282,9 @@ pub(super) fn heartbeat(shared: &Shared) -> Heartbeat {
 /// Sends a heartbeat. The controller itself doesn't send any: its followers elect another one if it fails.
 /// It only records when a majority last answered it.
 fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
+    if shared.has_controller() {
+        shared.contacts().had_controller_at = Some(shared.now());
+    }
     let Some(target) = heartbeat_target(shared, ticks) else { return shared.note_majority() };
     let mut beat = heartbeat(shared);
     if shared.has_left() {

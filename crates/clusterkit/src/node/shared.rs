@@ -57,6 +57,8 @@ pub(crate) struct Contacts {
     pub(crate) leader: Option<(StoreId, Instant)>,
     /// Time of the last response from a controller that is backed by a majority.
     pub(crate) backed_at: Option<Instant>,
+    /// Time of the last heartbeat interval in which this node [had a controller](Shared::has_controller).
+    pub(crate) had_controller_at: Option<Instant>,
     /// Time of the last response to a heartbeat, or of the first heartbeat.
     pub(crate) answered_at: Option<Instant>,
     /// True if a heartbeat was sent since.

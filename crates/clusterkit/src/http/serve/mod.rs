@@ -3,6 +3,7 @@
 
 mod activity;
 mod admission;
+mod reconnect;
 mod response_body;
 mod stream;
 
@@ -33,6 +34,7 @@ use tower::Service;
 
 use self::activity::Activity;
 use self::admission::Connections;
+use self::reconnect::Reconnect;
 use self::response_body::ResponseBody;
 use self::stream::ClientStream;
 use super::auth::ClientConnection;
@@ -44,7 +46,7 @@ use super::limits::{
 use super::request::PortClosing;
 use crate::handle::ClusterKit;
 use crate::net::{BoxFuture, Slot, is_same_machine};
-use crate::security::{TLS_FIRST_BYTE, Tls};
+use crate::security::TLS_FIRST_BYTE;
 
 /// Serves `router` on `listener` until `stop` is cancelled.
 ///
@@ -52,6 +54,9 @@ use crate::security::{TLS_FIRST_BYTE, Tls};
 /// response to a valid request has the headers `ck-topology` and `x-request-id`. Error responses without a body get a problem
 /// document (RFC 9457). [`limits`](super::limits) lists the limits of the port. The backlog of the listener is set to
 /// 1,024 connections.
+///
+/// A node that has lost its controller for 3 s asks a client for a new connection when it responds with 503, 504 or an event
+/// stream. A load balancer can then choose another node. Running requests continue.
 ///
 /// After `stop` is cancelled, long polls and event streams end. Other running requests have
 /// [`SHUTDOWN_GRACE`](super::limits::SHUTDOWN_GRACE) to finish; then the function returns. A new connection may still
@@ -67,8 +72,8 @@ pub fn serve(
 ) -> BoxFuture<'static, ()> {
     let router = router.layer(from_fn_with_state(ck.clone(), outer_edge));
     let port = Port {
+        ck: ck.clone(),
         router,
-        tls: ck.shared().tls.clone(),
         stop: stop.clone(),
         abort: CancellationToken::new(),
         tracker: TaskTracker::new(),
@@ -108,9 +113,8 @@ pub fn serve(
 /// State shared by the connections of one port.
 #[derive(Clone)]
 struct Port {
+    ck: ClusterKit,
     router: Router,
-    /// `None` if the node is insecure.
-    tls: Option<Arc<Tls>>,
     /// Cancelled when the port stops accepting requests.
     stop: CancellationToken,
     /// Cancelled when the grace period for running requests is over.
@@ -161,7 +165,7 @@ impl Port {
         let is_local = is_same_machine(stream.local_addr()?.ip(), peer.ip());
         let client = ClientConnection { peer: Some(peer), is_local, is_tls: false, node: None };
         let mut first = [0];
-        match &self.tls {
+        match &self.ck.shared().tls {
             Some(tls) if stream.peek(&mut first).await? == 1 && first == [TLS_FIRST_BYTE] => {
                 let (stream, node) =
                     timeout(TLS_HANDSHAKE_TIMEOUT, Box::pin(tls.accept_public(stream))).await??;
@@ -201,7 +205,9 @@ impl Port {
             .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
             .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
             .max_header_list_size(u32::try_from(HEADER_BYTES_MAX).unwrap_or(u32::MAX));
-        let served = service_fn(|request| self.answer(request, peer, client.clone(), &activity));
+        let reconnect = Arc::new(Reconnect::new(self.ck.clone()));
+        let served =
+            service_fn(|request| self.answer(request, peer, client.clone(), &activity, reconnect.clone()));
         let mut connection = pin!(builder.serve_connection(io, served));
         let end = async {
             tokio::select! {
@@ -213,11 +219,16 @@ impl Port {
                 () = self.abort.cancelled() => None,
             }
         };
-        // This set polls `end` only when its timer or one of its tokens has woken it, not for every request.
+        // These sets poll their future only when its own timer or token has woken it, not for every request.
         let mut end = FuturesUnordered::from_iter([end]);
-        let closing = tokio::select! {
-            ended = connection.as_mut() => return note(ended, peer),
-            closing = end.next() => closing.flatten(),
+        let mut go_away = FuturesUnordered::from_iter([reconnect.go_away()]);
+        let closing = loop {
+            tokio::select! {
+                ended = connection.as_mut() => return note(ended, peer),
+                closing = end.next() => break closing.flatten(),
+                // Happens at most once. The running requests get no deadline, because they may still succeed.
+                Some(()) = go_away.next() => connection.as_mut().graceful_shutdown(),
+            }
         };
         let Some(closing) = closing else { return };
         connection.as_mut().graceful_shutdown();
@@ -233,8 +244,10 @@ impl Port {
         peer: SocketAddr,
         client: ClientConnection,
         activity: &Activity,
+        reconnect: Arc<Reconnect>,
     ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send + use<> {
-        let running = activity.begin(request.version());
+        let version = request.version();
+        let running = activity.begin(version);
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(peer));
         request.extensions_mut().insert(client);
@@ -242,6 +255,7 @@ impl Port {
         let mut router = self.router.clone();
         async move {
             let mut response = router.call(request).await?;
+            reconnect.handle_response(version, &mut response);
             let memory = response.extensions_mut().remove();
             Ok(response.map(|body| ResponseBody::new(body, running, memory)))
         }

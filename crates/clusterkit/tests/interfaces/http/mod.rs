@@ -6,6 +6,7 @@ mod endpoints;
 mod hooks;
 mod lint;
 mod node;
+mod reconnect;
 #[cfg(feature = "http-client")]
 mod requests;
 
