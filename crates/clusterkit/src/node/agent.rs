@@ -187,6 +187,9 @@ impl Agent {
             let version = raft.view().state.topology.version;
             self.note_support(SupportHeard { until: now + support, version });
         }
+        if self.shared.has_controller() {
+            self.shared.contacts().had_controller_at = Some(now);
+        }
         send_heartbeat(&self.shared, self.ticks);
         self.ticks = self.ticks.wrapping_add(1);
         self.log_obstacle();
@@ -282,9 +285,6 @@ pub(super) fn heartbeat(shared: &Shared) -> Heartbeat {
 /// Sends a heartbeat. The controller itself doesn't send any: its followers elect another one if it fails.
 /// It only records when a majority last answered it.
 fn send_heartbeat(shared: &Arc<Shared>, ticks: usize) {
-    if shared.has_controller() {
-        shared.contacts().had_controller_at = Some(shared.now());
-    }
     let Some(target) = heartbeat_target(shared, ticks) else { return shared.note_majority() };
     let mut beat = heartbeat(shared);
     if shared.has_left() {
