@@ -1,11 +1,13 @@
 //! What a node and the command line do for a load balancer or another proxy between them.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
 
-use crate::harness::{DEADLINE, run};
-use crate::http::{ask, single};
+use serde_json::{Value, json};
+
+use crate::harness::{DEADLINE, eventually, formed, plans, run};
+use crate::http::{Reply, ask, serves, single};
 use crate::transfer::request;
 
 /// Returns the address of a proxy that responds to one request with a status, and with headers that end in a line break.
@@ -68,4 +70,42 @@ fn the_url_of_a_queue_has_the_scheme_that_the_client_used_with_its_proxy() {
     check("x-forwarded-proto: http", "http");
     check("x-forwarded-proto: ftp", "http");
     check("accept: */*", "http");
+}
+
+/// Sends a request on a persistent connection.
+fn post(connection: &mut BufReader<TcpStream>, target: &str, body: &Value) -> Reply {
+    let body = body.to_string();
+    let headers =
+        format!("host: localhost\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
+    let request = format!("POST {target} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
+    connection.get_mut().write_all(request.as_bytes()).expect("sent");
+    let lines = connection.lines().map(|line| line.expect("a header") + "\n");
+    let mut reply = Reply { head: lines.take_while(|line| line != "\n").collect(), body: String::new() };
+    let length = reply.header("content-length").and_then(|length| length.parse().ok()).expect("a length");
+    connection.take(length).read_to_string(&mut reply.body).expect("a body");
+    reply
+}
+
+#[test]
+fn a_node_that_is_cut_off_asks_clients_of_failed_batches_to_reconnect() {
+    let home = tempfile::tempdir().expect("a directory");
+    let plans = plans(&home, 3, &["--partitions", "4"]);
+    let mut nodes = formed(&plans);
+    serves(&plans[0]);
+    let job = ask(&plans[0].http, "POST", "/v1/queues/q/push", &[], "job").json();
+    nodes[1].kill();
+    nodes[2].kill();
+    for (path, body) in [
+        ("/v1/kv/batch", json!({"operations": [{"op": "put", "key": "k", "value": "v"}]})),
+        ("/v1/ack/batch", json!({"jobs": [{"job_id": job["job_id"], "lease_id": "1"}]})),
+    ] {
+        let stream = TcpStream::connect(&plans[0].http).expect("a connection");
+        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+        let mut connection = BufReader::new(stream);
+        let last = eventually("a response with `connection: close`", || {
+            let reply = post(&mut connection, &format!("{path}?timeout=100ms"), &body);
+            (reply.header("connection") == Some("close")).then_some(reply)
+        });
+        assert_eq!(last.status(), 200, "{}", last.body);
+    }
 }

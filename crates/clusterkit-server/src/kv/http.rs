@@ -20,7 +20,9 @@ use utoipa::IntoParams;
 use super::limits::{BATCH_BODY_BYTES_MAX, PAGE_LIMIT_DEFAULT};
 use super::operations::split_places;
 use super::{batch, parse_cursor, watch};
-use crate::service::http::{CK_ROUTE, HttpRequest, Route, WRITE_CODES, delete, get, json_at, post, put};
+use crate::service::http::{
+    CK_ROUTE, HttpRequest, Route, WRITE_CODES, batch_errors, delete, get, json_at, post, put,
+};
 use crate::service::{CallError, Result, Server, invalid, missing, position_headers};
 
 /// Media type of values.
@@ -233,6 +235,7 @@ async fn run_batch(request: HttpRequest) -> Result<Response> {
         split_places(request.caller.call(Batch(operations), &options).await?)
     };
     let has_written = results.iter().any(|result| matches!(result, Ok(BatchOutcome::Written(_))));
+    let errors = batch_errors(&results);
     let results = results
         .into_iter()
         .map(|result| match result {
@@ -243,7 +246,7 @@ async fn run_batch(request: HttpRequest) -> Result<Response> {
     // Status 202 if the result of a write was not waited for.
     let is_unconfirmed = options.request.ack == Ack::Leader && has_written;
     let status = if is_unconfirmed { StatusCode::ACCEPTED } else { StatusCode::OK };
-    Ok((status, headers, Json(KvResults { results, places })).into_response())
+    Ok((status, headers, errors, Json(KvResults { results, places })).into_response())
 }
 
 /// The response to a read of a value.

@@ -23,7 +23,7 @@ use clusterkit_services::queue::JobPage;
 
 use super::limits::{BATCH_BODY_BYTES_MAX, HELD_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, PAGE_LIMIT_DEFAULT};
 use super::{rate, settings};
-use crate::service::http::{HttpRequest, Route, delete, get, post, put};
+use crate::service::http::{HttpRequest, Route, batch_errors, delete, get, post, put};
 use crate::service::{CallError, Result, Server, invalid, parse};
 
 const BYTES: &str = "application/octet-stream";
@@ -345,7 +345,8 @@ fn settled(results: Vec<Result<()>>, request: &HttpRequest) -> Result<Json<Queue
 }
 
 /// The response to a request for several jobs.
-fn each_settled(results: Vec<Result<()>>, _: &HttpRequest) -> Json<QueueSettled> {
+fn each_settled(results: Vec<Result<()>>, _: &HttpRequest) -> Response {
+    let errors = batch_errors(&results);
     let results = results.into_iter().map(|result| result.map_err(OperationError::from).into()).collect();
-    Json(QueueSettled { results })
+    (errors, Json(QueueSettled { results })).into_response()
 }

@@ -8,15 +8,16 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use bytes::Bytes;
 use clusterkit::http::{
-    ClientConnection, Endpoint, HttpMethod, Requirement, check_media_type, parse_json, parse_query, read_body,
+    BatchErrors, ClientConnection, Endpoint, HttpMethod, Requirement, check_media_type, parse_json,
+    parse_query, read_body,
 };
 use clusterkit_api::Reply;
 use clusterkit_api::code::{self, Code};
@@ -147,6 +148,12 @@ fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
         "0" | "false" => Ok(false),
         _ => Err(de::Error::custom("use true or false")),
     }
+}
+
+/// Returns the part of a response that tells the port which operations of a batch have failed.
+pub(crate) fn batch_errors<T>(results: &[Result<T>]) -> Extension<BatchErrors> {
+    let errors = results.iter().filter_map(|result| result.as_ref().err());
+    Extension(BatchErrors(errors.map(CallError::code).collect()))
 }
 
 /// A request with its whole body.

@@ -78,7 +78,7 @@ pub use self::problem::Problem;
 pub use self::request::{
     Body as JsonBody, PortClosing, Query, check_media_type, parse_json, parse_query, read_body,
 };
-pub use self::serve::serve;
+pub use self::serve::{BatchErrors, serve};
 pub use self::text::nearest;
 pub use crate::shares::{ClientId, FairShares, Share};
 

@@ -34,6 +34,7 @@ use tower::Service;
 
 use self::activity::Activity;
 use self::admission::Connections;
+pub use self::reconnect::BatchErrors;
 use self::reconnect::Reconnect;
 use self::response_body::ResponseBody;
 use self::stream::ClientStream;
@@ -56,7 +57,7 @@ use crate::security::TLS_FIRST_BYTE;
 /// 1,024 connections.
 ///
 /// A node that has lost its controller for 3 s asks a client for a new connection when it responds with 503, 504 or an event
-/// stream. A load balancer can then choose another node. Running requests continue.
+/// stream. A load balancer can then choose another node. Running requests continue. See [`BatchErrors`] for errors within a success.
 ///
 /// After `stop` is cancelled, long polls and event streams end. Other running requests have
 /// [`SHUTDOWN_GRACE`](super::limits::SHUTDOWN_GRACE) to finish; then the function returns. A new connection may still

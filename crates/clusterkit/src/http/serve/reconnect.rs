@@ -9,8 +9,15 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::handle::ClusterKit;
+use crate::http::Code;
 use crate::http::endpoint::EVENT_STREAM;
 use crate::http::limits::{RECONNECT_DELAY, RECONNECT_INTERVAL_MIN};
+
+/// Response extension with the error codes of a batch, whose own status is a success even if its operations have failed.
+///
+/// When [`serve`](super::serve) decides whether to ask the client for a new connection, these codes count like the status.
+#[derive(Debug, Clone)]
+pub struct BatchErrors(pub Vec<Code>);
 
 /// Decides when the client of one connection should connect again.
 pub(super) struct Reconnect {
@@ -52,10 +59,14 @@ impl Reconnect {
     }
 }
 
-/// Returns true for 503 and 504, and for an event stream, which stalls without an error.
+/// Returns true for 503 and 504, also within a batch, and for an event stream, which stalls without an error.
 /// Other responses keep their connections, because partitions can work while no node has a controller.
-/// So do gRPC calls: after `GOAWAY`, a tonic channel with an open stream fails its next call with `CANCELLED`.
+/// gRPC errors keep their connections too: after `GOAWAY`, a tonic channel with an open stream fails its next call with `CANCELLED`.
 fn suggests_another_node<B>(response: &Response<B>) -> bool {
-    matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+    let is_unavailable =
+        |status| matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
+    let batch_errors = response.extensions().get().map_or(&[][..], |BatchErrors(codes)| codes);
+    is_unavailable(response.status())
+        || batch_errors.iter().any(|code| is_unavailable(code.status()))
         || response.headers().get(CONTENT_TYPE).is_some_and(|media_type| media_type == EVENT_STREAM)
 }

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::routing::get;
-use clusterkit::{ClusterKit, http};
+use axum::{Extension, Router};
+use clusterkit::ClusterKit;
+use clusterkit::http::{self, BatchErrors, code};
 use futures_util::stream::once;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::PATIENCE;
-use super::node::{TestNode, single, three};
+use super::node::{TestNode, launch, single, three};
 
 /// Pause between the requests of a client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
@@ -83,6 +84,7 @@ async fn serve(ck: &ClusterKit, release: CancellationToken) -> SocketAddr {
         .route("/unavailable", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
         .route("/timeout", get(|| async { StatusCode::GATEWAY_TIMEOUT }))
         .route("/grpc", get(|| async { [("grpc-status", "14")] }))
+        .route("/refused-batch", get(|| async { Extension(BatchErrors(vec![code::INVALID_VALUE])) }))
         .route("/events", get(|| async { [("content-type", "text/event-stream")] }))
         .route("/stream", get(stream));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -93,6 +95,7 @@ async fn serve(ck: &ClusterKit, release: CancellationToken) -> SocketAddr {
 
 /// Starts three nodes, and crashes two of them. Returns the third when it has begun to close connections.
 async fn without_controller() -> TestNode {
+    let started = Instant::now();
     let mut nodes = three().await;
     let survivor = nodes.pop().expect("three nodes");
     let mut connection = Connection::http1(survivor.addr).await;
@@ -100,28 +103,42 @@ async fn without_controller() -> TestNode {
         node.ck.protocol().abort().await;
     }
     assert!(connection.repeat_until_refused("/readyz").await, "the last response has `connection: close`");
+    assert!(started.elapsed() >= Duration::from_secs(3), "connections stay open for the time of an election");
     survivor
 }
 
 #[tokio::test]
 async fn a_node_without_a_controller_ends_an_http2_connection_after_its_running_requests() {
-    let node = without_controller().await;
+    let (node, release) = (without_controller().await, CancellationToken::new());
+    let addr = serve(&node.ck, release.clone()).await;
+    let mut running = Vec::new();
     for path in ["/unavailable", "/timeout", "/events"] {
-        let (release, started) = (CancellationToken::new(), Instant::now());
-        let mut connection = Connection::http2(serve(&node.ck, release.clone()).await).await;
-        let running = connection.get("/stream").await.expect("a response");
+        let started = Instant::now();
+        let mut connection = Connection::http2(addr).await;
+        running.push(connection.get("/stream").await.expect("a response"));
         connection.repeat_until_refused(path).await;
         assert!(started.elapsed() >= Duration::from_secs(1), "a new connection stays open");
-        release.cancel();
-        assert_eq!(running.collect().await.expect("a complete response").to_bytes(), "end", "{path}");
+    }
+    // By now, the first stream has outlasted the time that an idle connection gets to close.
+    release.cancel();
+    for stream in running {
+        assert_eq!(stream.collect().await.expect("a complete response").to_bytes(), "end");
     }
 }
 
 #[tokio::test]
-async fn a_connection_stays_open_for_successes_for_grpc_and_at_a_node_with_a_controller() {
+async fn a_connection_stays_open_for_other_responses_and_at_a_node_that_has_not_lost_a_controller() {
+    let silent_seed = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let starting = launch("starting", &[silent_seed.local_addr().expect("an address").to_string()]).await;
     let (member, alone) = (single().await, without_controller().await);
     let mut connections = Vec::new();
-    for (node, path) in [(&member, "/unavailable"), (&alone, "/ok"), (&alone, "/grpc")] {
+    for (node, path) in [
+        (&member, "/unavailable"),
+        (&starting, "/unavailable"),
+        (&alone, "/ok"),
+        (&alone, "/grpc"),
+        (&alone, "/refused-batch"),
+    ] {
         let addr = serve(&node.ck, CancellationToken::new()).await;
         connections.extend([(Connection::http1(addr).await, path), (Connection::http2(addr).await, path)]);
     }
