@@ -218,7 +218,7 @@ class Containers(Case):
     @unittest.skipUnless(HELM, "Helm is not installed")
     def test_the_pods_of_the_chart_form_a_cluster_grow_restart_shrink_and_recover(self):
         self.hosts = {f"kv-{number}.kv-nodes.shop.svc.cluster.local": f"10.9.0.{number + 1}" for number in range(4)}
-        self.hosts["kv"] = "10.9.0.1"
+        self.hosts |= {"kv": "10.9.0.1", "kv-nodes": "10.9.0.2"}
         self.secrets, self.processes = {"token": {"token": run(BINARY, "token", "create", "--founding")}}, {}
         self.start_pods([0, 1, 2])
         container = self.start_pods([3], "replicas=4")
@@ -246,9 +246,12 @@ class Containers(Case):
         token = ["--token-file", "/etc/clusterkit/token/token"]
         self.execute("kv-1", "clusterkit", "kv", "put", "greeting", "hello", *token)
         self.execute("kv-1", "clusterkit", "status", "--wait", "healthy", *token)
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
+        for number in [0, 2, 1]:
+            # The Service that includes pods that aren't ready keeps working without a majority.
+            read = ["clusterkit", "kv", "get", "greeting", "--read", "any", "--url", "https://kv-nodes:8080", *token]
+            eventually(lambda: self.assertEqual(self.execute("kv-1", *read).strip(), "hello"))
+            self.processes[number].kill()
+            self.processes[number].wait()
         for confirmed, expected in [("false", "Nothing was changed"), ("true", r"new cluster (\w+)\.")]:
             job = render("replicas=0", "recover.pod=kv-1", f"recover.confirmed={confirmed}")["Job"]["spec"]["template"]["spec"]
             self.assertEqual(job["volumes"][0]["persistentVolumeClaim"]["claimName"], "data-kv-1")

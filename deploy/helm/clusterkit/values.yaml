@@ -31,6 +31,7 @@ tokenSecret: ""
 tls:
   # A secret of the type kubernetes.io/tls with your own certificate for clients. Default: certificates of the cluster's CA.
   # Clients connect to the pods directly, so the certificate also needs the name *.RELEASE-nodes.NAMESPACE.svc.cluster.local.
+  # For reads after the loss of the majority, add RELEASE-nodes.
   publicSecret: ""
   # Further host names under which clients reach the cluster.
   hosts: []

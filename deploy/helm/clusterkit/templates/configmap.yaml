@@ -4,7 +4,11 @@
 {{- $seeds = append $seeds (printf "%s-%d.%s:7000" $name . (include "clusterkit.domain" $)) }}
 {{- end }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
-{{- $hosts := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) }}
+{{- $hosts := list }}
+{{- range list $name (printf "%s-nodes" $name) }}
+{{- $host := printf "%s.%s" . $.Release.Namespace }}
+{{- $hosts = concat $hosts (list . $host (printf "%s.svc" $host) (printf "%s.svc.%s" $host $.Values.clusterDomain)) }}
+{{- end }}
 {{- /* A service mesh or a forwarded port would make other clients look local. */}}
 {{- $settings := dict "cluster_name" $service "expect" (int .Values.replicas) "seeds" $seeds "trust_local" false }}
 {{- $_ := set $settings "join_token_file" "/etc/clusterkit/token/token" }}
