@@ -17,6 +17,7 @@ import tempfile
 import time
 import unittest
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
 import kubernetes_validate
@@ -50,6 +51,11 @@ def eventually(attempt):
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.2)
+
+
+def probe(url):
+    """Sends a request as the kubelet does. Raises `HTTPError` unless the response is a success."""
+    build_opener(ProxyHandler({})).open(url, timeout=10).close()
 
 
 def render(*values):
@@ -246,12 +252,14 @@ class Containers(Case):
         token = ["--token-file", "/etc/clusterkit/token/token"]
         self.execute("kv-1", "clusterkit", "kv", "put", "greeting", "hello", *token)
         self.execute("kv-1", "clusterkit", "status", "--wait", "healthy", *token)
-        for number in [0, 2, 1]:
-            # The Service that includes pods that aren't ready keeps working without a majority.
-            read = ["clusterkit", "kv", "get", "greeting", "--read", "any", "--url", "https://kv-nodes:8080", *token]
-            eventually(lambda: self.assertEqual(self.execute("kv-1", *read).strip(), "hello"))
-            self.processes[number].kill()
-            self.processes[number].wait()
+        self.processes[0].kill(), self.processes[2].kill()
+        # Without a majority, the last pod isn't ready, and only the headless Service reaches it.
+        eventually(lambda: self.assertRaisesRegex(HTTPError, "503", probe, "http://10.9.0.2:8080/readyz"))
+        read = ["clusterkit", "kv", "get", "greeting", "--read", "any", "--url", "https://kv-nodes:8080", *token]
+        eventually(lambda: self.assertEqual(self.execute("kv-1", *read).strip(), "hello"))
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
         for confirmed, expected in [("false", "Nothing was changed"), ("true", r"new cluster (\w+)\.")]:
             job = render("replicas=0", "recover.pod=kv-1", f"recover.confirmed={confirmed}")["Job"]["spec"]["template"]["spec"]
             self.assertEqual(job["volumes"][0]["persistentVolumeClaim"]["claimName"], "data-kv-1")
@@ -267,9 +275,8 @@ class Containers(Case):
     def wait_for_probes(self, address, container):
         ports = {port["name"]: port["containerPort"] for port in container["ports"]}
         for name in ["startupProbe", "livenessProbe", "readinessProbe"]:
-            probe = container[name]["httpGet"]
-            url = f"http://{address}:{ports[probe['port']]}{probe['path']}"
-            eventually(lambda: build_opener(ProxyHandler({})).open(url, timeout=10).close())
+            request = container[name]["httpGet"]
+            eventually(lambda: probe(f"http://{address}:{ports[request['port']]}{request['path']}"))
 
 
 def isolate():

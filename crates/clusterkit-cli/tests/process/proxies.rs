@@ -7,7 +7,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use crate::harness::{DEADLINE, eventually, formed, plans, run};
-use crate::http::{Reply, ask, serves, single};
+use crate::http::{Reply, ask, single};
 use crate::transfer::request;
 
 /// Returns the address of a proxy that responds to one request with a status, and with headers that end in a line break.
@@ -91,13 +91,14 @@ fn a_node_that_is_cut_off_asks_clients_of_failed_batches_to_reconnect() {
     let home = tempfile::tempdir().expect("a directory");
     let plans = plans(&home, 3, &["--partitions", "4"]);
     let mut nodes = formed(&plans);
-    serves(&plans[0]);
-    let job = ask(&plans[0].http, "POST", "/v1/queues/q/push", &[], "job").json();
+    let job = eventually("a job", || {
+        ask(&plans[0].http, "POST", "/v1/queues/q/push", &[], "job").json().get("job_id").cloned()
+    });
     nodes[1].kill();
     nodes[2].kill();
     for (path, body) in [
         ("/v1/kv/batch", json!({"operations": [{"op": "put", "key": "k", "value": "v"}]})),
-        ("/v1/ack/batch", json!({"jobs": [{"job_id": job["job_id"], "lease_id": "1"}]})),
+        ("/v1/ack/batch", json!({"jobs": [{"job_id": job, "lease_id": "1"}]})),
     ] {
         let stream = TcpStream::connect(&plans[0].http).expect("a connection");
         stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
