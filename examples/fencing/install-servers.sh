@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the servers of the fencing example from the packages of Debian or Ubuntu. The example starts
-# servers of its own from them; what the packages start by themselves is not touched.
+# its own servers from them, and doesn't use the services that the packages start.
 set -eu
 
 has_postgres() {

@@ -116,7 +116,7 @@ pub(crate) struct PendingActivation {
 struct StallReport {
     epoch: Epoch,
     commit: u64,
-    /// Whether the controller is being told. `None` until that is decided.
+    /// Whether the stall is reported to the controller. `None` until that is decided.
     is_reported: Option<bool>,
 }
 

@@ -42,10 +42,10 @@ impl Shape {
         match self {
             Self::Bridge => "bridge",
             Self::Controller => "controller alone",
-            Self::Deaf => "one hears nobody",
+            Self::Deaf => "one node can't receive",
             Self::Halves => "halves",
             Self::Leader => "leader alone",
-            Self::Mute => "nobody hears one",
+            Self::Mute => "one node can't send",
         }
     }
 }

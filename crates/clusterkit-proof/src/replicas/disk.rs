@@ -23,7 +23,7 @@ pub(super) struct Disk {
     /// Number of changes that the running sync covers.
     syncing: Option<usize>,
     /// Number of changes that were reported as durable before any sync.
-    told: usize,
+    reported_count: usize,
     /// Number of the current process. Identifies syncs that an earlier process has started.
     pub(super) run: u64,
 }
@@ -134,7 +134,7 @@ impl Disk {
 
     /// Starts a sync of all changes so far. Returns false if a sync is running or there is nothing to sync.
     pub(super) fn begin_sync(&mut self) -> bool {
-        let begins = self.syncing.is_none() && self.journal.len() > self.told;
+        let begins = self.syncing.is_none() && self.journal.len() > self.reported_count;
         if begins {
             self.syncing = Some(self.journal.len());
         }
@@ -152,16 +152,17 @@ impl Disk {
     /// wait for a sync, because logs are truncated after them.
     pub(super) fn pretend_sync(&mut self) -> Vec<Durable> {
         self.syncing = None;
-        let untold = self.journal.drain(self.told..).collect::<Vec<_>>();
-        let durable = untold.iter().map(|change| Durable { covered: None, ..self.harden(change) }).collect();
-        self.journal.extend(untold);
-        self.told = self.journal.len();
+        let unreported = self.journal.drain(self.reported_count..).collect::<Vec<_>>();
+        let durable =
+            unreported.iter().map(|change| Durable { covered: None, ..self.harden(change) }).collect();
+        self.journal.extend(unreported);
+        self.reported_count = self.journal.len();
         durable
     }
 
     /// Syncs all changes that were reported as durable before.
     pub(super) fn sync_all(&mut self) -> Vec<Durable> {
-        self.syncing = Some(std::mem::take(&mut self.told));
+        self.syncing = Some(std::mem::take(&mut self.reported_count));
         self.end_sync().into_iter().map(|durable| Durable { op: None, ..durable }).collect()
     }
 
@@ -194,7 +195,7 @@ impl Disk {
             self.undo(change, if is_first_lost { records } else { 0 });
         }
         self.journal.clear();
-        (self.syncing, self.told) = (None, 0);
+        (self.syncing, self.reported_count) = (None, 0);
         self.stores.values_mut().for_each(|store| store.durable = store.end());
         self.run += 1;
     }
