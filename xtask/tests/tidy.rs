@@ -39,6 +39,7 @@ rules! {
     core_is_deterministic
     licences_are_allowed
     deny_toml_allows_the_same_licences
+    packages_contain_licence_texts
     dependencies_are_explained
     dist_optimizes_all_packages
     examples_reuse_the_build_of_the_server

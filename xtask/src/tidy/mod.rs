@@ -8,6 +8,7 @@
 //! | [`dist_profile`] | the binary for distribution is stripped and has no unoptimized package |
 //! | [`edges`] | crates depend on each other only in one direction |
 //! | [`example_features`] | the examples reuse the crates that were compiled for the server |
+//! | [`licence_texts`] | published packages contain the texts of our licences |
 //! | [`licences`] | the licences of all dependencies are compatible with ours |
 //! | [`machine_paths`] | no file contains a path of a developer's machine |
 //! | [`protocol_rules`] | cited protocol rules exist in docs/protocol.md |
@@ -20,6 +21,7 @@ pub mod dependency_table;
 pub mod dist_profile;
 pub mod edges;
 pub mod example_features;
+pub mod licence_texts;
 pub mod licences;
 pub mod machine_paths;
 pub mod protocol_rules;
@@ -44,6 +46,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("deny_toml_allows_the_same_licences", |checkout| {
         Ok(licences::check_deny_file(checkout.text("deny.toml")))
     }),
+    ("packages_contain_licence_texts", |checkout| Ok(licence_texts::check(&checkout.texts))),
     ("dependencies_are_explained", |checkout| {
         Ok(dependency_table::check(&checkout.members, checkout.text("ARCHITECTURE.md")))
     }),
