@@ -41,7 +41,7 @@ Commands:
   model --exhaustive    Check all orders of a few events in the model
                         (more options: cargo xtask model --help)
   sim --seeds N         Simulate N clusters of production replicas in virtual time
-  sim --mutants         Make each known mistake in turn, and find a seed that detects it
+  sim --mutants         Inject each known bug in turn, and find a seed that detects it
                         (more options: cargo xtask sim --help)
   sim --whole --seeds N Simulate N clusters of complete nodes, with failing networks, disks and clocks
                         (more options: cargo xtask sim --whole --help)
@@ -50,7 +50,7 @@ Commands:
                         (more options: cargo xtask faults --help)
   lin --self-test       Test the linearizability checker and the clients that record histories
   sdk all               Check the clients of all languages against scripted and real nodes
-                        (or one of rust, go, node, python; then a part of the names of cases)
+                        (or rust, go, node or python; add a text to run only the cases whose names contain it)
   sdk figures           Compare routing by topology with round robin, and conditional polling with full polling
   clients sqs           Run boto3, the AWS SDK for JavaScript, sqs-consumer and Celery against the SQS protocol
   clients openapi       Generate clients from the OpenAPI document, and check them (needs Java, Python and Go)

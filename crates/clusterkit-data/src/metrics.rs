@@ -74,7 +74,7 @@ pub(crate) fn collect(shared: &Shared) -> Vec<Metric> {
     let waiting = shared.shards.all_inputs().map(|inputs| INBOX_MAX.saturating_sub(inputs.capacity()));
     metrics.push(Metric {
         name: "clusterkit_data_inbox_messages",
-        help: "Requests and groups of messages that wait for the tasks that own the replicas.",
+        help: "Requests and message batches that are queued for the replicas of this node.",
         value: MetricValue::Gauge(waiting.sum::<usize>() as u64),
     });
     if let Some(node) = shared.node.get() {
@@ -108,7 +108,7 @@ fn storage_metrics(queues: &StorageHandles) -> [Metric; 6] {
         },
         Metric {
             name: "clusterkit_data_disk_reserve_bytes",
-            help: "Free bytes on that disk below which writes that add data are refused. Set alerts to several times this value.",
+            help: "Disk reserve, in bytes. With less free space, writes that add data are refused. Alert at several times this value.",
             value: MetricValue::Gauge(space.reserve_bytes),
         },
         Metric {
@@ -118,7 +118,7 @@ fn storage_metrics(queues: &StorageHandles) -> [Metric; 6] {
         },
         Metric {
             name: "clusterkit_data_log_segments",
-            help: "Files of the log that all partitions of this node share.",
+            help: "Segment files of the log, which all partitions of this node share.",
             value: MetricValue::Gauge(size.segments),
         },
         Metric {

@@ -1955,10 +1955,10 @@ pub mod owner_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Starts the node, and carries its calls to the program and their replies. The node joins its cluster when
+        /// Starts the node. The stream carries the node's calls and the program's replies. The node joins its cluster when
         /// this stream begins. When the stream ends, the node ends as if it had crashed, because the data is no longer
-        /// reachable. The stream breaks off when the node has stopped or left its cluster. The program must accept messages
-        /// of 64 MiB.
+        /// reachable. The stream also ends, possibly with an error, when the node has stopped or left its cluster. The program
+        /// must accept messages of 64 MiB.
         pub async fn attach(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::CallReply>,
@@ -2109,10 +2109,10 @@ pub mod owner_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Starts the node, and carries its calls to the program and their replies. The node joins its cluster when
+        /// Starts the node. The stream carries the node's calls and the program's replies. The node joins its cluster when
         /// this stream begins. When the stream ends, the node ends as if it had crashed, because the data is no longer
-        /// reachable. The stream breaks off when the node has stopped or left its cluster. The program must accept messages
-        /// of 64 MiB.
+        /// reachable. The stream also ends, possibly with an error, when the node has stopped or left its cluster. The program
+        /// must accept messages of 64 MiB.
         async fn attach(
             &self,
             request: tonic::Request<tonic::Streaming<super::CallReply>>,

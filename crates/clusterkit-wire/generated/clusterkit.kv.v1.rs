@@ -736,7 +736,7 @@ pub enum Read {
     /// Reads from the leader without confirming its leadership. May be outdated if another leader was elected
     /// meanwhile.
     Leader = 2,
-    /// Reflects everything that this client has seen: any replica responds that has applied the log up to
+    /// Reflects everything that this client has seen. Reads from any replica that has applied the log up to
     /// `min_index`.
     Session = 3,
     /// Reads from any in-sync replica. May be outdated.

@@ -257,14 +257,16 @@ pub struct Queue {
     /// Rate limit for new jobs. Not set if there is no limit.
     #[prost(message, optional, tag = "10")]
     pub rate_limit: ::core::option::Option<RateLimit>,
-    /// Number of jobs enqueued since the queue was created. The following counters count a job again each time
-    /// it is leased.
+    /// Number of jobs enqueued since the queue was created.
     #[prost(uint64, tag = "11")]
     pub enqueued_total: u64,
+    /// Number of leases. A job counts again each time it is leased.
     #[prost(uint64, tag = "12")]
     pub leased_total: u64,
+    /// Number of acknowledged jobs.
     #[prost(uint64, tag = "13")]
     pub acked_total: u64,
+    /// Number of nacks. A job counts again each time it is nacked.
     #[prost(uint64, tag = "14")]
     pub nacked_total: u64,
     /// Number of expired leases.

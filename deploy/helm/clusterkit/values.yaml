@@ -4,7 +4,8 @@ replicas: 3
 # Set it to false for one upgrade if you have drained these nodes yourself.
 drainsNodes: true
 
-# After a rotation of the CA: the key of its new certificate in tokenSecret. The job that drains nodes then trusts only this CA.
+# After a rotation of the CA: the name of the entry in tokenSecret that has the new CA certificate. The job that drains nodes
+# then trusts only this CA.
 caKey: ""
 
 # The number of nodes before this upgrade. Set it only for tools that don't let charts read the cluster, such as Argo CD.
@@ -12,7 +13,7 @@ previousReplicas: null
 
 # After the permanent loss of the majority; see docs/deployment.md. Needs `replicas: 0`.
 recover:
-  # A pod, such as kv-0. A job shows what its volume has.
+  # A pod, such as kv-0. A job prints the state that is stored on this pod's volume.
   pod: ""
   # If true, the job also makes this pod the only member of a new cluster.
   confirmed: false

@@ -17,8 +17,10 @@ pub fn check(texts: &[TextFile]) -> Vec<Violation> {
         for name in NAMES {
             let path = format!("{directory}/{name}");
             if text(&path).is_none_or(|copy| Some(copy) != text(name)) {
-                violations
-                    .push(Violation::new(path, format!("is missing or differs from {name} in the root")));
+                violations.push(Violation::new(
+                    path,
+                    format!("is missing or differs from {name} in the root; link or copy it"),
+                ));
             }
         }
     }
