@@ -33,6 +33,7 @@ BINARY = Path(sys.argv[1]).resolve()
 IS_DISTRIBUTION = "--distribution" in sys.argv
 IS_ISOLATED = "CHECK_IS_ISOLATED" in os.environ
 NOT_ISOLATED = "needs root, `ip`, and a kernel that allows namespaces"
+needs_debian = unittest.skipUnless(Path("/etc/debian_version").exists(), "the image and the package are built on Debian or Ubuntu")
 
 
 def run(*command, **options):
@@ -73,6 +74,23 @@ class Case(unittest.TestCase):
         # The system's temporary directory may allow neither programs nor devices.
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory(dir=BINARY.parent)))
 
+    def assert_has_licences(self, root):
+        """Checks the licences below the root directory of the image or the package, with one example of each kind."""
+        directory = root / "usr/share/doc/clusterkit"
+        parts = re.split(r"^======== (\S+).*\n", (directory / "copyright").read_text(), flags=re.MULTILINE)
+        sections = dict(zip(parts[1::2], parts[2::2]))
+        for name, expected in [
+            ("ClusterKit", "The ClusterKit authors"),
+            ("Libraries", "uplot:"),
+            ("glibc,", "GNU LESSER GENERAL PUBLIC LICENSE"),
+            ("tokio", "Tokio Contributors"),
+            ("ring", "third_party/fiat/LICENSE"),
+            ("openraft", "authors = "),
+        ]:
+            self.assertIn(expected, sections[name])
+        self.assertNotIn("clusterkit-core", sections)
+        self.assertIn("Standard Library", (directory / "COPYRIGHT-library.html").read_text())
+
 
 class Files(Case):
     @unittest.skipUnless(IS_DISTRIBUTION, "the binary for distribution was not built")
@@ -89,13 +107,19 @@ class Files(Case):
         done = subprocess.run(["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True)
         self.assertEqual((done.returncode, [line for line in done.stderr.splitlines() if unit.name in line]), (0, []))
 
-    @unittest.skipUnless(shutil.which("dpkg-deb"), "dpkg is not installed")
-    def test_the_package_has_working_completions_and_man_pages(self):
+    @needs_debian
+    def test_the_image_has_licences(self):
+        run(DEPLOY / "image-files.sh", BINARY, self.directory)
+        self.assert_has_licences(self.directory)
+
+    @needs_debian
+    def test_the_package_has_licences_working_completions_and_man_pages(self):
         package = run(DEPLOY / "debian/build.sh", BINARY, self.directory, env={**os.environ, "COMPRESSION_LEVEL": "1"})
         files = self.directory / "files"
         run("dpkg-deb", "--extract", package.strip(), files)
         self.assertIn("clusterkit", run(files / "usr/bin/clusterkit", "version"))
         self.assertTrue((files / "usr/lib/systemd/system/clusterkit.service").exists())
+        self.assert_has_licences(files)
         complete = 'source "$0"; COMP_WORDS=(clusterkit node dr); COMP_CWORD=2; _clusterkit clusterkit dr node; echo $COMPREPLY'
         self.assertEqual(run("bash", "-c", complete, files / "usr/share/bash-completion/completions/clusterkit"), "drain\n")
         page = gzip.decompress((files / "usr/share/man/man1/clusterkit-node-drain.1.gz").read_bytes())
@@ -118,6 +142,7 @@ class Files(Case):
         self.assertIn({"name": "CK_HTTP_ADDR", "value": "[::]:8080"}, container["env"])
 
 
+@needs_debian
 @unittest.skipUnless(IS_ISOLATED, NOT_ISOLATED)
 class Containers(Case):
     """Runs the image as a container engine would."""

@@ -1,0 +1,56 @@
+#!/bin/sh
+# Usage: licence-files.sh DIR
+# Writes the licences of everything in the static binary into DIR: ClusterKit, the linked crates, the libraries of the admin
+# page, glibc, and Rust's standard library. Run it in the checkout and on the Debian or Ubuntu system that built the binary.
+set -eu
+umask 022
+mkdir -p "$1"
+output=$(realpath "$1")
+cd "$(dirname "$0")/.."
+
+fail() {
+    echo "error: $1" >&2
+    exit 1
+}
+
+heading() {
+    printf '\n======== %s\n\n' "$1"
+}
+
+# Usage: crate_licences NAME VERSION LICENCE
+crate_licences() (
+    for sources in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"$1-$2"; do break; done
+    cd "$sources" || fail "the sources of $1 $2 are not in Cargo's registry cache; build without vendored or patched crates"
+    heading "$1 $2 ($3)"
+    # Subdirectories have the licences of code that the crate took from other projects.
+    files=$(find . -type f | grep -iE '/(licen[cs]e|unlicense|copying|copyright|notice)\b[^/]*$|/licen[cs]e_' | LC_ALL=C sort)
+    for file in $files; do
+        printf -- '-------- %s\n\n' "${file#./}"
+        cat "$file"
+        echo
+    done
+    [ -z "$files" ] || exit 0
+    case $3 in
+    MIT | "MIT OR Apache-2.0") ;;
+    *) fail "$1 $2 has no licence file; make $0 write the text of $3" ;;
+    esac
+    echo "The crate has no licence file. The section ClusterKit has the terms; the copyright belongs to the crate's authors:"
+    awk '/^authors =/, /]$/; /^repository =/' Cargo.toml
+)
+
+glibc=$(dpkg-query --show --showformat '${Version}' libc6-dev) || fail "could not find glibc's licence; run this on Debian or Ubuntu"
+tree=$(cargo tree --locked --color never --package clusterkit-cli --edges normal,no-proc-macro --prefix none --format '{l}|{p}')
+{
+    echo "The licences of the program clusterkit. Those of Rust's standard library are in COPYRIGHT-library.html."
+    heading "ClusterKit (MIT OR Apache-2.0)"
+    cat LICENSE-MIT LICENSE-APACHE
+    heading "Libraries of the admin page"
+    sed -n '/^<!-- This page contains/,/^-->/{//!p}' crates/clusterkit-server/src/page/index.html
+    heading "glibc, package libc6-dev $glibc (LGPL-2.1-or-later)"
+    cat /usr/share/doc/libc6-dev/copyright /usr/share/common-licenses/LGPL-2.1
+    # "(*)" marks a crate that was listed before.
+    echo "$tree" | grep -v -e '|clusterkit[ -]' -e ' (\*)$' | LC_ALL=C sort -u -t '|' -k 2 | while IFS='|' read -r licence crate; do
+        crate_licences "${crate% v*}" "${crate#* v}" "$licence"
+    done
+} >"$output/copyright"
+install -m 644 -t "$output" "$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html"
