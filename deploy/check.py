@@ -85,6 +85,7 @@ class Case(unittest.TestCase):
             ("glibc,", "GNU LESSER GENERAL PUBLIC LICENSE"),
             ("tokio", "Tokio Contributors"),
             ("ring", "third_party/fiat/LICENSE"),
+            ("granit-parser", "Copyright (c) 2015 Chen Yuheng"),
             ("openraft", "authors = "),
         ]:
             self.assertIn(expected, sections[name])

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Usage: licence-files.sh DIR
-# Writes the licences of everything in the static binary into DIR: ClusterKit, the linked crates, the libraries of the admin
-# page, glibc, and Rust's standard library. Run it in the checkout and on the Debian or Ubuntu system that built the binary.
+# Writes the licences of the static binary into DIR: those of ClusterKit, the linked crates, the libraries of the admin page,
+# glibc, and Rust's standard library. Needs the Debian or Ubuntu system, the toolchain and the Cargo cache that built the binary.
 set -eu
 umask 022
 mkdir -p "$1"
@@ -23,7 +23,7 @@ crate_licences() (
     cd "$sources" || fail "the sources of $1 $2 are not in Cargo's registry cache; build without vendored or patched crates"
     heading "$1 $2 ($3)"
     # Subdirectories have the licences of code that the crate took from other projects.
-    files=$(find . -type f | grep -iE '/(licen[cs]e|unlicense|copying|copyright|notice)\b[^/]*$|/licen[cs]e_' | LC_ALL=C sort)
+    files=$(find . -type f | grep -iE '/((un)?licen[cs]e|copying|copyright|notice)(\b|_)[^/]*$|/\.?licen[cs]es/' | LC_ALL=C sort)
     for file in $files; do
         printf -- '-------- %s\n\n' "${file#./}"
         cat "$file"
@@ -34,7 +34,7 @@ crate_licences() (
     MIT | "MIT OR Apache-2.0") ;;
     *) fail "$1 $2 has no licence file; make $0 write the text of $3" ;;
     esac
-    echo "The crate has no licence file. The section ClusterKit has the terms; the copyright belongs to the crate's authors:"
+    echo "The crate has no licence file. The section ClusterKit has the terms, but not the crate's copyright line. The manifest says:"
     awk '/^authors =/, /]$/; /^repository =/' Cargo.toml
 )
 
@@ -45,7 +45,8 @@ tree=$(cargo tree --locked --color never --package clusterkit-cli --edges normal
     heading "ClusterKit (MIT OR Apache-2.0)"
     cat LICENSE-MIT LICENSE-APACHE
     heading "Libraries of the admin page"
-    sed -n '/^<!-- This page contains/,/^-->/{//!p}' crates/clusterkit-server/src/page/index.html
+    sed -n '/^<!-- This page contains/,/^-->/{//!p}' crates/clusterkit-server/src/page/index.html | grep '' ||
+        fail "could not find the licences in the admin page; adapt $0 to ui/src/index.html"
     heading "glibc, package libc6-dev $glibc (LGPL-2.1-or-later)"
     cat /usr/share/doc/libc6-dev/copyright /usr/share/common-licenses/LGPL-2.1
     # "(*)" marks a crate that was listed before.
