@@ -92,7 +92,7 @@ struct FrontPage;
 #[doc = include_str!("../../../docs/hooks.md")]
 struct HooksGuide;
 
-/// Compiles the examples in the embedding guide.
-#[cfg(all(doctest, feature = "http-client"))]
+/// Compiles the examples in the embedding guide, and runs the one that forwards requests.
+#[cfg(all(doctest, feature = "http-client", feature = "testing"))]
 #[doc = include_str!("../../../docs/embedding.md")]
 struct EmbeddingGuide;

@@ -242,7 +242,8 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
     }
 
     /// Sets the maximum size of the request body; [`BODY_BYTES_MAX`] by default. [`JsonBody`](super::JsonBody) enforces
-    /// the limit. A handler that reads the body itself passes the limit to [`read_body`](super::read_body).
+    /// the limit. A handler that reads the body itself passes the limit to [`read_body`](super::read_body). axum's own
+    /// extractors, such as `Bytes`, ignore the limit, and wait for a slow body without a timeout.
     pub fn body_bytes_max(mut self, bytes_max: usize) -> Self {
         self.body_bytes_max = bytes_max;
         self
