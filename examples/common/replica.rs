@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use clusterkit::PartitionId;
+use clusterkit::http::JsonBody;
 use serde::{Deserialize, Serialize};
 
 use crate::http::{Http, HttpError, HttpRequest};
@@ -105,11 +106,11 @@ pub fn routes(store: Arc<Store>) -> Router {
     Router::new().route("/replica/write", post(write)).route("/replica/read", post(read)).with_state(store)
 }
 
-async fn write(State(store): State<Arc<Store>>, Json(write): Json<Write>) -> Response {
+async fn write(State(store): State<Arc<Store>>, JsonBody(write): JsonBody<Write>) -> Response {
     answer(store.write(write.partition, write.routed, &write.key, write.entry))
 }
 
-async fn read(State(store): State<Arc<Store>>, Json(read): Json<Read>) -> Response {
+async fn read(State(store): State<Arc<Store>>, JsonBody(read): JsonBody<Read>) -> Response {
     answer(store.read(read.partition, read.routed, &read.key))
 }
 

@@ -14,6 +14,7 @@ use axum::http::header::{CONTENT_TYPE, HeaderMap};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use clusterkit::http::JsonBody;
 use clusterkit::{Lease, Route};
 use clusterkit_api::text::escaped;
 use common::copies::CopyFrom;
@@ -95,7 +96,7 @@ struct KeyQuery {
     key: String,
 }
 
-async fn set(State(app): State<App>, headers: HeaderMap, Json(body): Json<SetBody>) -> Response {
+async fn set(State(app): State<App>, headers: HeaderMap, JsonBody(body): JsonBody<SetBody>) -> Response {
     match app.node.route(&body.key).await {
         Route::Local(lease) => app.write(&lease, &body.key, Change::Set(body.value)).await,
         Route::Remote { leader, .. } => match HttpRequest::post(&leader.public_addr, "/kv/set", &body) {
