@@ -41,6 +41,7 @@ samples)
 sidecar)
     example=../../examples/session-cache
     once sidecar "$(cksum <$example/requirements.txt)" install $example/requirements.txt
+    "$python" -B -m unittest discover --start-directory $example
     # With --parent-pipe, a sidecar stops when the test closes its standard input.
     "$(dirname "$CLUSTERKIT")/examples/session-cache" "$python" $example/session_cache.py --parent-pipe
     ;;

@@ -220,6 +220,7 @@ pub struct RetryingClient {
     addrs: Vec<String>,
     /// Counter that selects the next address, modulo the number of addresses.
     at: AtomicUsize,
+    unavailable_count: AtomicUsize,
 }
 
 impl RetryingClient {
@@ -227,7 +228,13 @@ impl RetryingClient {
     #[must_use]
     pub fn new(http: Http, addrs: Vec<String>) -> Self {
         assert!(!addrs.is_empty(), "a client needs at least one address");
-        Self { http, addrs, at: AtomicUsize::new(0) }
+        Self { http, addrs, at: AtomicUsize::new(0), unavailable_count: AtomicUsize::new(0) }
+    }
+
+    /// Returns the number of responses with the status 503 that this client has received.
+    #[must_use]
+    pub fn unavailable_count(&self) -> usize {
+        self.unavailable_count.load(Ordering::Relaxed)
     }
 
     /// Sends a request until the response is neither a redirect nor 503 (Service Unavailable).
@@ -242,7 +249,10 @@ impl RetryingClient {
             let ask = HttpRequest::new(method.clone(), &self.addrs[at], path);
             let (pause, error) = match self.follow(ask).await {
                 Ok(reply) if reply.status != StatusCode::SERVICE_UNAVAILABLE => return Ok(reply),
-                Ok(reply) => (reply.retry_after(), HttpError::Status { status: reply.status }),
+                Ok(reply) => {
+                    self.unavailable_count.fetch_add(1, Ordering::Relaxed);
+                    (reply.retry_after(), HttpError::Status { status: reply.status })
+                }
                 Err(error) => (RETRY_PAUSE, error),
             };
             if Instant::now() + pause > deadline {

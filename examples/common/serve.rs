@@ -69,12 +69,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the route for `key`. Waits up to [`ROUTE_TIMEOUT`] while leadership moves to another node.
+    /// Returns the route for `key`. Waits up to [`ROUTE_TIMEOUT`] while the node starts, or leadership moves to another node.
     pub async fn route(&self, key: &str) -> Route {
-        match self.ck.partition(key.as_bytes()) {
-            Some(partition) => self.ck.route_settled(partition, ROUTE_TIMEOUT).await,
-            None => Route::NotFormed,
-        }
+        self.ck.route_settled(key.as_bytes(), ROUTE_TIMEOUT).await
     }
 }
 

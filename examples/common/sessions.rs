@@ -19,21 +19,25 @@ use crate::process::{Processes, Program};
 use crate::view::NodeView;
 
 /// Number of concurrent clients.
-const CLIENTS: u64 = 16;
+const CLIENTS: usize = 16;
 /// Duration of the load after a node was killed.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
 /// Starts three nodes, and puts load on them while a node joins, another one is drained and a third one is killed.
 ///
+/// Clients repeat a request at the next node if a connection fails, or after the status 503. These responses are counted,
+/// but don't fail the test, because an overloaded machine causes them too.
+///
 /// # Errors
 ///
-/// A request has failed, a session was lost, or a deleted session came back.
+/// A request has failed despite its retries, a session was lost, or a deleted session came back.
 pub async fn check(program: Program) -> Result<(), BoxError> {
     let mut cluster = Processes::start(program, 3).await?;
     let addr = |node: &NodeView| node.metadata.get("sessions").unwrap_or(&node.public_addr).clone();
     let addrs: Vec<_> = cluster.wait_until_whole(READY_TIMEOUT).await?.nodes.iter().map(addr).collect();
     let stop = AtomicBool::new(false);
-    let clients = try_join_all((0..CLIENTS).map(|client| load(client, addrs.clone(), &stop)));
+    let clients: Vec<_> = (0..CLIENTS).map(|_| RetryingClient::new(Http::new(), addrs.clone())).collect();
+    let loads = try_join_all(clients.iter().enumerate().map(|(client, http)| load(client, http, &stop)));
     let changes = async {
         cluster.add()?;
         cluster.wait_until_whole(READY_TIMEOUT).await?;
@@ -46,15 +50,16 @@ pub async fn check(program: Program) -> Result<(), BoxError> {
         stop.store(true, Ordering::Relaxed);
         Ok(())
     };
-    let both = Box::pin(async { tokio::try_join!(clients, changes) });
+    let both = Box::pin(async { tokio::try_join!(loads, changes) });
     let (counts, ()) = tokio::time::timeout(STORY_TIMEOUT, both).await??;
+    let unavailable: usize = clients.iter().map(RetryingClient::unavailable_count).sum();
+    println!("responses with the status 503: {unavailable}");
     println!("ok: {} sessions were written, and none was lost", counts.iter().sum::<u64>());
     Ok(cluster.stop().await?)
 }
 
 /// Writes and deletes sessions until `stop` is set, and then reads all of them. Returns their number.
-async fn load(client: u64, addrs: Vec<String>, stop: &AtomicBool) -> Result<u64, BoxError> {
-    let http = RetryingClient::new(Http::new(), addrs);
+async fn load(client: usize, http: &RetryingClient, stop: &AtomicBool) -> Result<u64, BoxError> {
     let expect = async |method: Method, number: u64, query: &str, expected: StatusCode| {
         let path = format!("/sessions/{client}-{number}{query}");
         match http.ask(method.clone(), &path).await?.status {
@@ -62,12 +67,14 @@ async fn load(client: u64, addrs: Vec<String>, stop: &AtomicBool) -> Result<u64,
             status => Err(format!("{method} {path} has the status {status}, not {expected}").into()),
         }
     };
-    let (mut count, is_deleted) = (0, |number: u64| number.is_multiple_of(2));
+    let (mut count, is_deleted) = (0_u64, |number: u64| number.is_multiple_of(2));
     while !stop.load(Ordering::Relaxed) {
         count += 1;
-        expect(Method::PUT, count, "?user=ann", StatusCode::OK).await?;
+        // The method decides whether a session is stored or deleted, whether or not there is a query.
+        let query = if count.is_multiple_of(3) { "" } else { "?user=ann" };
+        expect(Method::PUT, count, query, StatusCode::OK).await?;
         if is_deleted(count) {
-            expect(Method::DELETE, count, "", StatusCode::OK).await?;
+            expect(Method::DELETE, count, query, StatusCode::OK).await?;
         }
     }
     for number in 1..=count {

@@ -1,7 +1,7 @@
 //! A session cache with its own storage in memory, and an HTTP API on every node.
 //!
 //! `cargo run --release --example session-cache` starts three nodes, and puts load on them while a node joins,
-//! another one is drained and a third one is killed. No request may fail, and no session may be lost.
+//! another one is drained and a third one is killed. Each request must succeed, and no session may be lost.
 //! [`common::sessions`] describes the routes, and has this test. With a command as its arguments, the example tests
 //! the nodes of that command instead, such as those of `session_cache.py`.
 
@@ -12,20 +12,22 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, Uri};
+use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use clap::Parser as _;
 use clusterkit::hooks::{CatchUp, HookResult, PartitionHandler, Release};
 use clusterkit::messages::{Lane, Message, MessageHandler};
-use clusterkit::{BoxError, ClusterKit, Epoch, Lease, Node, PartitionId, Route};
+use clusterkit::{BoxError, ClusterKit, Epoch, Lease, LeaseLost, Node, PartitionId, Route};
 use common::process::Program;
 use common::serve::{NodeArgs, parent_gone};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of times that one request is routed.
+const ATTEMPTS_MAX: usize = 3;
 
 type Result<T, E = BoxError> = std::result::Result<T, E>;
 type Sessions = BTreeMap<String, Session>;
@@ -64,6 +66,12 @@ impl Cache {
                 }
             }
         });
+    }
+
+    fn read(&self, lease: &Lease, id: &str) -> Result<Option<String>> {
+        let data = self.with(lease.partition(), |sessions| sessions.get(id)?.data.clone());
+        lease.check()?;
+        Ok(data)
     }
 
     async fn write(&self, ck: &ClusterKit, lease: &Lease, id: String, data: Option<String>) -> Result<()> {
@@ -106,29 +114,30 @@ impl MessageHandler for Cache {
 
 type App = State<(ClusterKit, Arc<Cache>)>;
 
-/// Returns the lease of the session's partition, or a redirect to the node that has it.
-async fn lease(ck: &ClusterKit, id: &str, uri: &Uri) -> Result<Lease, Response> {
-    let partition = ck.partition(id.as_bytes()).ok_or(StatusCode::SERVICE_UNAVAILABLE.into_response())?;
-    match ck.route_settled(partition, TIMEOUT).await {
-        Route::Local(lease) => Ok(lease),
-        Route::Remote { leader, .. } => {
-            Err(Redirect::temporary(&format!("http://{}{uri}", leader.public_addr)).into_response())
+/// Serves a request if this node leads the session's partition, and otherwise redirects the client to the leader.
+async fn handle(State((ck, cache)): App, method: Method, Path(id): Path<String>, uri: Uri) -> Response {
+    for _ in 0..ATTEMPTS_MAX {
+        let lease = match ck.route_settled(id.as_bytes(), TIMEOUT).await {
+            Route::Local(lease) => lease,
+            Route::Remote { leader, .. } => {
+                return Redirect::temporary(&format!("http://{}{uri}", leader.public_addr)).into_response();
+            }
+            _ => break,
+        };
+        let outcome = if method.is_safe() {
+            cache.read(&lease, &id).map(|data| data.ok_or(StatusCode::NOT_FOUND).into_response())
+        } else {
+            let data = (method == Method::PUT).then(|| uri.query().unwrap_or_default().to_owned());
+            cache.write(&ck, &lease, id.clone(), data).await.map(IntoResponse::into_response)
+        };
+        match outcome {
+            Ok(response) => return response,
+            // The lease has ended since the request was routed, as in a handover. Nothing was written.
+            Err(error) if error.is::<LeaseLost>() => {}
+            Err(error) => return (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
         }
-        _ => Err(StatusCode::SERVICE_UNAVAILABLE.into_response()),
     }
-}
-
-async fn read(State((ck, cache)): App, Path(id): Path<String>, uri: Uri) -> Result<String, Response> {
-    let lease = lease(&ck, &id, &uri).await?;
-    let data = cache.with(lease.partition(), |sessions| sessions.get(&id)?.data.clone());
-    lease.check().map_err(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())?;
-    data.ok_or(StatusCode::NOT_FOUND.into_response())
-}
-
-async fn write(State((ck, cache)): App, Path(id): Path<String>, uri: Uri) -> Result<(), Response> {
-    let lease = lease(&ck, &id, &uri).await?;
-    let written = cache.write(&ck, &lease, id, uri.query().map(str::to_owned)).await;
-    written.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response())
+    (StatusCode::SERVICE_UNAVAILABLE, "the partition has no leader; retry shortly").into_response()
 }
 
 /// Runs a node until it has left the cluster, or the test has ended.
@@ -140,7 +149,7 @@ async fn run_node(args: NodeArgs) -> Result<()> {
     }
     let builder = builder.data_dir(args.data_dir).in_memory();
     let ck = builder.handler(Arc::clone(&cache)).messages(Arc::clone(&cache)).launch().await?;
-    let app = Router::new().route("/sessions/{id}", get(read).put(write).delete(write));
+    let app = Router::new().route("/sessions/{id}", get(handle).put(handle).delete(handle));
     let app = app.with_state((ck.clone(), cache)).merge(clusterkit::http::router(&ck));
     tokio::select! {
         () = clusterkit::http::serve(&ck, port, app, parent_gone()?) => Ok(()),

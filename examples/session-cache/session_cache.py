@@ -17,6 +17,9 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "proto"))
 cluster = grpc.protos("clusterkit/cluster/v1/cluster.proto")
 owner, services = grpc.protos_and_services("clusterkit/cluster/v1/owner.proto")
 
+# Maximum number of times that one request is routed.
+ATTEMPTS_MAX = 3
+
 
 class Cache:
     """The sessions of each partition as `[version, data]`. A deleted session has no data."""
@@ -75,20 +78,28 @@ class Cache:
                 running[call.id].cancel()
 
     async def serve(self, request):
+        for _ in range(ATTEMPTS_MAX):
+            try:
+                return await self.attempt(request)
+            except grpc.aio.AioRpcError as error:
+                reason = error.details()
+                # With this code, the lease has ended since FindOwner, as in a handover. Nothing was written.
+                if error.code() != grpc.StatusCode.FAILED_PRECONDITION:
+                    break
+        return web.Response(status=503, text=reason)
+
+    async def attempt(self, request):
         name = request.match_info["id"]
-        try:
-            found = await self.node.FindOwner(owner.FindOwnerRequest(key=name.encode()))
-            if found.HasField("leader"):
-                raise web.HTTPTemporaryRedirect(f"http://{found.leader.metadata['sessions']}{request.path_qs}")
-            if request.method == "GET":
-                _, data = self.partitions[found.lease.partition].get(name, (None, None))
-                await self.node.CheckLease(found.lease)
-                return web.Response(status=404 if data is None else 200, text=data)
-            write = [name, request.query_string if request.method == "PUT" else None]
-            await self.node.Replicate(owner.ReplicateRequest(lease=found.lease, body=json.dumps(write).encode()))
-            return web.Response()
-        except grpc.aio.AioRpcError as error:
-            return web.Response(status=503, text=error.details())
+        found = await self.node.FindOwner(owner.FindOwnerRequest(key=name.encode()))
+        if found.HasField("leader"):
+            raise web.HTTPTemporaryRedirect(f"http://{found.leader.metadata['sessions']}{request.path_qs}")
+        if request.method == "GET":
+            _, data = self.partitions[found.lease.partition].get(name, (None, None))
+            await self.node.CheckLease(found.lease)
+            return web.Response(status=404 if data is None else 200, text=data)
+        write = [name, request.query_string if request.method == "PUT" else None]
+        await self.node.Replicate(owner.ReplicateRequest(lease=found.lease, body=json.dumps(write).encode()))
+        return web.Response()
 
 
 async def main():
@@ -123,4 +134,5 @@ async def main():
     return sidecar.returncode
 
 
-sys.exit(asyncio.run(main()))
+if __name__ == "__main__":
+    sys.exit(asyncio.run(main()))

@@ -208,15 +208,20 @@ impl ClusterKit {
         self.partition(key).map_or(Route::NotFormed, |partition| self.protocol().route_partition(partition))
     }
 
-    /// Returns where requests for `partition` must be sent. Waits up to `patience` while the leadership is
-    /// changing. After that, returns the current route, which may have no leader. Use it for client requests,
-    /// so that they wait during a planned change of the leader instead of failing.
-    pub async fn route_settled(&self, partition: PartitionId, patience: Duration) -> Route {
+    /// Returns where requests for `key` must be sent. Waits up to `patience` while this node is starting, or the
+    /// leadership is changing. After that, returns the current route, which may have no leader. Use it for client
+    /// requests, so that they wait during a start or a planned change of the leader instead of failing.
+    pub async fn route_settled(&self, key: &[u8], patience: Duration) -> Route {
+        self.wait_for_route(patience, || self.route(key)).await
+    }
+
+    /// Calls `current` after each change, until the route names a leader that can be used, or `patience` has passed.
+    async fn wait_for_route(&self, patience: Duration, current: impl Fn() -> Route) -> Route {
         let mut leases = self.shared.leases_changed.subscribe();
         let mut topology = self.shared.topology.subscribe();
         let settled = async {
             loop {
-                let route = self.protocol().route_partition(partition);
+                let route = current();
                 if matches!(route, Route::Local(_) | Route::Remote { .. }) {
                     return route;
                 }
@@ -228,7 +233,7 @@ impl ClusterKit {
             }
         };
         let settled = tokio::time::timeout(patience, settled).await;
-        settled.unwrap_or_else(|_| self.protocol().route_partition(partition))
+        settled.unwrap_or_else(|_| current())
     }
 
     /// Returns the lease under which this node may write `partition`.

@@ -96,7 +96,7 @@ impl Owner {
         let mut topology = self.node.watch();
         while !self.halt.is_cancelled() {
             let route = tokio::select! {
-                route = self.node.route_settled(PARTITION, ROUTE_PATIENCE) => route,
+                route = self.node.protocol().route_partition_settled(PARTITION, ROUTE_PATIENCE) => route,
                 () = self.halt.cancelled() => return,
             };
             match route {

@@ -86,15 +86,12 @@ impl OwnerService for OwnerApi {
     }
 
     async fn find_owner(&self, request: Request<v1::FindOwnerRequest>) -> GrpcResult<v1::FindOwnerResponse> {
-        let (node, no_leader) =
-            (self.node()?, || Status::unavailable("the partition has no leader; retry shortly"));
-        let partition = node.partition(&request.get_ref().key).ok_or_else(no_leader)?;
-        let owner = match node.route_settled(partition, TIMEOUT).await {
+        let owner = match self.node()?.route_settled(&request.get_ref().key, TIMEOUT).await {
             Route::Local(lease) => {
-                FoundOwner::Lease(v1::Lease { partition: partition.0, epoch: lease.epoch().0 })
+                FoundOwner::Lease(v1::Lease { partition: lease.partition().0, epoch: lease.epoch().0 })
             }
             Route::Remote { leader, .. } => FoundOwner::Leader((&*leader).into()),
-            _ => return Err(no_leader()),
+            _ => return Err(Status::unavailable("the partition has no leader; retry shortly")),
         };
         Ok(Response::new(v1::FindOwnerResponse { owner: Some(owner) }))
     }
@@ -215,6 +212,15 @@ mod tests {
     fn a_request_to_a_starting_node_can_be_repeated() {
         assert_eq!(no_response(&MessageError::NotReady).code(), tonic::Code::Unavailable);
         assert_eq!(no_response(&MessageError::Lost).code(), tonic::Code::Unknown);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn find_owner_waits_for_a_starting_node() {
+        let node = clusterkit::testing::Cluster::new().builder(1).expect(1).launch().await.unwrap();
+        assert_eq!(node.partition(b""), None);
+        let api = OwnerApi::new(Arc::default(), Arc::new(node.into()));
+        let found = api.find_owner(Request::new(v1::FindOwnerRequest::default())).await.unwrap();
+        assert!(matches!(found.into_inner().owner, Some(FoundOwner::Lease(_))));
     }
 
     #[tokio::test]

@@ -150,6 +150,11 @@ impl Protocol<'_> {
         }
     }
 
+    /// Returns where requests for `partition` must be sent. Waits up to `patience`, like [`ClusterKit::route_settled`].
+    pub async fn route_partition_settled(self, partition: PartitionId, patience: Duration) -> Route {
+        self.ck.wait_for_route(patience, || self.route_partition(partition)).await
+    }
+
     /// Waits until this node has adopted `version` of the record of `partition`, and until all
     /// [permits](crate::Permit) of older versions have been dropped, or their [`replicate`](crate::Permit::replicate)
     /// follows this version. Call this before you serve a copy of the

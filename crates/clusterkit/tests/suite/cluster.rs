@@ -24,11 +24,24 @@ async fn a_single_node_forms_a_cluster() {
     assert_eq!(node.topology().partitions.len(), 64);
     let partition = node.partition(b"key").unwrap();
     assert!(node.protocol().is_leader(partition));
-    let route = node.route_settled(partition, Duration::from_secs(30)).await;
+    let route = node.route_settled(b"key", Duration::from_secs(30)).await;
     assert!(matches!(route, Route::Local(_)), "{route:?}");
     assert!(matches!(node.route(b"key"), Route::Local(_)));
     assert_eq!(node.replicas(partition).len(), 1);
     assert_eq!(node.protocol().nodes_for_key(b"key", 3).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_settled_route_waits_until_the_cluster_has_formed() {
+    let mut cluster = Cluster::new();
+    cluster.launch([1], |builder| builder.expect(2)).await;
+    let first = cluster.node(1).clone();
+    let route = first.route_settled(b"key", Duration::from_secs(5)).await;
+    assert!(matches!(route, Route::NotFormed), "{route:?}");
+    let waiting = tokio::spawn(async move { first.route_settled(b"key", Duration::from_secs(60)).await });
+    cluster.launch([2], |builder| builder.expect(2)).await;
+    let route = waiting.await.unwrap();
+    assert!(matches!(route, Route::Local(_) | Route::Remote { .. }), "{route:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -447,8 +460,7 @@ async fn the_last_node_cannot_leave_and_continues_to_serve() {
     let cluster = Cluster::start(1).await;
     let error = cluster.node(1).leave().await.unwrap_err();
     assert_eq!(error, ChangeError::Rejected(Rejected::LastNode { node: id(1) }));
-    let partition = cluster.node(1).partition(b"key").unwrap();
-    let route = cluster.node(1).route_settled(partition, Duration::from_secs(30)).await;
+    let route = cluster.node(1).route_settled(b"key", Duration::from_secs(30)).await;
     assert!(matches!(route, Route::Local(_)), "{route:?}");
 }
 

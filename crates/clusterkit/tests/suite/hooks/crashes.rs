@@ -71,7 +71,11 @@ async fn settle(cluster: &Cluster, what: &str) {
             let leader = topology.partitions[0].leader.clone().expect("a node leads");
             let running = cluster.running().into_iter().find(|number| node(*number) == leader);
             if let Some(number) = running {
-                let route = cluster.node(number).route_settled(P, Duration::from_millis(100)).await;
+                let route = cluster
+                    .node(number)
+                    .protocol()
+                    .route_partition_settled(P, Duration::from_millis(100))
+                    .await;
                 if matches!(route, Route::Local(_)) && settled(&cluster.node(any).topology()) {
                     return;
                 }

@@ -52,7 +52,7 @@ impl World {
     async fn write(&self, entry: &ClusterKit, partition: PartitionId) -> Result<(), String> {
         let mut at = entry;
         loop {
-            match at.route_settled(partition, CLIENT_PATIENCE).await {
+            match at.protocol().route_partition_settled(partition, CLIENT_PATIENCE).await {
                 Route::Local(lease) => {
                     // If a handover has just begun, the next attempt waits for it.
                     if let Ok(permit) = lease.begin() {

@@ -232,7 +232,7 @@ fn leases_end_when_the_runtime_of_their_node_is_dropped() {
     let runtime = runtime.expect("a runtime");
     let (_cluster, lease) = runtime.block_on(async {
         let cluster = Cluster::start(1).await;
-        cluster.node(1).route_settled(P, PATIENCE).await;
+        cluster.node(1).protocol().route_partition_settled(P, PATIENCE).await;
         let lease = cluster.node(1).lead(P).expect("the node leads");
         (cluster, lease)
     });

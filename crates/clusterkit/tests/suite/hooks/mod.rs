@@ -61,7 +61,7 @@ async fn led(cluster: &Cluster) -> u32 {
     let any = cluster.running()[0];
     let topology = cluster.until(any, "a node leads", |topology| leader(topology).is_some()).await;
     let number = leader(&topology).expect("a node leads");
-    let route = cluster.node(number).route_settled(P, Duration::from_secs(30)).await;
+    let route = cluster.node(number).protocol().route_partition_settled(P, Duration::from_secs(30)).await;
     assert!(matches!(route, Route::Local(_)), "{route:?}");
     number
 }
@@ -190,7 +190,7 @@ async fn another_node_leads_if_the_new_leader_refuses_to_activate() {
     cluster.kill(source).await;
     let expected = others[1];
     cluster.until(expected, "the other node leads", |topology| leader(topology) == Some(expected)).await;
-    let route = cluster.node(expected).route_settled(P, Duration::from_secs(30)).await;
+    let route = cluster.node(expected).protocol().route_partition_settled(P, Duration::from_secs(30)).await;
     assert!(matches!(route, Route::Local(_)), "{route:?}");
 }
 
@@ -255,7 +255,7 @@ async fn replicate_is_refused_if_the_leader_is_not_told_about_copies() {
     let mut cluster = Cluster::new();
     cluster.launch([1], |builder| builder.expect(1).handler(Arc::new(OwnProtocol))).await;
     cluster.ready(1).await.expect("the node is ready");
-    cluster.node(1).route_settled(P, Duration::from_secs(120)).await;
+    cluster.node(1).protocol().route_partition_settled(P, Duration::from_secs(120)).await;
     let permit = cluster.node(1).lead(P).and_then(|lease| lease.begin()).expect("the node leads");
     let replicated = permit.replicate(Duration::from_secs(1), |_| async { std::io::Result::Ok(()) }).await;
     assert!(matches!(replicated, Err(clusterkit::NotReplicated::Unsupported)), "{replicated:?}");

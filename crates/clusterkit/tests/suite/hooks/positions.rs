@@ -36,7 +36,7 @@ async fn elect(positions: [Option<Position>; 2]) -> (Cluster, [u32; 2], u32, Epo
     let elected = move |topology: &clusterkit::Topology| leader(topology).is_some_and(|now| now != killed);
     let topology = cluster.until(others[0], "another node leads", elected).await;
     let now = leader(&topology).expect("another node leads");
-    let route = cluster.node(now).route_settled(P, Duration::from_secs(30)).await;
+    let route = cluster.node(now).protocol().route_partition_settled(P, Duration::from_secs(30)).await;
     assert!(matches!(route, Route::Local(_)), "{route:?}");
     let origin = cluster.node(now).topology().partitions[0].origin;
     (cluster, others, now, origin)
