@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Pause before a replica is copied again, after a source could not serve the copy.
 pub const COPY_PAUSE: Duration = Duration::from_millis(200);
-/// Maximum time a request waits while leadership of a partition moves to another node.
+/// Maximum time a request waits while its node starts, or leadership of a partition moves to another node.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of one request between two nodes.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);

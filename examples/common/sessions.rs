@@ -25,8 +25,8 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 
 /// Starts three nodes, and puts load on them while a node joins, another one is drained and a third one is killed.
 ///
-/// Clients repeat a request at the next node if a connection fails, or after the status 503. These responses are counted,
-/// but don't fail the test, because an overloaded machine causes them too.
+/// Clients repeat a request at the next node if a connection fails, or after the status 503. Responses with that status are
+/// counted, but don't fail the test, because an overloaded machine causes them too.
 ///
 /// # Errors
 ///

@@ -1,7 +1,8 @@
 //! A session cache with its own storage in memory, and an HTTP API on every node.
 //!
 //! `cargo run --release --example session-cache` starts three nodes, and puts load on them while a node joins,
-//! another one is drained and a third one is killed. Each request must succeed, and no session may be lost.
+//! another one is drained and a third one is killed. Each request must succeed, if necessary
+//! after retries, and no session may be lost.
 //! [`common::sessions`] describes the routes, and has this test. With a command as its arguments, the example tests
 //! the nodes of that command instead, such as those of `session_cache.py`.
 
@@ -125,7 +126,8 @@ async fn handle(State((ck, cache)): App, method: Method, Path(id): Path<String>,
             _ => break,
         };
         let outcome = if method.is_safe() {
-            cache.read(&lease, &id).map(|data| data.ok_or(StatusCode::NOT_FOUND).into_response())
+            let not_found = (StatusCode::NOT_FOUND, "no such session");
+            cache.read(&lease, &id).map(|data| data.ok_or(not_found).into_response())
         } else {
             let data = (method == Method::PUT).then(|| uri.query().unwrap_or_default().to_owned());
             cache.write(&ck, &lease, id.clone(), data).await.map(IntoResponse::into_response)
@@ -137,7 +139,8 @@ async fn handle(State((ck, cache)): App, method: Method, Path(id): Path<String>,
             Err(error) => return (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
         }
     }
-    (StatusCode::SERVICE_UNAVAILABLE, "the partition has no leader; retry shortly").into_response()
+    (StatusCode::SERVICE_UNAVAILABLE, "this node knows no leader of the session; retry shortly")
+        .into_response()
 }
 
 /// Runs a node until it has left the cluster, or the test has ended.

@@ -70,7 +70,7 @@ class Cache:
             while True:
                 yield await replies.get()
 
-        async for call in self.node.Attach(all_replies(), wait_for_ready=True):
+        async for call in self.node.Attach(all_replies()):
             if not call.HasField("cancel"):
                 running[call.id] = asyncio.create_task(self.handle(call))
                 running[call.id].add_done_callback(lambda task, call_id=call.id: reply(call_id, task))
@@ -125,10 +125,17 @@ async def main():
         app.add_routes(web.route(method, "/sessions/{id}", cache.serve) for method in ("GET", "PUT", "DELETE"))
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=1)
         await runner.setup()
-        await web.SockSite(runner, port).start()
+
+        async def serve():
+            # Until the socket of the sidecar exists, clients wait in the backlog of the port.
+            await channel.channel_ready()
+            await web.SockSite(runner, port).start()
+            await cache.attach()
+
         # Each of the two ends with the other.
-        tasks = [asyncio.create_task(cache.attach()), asyncio.create_task(sidecar.wait())]
+        tasks = [asyncio.create_task(serve()), asyncio.create_task(sidecar.wait())]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        tasks[0].cancel()
         await runner.cleanup()
     await asyncio.gather(*tasks, return_exceptions=True)
     return sidecar.returncode

@@ -1983,8 +1983,7 @@ pub mod owner_service_client {
                 .insert(GrpcMethod::new("clusterkit.cluster.v1.OwnerService", "Attach"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Returns the leader of the partition of a key. Waits up to 5 s while the node joins its cluster, or the leadership
-        /// is changing.
+        /// Returns the leader of the partition of a key. Waits up to 5 s while the node starts, or the leadership is changing.
         pub async fn find_owner(
             &mut self,
             request: impl tonic::IntoRequest<super::FindOwnerRequest>,
@@ -2118,8 +2117,7 @@ pub mod owner_service_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::CallReply>>,
         ) -> std::result::Result<tonic::Response<Self::AttachStream>, tonic::Status>;
-        /// Returns the leader of the partition of a key. Waits up to 5 s while the node joins its cluster, or the leadership
-        /// is changing.
+        /// Returns the leader of the partition of a key. Waits up to 5 s while the node starts, or the leadership is changing.
         async fn find_owner(
             &self,
             request: tonic::Request<super::FindOwnerRequest>,

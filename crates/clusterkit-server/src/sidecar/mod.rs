@@ -5,7 +5,7 @@ mod service;
 
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs, io};
 
@@ -14,6 +14,7 @@ use clusterkit::{Builder, ClusterKit};
 use clusterkit_core::text::ErrorChain;
 use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerServiceServer;
 use tokio::net::UnixListener;
+use tokio::sync::SetOnce;
 
 use self::program::Program;
 use self::service::{MESSAGE_BYTES_MAX, OwnerApi};
@@ -31,13 +32,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The socket through which a program gets the hooks and messages of a node.
 pub struct Sidecar {
     program: Arc<Program>,
-    node: Arc<OnceLock<ClusterKit>>,
+    node: Arc<SetOnce<ClusterKit>>,
 }
 
 impl Sidecar {
     /// Creates a Unix socket that only this user can use, and serves it in a task. Fails if the socket is in use.
     pub fn listen(socket: &Path) -> io::Result<Self> {
-        let (program, node) = (Arc::new(Program::default()), Arc::new(OnceLock::new()));
+        let (program, node) = (Arc::new(Program::default()), Arc::new(SetOnce::new()));
         tokio::spawn(serve_program(bind(socket)?, OwnerApi::new(program.clone(), node.clone())));
         Ok(Self { program, node })
     }
@@ -59,7 +60,7 @@ impl Sidecar {
 
     /// Lets the program use the node that the sidecar was attached to. Returns all routes of the public port.
     pub fn run(&self, node: &ClusterKit) -> Router {
-        let node = self.node.get_or_init(|| node.clone());
+        drop(self.node.set(node.clone()));
         clusterkit::http::router(node).merge(clusterkit::grpc::routes(node))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +16,8 @@ use clusterkit_wire::grpc::cluster::v1::{self, Call, CallReply};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use prost::Message as _;
-use tokio::time::timeout;
+use tokio::sync::SetOnce;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::program::{BODY_BYTES_MAX, Program};
@@ -37,12 +38,12 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct OwnerApi {
     program: Arc<Program>,
     /// Set shortly after the program has attached.
-    node: Arc<OnceLock<ClusterKit>>,
+    node: Arc<SetOnce<ClusterKit>>,
     write_count: AtomicU64,
 }
 
 impl OwnerApi {
-    pub(super) fn new(program: Arc<Program>, node: Arc<OnceLock<ClusterKit>>) -> Self {
+    pub(super) fn new(program: Arc<Program>, node: Arc<SetOnce<ClusterKit>>) -> Self {
         Self { program, node, write_count: AtomicU64::new(0) }
     }
 
@@ -86,11 +87,17 @@ impl OwnerService for OwnerApi {
     }
 
     async fn find_owner(&self, request: Request<v1::FindOwnerRequest>) -> GrpcResult<v1::FindOwnerResponse> {
-        let owner = match self.node()?.route_settled(&request.get_ref().key, TIMEOUT).await {
+        let started = Instant::now();
+        let node = timeout(TIMEOUT, self.node.wait()).await.or_else(|_| self.node())?;
+        let patience = TIMEOUT.saturating_sub(started.elapsed());
+        let owner = match node.route_settled(&request.get_ref().key, patience).await {
             Route::Local(lease) => {
                 FoundOwner::Lease(v1::Lease { partition: lease.partition().0, epoch: lease.epoch().0 })
             }
             Route::Remote { leader, .. } => FoundOwner::Leader((&*leader).into()),
+            Route::NotFormed => {
+                return Err(Status::unavailable("the node hasn't joined a cluster yet; retry shortly"));
+            }
             _ => return Err(Status::unavailable("the partition has no leader; retry shortly")),
         };
         Ok(Response::new(v1::FindOwnerResponse { owner: Some(owner) }))
@@ -216,11 +223,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn find_owner_waits_for_a_starting_node() {
-        let node = clusterkit::testing::Cluster::new().builder(1).expect(1).launch().await.unwrap();
-        assert_eq!(node.partition(b""), None);
-        let api = OwnerApi::new(Arc::default(), Arc::new(node.into()));
-        let found = api.find_owner(Request::new(v1::FindOwnerRequest::default())).await.unwrap();
-        assert!(matches!(found.into_inner().owner, Some(FoundOwner::Lease(_))));
+        let api = OwnerApi::new(Arc::default(), Arc::default());
+        let launch = async {
+            let node = clusterkit::testing::Cluster::new().builder(1).expect(1).launch().await.unwrap();
+            assert_eq!(node.partition(b""), None);
+            api.node.set(node).unwrap();
+        };
+        let (found, ()) = tokio::join!(biased; api.find_owner(Request::new(Default::default())), launch);
+        assert!(matches!(found.unwrap().into_inner().owner, Some(FoundOwner::Lease(_))));
     }
 
     #[tokio::test]
