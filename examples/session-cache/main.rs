@@ -134,7 +134,7 @@ async fn handle(State((ck, cache)): App, method: Method, Path(id): Path<String>,
         };
         match outcome {
             Ok(response) => return response,
-            // The lease has ended since the request was routed, as in a handover. Nothing was written.
+            // The lease is no longer valid, for example because a handover has begun. Nothing was written.
             Err(error) if error.is::<LeaseLost>() => {}
             Err(error) => return (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
         }

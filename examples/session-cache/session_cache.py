@@ -83,7 +83,7 @@ class Cache:
                 return await self.attempt(request)
             except grpc.aio.AioRpcError as error:
                 reason = error.details()
-                # With this code, the lease has ended since FindOwner, as in a handover. Nothing was written.
+                # With this code, the lease is no longer valid, as during a handover. Nothing was written.
                 if error.code() != grpc.StatusCode.FAILED_PRECONDITION:
                     break
         return web.Response(status=503, text=reason)
