@@ -37,13 +37,13 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use clusterkit::{Lease, Route};
+use clusterkit::Lease;
 use common::copies::CopyFrom;
 use common::demo::{self, DemoError, check_guarantee};
 use common::http::{HttpError, RetryingClient};
 use common::leader::WriteError;
 use common::process::Processes;
-use common::serve::{ClusterConfig, Node, redirect_to_leader, service_unavailable};
+use common::serve::{ClusterConfig, Node};
 use common::store::{Change, StoreError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -152,45 +152,34 @@ struct Key {
 }
 
 async fn set(State(node): State<Node>, uri: Uri, Query(ask): Query<Set>) -> Response {
-    let lease = match node.route(&ask.key).await {
-        Route::Local(lease) => lease,
-        route => return redirect_to_leader(&route, &uri),
-    };
-    let cached = Cached::new(&node, ask.value, ask.ttl.unwrap_or(TTL_DEFAULT));
-    let text = serde_json::to_string(&cached).expect("text and numbers are JSON");
-    match node.leader.write_behind(&lease, &ask.key, Change::Set(text)).await {
-        Ok(_) => Json(json!({ "key": ask.key, "expires_at": cached.expires_at })).into_response(),
-        Err(error) => error.into_response(),
-    }
+    node.serve_or_redirect(&ask.key, &uri, async |lease| {
+        let cached = Cached::new(&node, ask.value.clone(), ask.ttl.unwrap_or(TTL_DEFAULT));
+        let text = serde_json::to_string(&cached).expect("text and numbers are JSON");
+        node.leader.write_behind(&lease, &ask.key, Change::Set(text)).await?;
+        Ok(Json(json!({ "key": ask.key, "expires_at": cached.expires_at })).into_response())
+    })
+    .await
 }
 
 async fn read(State(node): State<Node>, uri: Uri, Query(ask): Query<Key>) -> Response {
-    let lease = match node.route(&ask.key).await {
-        Route::Local(lease) => lease,
-        route => return redirect_to_leader(&route, &uri),
-    };
-    let text = node.store.peek(lease.partition(), &ask.key).and_then(|entry| entry.value);
-    // The lease is checked after the read: if it is still valid, no other node has written meanwhile.
-    if !lease.is_valid() {
-        return service_unavailable("the lease ended during the read");
-    }
-    match text.and_then(|text| Cached::living(&node, &text)) {
-        Some(Cached { value, expires_at }) => {
-            Json(json!({ "key": ask.key, "value": value, "expires_at": expires_at })).into_response()
-        }
-        None => StatusCode::NOT_FOUND.into_response(),
-    }
+    node.serve_or_redirect(&ask.key, &uri, async |lease| {
+        let text = node.read(&lease, &ask.key)?.and_then(|entry| entry.value);
+        Ok(match text.and_then(|text| Cached::living(&node, &text)) {
+            Some(Cached { value, expires_at }) => {
+                Json(json!({ "key": ask.key, "value": value, "expires_at": expires_at })).into_response()
+            }
+            None => StatusCode::NOT_FOUND.into_response(),
+        })
+    })
+    .await
 }
 
 async fn remove(State(node): State<Node>, uri: Uri, Query(ask): Query<Key>) -> Response {
-    let lease = match node.route(&ask.key).await {
-        Route::Local(lease) => lease,
-        route => return redirect_to_leader(&route, &uri),
-    };
-    match node.leader.write_behind(&lease, &ask.key, Change::Delete).await {
-        Ok(_) => Json(json!({ "key": ask.key })).into_response(),
-        Err(error) => error.into_response(),
-    }
+    node.serve_or_redirect(&ask.key, &uri, async |lease| {
+        node.leader.write_behind(&lease, &ask.key, Change::Delete).await?;
+        Ok(Json(json!({ "key": ask.key })).into_response())
+    })
+    .await
 }
 
 /// Returns the leases of all partitions that this node leads.

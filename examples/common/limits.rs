@@ -4,8 +4,10 @@ use std::time::Duration;
 
 /// Pause before a replica is copied again, after a source could not serve the copy.
 pub const COPY_PAUSE: Duration = Duration::from_millis(200);
-/// Maximum time a request waits while its node starts, or leadership of a partition moves to another node.
+/// Maximum total time a request waits while its node starts, or leadership of a partition moves to another node.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of times that a node routes one request.
+pub const ROUTE_ATTEMPTS_MAX: usize = 3;
 /// Timeout of one request between two nodes.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of one attempt to write to another replica. The write is sent again after that.

@@ -9,16 +9,17 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Json, Router};
 use clusterkit::migration::{Migration, Rate};
-use clusterkit::{ClusterKit, Route, StartError};
+use clusterkit::{ClusterKit, Lease, LeaseLost, Route, StartError};
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::copies::{CopyFrom, ReplicaHooks};
 use crate::http::Http;
 use crate::leader::{ReplicatedWriter, WriteError};
-use crate::limits::ROUTE_TIMEOUT;
+use crate::limits::{ROUTE_ATTEMPTS_MAX, ROUTE_TIMEOUT};
 use crate::replica;
-use crate::store::Store;
+use crate::store::{Entry, Store};
 
 /// Command-line options of a node.
 #[derive(Debug, Clone, clap::Parser)]
@@ -69,10 +70,80 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the route for `key`. Waits up to [`ROUTE_TIMEOUT`] while the node starts, or leadership moves to another node.
-    pub async fn route(&self, key: &str) -> Route {
-        self.ck.route_settled(key.as_bytes(), ROUTE_TIMEOUT).await
+    /// Runs `local` if this node leads the partition of `key`. Waits up to [`ROUTE_TIMEOUT`] while the node starts, or
+    /// leadership moves to another node.
+    ///
+    /// If the lease becomes invalid before `local` has written anything, the request is routed again, so that clients
+    /// don't notice a handover. A write with an unknown outcome is never repeated.
+    ///
+    /// # Errors
+    ///
+    /// A [`RequestError`], which names the leader if that is another node.
+    pub async fn try_local<T, F>(&self, key: &str, local: impl Fn(Lease) -> F) -> Result<T, RequestError>
+    where
+        F: Future<Output = Result<T, RequestError>>,
+    {
+        let started = Instant::now();
+        for _ in 0..ROUTE_ATTEMPTS_MAX {
+            let patience = ROUTE_TIMEOUT.saturating_sub(started.elapsed());
+            match self.ck.route_settled(key.as_bytes(), patience).await {
+                Route::Local(lease) => match local(lease).await {
+                    Err(RequestError::LeaseLost(_) | RequestError::Write(WriteError::NotBegun(_))) => {}
+                    outcome => return outcome,
+                },
+                Route::Remote { leader, .. } => return Err(RequestError::NotLeader { leader }),
+                _ => break,
+            }
+        }
+        Err(RequestError::NoLeader)
     }
+
+    /// Responds with the result of [`try_local`](Self::try_local), or redirects the client to the leader.
+    pub async fn serve_or_redirect<F>(&self, key: &str, uri: &Uri, local: impl Fn(Lease) -> F) -> Response
+    where
+        F: Future<Output = Result<Response, RequestError>>,
+    {
+        match self.try_local(key, local).await {
+            Ok(response) => response,
+            Err(RequestError::NotLeader { leader }) => {
+                let path = uri.path_and_query().map_or("/", |path| path.as_str());
+                Redirect::temporary(&format!("http://{}{path}", leader.public_addr)).into_response()
+            }
+            Err(error) => service_unavailable(&error.to_string()),
+        }
+    }
+
+    /// Returns the entry of `key`, which may be a tombstone.
+    ///
+    /// # Errors
+    ///
+    /// The lease is no longer valid, so the entry may be stale.
+    pub fn read(&self, lease: &Lease, key: &str) -> Result<Option<Entry>, LeaseLost> {
+        let entry = self.store.peek(lease.partition(), key);
+        // The lease is checked after the read: if it is still valid, no other node has written meanwhile.
+        lease.check()?;
+        Ok(entry)
+    }
+}
+
+/// This node could not serve a request.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// Nothing changed: the lease became invalid during a read. Route the request again.
+    #[error(transparent)]
+    LeaseLost(#[from] LeaseLost),
+    /// Nothing changed. Retry shortly.
+    #[error("the partition has no leader; try again")]
+    NoLeader,
+    /// Nothing changed. Send the request to `leader`.
+    #[error("this node does not lead the partition; retry at {}", leader.public_addr)]
+    NotLeader {
+        /// The node that leads the partition.
+        leader: Arc<clusterkit::Node>,
+    },
+    /// The write failed. The cause says whether it may still take effect.
+    #[error(transparent)]
+    Write(#[from] WriteError),
 }
 
 /// Returns 503 with `Retry-After: 1`, for a partition without a leader or a write with an unknown outcome.
@@ -80,22 +151,6 @@ impl Node {
 pub fn service_unavailable(reason: &str) -> Response {
     let body = Json(serde_json::json!({ "error": reason }));
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], body).into_response()
-}
-
-/// Returns a redirect to the leader, or 503 if the partition has no leader.
-#[must_use]
-pub fn redirect_to_leader(route: &Route, uri: &Uri) -> Response {
-    let Route::Remote { leader, .. } = route else {
-        return service_unavailable("the partition has no leader; try again");
-    };
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    Redirect::temporary(&format!("http://{}{path}", leader.public_addr)).into_response()
-}
-
-impl IntoResponse for WriteError {
-    fn into_response(self) -> Response {
-        service_unavailable(&self.to_string())
-    }
 }
 
 /// Runs a node with the routes of an example until its parent process ends, the node is drained, or it

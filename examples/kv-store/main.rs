@@ -33,12 +33,11 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use clusterkit::{Lease, Route};
 use common::copies::CopyFrom;
 use common::demo::{self, DemoError, check_guarantee};
 use common::http::{HttpError, RetryingClient};
 use common::process::Processes;
-use common::serve::{ClusterConfig, Node, redirect_to_leader, service_unavailable};
+use common::serve::{ClusterConfig, Node};
 use common::store::Change;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -102,41 +101,28 @@ struct Key {
 }
 
 async fn set(State(node): State<Node>, uri: Uri, Query(pair): Query<Pair>) -> Response {
-    match node.route(&pair.key).await {
-        Route::Local(lease) => write(&node, &lease, &pair.key, Change::Set(pair.value)).await,
-        route => redirect_to_leader(&route, &uri),
-    }
+    write(&node, &uri, &pair.key, &Change::Set(pair.value)).await
 }
 
-async fn remove(State(node): State<Node>, uri: Uri, Query(key): Query<Key>) -> Response {
-    match node.route(&key.key).await {
-        Route::Local(lease) => write(&node, &lease, &key.key, Change::Delete).await,
-        route => redirect_to_leader(&route, &uri),
-    }
+async fn remove(State(node): State<Node>, uri: Uri, Query(Key { key }): Query<Key>) -> Response {
+    write(&node, &uri, &key, &Change::Delete).await
 }
 
-async fn write(node: &Node, lease: &Lease, key: &str, change: Change) -> Response {
-    match node.leader.write(lease, key, change).await {
-        Ok(entry) => {
-            let partition = lease.partition().0;
-            Json(json!({ "key": key, "partition": partition, "version": entry.version })).into_response()
-        }
-        Err(error) => error.into_response(),
-    }
+async fn write(node: &Node, uri: &Uri, key: &str, change: &Change) -> Response {
+    node.serve_or_redirect(key, uri, async |lease| {
+        let entry = node.leader.write(&lease, key, change.clone()).await?;
+        Ok(Json(json!({ "key": key, "partition": lease.partition().0, "version": entry.version }))
+            .into_response())
+    })
+    .await
 }
 
-async fn read(State(node): State<Node>, uri: Uri, Query(key): Query<Key>) -> Response {
-    let lease = match node.route(&key.key).await {
-        Route::Local(lease) => lease,
-        route => return redirect_to_leader(&route, &uri),
-    };
-    let entry = node.store.peek(lease.partition(), &key.key);
-    // The lease is checked after the read: if it is still valid, no other node has written meanwhile.
-    if !lease.is_valid() {
-        return service_unavailable("the lease ended during the read");
-    }
-    match entry.and_then(|entry| entry.value) {
-        Some(value) => Json(json!({ "key": key.key, "value": value })).into_response(),
-        None => StatusCode::NOT_FOUND.into_response(),
-    }
+async fn read(State(node): State<Node>, uri: Uri, Query(Key { key }): Query<Key>) -> Response {
+    node.serve_or_redirect(&key, &uri, async |lease| {
+        Ok(match node.read(&lease, &key)?.and_then(|entry| entry.value) {
+            Some(value) => Json(json!({ "key": key, "value": value })).into_response(),
+            None => StatusCode::NOT_FOUND.into_response(),
+        })
+    })
+    .await
 }

@@ -41,12 +41,12 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use clusterkit::{Lease, Route};
+use clusterkit::Lease;
 use common::copies::CopyFrom;
 use common::demo::{self, DemoError, check_guarantee};
 use common::http::{HttpError, RetryingClient};
 use common::process::Processes;
-use common::serve::{ClusterConfig, Node, redirect_to_leader, service_unavailable};
+use common::serve::{ClusterConfig, Node};
 use common::store::Change;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -203,49 +203,41 @@ async fn publish(State(queue): State<Queue>, uri: Uri, Query(ask): Query<Publish
     if ask.topic.contains(char::is_control) {
         return StatusCode::BAD_REQUEST.into_response();
     }
-    let lease = match queue.node.route(&ask.topic).await {
-        Route::Local(lease) => lease,
-        route => return redirect_to_leader(&route, &uri),
-    };
-    let id = MessageId(lease.epoch().0, queue.published.fetch_add(1, Ordering::Relaxed));
-    match queue.node.leader.write(&lease, &id.key(&ask.topic), Change::Set(ask.payload)).await {
-        Ok(_) => Json(json!({ "message_id": id.text() })).into_response(),
-        Err(error) => error.into_response(),
-    }
+    let node = &queue.node;
+    node.serve_or_redirect(&ask.topic, &uri, async |lease| {
+        let id = MessageId(lease.epoch().0, queue.published.fetch_add(1, Ordering::Relaxed));
+        node.leader.write(&lease, &id.key(&ask.topic), Change::Set(ask.payload.clone())).await?;
+        Ok(Json(json!({ "message_id": id.text() })).into_response())
+    })
+    .await
 }
 
 async fn consume(State(queue): State<Queue>, uri: Uri, Query(ask): Query<Topic>) -> Response {
-    let lease = match queue.node.route(&ask.topic).await {
-        Route::Local(lease) => lease,
-        route => return redirect_to_leader(&route, &uri),
-    };
-    let message = queue.take(&lease, &ask.topic);
-    // The lease is checked after the message was taken: if it is still valid, no other node has delivered
-    // messages meanwhile.
-    if !lease.is_valid() {
-        return service_unavailable("the lease ended before the message was delivered");
-    }
-    Json(json!({ "message": message })).into_response()
+    let node = &queue.node;
+    node.serve_or_redirect(&ask.topic, &uri, async |lease| {
+        let message = queue.take(&lease, &ask.topic);
+        // The lease is checked after the message was taken: if it is still valid, no other node has delivered
+        // messages meanwhile.
+        lease.check()?;
+        Ok(Json(json!({ "message": message })).into_response())
+    })
+    .await
 }
 
 async fn acknowledge(State(queue): State<Queue>, uri: Uri, Query(ask): Query<Ack>) -> Response {
-    let lease = match queue.node.route(&ask.topic).await {
-        Route::Local(lease) => lease,
-        route => return redirect_to_leader(&route, &uri),
-    };
     let Some(key) = MessageId::parse(&ask.id).map(|id| id.key(&ask.topic)) else {
         return StatusCode::BAD_REQUEST.into_response();
     };
-    // A message that doesn't exist any more was acknowledged earlier.
-    let is_known = queue.node.store.peek(lease.partition(), &key).is_some();
-    if is_known && let Err(error) = queue.node.leader.write(&lease, &key, Change::Delete).await {
-        return error.into_response();
-    }
-    if !is_known && !lease.is_valid() {
-        return service_unavailable("the lease ended before the message was looked up");
-    }
-    queue.in_flight().remove(&key);
-    Json(json!({ "acknowledged": ask.id })).into_response()
+    let node = &queue.node;
+    node.serve_or_redirect(&ask.topic, &uri, async |lease| {
+        // A message that doesn't exist any more was acknowledged earlier.
+        if node.read(&lease, &key)?.is_some() {
+            node.leader.write(&lease, &key, Change::Delete).await?;
+        }
+        queue.in_flight().remove(&key);
+        Ok(Json(json!({ "acknowledged": ask.id })).into_response())
+    })
+    .await
 }
 
 impl Queue {

@@ -14,14 +14,14 @@ use axum::http::header::{CONTENT_TYPE, HeaderMap};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use clusterkit::Lease;
 use clusterkit::http::JsonBody;
-use clusterkit::{Lease, Route};
 use clusterkit_api::text::escaped;
 use common::copies::CopyFrom;
 use common::http::{FORWARDED, HttpRequest};
 use common::leader::WriteError;
 use common::limits::REQUEST_TIMEOUT;
-use common::serve::{self, ClusterConfig, Node, NodeArgs, NodeError, service_unavailable};
+use common::serve::{self, ClusterConfig, Node, NodeArgs, NodeError, RequestError, service_unavailable};
 use common::store::{Change, Entry, ValueVersion};
 use serde::{Deserialize, Serialize};
 
@@ -97,13 +97,15 @@ struct KeyQuery {
 }
 
 async fn set(State(app): State<App>, headers: HeaderMap, JsonBody(body): JsonBody<SetBody>) -> Response {
-    match app.node.route(&body.key).await {
-        Route::Local(lease) => app.write(&lease, &body.key, Change::Set(body.value)).await,
-        Route::Remote { leader, .. } => match HttpRequest::post(&leader.public_addr, "/kv/set", &body) {
-            Ok(ask) => app.forward(ask, &headers).await,
-            Err(error) => service_unavailable(&error.to_string()),
-        },
-        _ => service_unavailable("the partition has no leader; try again"),
+    match app.node.try_local(&body.key, async |lease| Ok(app.write(&lease, &body).await?)).await {
+        Ok(entry) => Json(SetResponse { version: entry.version }).into_response(),
+        Err(RequestError::NotLeader { leader }) => {
+            match HttpRequest::post(&leader.public_addr, "/kv/set", &body) {
+                Ok(ask) => app.forward(ask, &headers).await,
+                Err(error) => service_unavailable(&error.to_string()),
+            }
+        }
+        Err(error) => service_unavailable(&error.to_string()),
     }
 }
 
@@ -119,22 +121,13 @@ async fn get_from_leader(
     headers: HeaderMap,
     Query(query): Query<KeyQuery>,
 ) -> Response {
-    match app.node.route(&query.key).await {
-        Route::Local(lease) => {
-            let entry = app.node.store.peek(lease.partition(), &query.key);
-            // The lease is checked after the read: if it is still valid, no other node has written
-            // meanwhile.
-            if lease.is_valid() {
-                found(entry)
-            } else {
-                service_unavailable("the lease ended during the read")
-            }
-        }
-        Route::Remote { leader, .. } => {
+    match app.node.try_local(&query.key, async |lease| Ok(app.node.read(&lease, &query.key)?)).await {
+        Ok(entry) => found(entry),
+        Err(RequestError::NotLeader { leader }) => {
             let path = format!("/kv/get?key={}", escaped(&query.key));
             app.forward(HttpRequest::get(&leader.public_addr, &path), &headers).await
         }
-        _ => service_unavailable("the partition has no leader; try again"),
+        Err(error) => service_unavailable(&error.to_string()),
     }
 }
 
@@ -146,14 +139,11 @@ fn found(entry: Option<Entry>) -> Response {
 }
 
 impl App {
-    async fn write(&self, lease: &Lease, key: &str, change: Change) -> Response {
-        let written: Result<_, WriteError> = match self.mode {
-            Mode::Async => self.node.leader.write_behind(lease, key, change).await,
-            Mode::Sync | Mode::ServerSide => self.node.leader.write(lease, key, change).await,
-        };
-        match written {
-            Ok(entry) => Json(SetResponse { version: entry.version }).into_response(),
-            Err(error) => error.into_response(),
+    async fn write(&self, lease: &Lease, body: &SetBody) -> Result<Entry, WriteError> {
+        let change = Change::Set(body.value.clone());
+        match self.mode {
+            Mode::Async => self.node.leader.write_behind(lease, &body.key, change).await,
+            Mode::Sync | Mode::ServerSide => self.node.leader.write(lease, &body.key, change).await,
         }
     }
 

@@ -211,6 +211,8 @@ impl ClusterKit {
     /// Returns where requests for `key` must be sent. Waits up to `patience` while this node is starting, or the
     /// leadership is changing. After that, returns the current route, which may have no leader. Use it for client
     /// requests, so that they wait during a start or a planned change of the leader instead of failing.
+    ///
+    /// A stop of the node doesn't end the wait. So a waiting request can delay an orderly stop by up to `patience`.
     pub async fn route_settled(&self, key: &[u8], patience: Duration) -> Route {
         self.wait_for_route(patience, || self.route(key)).await
     }

@@ -7,13 +7,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clusterkit::hooks::{Activate, CatchUp, HookResult, PartitionHandler, Prepare, Release};
 use clusterkit::http::Connector;
 use clusterkit::migration::{Migration, Rate};
 use clusterkit::net::Net;
-use clusterkit::{PartitionId, Route};
+use clusterkit::{Lease, LeaseLost, PartitionId, Route};
 use clusterkit_sim::Random;
 use clusterkit_sim::cluster::{Cluster, NodeEnvironment, Progress, Task};
 use clusterkit_sim::linearizability::{
@@ -23,8 +24,9 @@ use clusterkit_sim::linearizability::{
 use common::copies::{CopyFrom, ReplicaHooks};
 use common::http::Http;
 use common::leader::{ReplicatedWriter, WriteError};
+use common::limits::ROUTE_ATTEMPTS_MAX;
 use common::replica;
-use common::serve::Node;
+use common::serve::{Node, RequestError};
 use common::store::{Change, Store};
 
 const NODES: u32 = 4;
@@ -64,17 +66,18 @@ async fn program<H: PartitionHandler>(
 /// isn't the leader.
 async fn carry_out(node: Node, key: u64, input: RegisterInput) -> ClientOutcome {
     let key = format!("key-{key}");
-    let Route::Local(lease) = node.route(&key).await else { return Some(Err(Refused)) };
-    let RegisterInput::Write(value) = input else {
-        let entry = node.store.peek(lease.partition(), &key);
-        let found = entry.and_then(|entry| entry.value).and_then(|value| value.parse().ok());
-        let found = RegisterOutput::Value(found.map(Value));
-        return Some(if lease.is_valid() { Ok(found) } else { Err(Refused) });
-    };
-    match node.leader.write(&lease, &key, Change::Set(value.0.to_string())).await {
-        Ok(_) => Some(Ok(RegisterOutput::Done)),
-        Err(WriteError::NotBegun(_) | WriteError::Refused(_)) => Some(Err(Refused)),
-        Err(_) => None,
+    let outcome = node.try_local(&key, async |lease| {
+        if let RegisterInput::Write(value) = &input {
+            node.leader.write(&lease, &key, Change::Set(value.0.to_string())).await?;
+            return Ok(RegisterOutput::Done);
+        }
+        let found = node.read(&lease, &key)?.and_then(|entry| entry.value?.parse().ok());
+        Ok(RegisterOutput::Value(found.map(Value)))
+    });
+    match outcome.await {
+        Ok(output) => Some(Ok(output)),
+        Err(RequestError::Write(WriteError::NotReplicated(_) | WriteError::Unconfirmed(_))) => None,
+        Err(_) => Some(Err(Refused)),
     }
 }
 
@@ -222,4 +225,73 @@ fn the_store_is_linearizable_while_nodes_are_lost() {
 #[test]
 fn the_checker_detects_replicas_that_join_without_a_copy() {
     assert!((0..SEEDS).any(|seed| matches!(look(seed, CountsTooEarly).verdict, Verdict::Broken(_))));
+}
+
+/// Forms a cluster, and returns the result of `work` on the leader of the key `a`.
+fn on_leader<T: Send + 'static, F: Future<Output = T> + Send + 'static>(work: impl FnOnce(Node) -> F) -> T {
+    let mut cluster = Cluster::new(0, |seat| program(seat, |copies| copies));
+    cluster.form(NODES);
+    let leads = |node: Node| matches!(node.ck.route(b"a"), Route::Local(_));
+    let mut leader = None;
+    cluster.wait_until("the key has a leader and three replicas", |cluster| {
+        leader = (1..=NODES).find(|number| cluster.node(*number).is_some_and(leads));
+        leader.is_some() && is_whole(cluster)
+    });
+    leader.and_then(|leader| cluster.run_on(leader, work)).expect("the leader keeps running")
+}
+
+/// Drains the node, and waits until the handover has made `lease` invalid.
+async fn begin_handover(node: &Node, lease: &Lease) {
+    let ck = node.ck.clone();
+    tokio::spawn(async move { ck.leave().await });
+    while lease.is_valid() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[test]
+fn a_read_is_sent_to_the_new_leader_if_a_handover_begins_after_routing() {
+    let outcome = on_leader(async |node| {
+        node.try_local("a", async |lease| {
+            begin_handover(&node, &lease).await;
+            Ok(node.read(&lease, "a")?)
+        })
+        .await
+    });
+    assert!(matches!(outcome, Err(RequestError::NotLeader { .. })), "{outcome:?}");
+}
+
+#[test]
+fn a_write_is_sent_to_the_new_leader_if_a_handover_begins_after_routing() {
+    let outcome = on_leader(async |node| {
+        node.try_local("a", async |lease| {
+            begin_handover(&node, &lease).await;
+            Ok(node.leader.write(&lease, "a", Change::Delete).await?)
+        })
+        .await
+    });
+    assert!(matches!(outcome, Err(RequestError::NotLeader { .. })), "{outcome:?}");
+}
+
+/// Returns the number of attempts for a request that always fails with `error`.
+fn attempt_count(error: fn(LeaseLost) -> WriteError) -> usize {
+    on_leader(async move |node| {
+        let count = AtomicUsize::new(0);
+        let outcome = node.try_local("a", async |_| {
+            count.fetch_add(1, Ordering::Relaxed);
+            Err::<(), _>(error(LeaseLost::HandingOver).into())
+        });
+        assert!(outcome.await.is_err());
+        count.into_inner()
+    })
+}
+
+#[test]
+fn a_write_with_an_unknown_outcome_is_not_repeated() {
+    assert_eq!(attempt_count(WriteError::Unconfirmed), 1);
+}
+
+#[test]
+fn a_request_is_routed_a_limited_number_of_times() {
+    assert_eq!(attempt_count(WriteError::NotBegun), ROUTE_ATTEMPTS_MAX);
 }
