@@ -559,10 +559,12 @@ pub(crate) enum RaftMessageError {
     #[error("the message is addressed to store {0}, not to this node; if this lasts, check --data-dir")]
     OtherStore(StoreId),
     /// The group is being shut down. The message may have been processed.
-    #[error("this node is stopping, so the message gets no response")]
+    #[error("this node is stopping, so the message gets no response; no action is needed")]
     Stopping,
     /// The group has failed.
-    #[error("the Raft group has stopped; this node is stopping, so the message is dropped")]
+    #[error(
+        "the Raft group has stopped, so the message is dropped; unless this node was asked to stop, see its log for the cause, and restart it"
+    )]
     Stopped(#[from] RaftError<TypeConfig>),
 }
 
