@@ -11,7 +11,7 @@
 //! | [`leader`] | writes under a lease | how a write is replicated before it is acknowledged |
 //! | [`quorum`] | quorum sizes if clients write all replicas | why quorums overlap while replicas move |
 //! | [`replica`] | the requests between the nodes | how a node writes and reads a single replica |
-//! | [`serve`] | one node: ClusterKit, the store and an HTTP port | how the parts are put together |
+//! | [`serve`] | one node: ClusterKit, the store and an HTTP port | how a request is routed, redirected and forwarded |
 //! | [`view`] | the topology as clients get it over HTTP | how to route without embedding ClusterKit |
 //! | [`http`] | HTTP clients, with and without retries | how a client gets through a planned change |
 //! | [`process`] | nodes as child processes | - |

@@ -18,7 +18,7 @@ pub const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 pub const WRITES_BEHIND_MAX: usize = 256;
 /// Maximum number of redirects a client follows for one request.
 pub const REDIRECTS_MAX: usize = 5;
-/// Pause before a client sends a request to another node.
+/// Pause before a client, or a node that forwards, repeats a request.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Longest `Retry-After` of a server that a client obeys.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);

@@ -5,19 +5,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
 
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Json, Router};
 use clusterkit::migration::{Migration, Rate};
 use clusterkit::{ClusterKit, Lease, LeaseLost, Route, StartError};
 use tokio::net::TcpListener;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::copies::{CopyFrom, ReplicaHooks};
-use crate::http::Http;
+use crate::http::{FORWARDED, Http, HttpError, HttpRequest};
 use crate::leader::{ReplicatedWriter, WriteError};
-use crate::limits::{ROUTE_ATTEMPTS_MAX, ROUTE_TIMEOUT};
+use crate::limits::{REQUEST_TIMEOUT, RETRY_PAUSE, ROUTE_ATTEMPTS_MAX, ROUTE_TIMEOUT};
 use crate::replica;
 use crate::store::{Entry, Store};
 
@@ -73,8 +73,8 @@ impl Node {
     /// Runs `local` if this node leads the partition of `key`. Waits up to [`ROUTE_TIMEOUT`] while the node starts, or
     /// leadership moves to another node.
     ///
-    /// If the lease becomes invalid before `local` has written anything, the request is routed again, so that clients
-    /// don't notice a handover. A write with an unknown outcome is never repeated.
+    /// The request is routed again if `local` fails with [`RequestError::LeaseLost`] or [`WriteError::NotBegun`], as
+    /// it does when a handover has just begun. So `local` must not return these errors once it has changed something.
     ///
     /// # Errors
     ///
@@ -84,18 +84,21 @@ impl Node {
         F: Future<Output = Result<T, RequestError>>,
     {
         let started = Instant::now();
+        let mut failure = RequestError::NoLeader;
         for _ in 0..ROUTE_ATTEMPTS_MAX {
             let patience = ROUTE_TIMEOUT.saturating_sub(started.elapsed());
             match self.ck.route_settled(key.as_bytes(), patience).await {
                 Route::Local(lease) => match local(lease).await {
-                    Err(RequestError::LeaseLost(_) | RequestError::Write(WriteError::NotBegun(_))) => {}
+                    Err(
+                        error @ (RequestError::LeaseLost(_) | RequestError::Write(WriteError::NotBegun(_))),
+                    ) => failure = error,
                     outcome => return outcome,
                 },
                 Route::Remote { leader, .. } => return Err(RequestError::NotLeader { leader }),
                 _ => break,
             }
         }
-        Err(RequestError::NoLeader)
+        Err(failure)
     }
 
     /// Responds with the result of [`try_local`](Self::try_local), or redirects the client to the leader.
@@ -104,16 +107,55 @@ impl Node {
         F: Future<Output = Result<Response, RequestError>>,
     {
         match self.try_local(key, local).await {
-            Ok(response) => response,
             Err(RequestError::NotLeader { leader }) => {
                 let path = uri.path_and_query().map_or("/", |path| path.as_str());
                 Redirect::temporary(&format!("http://{}{path}", leader.public_addr)).into_response()
             }
-            Err(error) => service_unavailable(&error.to_string()),
+            outcome => outcome.into_response(),
         }
     }
 
-    /// Returns the entry of `key`, which may be a tombstone.
+    /// Responds with the result of [`try_local`](Self::try_local), or forwards the request to the leader. `request_to`
+    /// builds the request for the leader's address.
+    ///
+    /// Nodes briefly disagree about the leader, so a forwarded request could go in circles. Instead, a node that isn't
+    /// the leader refuses it with 421, and the node that the client called routes it again.
+    pub async fn serve_or_forward<F>(
+        &self,
+        key: &str,
+        headers: &HeaderMap,
+        request_to: impl Fn(&str) -> Result<HttpRequest, HttpError>,
+        local: impl Fn(Lease) -> F,
+    ) -> Response
+    where
+        F: Future<Output = Result<Response, RequestError>>,
+    {
+        for _ in 0..ROUTE_ATTEMPTS_MAX {
+            let leader = match self.try_local(key, &local).await {
+                Err(RequestError::NotLeader { leader }) => leader,
+                outcome => return outcome.into_response(),
+            };
+            if headers.contains_key(FORWARDED) {
+                return StatusCode::MISDIRECTED_REQUEST.into_response();
+            }
+            let forwarded = async {
+                let request = request_to(&leader.public_addr)?.forwarded_by(self.ck.node_id().as_str());
+                self.http.send(&request, REQUEST_TIMEOUT).await
+            };
+            match forwarded.await {
+                Ok(reply) if reply.status == StatusCode::MISDIRECTED_REQUEST => sleep(RETRY_PAUSE).await,
+                Ok(mut reply) => {
+                    // This header applies only to the connection between the nodes.
+                    reply.headers.remove(header::CONNECTION);
+                    return (reply.status, reply.headers, reply.body).into_response();
+                }
+                Err(error) => return service_unavailable(&error.to_string()),
+            }
+        }
+        service_unavailable("the nodes disagree about the leader; try again")
+    }
+
+    /// Returns the entry of `key` in the partition of `lease`. The entry may be a tombstone.
     ///
     /// # Errors
     ///
@@ -146,9 +188,14 @@ pub enum RequestError {
     Write(#[from] WriteError),
 }
 
+impl IntoResponse for RequestError {
+    fn into_response(self) -> Response {
+        service_unavailable(&self.to_string())
+    }
+}
+
 /// Returns 503 with `Retry-After: 1`, for a partition without a leader or a write with an unknown outcome.
-#[must_use]
-pub fn service_unavailable(reason: &str) -> Response {
+fn service_unavailable(reason: &str) -> Response {
     let body = Json(serde_json::json!({ "error": reason }));
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], body).into_response()
 }

@@ -41,7 +41,7 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
-use clusterkit::Lease;
+use clusterkit::{Lease, LeaseLost};
 use common::copies::CopyFrom;
 use common::demo::{self, DemoError, check_guarantee};
 use common::http::{HttpError, RetryingClient};
@@ -215,10 +215,7 @@ async fn publish(State(queue): State<Queue>, uri: Uri, Query(ask): Query<Publish
 async fn consume(State(queue): State<Queue>, uri: Uri, Query(ask): Query<Topic>) -> Response {
     let node = &queue.node;
     node.serve_or_redirect(&ask.topic, &uri, async |lease| {
-        let message = queue.take(&lease, &ask.topic);
-        // The lease is checked after the message was taken: if it is still valid, no other node has delivered
-        // messages meanwhile.
-        lease.check()?;
+        let message = queue.take(&lease, &ask.topic)?;
         Ok(Json(json!({ "message": message })).into_response())
     })
     .await
@@ -246,19 +243,24 @@ impl Queue {
     }
 
     /// Takes the first available message of `topic`, and hides it from other consumers for [`VISIBILITY`].
-    fn take(&self, lease: &Lease, topic: &str) -> Option<Value> {
+    /// After an error, no message is hidden.
+    fn take(&self, lease: &Lease, topic: &str) -> Result<Option<Value>, LeaseLost> {
         let now = Instant::now();
         let mut in_flight = self.in_flight();
         in_flight.retain(|_, until| *until > now);
         if in_flight.len() >= IN_FLIGHT_MAX {
-            return None;
+            return Ok(None);
         }
         let prefix = format!("{topic}\0");
         let free = |key: &str, _: &str| !in_flight.contains_key(key);
-        let found = self.node.store.find(lease.partition(), &prefix, 1, free).pop()?;
-        let id = MessageId::of_key(&found.key)?.text();
-        in_flight.insert(found.key, now + VISIBILITY);
-        Some(json!({ "id": id, "payload": found.value }))
+        let found = self.node.store.find(lease.partition(), &prefix, 1, free).pop();
+        // The lease is checked after the read: if it is still valid, no other node has delivered messages meanwhile.
+        lease.check()?;
+        Ok(found.and_then(|found| {
+            let id = MessageId::of_key(&found.key)?.text();
+            in_flight.insert(found.key, now + VISIBILITY);
+            Some(json!({ "id": id, "payload": found.value }))
+        }))
     }
 
     fn in_flight(&self) -> MutexGuard<'_, HashMap<String, Instant>> {

@@ -9,19 +9,15 @@
 use std::fmt;
 
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
-use axum::http::header::{CONTENT_TYPE, HeaderMap};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use clusterkit::Lease;
 use clusterkit::http::JsonBody;
 use clusterkit_api::text::escaped;
 use common::copies::CopyFrom;
-use common::http::{FORWARDED, HttpRequest};
-use common::leader::WriteError;
-use common::limits::REQUEST_TIMEOUT;
-use common::serve::{self, ClusterConfig, Node, NodeArgs, NodeError, RequestError, service_unavailable};
+use common::http::HttpRequest;
+use common::serve::{self, ClusterConfig, Node, NodeArgs, NodeError};
 use common::store::{Change, Entry, ValueVersion};
 use serde::{Deserialize, Serialize};
 
@@ -97,16 +93,20 @@ struct KeyQuery {
 }
 
 async fn set(State(app): State<App>, headers: HeaderMap, JsonBody(body): JsonBody<SetBody>) -> Response {
-    match app.node.try_local(&body.key, async |lease| Ok(app.write(&lease, &body).await?)).await {
-        Ok(entry) => Json(SetResponse { version: entry.version }).into_response(),
-        Err(RequestError::NotLeader { leader }) => {
-            match HttpRequest::post(&leader.public_addr, "/kv/set", &body) {
-                Ok(ask) => app.forward(ask, &headers).await,
-                Err(error) => service_unavailable(&error.to_string()),
-            }
-        }
-        Err(error) => service_unavailable(&error.to_string()),
+    let App { node, mode } = &app;
+    let write = async |lease| {
+        let change = Change::Set(body.value.clone());
+        let entry = match mode {
+            Mode::Async => node.leader.write_behind(&lease, &body.key, change).await?,
+            Mode::Sync | Mode::ServerSide => node.leader.write(&lease, &body.key, change).await?,
+        };
+        Ok(Json(SetResponse { version: entry.version }).into_response())
+    };
+    if *mode == Mode::Async {
+        // The client chooses the node, and reloads its topology after a refusal.
+        return node.try_local(&body.key, write).await.into_response();
     }
+    node.serve_or_forward(&body.key, &headers, |addr| HttpRequest::post(addr, "/kv/set", &body), write).await
 }
 
 /// Reads this node's replica, which may be stale.
@@ -121,45 +121,14 @@ async fn get_from_leader(
     headers: HeaderMap,
     Query(query): Query<KeyQuery>,
 ) -> Response {
-    match app.node.try_local(&query.key, async |lease| Ok(app.node.read(&lease, &query.key)?)).await {
-        Ok(entry) => found(entry),
-        Err(RequestError::NotLeader { leader }) => {
-            let path = format!("/kv/get?key={}", escaped(&query.key));
-            app.forward(HttpRequest::get(&leader.public_addr, &path), &headers).await
-        }
-        Err(error) => service_unavailable(&error.to_string()),
-    }
+    let request_to = |addr: &str| Ok(HttpRequest::get(addr, &format!("/kv/get?key={}", escaped(&query.key))));
+    let read = async |lease| Ok(found(app.node.read(&lease, &query.key)?));
+    app.node.serve_or_forward(&query.key, &headers, request_to, read).await
 }
 
 fn found(entry: Option<Entry>) -> Response {
     match entry {
         Some(entry) if entry.value.is_some() => Json(entry).into_response(),
         _ => StatusCode::NOT_FOUND.into_response(),
-    }
-}
-
-impl App {
-    async fn write(&self, lease: &Lease, body: &SetBody) -> Result<Entry, WriteError> {
-        let change = Change::Set(body.value.clone());
-        match self.mode {
-            Mode::Async => self.node.leader.write_behind(lease, &body.key, change).await,
-            Mode::Sync | Mode::ServerSide => self.node.leader.write(lease, &body.key, change).await,
-        }
-    }
-
-    /// Forwards a request to the leader. A request is forwarded only once: if it arrives at a node that
-    /// isn't the leader either, the response is 503 and the client retries.
-    async fn forward(&self, ask: HttpRequest, headers: &HeaderMap) -> Response {
-        if self.mode == Mode::Async || headers.contains_key(FORWARDED) {
-            return service_unavailable("this node does not lead the partition");
-        }
-        let ask = ask.forwarded_by(self.node.ck.node_id().as_str());
-        match self.node.http.send(&ask, REQUEST_TIMEOUT).await {
-            Ok(reply) if reply.status == StatusCode::SERVICE_UNAVAILABLE => {
-                service_unavailable("the leader is busy")
-            }
-            Ok(reply) => (reply.status, [(CONTENT_TYPE, "application/json")], reply.body).into_response(),
-            Err(error) => service_unavailable(&error.to_string()),
-        }
     }
 }

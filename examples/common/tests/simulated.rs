@@ -10,6 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bytes::Bytes;
 use clusterkit::hooks::{Activate, CatchUp, HookResult, PartitionHandler, Prepare, Release};
 use clusterkit::http::Connector;
 use clusterkit::migration::{Migration, Rate};
@@ -22,7 +28,7 @@ use clusterkit_sim::linearizability::{
     Timestamp, Value, Verdict, check,
 };
 use common::copies::{CopyFrom, ReplicaHooks};
-use common::http::Http;
+use common::http::{Http, HttpRequest};
 use common::leader::{ReplicatedWriter, WriteError};
 use common::limits::ROUTE_ATTEMPTS_MAX;
 use common::replica;
@@ -55,11 +61,14 @@ async fn program<H: PartitionHandler>(
     let copies = ReplicaHooks::new(Arc::clone(&store), migration.clone(), CopyFrom::Leader);
     let builder = seat.builder().in_memory().partitions(PARTITIONS).replication_factor(3);
     let ck = builder.handler(Arc::new(hooks(copies))).launch().await?;
-    seat.serve(replica::routes(Arc::clone(&store)).merge(migration.routes(&ck))).await?;
-    ck.ready().await?;
     let http = Http::over(Connector::new(net));
     let leader = ReplicatedWriter::new(Arc::clone(&store), http.clone());
-    Ok(Node { ck, store, leader, http })
+    let node = Node { ck, store, leader, http };
+    let routes = Router::new().route("/read/{drained}", get(read_during_drain)).with_state(node.clone());
+    seat.serve(routes.merge(replica::routes(Arc::clone(&node.store))).merge(migration.routes(&node.ck)))
+        .await?;
+    node.ck.ready().await?;
+    Ok(node)
 }
 
 /// Executes an operation on this node in the same way as the routes of `kv-store`. Refuses it if this node
@@ -76,8 +85,13 @@ async fn carry_out(node: Node, key: u64, input: RegisterInput) -> ClientOutcome 
     });
     match outcome.await {
         Ok(output) => Some(Ok(output)),
-        Err(RequestError::Write(WriteError::NotReplicated(_) | WriteError::Unconfirmed(_))) => None,
-        Err(_) => Some(Err(Refused)),
+        Err(
+            RequestError::Write(WriteError::NotBegun(_) | WriteError::Refused(_))
+            | RequestError::LeaseLost(_)
+            | RequestError::NoLeader
+            | RequestError::NotLeader { .. },
+        ) => Some(Err(Refused)),
+        Err(RequestError::Write(_)) => None,
     }
 }
 
@@ -227,8 +241,8 @@ fn the_checker_detects_replicas_that_join_without_a_copy() {
     assert!((0..SEEDS).any(|seed| matches!(look(seed, CountsTooEarly).verdict, Verdict::Broken(_))));
 }
 
-/// Forms a cluster, and returns the result of `work` on the leader of the key `a`.
-fn on_leader<T: Send + 'static, F: Future<Output = T> + Send + 'static>(work: impl FnOnce(Node) -> F) -> T {
+/// Forms a cluster, and returns it with the number of the node that leads the key `a`.
+fn cluster_and_leader() -> (Cluster<Node>, u32) {
     let mut cluster = Cluster::new(0, |seat| program(seat, |copies| copies));
     cluster.form(NODES);
     let leads = |node: Node| matches!(node.ck.route(b"a"), Route::Local(_));
@@ -237,7 +251,13 @@ fn on_leader<T: Send + 'static, F: Future<Output = T> + Send + 'static>(work: im
         leader = (1..=NODES).find(|number| cluster.node(*number).is_some_and(leads));
         leader.is_some() && is_whole(cluster)
     });
-    leader.and_then(|leader| cluster.run_on(leader, work)).expect("the leader keeps running")
+    (cluster, leader.expect("the wait ends once there is a leader"))
+}
+
+/// Forms a cluster, and returns the result of `work` on the leader of the key `a`.
+fn on_leader<T: Send + 'static, F: Future<Output = T> + Send + 'static>(work: impl FnOnce(Node) -> F) -> T {
+    let (mut cluster, leader) = cluster_and_leader();
+    cluster.run_on(leader, work).expect("the leader keeps running")
 }
 
 /// Drains the node, and waits until the handover has made `lease` invalid.
@@ -273,6 +293,33 @@ fn a_write_is_sent_to_the_new_leader_if_a_handover_begins_after_routing() {
     assert!(matches!(outcome, Err(RequestError::NotLeader { .. })), "{outcome:?}");
 }
 
+/// Reads the key `a` at its leader, and responds with the leader's id. The node `drained` begins a handover first.
+async fn read_during_drain(
+    State(node): State<Node>,
+    Path(drained): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    let request_to = |addr: &str| Ok(HttpRequest::get(addr, &format!("/read/{drained}")));
+    node.serve_or_forward("a", &headers, request_to, async |lease| {
+        if node.ck.node_id().as_str() == drained {
+            begin_handover(&node, &lease).await;
+        }
+        node.read(&lease, "a")?;
+        Ok(node.ck.node_id().to_string().into_response())
+    })
+    .await
+}
+
+#[test]
+fn a_forwarded_request_reaches_the_new_leader_if_a_handover_begins_after_routing() {
+    let (mut cluster, leader) = cluster_and_leader();
+    let drained = cluster.node(leader).unwrap().ck.node_id().to_string();
+    let request = Request::get(format!("/read/{drained}")).body(Bytes::new()).unwrap();
+    let response = cluster.request(leader % NODES + 1, request).unwrap().unwrap();
+    assert_eq!(response.status(), StatusCode::OK, "{response:?}");
+    assert_ne!(response.body(), &drained);
+}
+
 /// Returns the number of attempts for a request that always fails with `error`.
 fn attempt_count(error: fn(LeaseLost) -> WriteError) -> usize {
     on_leader(async move |node| {
@@ -281,7 +328,7 @@ fn attempt_count(error: fn(LeaseLost) -> WriteError) -> usize {
             count.fetch_add(1, Ordering::Relaxed);
             Err::<(), _>(error(LeaseLost::HandingOver).into())
         });
-        assert!(outcome.await.is_err());
+        assert!(matches!(outcome.await, Err(RequestError::Write(_))));
         count.into_inner()
     })
 }
@@ -289,6 +336,7 @@ fn attempt_count(error: fn(LeaseLost) -> WriteError) -> usize {
 #[test]
 fn a_write_with_an_unknown_outcome_is_not_repeated() {
     assert_eq!(attempt_count(WriteError::Unconfirmed), 1);
+    assert_eq!(attempt_count(|lost| WriteError::NotReplicated(lost.into())), 1);
 }
 
 #[test]
