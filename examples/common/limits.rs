@@ -5,8 +5,9 @@ use std::time::Duration;
 /// Pause before a replica is copied again, after a source could not serve the copy.
 pub const COPY_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum total time a request waits while its node starts, or leadership of a partition moves to another node.
+/// The time starts again if a forwarded request is refused.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of times that a node routes one request.
+/// Maximum number of attempts to carry out a request locally, and maximum number of attempts to forward it.
 pub const ROUTE_ATTEMPTS_MAX: usize = 3;
 /// Timeout of one request between two nodes.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
