@@ -260,20 +260,18 @@ fn on_leader<T: Send + 'static, F: Future<Output = T> + Send + 'static>(work: im
     cluster.run_on(leader, work).expect("the leader keeps running")
 }
 
-/// Drains the node, and waits until the handover has made `lease` invalid.
-async fn begin_handover(node: &Node, lease: &Lease) {
+/// Drains the node, and waits until the handover has ended `lease`.
+async fn hand_over(node: &Node, lease: &Lease) {
     let ck = node.ck.clone();
     tokio::spawn(async move { ck.leave().await });
-    while lease.is_valid() {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    lease.lost().await;
 }
 
 #[test]
-fn a_read_is_sent_to_the_new_leader_if_a_handover_begins_after_routing() {
+fn a_read_is_sent_to_the_new_leader_if_a_handover_follows_routing() {
     let outcome = on_leader(async |node| {
         node.try_local("a", async |lease| {
-            begin_handover(&node, &lease).await;
+            hand_over(&node, &lease).await;
             Ok(node.read(&lease, "a")?)
         })
         .await
@@ -282,10 +280,10 @@ fn a_read_is_sent_to_the_new_leader_if_a_handover_begins_after_routing() {
 }
 
 #[test]
-fn a_write_is_sent_to_the_new_leader_if_a_handover_begins_after_routing() {
+fn a_write_is_sent_to_the_new_leader_if_a_handover_follows_routing() {
     let outcome = on_leader(async |node| {
         node.try_local("a", async |lease| {
-            begin_handover(&node, &lease).await;
+            hand_over(&node, &lease).await;
             Ok(node.leader.write(&lease, "a", Change::Delete).await?)
         })
         .await
@@ -293,7 +291,7 @@ fn a_write_is_sent_to_the_new_leader_if_a_handover_begins_after_routing() {
     assert!(matches!(outcome, Err(RequestError::NotLeader { .. })), "{outcome:?}");
 }
 
-/// Reads the key `a` at its leader, and responds with the leader's id. The node `drained` begins a handover first.
+/// Reads the key `a` at its leader, and responds with the leader's id. The node `drained` hands the partition over first.
 async fn read_during_drain(
     State(node): State<Node>,
     Path(drained): Path<String>,
@@ -302,7 +300,7 @@ async fn read_during_drain(
     let request_to = |addr: &str| Ok(HttpRequest::get(addr, &format!("/read/{drained}")));
     node.serve_or_forward("a", &headers, request_to, async |lease| {
         if node.ck.node_id().as_str() == drained {
-            begin_handover(&node, &lease).await;
+            hand_over(&node, &lease).await;
         }
         node.read(&lease, "a")?;
         Ok(node.ck.node_id().to_string().into_response())
@@ -311,7 +309,7 @@ async fn read_during_drain(
 }
 
 #[test]
-fn a_forwarded_request_reaches_the_new_leader_if_a_handover_begins_after_routing() {
+fn a_forwarded_request_reaches_the_new_leader_if_a_handover_follows_routing() {
     let (mut cluster, leader) = cluster_and_leader();
     let drained = cluster.node(leader).unwrap().ck.node_id().to_string();
     let request = Request::get(format!("/read/{drained}")).body(Bytes::new()).unwrap();
