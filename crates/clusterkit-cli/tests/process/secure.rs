@@ -95,7 +95,8 @@ impl SecureCluster {
     #[allow(deprecated, reason = "there is only one provider")]
     pub(crate) fn node_certificate(&self) -> Credential {
         let bytes = URL_SAFE_NO_PAD.decode(&self.founding["ckf_".len()..]).expect("base64");
-        let authority: Authority = clusterkit_wire::versioned::decode(&bytes, 1..=1).expect("a CA");
+        let (authority, _): (Authority, Vec<u8>) =
+            clusterkit_wire::versioned::decode(&bytes, 2..=2).expect("a CA");
         let mut of_issuer = CertificateParams::default();
         of_issuer.distinguished_name.push(DnType::CommonName, authority.name);
         let issuer = Issuer::new(of_issuer, KeyPair::try_from(authority.key.0).expect("a key"));

@@ -4,25 +4,25 @@
 //! | --- | --- | --- |
 //! | `ck_` | token of a user | 256 random bits |
 //! | `ckj_` | join token | 256 random bits, the hash of the CA's public key, and the CA's generation |
-//! | `ckf_` | founding token | the first CA of a cluster, with its private key |
+//! | `ckf_` | founding token | the first CA of a cluster, with its private key, and 256 random bits |
 
 use std::fmt;
 use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use clusterkit_core::access::{Authority, TokenHash};
+use clusterkit_core::access::{Authority, Secret, TokenHash};
 use clusterkit_wire::versioned;
 
-use super::certificates::{SECRET_BYTES, create_authority, pem};
+use super::certificates::{SECRET_BYTES, create_authority, pem, random_secret};
 use super::verifier::{KeyPin, key_pin, sha256};
 use crate::error::BoxError;
 use crate::net::{Clock, SystemClock};
 
 const JOIN_PREFIX: &str = "ckj_";
 const FOUNDING_PREFIX: &str = "ckf_";
-/// Format version of the CA in a founding token.
-const FOUNDING_VERSION: u8 = 1;
+/// Format version of a founding token. Version 1 has only the CA, without random bits.
+const FOUNDING_VERSION: u8 = 2;
 
 /// Lets a node join a cluster from another machine. `Debug` doesn't show the token.
 ///
@@ -58,8 +58,13 @@ impl JoinToken {
     ///
     /// The operating system returned no random bytes.
     pub fn founding() -> Result<Self, BoxError> {
-        let authority = create_authority(None, SystemClock.wall())?;
-        let encoded = URL_SAFE_NO_PAD.encode(versioned::encode(FOUNDING_VERSION, &authority));
+        Self::founding_with(create_authority(None, SystemClock.wall())?)
+    }
+
+    fn founding_with(authority: Authority) -> Result<Self, BoxError> {
+        // Every node stores the CA. Without the random bits, its disk would reveal the token of an administrator.
+        let contents = (&authority, random_secret()?);
+        let encoded = URL_SAFE_NO_PAD.encode(versioned::encode(FOUNDING_VERSION, &contents));
         Ok(Self { text: format!("{FOUNDING_PREFIX}{encoded}"), secret: JoinSecret::Authority(authority) })
     }
 
@@ -101,7 +106,10 @@ impl FromStr for JoinToken {
             Some(JoinSecret::Pin { pin, generation })
         };
         let authority = || {
-            let decoded = versioned::decode(&bytes(FOUNDING_PREFIX)?, FOUNDING_VERSION..=FOUNDING_VERSION);
+            let bytes = bytes(FOUNDING_PREFIX)?;
+            let decoded = versioned::decode(&bytes, FOUNDING_VERSION..=FOUNDING_VERSION)
+                .map(|(authority, _): (Authority, Secret)| authority)
+                .or_else(|_| versioned::decode(&bytes, 1..=1));
             decoded.ok().map(JoinSecret::Authority)
         };
         Ok(Self { text: text.to_owned(), secret: pin().or_else(authority).ok_or(InvalidJoinToken)? })
@@ -117,7 +125,7 @@ impl fmt::Debug for JoinToken {
 /// Returns the text of a new token: a join token for the CA `joins`, or else the token of a user.
 #[cfg(feature = "http")]
 pub(crate) fn new_token(joins: Option<&Authority>) -> Result<String, super::CertificateError> {
-    let mut bytes = super::random_secret()?.0;
+    let mut bytes = random_secret()?.0;
     let Some(authority) = joins else { return Ok(format!("ck_{}", URL_SAFE_NO_PAD.encode(bytes))) };
     bytes.extend(key_pin(&authority.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?);
     bytes.extend(authority.generation.to_be_bytes());
@@ -139,6 +147,20 @@ mod tests {
         let token = JoinToken::founding().unwrap();
         assert_eq!(format!(" {}\n", token.reveal()).parse(), Ok(token.clone()));
         assert_eq!(format!("{token:?}"), "JoinToken(..)");
+    }
+
+    #[test]
+    fn a_founding_token_cannot_be_computed_from_its_ca() {
+        let authority = create_authority(None, SystemClock.wall()).unwrap();
+        let token = || JoinToken::founding_with(authority.clone()).unwrap();
+        assert_ne!(token().reveal(), token().reveal());
+    }
+
+    #[test]
+    fn a_founding_token_of_version_1_is_still_read() {
+        let authority = create_authority(None, SystemClock.wall()).unwrap();
+        let text = format!("ckf_{}", URL_SAFE_NO_PAD.encode(versioned::encode(1, &authority)));
+        assert!(text.parse::<JoinToken>().unwrap().is_for(&authority));
     }
 
     #[test]
