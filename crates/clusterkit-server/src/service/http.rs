@@ -8,7 +8,6 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, Uri, header};
@@ -17,7 +16,7 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use clusterkit::http::{
     BatchErrors, ClientConnection, Endpoint, HttpMethod, Requirement, check_media_type, parse_json,
-    parse_query, read_body,
+    parse_query, read_body, refuse_body,
 };
 use clusterkit_api::Reply;
 use clusterkit_api::code::{self, Code};
@@ -40,9 +39,6 @@ pub(crate) const CK_ROUTE: &str = "ck-route";
 /// Header with the session and the request number of a write.
 const CK_REQUEST: &str = "ck-request";
 const CK_REQUEST_NOTE: &str = "The name of a session, a dot and the number of the request, as in `16389.17.1`. The request takes effect only once, even if it is sent again.";
-
-/// Maximum size of a body that has no content, such as `{}` and a line break.
-const EMPTY_BODY_BYTES_MAX: usize = 16;
 
 /// Codes that every read can fail with.
 pub(crate) const READ_CODES: &[Code] = &[
@@ -302,22 +298,13 @@ impl Handler {
             name,
             body: match self.body_limit {
                 Some(bytes_max) => read_body(&headers, body, bytes_max).await?,
-                None if is_strict && !body.is_end_stream() => read_empty_body(&headers, body).await?,
+                None if is_strict => refuse_body(&headers, body).await.map(|()| Bytes::new())?,
                 None => Bytes::new(),
             },
             headers,
             uri,
         };
         (self.run)(request).await
-    }
-}
-
-/// Refuses a body other than an empty JSON value, which some HTTP libraries always send.
-async fn read_empty_body(headers: &HeaderMap, body: Body) -> Result<Bytes> {
-    match read_body(headers, body, EMPTY_BODY_BYTES_MAX).await {
-        Ok(bytes) if matches!(bytes.trim_ascii(), b"" | b"{}" | b"null") => Ok(Bytes::new()),
-        Err(problem) if problem.code() != code::BODY_TOO_LARGE => Err(problem.into()),
-        _ => Err(CallError::new(code::UNKNOWN_FIELD, "this route takes no body; put options in the query")),
     }
 }
 

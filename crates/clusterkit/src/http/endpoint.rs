@@ -10,6 +10,7 @@ use axum::handler::Handler;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
+use serde::de::IgnoredAny;
 pub use utoipa::openapi::path::HttpMethod;
 use utoipa::openapi::path::{Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
@@ -24,7 +25,7 @@ use super::auth::{Requirement, guard};
 use super::code::{self, Code};
 use super::limits::BODY_BYTES_MAX;
 use super::problem::{PROBLEM_JSON, Problem, ProblemBody};
-use super::request::BodyLimit;
+use super::request::{BodyLimit, parse_query, refuse_body};
 use crate::net::BoxFuture;
 use crate::security::Verb;
 
@@ -345,6 +346,25 @@ impl<S: Clone + Send + Sync + 'static> Endpoint<S> {
             code::OUTCOME_UNKNOWN,
             code::REFUSED,
         ])
+    }
+
+    /// Makes a route other than `GET` refuse a query parameter or a body that it hasn't declared. Otherwise the route
+    /// would ignore a misplaced `dry_run`, and make the change.
+    pub(super) fn strict_if_change(self) -> Self {
+        if self.method == HttpMethod::Get {
+            return self;
+        }
+        let (names, has_body) = (self.parameter_names(), self.body_limit().is_some());
+        let handler = Arc::clone(&self.handler);
+        let strict = move |State(state): State<S>, request: Request| async move {
+            let (parts, mut body) = request.into_parts();
+            parse_query::<IgnoredAny>(&parts.uri, &names)?;
+            if !has_body {
+                refuse_body(&parts.headers, std::mem::take(&mut body)).await?;
+            }
+            Ok::<_, Problem>(handler(Request::from_parts(parts, body), state).await)
+        };
+        self.handler(strict).fails(&[code::UNKNOWN_FIELD])
     }
 
     /// Returns the description of the response with this status.

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Maximum size of a JSON request body, in bytes.
 pub const BODY_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of a body that has no content, such as `{}` and a line break, in bytes.
+pub(super) const EMPTY_BODY_BYTES_MAX: usize = 16;
 /// Timeout for receiving a request body.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of bytes that are read and discarded of a request body which is too large. Reading them

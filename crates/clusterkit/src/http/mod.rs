@@ -76,7 +76,7 @@ pub use self::memory::RequestMemory;
 pub use self::openapi::openapi;
 pub use self::problem::Problem;
 pub use self::request::{
-    Body as JsonBody, PortClosing, Query, check_media_type, parse_json, parse_query, read_body,
+    Body as JsonBody, PortClosing, Query, check_media_type, parse_json, parse_query, read_body, refuse_body,
 };
 pub use self::serve::{BatchErrors, serve};
 pub use self::text::nearest;
@@ -159,7 +159,7 @@ fn endpoints() -> Vec<Endpoint<Api>> {
         health::endpoints(),
         metrics::endpoints(),
     ];
-    groups.into_iter().flatten().collect()
+    groups.into_iter().flatten().map(Endpoint::strict_if_change).collect()
 }
 
 /// Answers a request whose handler panicked. Other requests aren't affected.

@@ -41,7 +41,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
             .query::<DrainQuery>()
             .json::<Changed>("The drain has started.")
             .json_or::<DrainPlan>()
-            .changes(&[code::INVALID_VALUE, code::TOO_BUSY, code::UNKNOWN_FIELD, code::UNKNOWN_NODE]),
+            .changes(&[code::INVALID_VALUE, code::TOO_BUSY, code::UNKNOWN_NODE]),
         Endpoint::post("/v1/nodes/{node}/cancel-drain", cancel_drain)
             .summary("Cancels a drain, or lets a drained node join again.")
             .json::<Changed>("The drain is cancelled, or the node may join again.")

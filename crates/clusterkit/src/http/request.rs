@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use axum::body::HttpBody as _;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query as AxumQuery, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri, header};
@@ -14,7 +15,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::limits::{BODY_BYTES_MAX, BODY_REFUSED_BYTES_MAX, BODY_TIMEOUT, KEY_BYTES_MAX};
+use super::limits::{
+    BODY_BYTES_MAX, BODY_REFUSED_BYTES_MAX, BODY_TIMEOUT, EMPTY_BODY_BYTES_MAX, KEY_BYTES_MAX,
+};
 use super::text::from_hex;
 use super::{Problem, code, nearest};
 
@@ -128,6 +131,22 @@ pub async fn read_body(
                 format!("the body did not arrive within {} s; send it again", BODY_TIMEOUT.as_secs());
             Err(Problem::new(code::BODY_TOO_SLOW, detail))
         }
+    }
+}
+
+/// Checks that a request has no body, so that a route doesn't ignore options that were meant to restrict a change.
+///
+/// # Errors
+///
+/// Returns an error if the body isn't empty, `{}` or `null`, which some HTTP libraries always send, or if it can't be read.
+pub async fn refuse_body(headers: &HeaderMap, body: axum::body::Body) -> Result<(), Problem> {
+    if body.is_end_stream() {
+        return Ok(());
+    }
+    match read_body(headers, body, EMPTY_BODY_BYTES_MAX).await {
+        Ok(bytes) if matches!(bytes.trim_ascii(), b"" | b"{}" | b"null") => Ok(()),
+        Err(problem) if problem.code() != code::BODY_TOO_LARGE => Err(problem),
+        _ => Err(Problem::new(code::UNKNOWN_FIELD, "this route takes no body; put options in the query")),
     }
 }
 

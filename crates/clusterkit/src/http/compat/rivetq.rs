@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::State;
 use clusterkit_api::cluster::Health;
+use clusterkit_core::control::Rejected;
 use clusterkit_core::id::NodeId;
-use clusterkit_core::topology::{NodeStatus, Topology};
+use clusterkit_core::topology::{Node, NodeStatus, Topology};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -248,12 +249,14 @@ async fn announce(
 /// Checks that `node` is a member of the cluster. Only the node itself can join: it has to present the
 /// identity of its data directory and answer at its address.
 pub(super) fn check_member(api: &Api, node: &NodeId) -> Result<(), Problem> {
-    let topology = api.ck.topology();
-    if topology.node(node).is_some_and(|node| node.status() != NodeStatus::Left) {
-        return Ok(());
-    }
-    let seed = api.ck.protocol().node_addr();
-    let detail = format!("{node} is not a member yet; to join, start the node with `--seeds {seed}`");
+    let detail = match api.ck.topology().node(node).map(Node::status) {
+        Some(NodeStatus::Left) => Rejected::HasLeft { node: node.clone() }.to_string(),
+        Some(_) => return Ok(()),
+        None => {
+            let seed = api.ck.protocol().node_addr();
+            format!("{node} is not a member yet; to join, start the node with `--seeds {seed}`")
+        }
+    };
     Err(Problem::new(code::JOIN_FROM_NODE, detail))
 }
 

@@ -338,6 +338,23 @@ async fn join_confirms_members_and_explains_how_other_nodes_can_join() {
 }
 
 #[tokio::test]
+async fn a_change_with_a_misplaced_dry_run_is_not_made() {
+    let node = single().await;
+    let before = node.ck.topology().cluster.clone();
+    let requests = [
+        TestRequest::new("PUT", "/v1/cluster/replication_factor?dry_run=true")
+            .json(r#"{"replication_factor":2}"#),
+        TestRequest::new("POST", "/v1/nodes/node-1/remove?dry_run=true").json(r#"{"force":true}"#),
+        TestRequest::new("DELETE", "/v1/nodes/node-1?dry_run=true"),
+        TestRequest::new("POST", "/v1/nodes/node-1/drain").json(r#"{"dry_run":true}"#),
+    ];
+    for request in requests {
+        check_problem(&request.send(node.addr).await, 400, "unknown_field");
+    }
+    assert_eq!(node.ck.topology().cluster, before);
+}
+
+#[tokio::test]
 async fn a_node_without_a_cluster_reports_its_address() {
     let node = launch("node-2", &["127.0.0.1:1".to_owned()]).await;
     let info = get_json(node.addr, "/v1/cluster/info").await;
@@ -980,6 +997,9 @@ mod several {
         })
         .await;
         assert_eq!(change(leave, addr).await, json!({"status": "left", "node_id": "node-2"}));
+        let join = TestRequest::new("POST", "/v1/cluster/join").json(r#"{"node_id":"node-2"}"#);
+        let detail = check_problem(&join.send(addr).await, 409, "join_from_node");
+        assert!(detail.contains("`clusterkit node rejoin node-2`"), "{detail}");
         nodes[1].ck.stopped().await.unwrap();
         let ready = get(nodes[1].addr, "/readyz").await;
         assert!(ready.text.contains("[-]staying the node is about to stop\n"), "{}", ready.text);
