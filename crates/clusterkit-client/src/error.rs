@@ -108,7 +108,7 @@ pub enum Error {
     /// The cluster refused the call, for a reason without a variant of its own. [`code`](Self::code) returns
     /// the reason. Nothing has changed, except that changes through [`Admin`](crate::Admin) may have taken
     /// effect if the code is `internal`, `node_stopped`, `outcome_unknown`, `session_expired` or `under_way`.
-    #[error("refused: {problem}")]
+    #[error("{problem}")]
     Refused {
         /// The description from the node.
         problem: Box<Problem>,
@@ -121,8 +121,8 @@ pub enum Error {
     },
     /// No node could execute the call before the deadline. Nothing has changed. Retry later.
     #[error(
-        "no node could execute the request before the deadline: {reasons}; retry later; if no node responds, \
-         check the addresses and the CA"
+        "no node could execute the request before the deadline: {reasons}; if the cause is temporary, retry later; \
+         if no node responds, check the addresses and the CA"
     )]
     Unavailable {
         /// The errors of the attempts.
@@ -141,7 +141,7 @@ pub enum Error {
 }
 
 /// Codes of responses after which a change may have taken effect.
-const UNSURE: &[Code] =
+pub(crate) const UNSURE: &[Code] =
     &[code::INTERNAL, code::NODE_STOPPED, code::OUTCOME_UNKNOWN, code::SESSION_EXPIRED, code::UNDER_WAY];
 
 impl Error {
@@ -331,7 +331,7 @@ impl FailedAttempts {
     fn unknown_outcome_advice(&self) -> &'static str {
         match self.is_sweep {
             true => {
-                "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data"
+                "the deletion may be incomplete or still under way, so repeat it (if a disk is full, free space first), and use a new prefix or name for new data"
             }
             false => "read the data before you write again",
         }
@@ -495,7 +495,13 @@ mod tests {
         check(false, "read the data before you write again");
         check(
             true,
-            "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data",
+            "the deletion may be incomplete or still under way, so repeat it (if a disk is full, free space first), and use a new prefix or name for new data",
         );
+    }
+
+    #[test]
+    fn a_change_that_is_under_way_is_not_called_refused() {
+        let problem = Box::new(Problem::here(code::UNDER_WAY, "the change continues"));
+        assert_eq!(Error::Refused { problem }.to_string(), "the change continues");
     }
 }

@@ -39,6 +39,27 @@ fn held(job: &Value) -> Value {
     json!({ "job_id": job["id"], "lease_id": job["lease_id"] })
 }
 
+/// Otherwise the client would neither repeat the batch nor replace the session.
+#[test]
+fn a_batch_of_acknowledgements_in_a_session_fails_as_a_whole() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    fine(&plan.http, "POST", "/v1/queues/a/enqueue", &json!({ "payload": 1 }));
+    let leased = fine(&plan.http, "POST", "/v1/queues/a/lease?wait=10s", &Value::Null);
+    let opened = fine(&plan.http, "POST", "/v1/kv/sessions?key=a", &Value::Null);
+    let session = opened["session"].as_str().expect("a session");
+    let jobs = json!({ "jobs": [held(&leased["jobs"][0])] }).to_string();
+    let ack = |number: u32| {
+        ask(&plan.http, "POST", "/v1/ack/batch", &[JSON, &format!("ck-request: {session}.{number}")], &jobs)
+    };
+    // The session keeps only the latest 64 responses.
+    for number in 1..=65 {
+        assert_eq!(ack(number).json()["results"][0]["success"], number == 1);
+    }
+    let too_old = ack(1);
+    assert_eq!(too_old.status(), 410, "{}", too_old.body);
+}
+
 #[test]
 fn a_job_is_delivered_until_it_is_acknowledged() {
     let home = tempfile::tempdir().expect("a directory");

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use clusterkit_api::OperationError;
-use clusterkit_api::code::{self, Code};
 use clusterkit_api::kv::json::{KvBatch, KvOperation, KvOperationKind, KvResult, KvResults};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use tokio::task::{JoinError, JoinSet};
 
 use super::write::checked_value;
 use super::{Entry, Kv, Version, checked_key};
-use crate::error::{AttemptError, Error, FailedAttempts, ProtocolFault};
+use crate::error::{Error, ProtocolFault};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_OPS_MAX, BATCH_REQUESTS_MAX};
-use crate::net::{Call, CallKind, CallTarget, operation_problem, refusal};
+use crate::net::{Call, CallKind, CallTarget, operation_error};
 use crate::options::Read;
 use crate::wire::found_entry;
 
@@ -160,7 +158,7 @@ impl Kv {
             return Err(Error::protocol(ProtocolFault::ResultCount, &reply.request_id));
         }
         let parsed = results.into_iter().map(|mut result| match result.error.take() {
-            Some(error) => Err(refused(error, &reply.request_id)),
+            Some(error) => Err(operation_error(error, &reply.request_id, atomic)),
             None => parse(result).ok_or_else(|| reply.malformed()),
         });
         Ok(parsed.collect())
@@ -218,29 +216,6 @@ fn groups(parts: Vec<(usize, BatchItem)>) -> Vec<Vec<(usize, BatchItem)>> {
 fn finished<T>(done: Result<T, JoinError>) -> T {
     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
-
-/// Converts the error of one operation of a batch.
-fn refused(error: OperationError, request_id: &str) -> Error {
-    let problem = operation_problem(error, request_id);
-    if !problem.is_any_of(PASSING) {
-        return refusal(StatusCode::CONFLICT, problem, None, false);
-    }
-    let mut reasons = Box::new(FailedAttempts::new(request_id.to_owned()));
-    reasons.push("", AttemptError::Refused(problem));
-    Error::Unavailable { reasons }
-}
-
-/// Codes of temporary errors, after which a key of a batch is read again.
-const PASSING: &[Code] = &[
-    code::INTERNAL,
-    code::NODE_STOPPED,
-    code::NOT_ENOUGH_REPLICAS,
-    code::NODE_STARTING,
-    code::NOT_FORMED,
-    code::NOT_LEADER,
-    code::OVERLOADED,
-    code::UNAVAILABLE,
-];
 
 #[cfg(test)]
 mod tests {

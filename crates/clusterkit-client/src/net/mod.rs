@@ -38,7 +38,7 @@ use sessions::PartitionSessions;
 pub(crate) use call::{Call, CallKind, CallTarget};
 pub use event_stream::{EventStream, StreamEvent};
 pub(crate) use http::{Http, authority, collect};
-pub(crate) use reply::{Reply, operation_problem, problem, refusal};
+pub(crate) use reply::{Reply, operation_error, problem, refusal};
 pub(crate) use running_call::PRODUCT;
 
 /// The state that all clones of a client share. The refresher's task has its own references to its parts, and

@@ -3,12 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use clusterkit_api::{OperationError, code};
+use clusterkit_api::OperationError;
+use clusterkit_api::code::{self, Code};
 use hyper::header::{ETAG, RETRY_AFTER};
 use hyper::{HeaderMap, Response, StatusCode};
 use serde::de::DeserializeOwned;
 
-use crate::error::{AttemptError, Error, Problem, ProtocolFault};
+use crate::error::{AttemptError, Error, FailedAttempts, Problem, ProtocolFault, UNSURE};
 use crate::kv::Version;
 use crate::plan::AttemptResult;
 use crate::wire::{self, ProblemBody};
@@ -140,10 +141,30 @@ pub(crate) fn problem(response: &Response<Bytes>, request_id: &str) -> Box<Probl
     problem_of(body, request_id)
 }
 
-/// Returns the description of a failed operation of a batch.
-pub(crate) fn operation_problem(error: OperationError, request_id: &str) -> Box<Problem> {
-    problem_of(ProblemBody { code: error.code, detail: error.detail, ..ProblemBody::default() }, request_id)
+/// Converts the error of one operation of a batch.
+pub(crate) fn operation_error(error: OperationError, request_id: &str, is_write: bool) -> Error {
+    let body = ProblemBody { code: error.code, detail: error.detail, ..ProblemBody::default() };
+    let problem = problem_of(body, request_id);
+    let is_unknown = is_write && problem.is_any_of(UNSURE);
+    if !is_unknown && !problem.is_any_of(PASSING) {
+        return refusal(StatusCode::CONFLICT, problem, None, false);
+    }
+    let mut reasons = Box::new(FailedAttempts::new(request_id.to_owned()));
+    reasons.push("", AttemptError::Refused(problem));
+    if is_unknown { Error::OutcomeUnknown { reasons } } else { Error::Unavailable { reasons } }
 }
+
+/// Codes of temporary errors of an operation of a batch.
+const PASSING: &[Code] = &[
+    code::INTERNAL,
+    code::NODE_STOPPED,
+    code::NOT_ENOUGH_REPLICAS,
+    code::NODE_STARTING,
+    code::NOT_FORMED,
+    code::NOT_LEADER,
+    code::OVERLOADED,
+    code::UNAVAILABLE,
+];
 
 fn problem_of(mut body: ProblemBody, request_id: &str) -> Box<Problem> {
     if body.code.is_empty() {
@@ -214,6 +235,20 @@ mod tests {
         }
         let body = format!(r#"{{"code":"{code}","leader":"n2:1","epoch":4,"retryable":true}}"#);
         response.body(if code.is_empty() { Bytes::new() } else { body.into() }).unwrap()
+    }
+
+    #[test]
+    fn a_temporary_error_in_a_batch_of_writes_is_not_a_final_refusal() {
+        let check = |code: Code, is_retryable, may_have_taken_effect| {
+            let error = OperationError { code: code.name().to_owned(), detail: String::new() };
+            let error = operation_error(error, "1", true);
+            let found = (error.is_retryable(), error.may_have_taken_effect());
+            assert_eq!(found, (is_retryable, may_have_taken_effect), "{error:?}");
+        };
+        check(code::UNAVAILABLE, true, false);
+        check(code::OUTCOME_UNKNOWN, true, true);
+        check(code::NODE_STOPPED, true, true);
+        check(code::STALE_LEASE, false, false);
     }
 
     #[test]

@@ -15,14 +15,14 @@ use clusterkit_api::queue::json::{
 use clusterkit_api::queue::{InvalidJobId, JobHandle, QueueName};
 use clusterkit_api::text::Query;
 use clusterkit_api::time::format_duration;
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::{Error, ProtocolFault};
 use crate::limits::QUEUE_WAIT;
-use crate::net::{Call, CallKind, CallTarget, operation_problem, refusal};
+use crate::net::{Call, CallKind, CallTarget, operation_error};
 use crate::options::Read;
 use crate::scope::Scope;
 
@@ -145,7 +145,8 @@ impl Queue {
     }
 
     /// Acknowledges up to 1,024 jobs. Returns a result for each job, in the same order, with the errors of
-    /// [`ack`](Self::ack).
+    /// [`ack`](Self::ack). If a job is outside the first lane of the queue, the errors of single jobs aren't retried: call
+    /// `ack` for each job whose error [is retryable](Error::is_retryable).
     pub async fn ack_many<'j>(&self, jobs: impl IntoIterator<Item = &'j Job>) -> Vec<Result<(), Error>> {
         let jobs: Vec<_> = jobs.into_iter().collect();
         self.try_ack_many(&jobs).await.unwrap_or_else(|error| vec![Err(error); jobs.len()])
@@ -161,7 +162,7 @@ impl Queue {
         }
         let outcomes = results.into_iter().map(|settled| {
             let Some(error) = settled.error else { return Ok(()) };
-            Err(refusal(StatusCode::CONFLICT, operation_problem(error, &reply.request_id), None, false))
+            Err(operation_error(error, &reply.request_id, true))
         });
         Ok(outcomes.collect())
     }

@@ -193,6 +193,10 @@ async fn settle(request: Settle, call: Call<'_>) -> Result<Vec<Result<()>>> {
     // Each `RandomState` has its own random keys, which is enough to vary the delay of retries.
     let random = RandomState::new().hash_one(jobs.len());
     let outcomes = call.server.queue.settle(&jobs, &action, random, &options).await;
+    // In a session, all jobs are in one command. Its failure is that of the request, so that the client repeats it.
+    if let (Some(_), Some(Err(error))) = (&options.session, outcomes.first()) {
+        return Err(error.clone().into());
+    }
     Ok(settled(call.server, jobs.iter().map(|held| held.job), outcomes))
 }
 
