@@ -115,6 +115,9 @@ impl Admin<'_> {
     /// To preserve the balance, `node` gives up another leadership or replica in return, but none of the
     /// partitions in `kept`. Otherwise the controller would move `partition` back. Doesn't wait for the end of
     /// the move; the topology shows its progress.
+    ///
+    /// Succeeds if the move of `partition` is committed. If the exchange fails after that, the controller restores the
+    /// balance, possibly by moving `partition` back.
     pub async fn move_partition(
         self,
         partition: PartitionId,
@@ -133,6 +136,8 @@ impl Admin<'_> {
                 // The partition that moves in the other direction may have changed since. The controller
                 // restores the balance.
                 Err(ChangeError::Rejected(_)) if index > 0 => {}
+                // The requested move is committed, so it must not be reported as failed.
+                Err(_) if index > 0 => break,
                 changed => outcome = changed?,
             }
         }

@@ -450,9 +450,10 @@ async fn ask_seeds(
                     "the node has no controller, or lags behind it; retry later".to_owned()
                 }
                 Ok(Err(error)) => format!("invalid response: {error}; run compatible releases"),
-                Err(error @ CallError::NotSent { reason: NotSent::Tls(_) }) => {
-                    format!("{}; check that the token is for the cluster of this seed", reason_of(&error))
-                }
+                Err(CallError::NotSent { reason: NotSent::Tls(cause) }) => format!(
+                    "{}; check the clocks of both nodes, and that the token is for the cluster of this seed",
+                    reason_of(&*cause)
+                ),
                 Err(error) => reason_of(&error),
             };
             problems.push(format!("{seed}: {problem}"));

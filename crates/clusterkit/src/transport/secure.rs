@@ -73,6 +73,10 @@ fn warn_of_other_authority(shared: &Shared, tls: &Tls, error: &io::Error) {
     }
 }
 
+/// Reason for a connection that the other node has closed without a TLS alert.
+const BROKEN_OFF: &str =
+    "the TLS handshake was broken off; the node may be busy, have no certificate yet, or be insecure";
+
 /// Converts the error of a connection that should have used TLS.
 ///
 /// A reset usually proves that a process has died. But a node also resets a connection that it can't authenticate or
@@ -82,10 +86,8 @@ pub(super) async fn explain(shared: &Shared, addr: &str, error: DialError) -> Di
     if cause.kind() == io::ErrorKind::InvalidData {
         return classify(error);
     }
-    let closed =
-        "the TLS handshake was broken off; the node may be busy, have no certificate yet, or be insecure";
     match shared.options.net.connect_allowing_stale(addr).await {
-        Ok(_) => DialError::Tls(Arc::new(io::Error::other(closed))),
+        Ok(_) => DialError::Tls(Arc::new(io::Error::other(BROKEN_OFF))),
         Err(error) => error.into(),
     }
 }
@@ -108,6 +110,9 @@ fn classify(error: DialError) -> DialError {
             "the other node's certificate names no node of this cluster; check the cluster name"
         }
         _ if cause.kind() == io::ErrorKind::InvalidData => return DialError::Tls(cause),
+        _ if matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {
+            return io::Error::new(cause.kind(), BROKEN_OFF).into();
+        }
         _ => return DialError::Io(cause),
     };
     DialError::Tls(Arc::new(io::Error::other(advice)))

@@ -249,6 +249,23 @@ async fn a_controller_that_was_just_cut_off_confirms_no_move() {
     assert_eq!(node.admin().move_partition(partition.id, leader, &[]).await, Err(ChangeError::NoController));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_committed_move_succeeds_if_the_controller_is_lost_before_the_exchange() {
+    let cluster = Cluster::start(3).await;
+    let (controller, _) = crate::departure::controller_and_another(&cluster);
+    let node = cluster.node(controller);
+    let partition = node.topology().partitions[0].clone();
+    let target = (1..=3).map(id).find(|node| !partition.is_led_by(node)).unwrap();
+    let cut_off = async {
+        cluster
+            .until(controller, "the move begins", |now| now.partitions[0].version > partition.version)
+            .await;
+        cluster.net().partition(&[&["node-1"], &["node-2"], &["node-3"]]);
+    };
+    let (moved, ()) = tokio::join!(node.admin().move_partition(partition.id, &target, &[]), cut_off);
+    assert_eq!(moved, Ok(Applied::Changed));
+}
+
 /// Runs founders for 30 s that can't connect to the first one, as after a cached negative DNS response.
 async fn with_unreachable_first_founder(count: u32) -> Cluster {
     let mut cluster = Cluster::new();

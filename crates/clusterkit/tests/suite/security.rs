@@ -140,6 +140,28 @@ async fn a_node_needs_a_token_of_this_cluster_to_join() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_with_a_token_reports_that_its_seed_may_be_insecure() {
+    let token = JoinToken::founding().unwrap();
+    let mut cluster = Secure(Cluster::start(3).await, token.clone());
+    cluster.check_refused(4, Some(&token), "or be insecure").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_joining_node_with_a_wrong_clock_is_told_to_check_the_clocks() {
+    let cluster = Secure::found().await;
+    let token = cluster.join_token("join").await;
+    let mut cluster = cluster.0;
+    let clock = Arc::new(ClockAhead(cluster.clock(), AtomicU64::new(1_000_000)));
+    let (net, disk) = (Arc::new(cluster.net().host("node-4")), Arc::new(SimDisk::new()));
+    let build = |builder: Builder| {
+        secure(builder.environment(clock.clone(), net.clone(), disk.clone()), Some(&token))
+    };
+    cluster.launch([4], build).await;
+    let error = cluster.ready(4).await.unwrap_err().to_string();
+    assert!(error.contains("expired") && error.contains("check the clocks"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_founding_token_is_not_refused_while_the_cluster_stores_it() {
     let (mut cluster, founding) = (Cluster::new(), JoinToken::founding().unwrap());
     let (slow, sync_time) = watch::channel(Duration::ZERO);
@@ -386,6 +408,25 @@ async fn a_rotation_waits_for_a_node_that_is_down_and_causes_no_failover() {
     // The key of generation 3 may have been stolen since the last request.
     assert_eq!(cluster.post("/v1/ca/rotate", json!({})).await.1["generation"], 4);
     assert!(cluster.metrics().await.contains("clusterkit_trusted_authorities 1"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rotation_that_loses_the_controller_reports_that_the_new_ca_is_in_use() {
+    let mut cluster = Secure::found().await;
+    cluster.0.kill(3).await;
+    cluster.0.until(1, "node 3 is dead", |topology| !topology.is_live(&"node-3".parse().unwrap())).await;
+    let cut_off = async {
+        let mut checks = interval(Duration::from_millis(100));
+        while !cluster.metrics().await.contains("clusterkit_trusted_authorities 2") {
+            checks.tick().await;
+        }
+        cluster.0.net().partition(&[&["node-1"], &["node-2"]]);
+    };
+    let rotation = cluster.post("/v1/ca/rotate", json!({ "force": true }));
+    let ((_, problem), cut_off) = tokio::join!(rotation, timeout(PATIENCE, cut_off));
+    cut_off.expect("the new CA is added");
+    assert_eq!(problem["code"], "under_way", "{problem}");
+    assert!(problem["detail"].as_str().unwrap().starts_with("the new CA is in use"), "{problem}");
 }
 
 #[tokio::test(start_paused = true)]
