@@ -6,8 +6,8 @@
 //! mistake.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -30,10 +30,11 @@ use clusterkit_sim::linearizability::{
 use common::copies::{CopyFrom, ReplicaHooks};
 use common::http::{Http, HttpRequest};
 use common::leader::{ReplicatedWriter, WriteError};
-use common::limits::ROUTE_ATTEMPTS_MAX;
+use common::limits::{ROUTE_ATTEMPTS_MAX, ROUTE_TIMEOUT};
 use common::replica;
 use common::serve::{Node, RequestError};
 use common::store::{Change, Store};
+use tokio::time::Instant;
 
 const NODES: u32 = 4;
 const PARTITIONS: u32 = 4;
@@ -340,4 +341,25 @@ fn a_write_with_an_unknown_outcome_is_not_repeated() {
 #[test]
 fn a_request_is_routed_a_limited_number_of_times() {
     assert_eq!(attempt_count(WriteError::NotBegun), ROUTE_ATTEMPTS_MAX);
+}
+
+#[test]
+fn the_attempts_of_a_request_share_one_routing_timeout() {
+    let (mut cluster, leader) = cluster_and_leader();
+    // Without a majority, the lease expires during the first attempt, and no new leader is elected.
+    for number in (1..=NODES).filter(|number| *number != leader) {
+        cluster.kill(number);
+    }
+    let request = cluster.run_on(leader, async |node| {
+        let (started, expired_after) = (Instant::now(), OnceLock::new());
+        let outcome = node.try_local("a", async |lease| {
+            lease.lost().await;
+            expired_after.get_or_init(|| started.elapsed());
+            Ok(node.read(&lease, "a")?)
+        });
+        (outcome.await, expired_after.into_inner(), started.elapsed())
+    });
+    let (outcome, expired_after, elapsed) = request.unwrap();
+    assert!(matches!(outcome, Err(RequestError::LeaseLost(_))), "{outcome:?}");
+    assert_eq!(elapsed, expired_after.unwrap().max(ROUTE_TIMEOUT));
 }
