@@ -124,7 +124,7 @@ func (l *attemptLog) add(addr string, cause error) {
 
 // failure returns the error of a call without a final response. ended is the error of its context, or nil.
 func (l *attemptLog) failure(kind ErrorKind, ended error) *Error {
-	summary := "no node could execute the request (%s); retry later; if no node responds, check the addresses and the CA"
+	summary := "no node could execute the request (%s); if the cause is temporary, retry later; if no node responds, check the addresses and the CA"
 	if kind == ErrOverloaded {
 		summary = "too many requests (%s); retry later"
 	}
@@ -135,7 +135,7 @@ func (l *attemptLog) failure(kind ErrorKind, ended error) *Error {
 func (l *attemptLog) outcomeUnknown(call callKind, ended error) *Error {
 	advice := "read the data before you write again"
 	if call == sweepCall {
-		advice = "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data"
+		advice = "the deletion may be incomplete or still under way, so repeat it (if a disk is full, free space first), and use a new prefix or name for new data"
 	}
 	// The advice of the nodes is to retry, which could apply the write twice.
 	reasons := make([]string, len(l.reasons))

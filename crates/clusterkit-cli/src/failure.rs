@@ -205,9 +205,7 @@ pub(crate) enum Failure {
     #[error("the node has stopped because its storage failed: {:#}", ErrorChain(&**.0))]
     Storage(Arc<StorageError>),
     /// A second signal or the time limit ended an orderly stop early.
-    #[error(
-        "stopped at once, {reason}; acknowledged writes are on disk, and the other nodes detect the stop"
-    )]
+    #[error("stopped at once, {reason}; the other nodes treat this stop like a crash")]
     StoppedAtOnce { reason: &'static str },
     /// A scenario needs more nodes. No node was started.
     #[error("too few nodes to take the replicas of the drained node; use --nodes {least} or more")]
@@ -269,7 +267,7 @@ impl Failure {
     /// Warns that a deletion by prefix, or of all jobs, can still remove new data if its outcome is unknown.
     pub(crate) fn of_deletion(self) -> Self {
         self.advise_if_unknown(
-            "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data",
+            "the deletion may be incomplete or still under way, so repeat it (if a disk is full, free space first), and use a new prefix or name for new data",
         )
     }
 

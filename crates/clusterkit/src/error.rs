@@ -506,8 +506,9 @@ pub enum DataDirError {
 /// Result of using the data directory.
 pub(crate) type DirResult<T> = Result<T, DataDirError>;
 
-/// Advice for every unusable file. Following the advice discards the contents of the data directory.
-pub(crate) const START_EMPTY: &str = "start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
+/// Advice for every unusable file. Following the advice discards the contents of the data directory. Without seeds,
+/// the node that formed the cluster alone would form a second cluster.
+pub(crate) const START_EMPTY: &str = "start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the node then copies its data from other nodes, if they have it; keep the old directory";
 
 impl DataDirError {
     pub(crate) fn of_lock(dir: &Path, error: LockError) -> Self {
@@ -565,8 +566,10 @@ pub enum ChangeError {
         /// How long the call waited, in seconds.
         seconds: u64,
     },
-    /// This node has stopped.
-    #[error("this node has stopped; retry on another node")]
+    /// This node has stopped. A drain that [`leave`](crate::ClusterKit::leave) has requested may continue.
+    #[error(
+        "this node has stopped; check the topology on another node, and request the change there if it is missing"
+    )]
     Stopped,
 }
 

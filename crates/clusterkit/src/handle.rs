@@ -147,7 +147,8 @@ impl ClusterKit {
     /// # Errors
     ///
     /// [`ChangeError::UnderWay`] if the node has not left after [`LEAVE_TIMEOUT`]; the drain continues. After
-    /// every error except [`ChangeError::Stopped`], the node is still running.
+    /// every error except [`ChangeError::Stopped`], the node is still running. To drain a stopped node, call
+    /// [`Admin::drain`] on another node.
     pub async fn leave(&self) -> Result<(), ChangeError> {
         let ordered = self.shared.change(Command::Drain { node: self.node_id().clone() }).await;
         if let Some(error) = ordered.err().filter(|error| !self.has_left(error)) {

@@ -24,14 +24,14 @@ export class AttemptLog {
     // The advice of the nodes is to retry, which could apply the write twice.
     const reasons = listed(this.#reasons.map((reason) => reason.split("; ")[0]!));
     const remedy = isSweep
-      ? "the deletion may be incomplete or still under way, so repeat it, and use a new prefix or name for new data"
+      ? "the deletion may be incomplete or still under way, so repeat it (if a disk is full, free space first), and use a new prefix or name for new data"
       : "read the data before you write again";
     const message = `the write may or may not have taken effect: ${reasons}; ${remedy}`;
     return new OutcomeUnknownError(message, { requestId: this.requestId, cause });
   }
 
   unavailable(): UnavailableError {
-    const remedy = "retry later; if no node responds, check the addresses and the CA";
+    const remedy = "if the cause is temporary, retry later; if no node responds, check the addresses and the CA";
     const message = `no node could execute the request before the deadline: ${this}; ${remedy}`;
     return new UnavailableError(message, { requestId: this.requestId });
   }

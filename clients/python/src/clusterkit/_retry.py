@@ -90,7 +90,7 @@ class FailedAttempts:
         self._reasons.append(f"{address}: {reason}")
 
     def unavailable(self) -> UnavailableError:
-        remedy = "retry later; if no node responds, check the addresses and the CA"
+        remedy = "if the cause is temporary, retry later; if no node responds, check the addresses and the CA"
         message = f"no node could execute the request before the deadline: {self}; {remedy}"
         return UnavailableError(message, request_id=self.request_id)
 
@@ -100,8 +100,8 @@ class FailedAttempts:
         remedy = "read the data before you write again"
         if is_sweep:
             remedy = (
-                "the deletion may be incomplete or still under way, so repeat it, "
-                "and use a new prefix or name for new data"
+                "the deletion may be incomplete or still under way, so repeat it "
+                "(if a disk is full, free space first), and use a new prefix or name for new data"
             )
         message = f"the write may or may not have taken effect: {reasons}; {remedy}"
         return OutcomeUnknownError(message, request_id=self.request_id)

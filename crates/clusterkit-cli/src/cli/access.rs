@@ -16,7 +16,7 @@ pub(crate) enum Role {
     /// Create a role, or replace its permissions
     #[command(after_help = "\
 A permission is service:namespace:verb. The service is kv, queue, graph, cluster or *. The namespace is a name, a prefix \
-followed by *, or * alone. The verb is read, write or admin; each includes the ones before it.
+followed by *, or * alone; for cluster it is always *. The verb is read, write or admin; each includes the ones before it.
 
 Examples:
   clusterkit role set shop --allow kv:shop:write --allow 'queue:shop-*:write'

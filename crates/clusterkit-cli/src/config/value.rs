@@ -56,7 +56,7 @@ impl FromStr for ByteSize {
         };
         let bytes = number.parse().ok().and_then(|number: u64| number.checked_mul(unit_bytes));
         let size = bytes.and_then(NonZeroU64::new).map(Self);
-        size.ok_or("a size is a number above zero and a unit, as in 512KiB, 64MiB or 1GiB")
+        size.ok_or("a size is a whole number above zero and KiB, MiB or GiB, as in 512KiB or 64MiB")
     }
 }
 

@@ -110,8 +110,8 @@ impl FromStr for Permission {
 /// The text is not a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a permission; use service:namespace:verb with the verb read, write or admin, as in \
-     kv:team-*:write or cluster:*:read"
+    "not a permission; use service:namespace:verb, as in kv:team-*:write, where the namespace is a name, a prefix \
+     followed by *, or * (only * for the service cluster), and the verb is read, write or admin"
 )]
 pub struct InvalidPermission;
 

@@ -434,7 +434,7 @@ pub enum Rejected {
     /// The in-sync set would fall below its minimum. For a proposal of a leader, the record gets a new
     /// version, so that a repeated proposal can't succeed later.
     #[error(
-        "{partition} would have fewer than {min_in_sync} in-sync replicas; add a node or wait until more are in sync, or lower `min_in_sync`"
+        "{partition} would have fewer than {min_in_sync} in-sync replicas; add a node or wait until more are in sync, or lower `min_in_sync` with PUT /v1/cluster/min_in_sync"
     )]
     BelowMinInSync {
         /// The partition.
@@ -501,9 +501,11 @@ pub enum Rejected {
         /// The partition.
         partition: PartitionId,
     },
-    /// The proposed in-sync set violates a rule. The record gets a new version, so that a repeated proposal
-    /// can't succeed later.
-    #[error("the in-sync set proposed for {partition} violates a rule; read the topology again")]
+    /// The proposed in-sync set doesn't match the partition's leader, epoch or replicas, or adds a node that isn't
+    /// live. The record gets a new version, so that a repeated proposal can't succeed later.
+    #[error(
+        "the in-sync set proposed for {partition} does not match its leader, epoch or live replicas; read the topology again"
+    )]
     ProposalRefused {
         /// The partition.
         partition: PartitionId,
@@ -574,7 +576,7 @@ pub enum Rejected {
     /// Without the node, fewer nodes would hold data than the configured `min_in_sync`. Decided by the controller, before the
     /// command is written to the log.
     #[error(
-        "{node} must keep holding data, because too few other nodes do for a `min_in_sync` of {min_in_sync}; first add a node, cancel another drain, or lower `min_in_sync`"
+        "{node} must keep holding data, because too few other nodes do for a `min_in_sync` of {min_in_sync}; first add a node, cancel another drain, or lower `min_in_sync` with PUT /v1/cluster/min_in_sync"
     )]
     TooFewDataNodes {
         /// The node.

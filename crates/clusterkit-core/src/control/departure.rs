@@ -116,7 +116,7 @@ impl fmt::Display for DrainBlocker {
             ),
             Self::MinInSync { partitions } => write!(
                 f,
-                "`min_in_sync` requires its replicas of {}; start the node, add a node, or lower `min_in_sync`",
+                "`min_in_sync` requires its replicas of {}; start the node, add a node, or lower `min_in_sync` with PUT /v1/cluster/min_in_sync",
                 counted(partitions, "partition")
             ),
             Self::Vote { missing } => write!(

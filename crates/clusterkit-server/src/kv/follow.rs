@@ -74,7 +74,7 @@ pub(super) async fn watch(request: WatchKeys, call: Call<'_>) -> Result<KeyWatch
     let permits = partitions.len().div_ceil(SMALL_WATCH_PARTITIONS_MAX);
     let permit = call.server.watches.take(call.client, permits).ok_or_else(|| {
         let detail = format!(
-            "too many watches of this node (limit {WATCHES_MAX}, half of it for one client); close some, or use another node"
+            "too many watches of this node (limit {WATCHES_MAX}, of which a client gets half of what other clients leave); close some, or use another node"
         );
         CallError::new(code::TOO_BUSY, detail)
     })?;

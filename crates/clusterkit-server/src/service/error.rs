@@ -13,6 +13,7 @@ use clusterkit_api::code::{self, Code};
 use clusterkit_api::graph::json::ReachedLimit;
 use clusterkit_api::graph::{QueryLimit, RefusedOperation};
 use clusterkit_api::kv::RefusedWrite;
+use clusterkit_api::kv::limits::GATHERED_BYTES_MAX;
 use clusterkit_api::text::InvalidBytes;
 use clusterkit_api::text::shortened;
 use clusterkit_core::text::without_advice;
@@ -229,11 +230,17 @@ impl From<ServiceError> for CallError {
             ServiceError::QueryInvalid(error) => return error.into(),
             ServiceError::Queue(refusal) => return refusal.into(),
             ServiceError::Write(error) => return error.into(),
+            // The library's message also names a lower limit, which clients of the server can't set.
+            ServiceError::ResponseTooLarge => {
+                let mib = GATHERED_BYTES_MAX >> 20;
+                let detail = format!("the values exceed {mib} MiB together; request fewer keys at a time");
+                return Self::new(code::TOO_LARGE, detail);
+            }
             ServiceError::CrossPartition { .. } => code::CROSS_PARTITION,
             ServiceError::CursorInvalid => code::INVALID_VALUE,
             ServiceError::PartlyRefused(_) => code::OUTCOME_UNKNOWN,
             ServiceError::LimitReached(ReachedLimit { limit: QueryLimit::Time, .. }) => code::UNAVAILABLE,
-            ServiceError::LimitReached(_) | ServiceError::ResponseTooLarge => code::TOO_LARGE,
+            ServiceError::LimitReached(_) => code::TOO_LARGE,
             // The response of a newer version: whether anything changed is unknown.
             _ => code::INTERNAL,
         };
@@ -373,6 +380,12 @@ mod tests {
         let response = Status::from(invalid("é".repeat(9_000))).into_http::<()>();
         let bytes: usize = response.headers().values().map(|value| value.as_bytes().len()).sum();
         assert!(bytes < 7 * 1024, "{bytes} of 8 KiB, without names and other headers");
+    }
+
+    #[test]
+    fn a_read_that_is_too_large_names_only_the_limit_of_the_server() {
+        let status = Status::from(CallError::from(ServiceError::ResponseTooLarge));
+        assert!(status.message().ends_with("32 MiB together; request fewer keys at a time"), "{status}");
     }
 
     /// Otherwise a client could take the status 404 for a missing key.

@@ -115,7 +115,8 @@ impl Program {
         let permits =
             if matches!(kind, Kind::Store(_)) { &self.store_permits } else { &self.request_permits };
         let begun = timeout(PERMIT_TIMEOUT, self.begin(kind, permits.clone(), None)).await;
-        let (_, reply) = begun.map_err(|_| "the program has too many unanswered calls; retry later")??;
+        let (_, reply) =
+            begun.map_err(|_| "the program has too many unanswered calls; send fewer at a time")??;
         match reply.await? {
             Outcome::Done(body) if body.len() > BODY_BYTES_MAX => {
                 Err(format!("the reply has more than {BODY_BYTES_MAX} bytes; send it in pages").into())
@@ -236,7 +237,8 @@ impl MessageHandler for Program {
         match Call::decode(message.body)?.kind {
             Some(Kind::Store(store)) => {
                 let admitted = self.admit_store(PartitionId(store.partition));
-                let _token = admitted.ok_or("the replica is not prepared; retry shortly")?;
+                // Without advice to retry, because the leader has stored the write already.
+                let _token = admitted.ok_or("the replica is not prepared yet")?;
                 self.call(Kind::Store(store)).await
             }
             Some(Kind::Request(mut request)) => {

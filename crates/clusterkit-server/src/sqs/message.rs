@@ -76,6 +76,11 @@ pub(super) fn to_headers(attributes: &MessageAttributes) -> Result<Headers> {
             let rule = format!("use 1 to {NAME_BYTES_MAX} ASCII letters, digits, `.`, `-` and `_`");
             return Err(invalid(format!("invalid name of the message attribute {name:.80}; {rule}")));
         }
+        if !value.is_binary() && !is_valid_text(value.text()) {
+            return Err(invalid(format!(
+                "the message attribute {name} has a character that SQS doesn't allow; use the type Binary"
+            )));
+        }
         if AttributeValue::new(&value.data_type, value.text()).is_none() {
             let rule = "use the type String, Number or Binary, and a value of that type that isn't empty";
             return Err(invalid(format!("invalid message attribute {name}; {rule}")));
@@ -178,6 +183,13 @@ mod tests {
             ["a", "b:Number.int", "c:Binary"]
         );
         assert_eq!(from_headers(&headers), attributes);
+    }
+
+    #[test]
+    fn an_attribute_with_a_control_character_is_refused_for_that_reason() {
+        let attributes = json!({"a": {"DataType": "String", "StringValue": "\u{1b}"}});
+        let error = to_headers(&serde_json::from_value(attributes).unwrap()).unwrap_err();
+        assert!(format!("{error:?}").contains("a has a character that SQS"), "{error:?}");
     }
 
     #[test]

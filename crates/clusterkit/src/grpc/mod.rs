@@ -123,8 +123,9 @@ fn open_stream<R, M: 'static>(
     request: &tonic::Request<R>,
     messages: BoxStream<'static, M>,
 ) -> Result<BoxStream<'static, M>, Status> {
-    let full =
-        format!("too many open streams (limit {STREAMS_MAX}, half of it for one client); use another node");
+    let full = format!(
+        "too many open streams (limit {STREAMS_MAX}, of which a client gets half of what other clients leave); use another node"
+    );
     let client = request.extensions().get().copied().unwrap_or_default();
     let slot = streams.take(client, 1).ok_or_else(|| Status::resource_exhausted(full))?;
     let PortClosing(closing) = request.extensions().get().cloned().unwrap_or_default();

@@ -138,7 +138,8 @@ pub struct Release {
     pub partition: PartitionId,
     /// Id of the replica.
     pub uid: ReplicaUid,
-    /// The leader of the partition, if there is one.
+    /// The leader of the partition, if there is one. Without a leader, a replica that was reported as damaged may be the
+    /// last copy, so move its data aside instead of deleting it.
     pub leader: Option<Arc<Node>>,
     /// Information that every hook gets.
     pub context: Context,

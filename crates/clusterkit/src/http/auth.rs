@@ -155,8 +155,7 @@ async fn authenticate(
 ) -> Result<(Principal, Option<CancellationToken>), Problem> {
     let Some(tls) = &shared.tls else { return Ok((Principal(PrincipalKind::Trusted), None)) };
     if !connection.is_tls && !connection.is_local {
-        let detail =
-            "requests from other machines need TLS; use https://, with the CA of `clusterkit ca show`";
+        let detail = "requests from other machines need TLS; use https://, with your own CA or that of `clusterkit ca show`";
         return Err(Problem::new(code::TLS_REQUIRED, detail));
     }
     let is_forwarded = PROXY_HEADERS.iter().any(|name| request.headers().contains_key(name));

@@ -68,7 +68,7 @@ async fn events(
         return Ok(Json(EventList { items }).into_response());
     }
     let busy = format!(
-        "too many event streams (limit {EVENT_STREAMS_MAX}, half of it for one client); poll with `follow=false`"
+        "too many event streams (limit {EVENT_STREAMS_MAX}, of which a client gets half of what other clients leave); poll with `follow=false`"
     );
     let permit = api.event_streams.take(client, 1).ok_or_else(|| Problem::new(code::TOO_BUSY, busy))?;
     let feed = Sse::new(feed(&api.ck, last, closing, permit));

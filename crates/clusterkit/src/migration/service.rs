@@ -79,9 +79,17 @@ impl MigrationService for MigrationApi {
             Ok(message?)
         });
         let taken = self.migration.receive(still_wanted, &mut copying).await;
+        let error = match &taken {
+            Ok(_) => String::new(),
+            // The source shows this text, so it can't say "this node".
+            Err(CopyError::Store(cause)) => {
+                refusal::store_failed(self.node.node_id(), &**cause).message().to_owned()
+            }
+            Err(error) => ErrorChain(error).to_string(),
+        };
         Ok(Response::new(v1::MigrationResponse {
             success: taken.is_ok(),
-            error: taken.err().map(|error| ErrorChain(&error).to_string()).unwrap_or_default(),
+            error,
             keys_received: copying.progress.keys_received,
             last_key: copying.progress.last_key.clone(),
         }))

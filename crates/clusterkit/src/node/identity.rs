@@ -228,7 +228,7 @@ mod tests {
         disk.flip_bit(&file, 30, 0).unwrap();
         check_refused(
             &disk,
-            "/data/identity is damaged: its checksum does not match; start with an empty --data-dir: the \
+            "/data/identity is damaged: its checksum does not match; start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the \
              node then copies its data from other nodes, if they have it; keep the old directory",
         );
 

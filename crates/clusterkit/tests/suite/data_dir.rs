@@ -71,7 +71,7 @@ async fn check_refused(change: impl FnOnce(&SimDisk), text: &str) {
     assert_eq!(files(cluster.disk(3)), before);
 }
 
-const ANEW: &str = "start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
+const ANEW: &str = "start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the node then copies its data from other nodes, if they have it; keep the old directory";
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_log_is_refused() {

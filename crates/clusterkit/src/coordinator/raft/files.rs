@@ -342,7 +342,7 @@ mod tests {
 
         let disk = used();
         disk.flip_bit(&Path::new(DIR).join("log/format"), 30, 0).unwrap();
-        let text = "the control-plane log in /data/raft is damaged: the format file of the log cannot be used: /data/raft/log/format is damaged: its checksum does not match; start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
+        let text = "the control-plane log in /data/raft is damaged: the format file of the log cannot be used: /data/raft/log/format is damaged: its checksum does not match; start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the node then copies its data from other nodes, if they have it; keep the old directory";
         check_refused(&disk, text);
     }
 
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn lost_vote_is_noticed() {
-        let text = "/data/raft/log is older than the control-plane files in /data/raft, which cannot be used with it; start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
+        let text = "/data/raft/log is older than the control-plane files in /data/raft, which cannot be used with it; start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the node then copies its data from other nodes, if they have it; keep the old directory";
         let disk = used();
         write_checked(&disk, &Path::new(DIR).join(SNAPSHOT_FILE), &snapshot(log_id(4, 5))).unwrap();
         check_refused(&disk, text);
@@ -382,7 +382,7 @@ mod tests {
         check_refused(
             &disk,
             "/data/raft/snapshot is gone, and the control-plane log in /data/raft cannot be used without it; \
-             start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory",
+             start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the node then copies its data from other nodes, if they have it; keep the old directory",
         );
     }
 
@@ -390,7 +390,7 @@ mod tests {
     fn files_of_another_data_directory_are_refused() {
         let disk = used();
         let open = RaftFiles::open(Arc::new(disk.clone()), Path::new(DIR), StoreId(9), false);
-        let text = "the control-plane log in /data/raft belongs to another data directory, 0000000000000007 and not 0000000000000009; put it back there, or start with an empty --data-dir: the node then copies its data from other nodes, if they have it; keep the old directory";
+        let text = "the control-plane log in /data/raft belongs to another data directory, 0000000000000007 and not 0000000000000009; put it back there, or start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the node then copies its data from other nodes, if they have it; keep the old directory";
         assert_eq!(open.unwrap_err().to_string(), text);
     }
 

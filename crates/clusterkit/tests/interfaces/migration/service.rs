@@ -230,7 +230,8 @@ async fn storage_errors_are_reported_with_the_last_stored_key() {
     let mut world = World::new(SourceRole::Follower, TestStore::default()).await;
     world.store.fail(1, 1);
     let answer = world.receive(messages(&world.fence, KEYS)).await.unwrap();
-    assert!(!answer.success && answer.error.contains("the store broke"), "{answer:?}");
+    let expected = format!("the store of {} failed: the store broke", world.fence.target);
+    assert!(!answer.success && answer.error.starts_with(&expected), "{answer:?}");
     let last = world.store.entries(P).pop_last().map(|(key, _)| key);
     assert_eq!((answer.keys_received, answer.last_key), (1_000, last));
 }
