@@ -141,7 +141,7 @@ async fn a_node_needs_a_token_of_this_cluster_to_join() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_with_a_token_reports_that_its_seed_may_be_insecure() {
-    let token = JoinToken::founding().unwrap();
+    let token = Secure::found().await.join_token("join").await;
     let mut cluster = Secure(Cluster::start(3).await, token.clone());
     cluster.check_refused(4, Some(&token), "or be insecure").await;
 }
