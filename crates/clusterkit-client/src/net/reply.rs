@@ -143,7 +143,9 @@ pub(crate) fn problem(response: &Response<Bytes>, request_id: &str) -> Box<Probl
 
 /// Converts the error of one operation of a batch.
 pub(crate) fn operation_error(error: OperationError, request_id: &str, is_write: bool) -> Error {
-    let body = ProblemBody { code: error.code, detail: error.detail, ..ProblemBody::default() };
+    // Unlike a response, the error of an operation doesn't say whether it is retryable.
+    let retryable = error.code == code::NO_SPACE.name();
+    let body = ProblemBody { code: error.code, detail: error.detail, retryable, ..ProblemBody::default() };
     let problem = problem_of(body, request_id);
     let is_unknown = is_write && problem.is_any_of(UNSURE);
     if !is_unknown && !problem.is_any_of(PASSING) {
@@ -248,6 +250,7 @@ mod tests {
         check(code::UNAVAILABLE, true, false);
         check(code::OUTCOME_UNKNOWN, true, true);
         check(code::NODE_STOPPED, true, true);
+        check(code::NO_SPACE, true, false);
         check(code::STALE_LEASE, false, false);
     }
 
