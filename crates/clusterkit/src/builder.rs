@@ -414,8 +414,9 @@ impl Builder {
     /// Sets a single hook instead of a handler. Its arguments are the handle of this node, the partition, the
     /// node to copy from, and the node to copy to.
     ///
-    /// The hook is called on every node. On the node that receives the copy it is awaited, and the copy
-    /// counts as complete once the hook returns `Ok`. On all other nodes the call is for information only.
+    /// On the node that receives the copy the hook is awaited, and the copy counts as complete once the hook returns
+    /// `Ok`. For a new replica, it is also called on all other nodes, for information only. After a restart, it is called
+    /// without a source for each replica that is still in sync: keep the existing data.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), clusterkit::StartError> {

@@ -92,11 +92,10 @@ impl PartitionHooks {
     }
 
     /// Sets a hook for every copy of a partition. Its arguments are the partition, the node to copy from, and
-    /// the node to copy to. If there is no source, there is nothing to copy.
+    /// the node to copy to. If there is no source, as after a restart, there is nothing to copy: keep the existing data.
     ///
-    /// The hook is called on every node. On the node that receives the copy it is awaited, and the copy
-    /// counts as complete once the hook returns `Ok`. On all other nodes the call is for information, and its
-    /// result is ignored.
+    /// On the node that receives the copy the hook is awaited, and the copy counts as complete once the hook returns
+    /// `Ok`. For a new replica, it is also called on all other nodes, for information, and its result is ignored.
     #[must_use]
     pub fn on_partition_change<F, R>(mut self, change: F) -> Self
     where
@@ -120,7 +119,7 @@ impl PartitionHooks {
     }
 
     /// Sets the hook that is called when this node loses its replica of a partition. The new
-    /// owner is the leader, if there is one.
+    /// owner is the leader, if there is one. Without a leader, the replica [may be the last copy](Release::leader).
     #[must_use]
     pub fn on_partition_unassigned<F, R>(mut self, unassigned: F) -> Self
     where

@@ -110,7 +110,7 @@ pub trait PartitionHandler: Send + Sync + 'static {
 
     /// Deletes the data of a replica that this node no longer holds. Called only after all writes have ended
     /// that the leader began while this node still held the replica. It can be called without `prepare`: after a
-    /// restart, and for a replica that was never created.
+    /// restart, and for a replica that was never created. Without a leader, the replica [may be the last copy](Release::leader).
     ///
     /// If it refuses, it is called again, with increasing pauses.
     fn release(&self, stage: Release) -> impl Future<Output = HookResult> + Send {
@@ -137,6 +137,9 @@ pub trait PartitionHandler: Send + Sync + 'static {
     /// Returns how much data the replica has. At an election, all replicas that could lead are asked: the one
     /// with the most data is elected, and a damaged one is skipped and has to catch up again. Return a value
     /// from memory without delay, because elections wait only briefly. May be called before `prepare`.
+    ///
+    /// A replica that is stopping, or has just given up the leadership, is elected only if no other can lead. A planned
+    /// handover doesn't ask for positions.
     ///
     /// Without positions, any replica in the in-sync set may be elected. Writes that were acknowledged before
     /// all in-sync replicas had them may then be missing, and the event of the election says so.

@@ -74,8 +74,8 @@ fn warn_of_other_authority(shared: &Shared, tls: &Tls, error: &io::Error) {
 }
 
 /// Reason for a connection that the other node has closed without a TLS alert.
-const BROKEN_OFF: &str =
-    "the TLS handshake was broken off; the node may be busy, have no certificate yet, or be insecure";
+const CLOSED: &str =
+    "the node closed the connection; it may be busy or stopping, have no certificate yet, or be insecure";
 
 /// Converts the error of a connection that should have used TLS.
 ///
@@ -87,7 +87,7 @@ pub(super) async fn explain(shared: &Shared, addr: &str, error: DialError) -> Di
         return classify(error);
     }
     match shared.options.net.connect_allowing_stale(addr).await {
-        Ok(_) => DialError::Tls(Arc::new(io::Error::other(BROKEN_OFF))),
+        Ok(_) => DialError::Tls(Arc::new(io::Error::other(CLOSED))),
         Err(error) => error.into(),
     }
 }
@@ -111,7 +111,7 @@ fn classify(error: DialError) -> DialError {
         }
         _ if cause.kind() == io::ErrorKind::InvalidData => return DialError::Tls(cause),
         _ if matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof) => {
-            return io::Error::new(cause.kind(), BROKEN_OFF).into();
+            return io::Error::new(cause.kind(), CLOSED).into();
         }
         _ => return DialError::Io(cause),
     };
