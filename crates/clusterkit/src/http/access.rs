@@ -300,7 +300,7 @@ async fn retire_before(
     let retire = AccessChange::RetireAuthorities { before: authority.generation };
     let forced = if lagging.is_empty() { "" } else { " by force" };
     match change(api, by, retire, &format!("the CAs before {} are retired{forced}", authority.name)).await {
-        // This code would say that nothing changed, although the new CA already signs certificates.
+        // `no_controller` would say that nothing changed, although the new CA already signs certificates.
         Err(problem) if problem.code() == code::NO_CONTROLLER => {
             let detail = "the new CA is in use, but the previous CA is still trusted, because no controller is \
                           reachable; start the nodes that are down, and repeat the request";
