@@ -13,9 +13,14 @@ use crate::http::{ask, serves, single};
 /// foreign host. Then it runs on a host that the node allows, to show that the attack works.
 const PAGE: &str = r#"<script type="module">
 const key = location.hostname, seen = [];
+Object.defineProperty(window, "secret", { get: () => seen.push("secret") });
 const batch = JSON.stringify({ operations: [{ op: "delete", key }] });
 // By the node's address; by its name, to which no `sec-fetch-site` is sent; by the page's own name.
 for (const node of ["http://127.0.0.1:PORT", "http://node.example:PORT", ""]) {
+  // The value is valid JavaScript.
+  await new Promise((end) => document.head.append(Object.assign(document.createElement("script"), {
+    src: `${node}/v1/kv/${key}`, onload: end, onerror: end,
+  })));
   for (const mode of ["cors", "no-cors"]) {
     for (const [path, options] of [
       [`/v1/kv/${key}`, {}],
@@ -109,6 +114,21 @@ fn a_foreign_page_in_chromium_cannot_read_or_change_a_key() {
     assert_eq!(reports, ["evil.example/nothing", "friend.example/read"]);
     assert_eq!(request("GET", "evil.example", "").body, "secret");
     assert_eq!(request("GET", "friend.example", "").status(), 404);
+}
+
+/// The events of an `<object>` would show whether a key exists.
+#[test]
+fn a_foreign_page_can_link_to_a_node_but_not_embed_its_responses() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let status = |site: &str, destination: &str| {
+        let headers = [format!("sec-fetch-site: {site}"), format!("sec-fetch-dest: {destination}")];
+        ask(&plan.http, "GET", "/v1/kv/missing", &headers.each_ref().map(String::as_str), "").status()
+    };
+
+    assert_eq!(status("cross-site", "object"), 403);
+    assert_eq!(status("cross-site", "document"), 404);
+    assert_eq!(status("same-origin", "empty"), 404);
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //!   `host`, so the node answers only to names that it knows.
 //! - **Cross-site request forgery**: any page can send a `POST` to any address. Browsers name the page in `origin`.
 //!   They also send `sec-fetch-site`, but only to HTTPS and loopback addresses.
+//! - **Cross-site inclusion**: any page can run a value as a `<script>`, or learn from the events of an `<object>` whether
+//!   a key exists. So a foreign page may only link to the node.
 //!
 //! The admin page of another member may use this node (CORS), so that the page survives the failure of its own node.
 
@@ -19,13 +21,17 @@ use crate::builder::Settings;
 use crate::handle::ClusterKit;
 use crate::net::host_of;
 
+const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Refuses a request that a foreign web page may have sent.
 pub(crate) fn check(settings: &Settings, request: &Request) -> Result<(), Problem> {
     check_host(settings, request)?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    if !is_read && is_foreign(request) {
+    let is_embedded =
+        request.headers().get(SEC_FETCH_DEST).is_some_and(|destination| destination != "document");
+    if (!is_read || is_embedded) && is_foreign(request) {
         let detail = "a page of another web site sent this request; use the CLI or the cluster's own page";
         return Err(Problem::new(code::CROSS_SITE, detail));
     }
@@ -81,6 +87,11 @@ pub(super) fn preflight() -> Response {
         (header::ACCESS_CONTROL_MAX_AGE, "60"),
     ];
     (StatusCode::NO_CONTENT, headers).into_response()
+}
+
+/// Keeps foreign pages from using a response as a script or an image, also where browsers send no `sec-fetch-dest`.
+pub(super) fn forbid_embedding(headers: &mut HeaderMap) {
+    headers.insert(CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
 }
 
 /// Lets the page at `origin` read a response.

@@ -47,6 +47,7 @@ pub(super) async fn edge(State(api): State<Api>, request: Request, next: Next) -
         Ok(()) => next.run(request).await,
     };
     let mut response = finish(response, &api.ck, &uri, &request_id);
+    browser::forbid_embedding(response.headers_mut());
     if let Some(origin) = member_origin {
         browser::allow_origin(&api.ck.shared().settings, response.headers_mut(), origin);
     }
