@@ -116,6 +116,11 @@ impl Share {
         self.shares.take(self.client, amount)
     }
 
+    /// Returns true if at least three quarters of the resource are in use.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.shares.used() >= self.shares.capacity / 4 * 3
+    }
+
     /// Adds `amount`. Returns false, and adds nothing, if the client has reached its limit and `is_forced` is false.
     pub(crate) fn grow(&mut self, amount: usize, is_forced: bool) -> bool {
         let (FairShares { name, capacity, .. }, mut usage) = (&*self.shares, self.shares.usage.lock());

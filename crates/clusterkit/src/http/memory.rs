@@ -34,16 +34,21 @@ impl RequestMemory {
     ///
     /// # Errors
     ///
-    /// The client has used up its share. Drop the response, and return the error. Never fails unless the request is
-    /// [read-only](Self::set_read_only): the response of a change is always sent.
+    /// The client has used up its share. Drop the response, and return the error, which is `overloaded` for a
+    /// [read-only](Self::set_read_only) request. The response of a change may exceed the share until three quarters of the
+    /// node's budget are in use; after that, the error is `outcome_unknown`.
     pub fn add_response(&self, bytes: usize) -> Result<(), Problem> {
         let mut state = self.0.lock();
-        let is_forced = !state.is_read_only;
+        let is_forced = !state.is_read_only && !state.share.is_scarce();
         // Small responses are part of the base.
         if bytes <= REQUEST_BASE_BYTES / 2 || state.share.grow(bytes, is_forced) {
             Ok(())
-        } else {
+        } else if state.is_read_only {
             Err(overloaded())
+        } else {
+            let detail = "the node has dropped the response, because this client has used up its share of the memory for \
+                          requests; the change may have been made; send fewer requests at a time, and read all responses";
+            Err(Problem::new(code::OUTCOME_UNKNOWN, detail))
         }
     }
 
@@ -102,4 +107,28 @@ fn overloaded() -> Problem {
     let detail = "this client has used up its share of the node's memory for requests; send fewer or smaller requests at \
                   a time, and read all responses";
     Problem::new(code::OVERLOADED, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use super::*;
+
+    #[test]
+    fn unread_responses_of_writes_leave_memory_for_other_clients() {
+        const MIB: usize = 1 << 20;
+        let budget = FairShares::new("memory", 256 * MIB);
+        let write = |client: u8| {
+            let mut request = Request::post("/").body(Body::empty()).expect("a request");
+            begin(&budget, IpAddr::from([10, 0, 0, client]).into(), &mut request)
+        };
+        let writes: Vec<_> = (0..100).map(|_| write(1).expect("small requests fit")).collect();
+        let dropped: Vec<_> = writes.iter().filter_map(|write| write.add_response(4 * MIB).err()).collect();
+
+        // Responses are sent beyond the client's half, up to three quarters.
+        assert_eq!(writes.len() - dropped.len(), 48);
+        assert!(dropped.iter().all(|problem| problem.code() == code::OUTCOME_UNKNOWN));
+        assert!(write(2).is_ok_and(|write| write.add_response(4 * MIB).is_ok()));
+    }
 }
