@@ -51,7 +51,7 @@ type call struct {
 	read Consistency
 	key  string        // Selects the partition. Empty for a call that concerns several.
 	node string        // Preferred address of a call without a key.
-	wait time.Duration // Additional time, because the node is asked to wait for an event.
+	wait time.Duration // Time for which nodes wait for an event, in all attempts together. It extends the timeout.
 }
 
 func (s scope) newCall(kind callKind, method, path, key string) *call {

@@ -179,7 +179,9 @@ func (f *follower) start(ctx context.Context, wait time.Duration, addrs ...strin
 
 // fetch requests the topology, and lets the node wait for a newer one. It doesn't change the follower.
 func (f *follower) fetch(ctx context.Context, addr string, wait time.Duration) poll {
-	header := map[string]string{"if-none-match": etag(f.router.topology.Load().version), "x-request-id": randomHex(8)}
+	known := f.router.topology.Load()
+	header := map[string]string{"if-none-match": etag(known.version), "ck-cluster": known.cluster}
+	header["x-request-id"] = randomHex(8)
 	req, patience := request{method: http.MethodGet, path: "/v1/topology", header: header}, topologyTimeout
 	if wait > 0 {
 		req.query, patience = map[string]string{"wait": formatDuration(wait)}, wait+topologyGrace

@@ -31,7 +31,8 @@ const (
 	// ReadLeader reflects what the leader has applied. After a failover, it may miss the writes of the successor.
 	ReadLeader Consistency = "leader"
 	// ReadSession reflects everything that this client has written or read, apart from the events of watches.
-	// Any replica can respond. Scans and batches are linearizable instead.
+	// Any replica can respond. Scans and batches are linearizable instead, except
+	// for a key that is alone at its leader.
 	ReadSession Consistency = "session"
 	// ReadAny reflects what some replica has applied. It is available while the partition has no leader.
 	ReadAny Consistency = "any"

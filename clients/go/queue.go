@@ -97,7 +97,6 @@ func (q Queue) Lease(ctx context.Context, options LeaseOptions) (jobs []Job, err
 func (q Queue) Ready(ctx context.Context, wait time.Duration) (bool, error) {
 	c := q.newCall(readCall, http.MethodGet, "/ready")
 	c.read, c.wait = ReadLeader, min(max(wait, 0), readyWaitMax)
-	c.query["wait"] = formatDuration(c.wait)
 	r, err := c.run(ctx)
 	return field[bool](r, err, "ready")
 }

@@ -19,6 +19,7 @@ type runningCall struct {
 	*call
 	router    *router
 	partition int
+	waitEnd   time.Time // When the wait for an event ends.
 	policy    retryPolicy
 	log       attemptLog
 	sessions  *sessionPool
@@ -44,6 +45,7 @@ func (c *call) run(ctx context.Context) (*response, error) {
 	defer cancel()
 
 	rc := &runningCall{call: c, router: c.client.router, partition: noPartition, log: newAttemptLog()}
+	rc.waitEnd = time.Now().Add(c.wait)
 	if c.key != "" {
 		rc.partition, _ = c.client.Topology().Partition(c.key)
 	}
@@ -243,6 +245,9 @@ func (rc *runningCall) newRequest(direct bool, patience time.Duration) request {
 		// The node gives up a little earlier than this client, so that it can report the reason.
 		timeout := min(max(patience-patience/8, time.Millisecond), nodeTimeoutMax)
 		req.query["timeout"] = strconv.FormatInt(timeout.Milliseconds(), 10) + "ms"
+	}
+	if wait := time.Until(rc.waitEnd); wait > 0 {
+		req.query["wait"] = formatDuration(wait)
 	}
 	switch {
 	case rc.read == ReadSession && rc.partition != noPartition: // Without a partition, the read is linearizable.

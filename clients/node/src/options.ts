@@ -50,7 +50,7 @@ export interface ServiceOptions extends CallOptions {
  * - `linearizable`: all writes acknowledged to any client;
  * - `leader`: what the leader has applied, which right after a failover may lack the writes of its successor;
  * - `session`: everything that this client has written or read, apart from the events of watches; served by any
- *   replica, but scans and batches are linearizable instead;
+ *   replica, but scans and batches are linearizable instead, except for a key that is alone at its leader;
  * - `any`: what any in-sync replica has applied.
  */
 export type ReadConsistency = "linearizable" | "leader" | "session" | "any";

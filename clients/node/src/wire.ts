@@ -73,7 +73,7 @@ export function time(value: unknown): Date {
 
 export function durationMs(value: unknown): number {
   const [, amount, unit = ""] = /^(\d+)([a-z]+)$/.exec(text(value)) ?? [];
-  return count(Number(amount) * (UNIT_MS[unit] ?? NaN));
+  return count(Math.min(Number(amount) * (UNIT_MS[unit] ?? NaN), Number.MAX_SAFE_INTEGER));
 }
 
 /** Returns the key of an entry or change, which is either text or base64. */

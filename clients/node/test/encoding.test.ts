@@ -5,7 +5,7 @@ import { parseJson, stringifyJson } from "../src/json.js";
 import { EVENT_LENGTH_MAX } from "../src/limits.js";
 import { EventParser } from "../src/net/event-stream.js";
 import { keepPayloads } from "../src/queue/job.js";
-import { keyPath, time } from "../src/wire.js";
+import { durationMs, keyPath, time } from "../src/wire.js";
 
 test("events are parsed however their text arrives", () => {
   const text =
@@ -19,6 +19,10 @@ test("events are parsed however their text arrives", () => {
 
 test("times after the year 9999 are read as its end", () => {
   for (const ms of [9e15, 2n ** 63n]) assert.equal(time(ms).toISOString(), "9999-12-31T23:59:59.999Z");
+});
+
+test("a time to live beyond the safe integers is read as the largest safe integer", () => {
+  assert.equal(durationMs(`${2n ** 63n}ms`), Number.MAX_SAFE_INTEGER);
 });
 
 test("an endless event is refused", () => {

@@ -93,6 +93,8 @@ pub(crate) const TOPOLOGY_WAIT: Duration = Duration::from_secs(30);
 pub(crate) const TOPOLOGY_GRACE: Duration = Duration::from_secs(5);
 /// Timeout for a request for the current topology, which nodes answer at once.
 pub(crate) const TOPOLOGY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum time that a seed has to respond, even if no time is then left for the other seeds.
+pub(crate) const SEED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// Maximum time for which two nodes hold a request for a newer topology, when a call needs one.
 pub(crate) const REFRESH_WAIT: Duration = Duration::from_secs(1);
 /// Time that the second node has to return a newer topology after the first one had none.

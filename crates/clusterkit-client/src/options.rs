@@ -92,11 +92,13 @@ pub enum Read {
     /// Reflects the writes that the leader has applied. Right after a failover, a leader that is cut off may
     /// still respond without the writes of its successor.
     Leader,
-    /// Reflects all writes that were acknowledged to any client before the read began.
+    /// Reflects all writes that were acknowledged to any client before the read began, except those of
+    /// [`put_unconfirmed`](crate::Kv::put_unconfirmed).
     #[default]
     Linearizable,
     /// Read-your-writes: reflects everything that this client and its clones have written or read, apart from
-    /// the events of watches. Writes of other clients may be missing. Scans and batches are linearizable instead.
+    /// the events of watches. Writes of other clients may be missing. Scans and batches are linearizable instead,
+    /// except for a key that is alone at its leader.
     Session,
     /// Reflects everything that the owner of the token had written or read when the token was created,
     /// possibly in another process. See [`Kv::token`](crate::Kv::token).

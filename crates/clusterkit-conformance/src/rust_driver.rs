@@ -313,8 +313,10 @@ fn outcome(result: Result<Value, Error>) -> Value {
         Error::Overloaded { retry_after, .. } => (None, *retry_after),
         _ => (None, None),
     };
+    let message =
+        std::error::Error::source(&error).map_or(error.to_string(), |source| format!("{error}: {source}"));
     json!({"error": {
-        "kind": kind, "code": error.code(), "message": error.to_string(), "request_id": error.request_id(),
+        "kind": kind, "code": error.code(), "message": message, "request_id": error.request_id(),
         "retryable": error.is_retryable(), "maybe_applied": error.may_have_taken_effect(),
         "current": current.map(|version| version.0), "retry_after_ms": retry_after.map(|after| after.as_millis()),
     }})

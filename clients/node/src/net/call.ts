@@ -26,7 +26,7 @@ export interface Call {
   /** The partition of the job that a write changes. The session of the queue's partition isn't valid in another. */
   lane?: number;
   read?: ReadConsistency | undefined;
-  /** Additional time for the response, because the node waits for an event. */
+  /** Time for which nodes wait for an event, in all attempts together. It extends the deadline. */
   waitMs?: number;
 }
 

@@ -148,7 +148,8 @@ export class Follower {
     const known = this.#routes.topology;
     const requestId = newRequestId();
     const path = withQuery("/v1/topology", { wait: waitMs && formatDuration(waitMs) });
-    const headers = { "if-none-match": `"${known?.version ?? 0}"`, "x-request-id": requestId };
+    const tag = `"${known?.version ?? 0}"`;
+    const headers = { "if-none-match": tag, "ck-cluster": known?.clusterId ?? "", "x-request-id": requestId };
     const request = { method: "GET", path, headers, timeoutMs, isBackground: known !== undefined };
     const response = await this.#transport.send(address, request, signal);
     if ("failure" in response) return response;

@@ -3,7 +3,7 @@ import { AlreadyExistsError, OverloadedError } from "../errors.js";
 import { NODE_TIMEOUT_MAX_MS, SLOW_AFTER_MS, SLOW_CHECK_INTERVAL_MS } from "../limits.js";
 import { type Choice, choose } from "../plan/choice.js";
 import { RetryPolicy, type Setback } from "../plan/retry-policy.js";
-import { type Query, text, withQuery } from "../wire.js";
+import { formatDuration, type Query, text, withQuery } from "../wire.js";
 import { AttemptLog } from "./attempt-log.js";
 import { attemptTimeoutMs, type Call, changesData, needsLeader } from "./call.js";
 import type { Cluster } from "./cluster.js";
@@ -20,6 +20,7 @@ export class RunningCall {
   readonly #cluster: Cluster;
   readonly #call: Call;
   readonly #deadline: number;
+  readonly #started = performance.now();
   /** Aborted at the deadline, by the caller, or when the client is closed. */
   readonly #signal: AbortSignal;
   readonly #partition: number | undefined;
@@ -216,6 +217,8 @@ export class RunningCall {
       // The node gives up a little earlier than this client, so that it can report the reason.
       query["timeout"] = `${Math.min(Math.max(Math.floor((timeoutMs * 7) / 8), 1), NODE_TIMEOUT_MAX_MS)}ms`;
     }
+    const waitMs = Math.ceil(this.#started + (this.#call.waitMs ?? 0) - performance.now());
+    if (waitMs > 0) query["wait"] = formatDuration(waitMs);
     const headers: Record<string, string> = { ...this.#call.headers, "x-request-id": this.#log.requestId };
     // Without `ck-route`, a new leader that doesn't know its role yet holds the request until it does.
     if (isLeader && !this.#isAhead && this.#policy.wantsRedirects) headers["ck-route"] = "direct";

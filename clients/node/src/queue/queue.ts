@@ -5,7 +5,7 @@ import type { Call } from "../net/call.js";
 import type { Reply } from "../net/reply.js";
 import type { ServiceOptions } from "../options.js";
 import type { Scope } from "../scope.js";
-import { count, flag, formatDuration, list, optional, text } from "../wire.js";
+import { count, flag, list, optional, text } from "../wire.js";
 import { encodeJob, type Job, jobOf, type JobOptions, keepPayloads, type NewJob } from "./job.js";
 import { type JobHandler, Worker, type WorkerOptions } from "./worker.js";
 
@@ -98,8 +98,7 @@ export class Queue {
    */
   async ready(options: ServiceOptions & { waitMs?: number | undefined } = {}): Promise<boolean> {
     const waitMs = Math.min(checkedMs("waitMs", options.waitMs ?? QUEUE_WAIT_MS), QUEUE_WAIT_MS);
-    const query = { wait: formatDuration(waitMs) };
-    const reply = await this.#get("ready", { query, read: "leader", waitMs }, options);
+    const reply = await this.#get("ready", { read: "leader", waitMs }, options);
     return reply.json((body) => flag(body.ready));
   }
 

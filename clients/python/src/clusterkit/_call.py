@@ -14,7 +14,7 @@ from ._http import Request, Response, abandon, result_of
 from ._reply import Problem, Reply, refuse_foreign_404
 from ._retry import RANDOM, AttemptError, FailedAttempts, Failure, RetryPolicy
 from ._sessions import RequestNumber
-from ._wire import Query, with_query
+from ._wire import Query, format_duration, with_query
 
 Read: TypeAlias = Literal["linearizable", "leader", "session", "any"]
 """How recent the result of a read is; see "What a read promises" in docs/http.md."""
@@ -43,7 +43,7 @@ class Call:
     key: bytes | None = None  # decides the partition
     address: str | None = None  # the preferred node of a call without a key
     read: Read = "linearizable"
-    wait: float = 0  # additional time, because the node waits for an event
+    wait: float = 0  # time for which nodes wait for an event, in all attempts together; extends the timeout
 
     @property
     def needs_leader(self) -> bool:
@@ -65,6 +65,7 @@ class RunningCall:
     def __init__(self, cluster: Cluster, call: Call, until: float) -> None:
         self._cluster, self._router, self._call, self._until = cluster, cluster.router, call, until
         self._partition = None if call.key is None else cluster.router.topology.partition_of(call.key)
+        self._wait_end = monotonic() + call.wait
         is_write = call.kind is CallKind.WRITE
         self._sessions = self._router.sessions[self._partition] if is_write and self._partition is not None else None
         self._policy = RetryPolicy(is_repeatable=bool(self._sessions) if is_write else call.kind != CallKind.UNNUMBERED)
@@ -206,6 +207,8 @@ class RunningCall:
         if call.kind is not CallKind.OPEN:
             # The timeout of the node ends first, so that it can report the reason.
             query["timeout"] = f"{max(1, int(min(patience * 7 / 8, limits.NODE_TIMEOUT_MAX) * 1000))}ms"
+        if (wait := self._wait_end - monotonic()) > 0:
+            query["wait"] = format_duration(wait)
         headers = {**call.headers, "x-request-id": self._attempts.request_id}
         if is_direct:
             headers["ck-route"] = "direct"

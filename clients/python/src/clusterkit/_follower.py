@@ -122,7 +122,8 @@ class Follower:
     async def _fetch(self, address: str, patience: float, wait: float | None = None) -> Topology | None:
         """Returns the topology of a node. None if it has the known version."""
         target = with_query("/v1/topology", {"wait": format_duration(wait)})
-        request = Request("GET", target, {"if-none-match": f'"{self._router.topology.version}"'})
+        known = self._router.topology
+        request = Request("GET", target, {"if-none-match": f'"{known.version}"', "ck-cluster": known.cluster_id})
         response = await self._http.within(patience, self._http.exchange(address, request))
         if response.status == 304:
             return None

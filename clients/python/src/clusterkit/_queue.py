@@ -92,8 +92,7 @@ class AsyncQueue:
     async def ready(self, wait: Duration = limits.QUEUE_WAIT) -> bool:
         """Waits until a job is ready, at most for `wait` or 20 s, without leasing it. Returns False if none is."""
         wait = min(wire.seconds(wait), limits.QUEUE_WAIT)
-        query = {"wait": wire.format_duration(wait)}
-        call = Call(CallKind.READ, "GET", f"{self._path}/ready", query, key=self._key, read="leader", wait=wait)
+        call = Call(CallKind.READ, "GET", f"{self._path}/ready", key=self._key, read="leader", wait=wait)
         return (await self._scope.run(call)).field("ready", bool)
 
     async def ack(self, job: Job) -> None:

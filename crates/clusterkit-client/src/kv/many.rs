@@ -30,7 +30,8 @@ impl Kv {
     /// node together, and all nodes concurrently. The results aren't a snapshot: keys may be read at
     /// different times. Each value is at least as recent as the [`Read`] setting of the [`Kv`] requires.
     ///
-    /// Each key has its own result, with the errors listed at [`Kv`].
+    /// Each key has its own result, with the errors listed at [`Kv`]. At most 32 requests run at a time, each with its own
+    /// deadline, so the whole call can take longer than the deadline.
     pub async fn get_many<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,

@@ -99,7 +99,7 @@ impl Kv {
     }
 
     /// Deletes all keys that begin with `prefix`, and returns their number. An empty prefix selects all keys
-    /// of the namespace.
+    /// of the namespace. If the request was retried, the number lacks the keys that earlier attempts have deleted.
     ///
     /// The deletion isn't atomic. Keys that are created meanwhile may be deleted, too. After an error, some
     /// keys may be left; call the function again to delete them. After [`Error::OutcomeUnknown`], the deletion

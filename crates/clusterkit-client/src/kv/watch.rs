@@ -57,7 +57,8 @@ pub enum WatchEvent {
 /// A watch of all keys with a prefix. Returned by [`Kv::watch`].
 ///
 /// Changes of one key arrive in order, each once, also after a failover or a broken connection: the watch reconnects and continues where
-/// it was. Changes of different partitions have no order.
+/// it was. Changes of different partitions have no order. If the cluster is replaced by a cluster that was formed from empty disks,
+/// start a new watch: the old watch can skip changes without [`WatchEvent::Lost`].
 #[derive(Debug)]
 pub struct Watch {
     kv: Kv,

@@ -125,7 +125,8 @@ impl Kv {
     }
 
     /// Sets the value of `key` without waiting for replication. The write may be lost if the leader fails. It
-    /// isn't retried if it may have arrived.
+    /// isn't retried if it may have arrived. Until the write is committed, only a session read of this single key is
+    /// sure to reflect it.
     pub async fn put_unconfirmed(
         &self,
         key: impl AsRef<[u8]>,

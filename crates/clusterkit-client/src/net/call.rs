@@ -22,7 +22,7 @@ pub(crate) struct Call {
     pub(crate) kind: CallKind,
     pub(crate) target: CallTarget,
     pub(crate) deadline: Duration,
-    /// Additional time for the response, because the node is asked to wait for an event.
+    /// Time for which nodes are asked to wait for an event, in all attempts together. The deadline includes it.
     pub(crate) wait: Duration,
 }
 

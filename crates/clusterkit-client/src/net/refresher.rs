@@ -18,8 +18,8 @@ use super::reply::problem;
 use super::{new_request_id, random};
 use crate::error::{AttemptError, Error, FailedAttempts};
 use crate::limits::{
-    CLUSTER_SWITCH_DELAY, REFRESH_GRACE, REFRESH_WAIT, TOPOLOGY_GRACE, TOPOLOGY_INTERVAL_MIN,
-    TOPOLOGY_TIMEOUT, TOPOLOGY_WAIT,
+    CLUSTER_SWITCH_DELAY, REFRESH_GRACE, REFRESH_WAIT, SEED_TIMEOUT_MIN, TOPOLOGY_GRACE,
+    TOPOLOGY_INTERVAL_MIN, TOPOLOGY_TIMEOUT, TOPOLOGY_WAIT,
 };
 use crate::plan::{InvalidTopology, Routes, backoff, share};
 
@@ -56,7 +56,14 @@ impl TopologyRefresher {
         loop {
             let mut foreign_count = 0;
             for seed in &seeds {
-                match self.poll(seed, None).await {
+                let rest = deadline.saturating_sub(started.elapsed());
+                if rest.is_zero() {
+                    break;
+                }
+                // A seed that hangs leaves half of the time for the others.
+                let patience =
+                    if seeds.last() == Some(seed) { rest } else { (rest / 2).max(SEED_TIMEOUT_MIN) };
+                match self.fetch(seed, "/v1/topology", patience.min(rest).min(TOPOLOGY_TIMEOUT)).await {
                     Ok(true) => {
                         self.addr = Some(seed.clone());
                         return Ok(());
@@ -105,7 +112,7 @@ impl TopologyRefresher {
         let others: Vec<_> = addrs.into_iter().filter(|addr| *addr != one).collect();
         let at = random() % (others.len() as u64).max(1);
         let other = others.get(at as usize).cloned().unwrap_or_else(|| one.clone());
-        let ask = async |addr: String| (self.poll(&addr, Some(REFRESH_WAIT)).await, addr);
+        let ask = async |addr: String| (self.poll(&addr, REFRESH_WAIT).await, addr);
         let mut asked: FuturesUnordered<_> = [one, other].map(ask).into_iter().collect();
         let (mut found, mut patience, mut failures) = (None, TOPOLOGY_TIMEOUT, self.failures + 1);
         while found.is_none()
@@ -121,7 +128,7 @@ impl TopologyRefresher {
 
     async fn follow(&mut self) {
         let addr = self.addr.take().unwrap_or_else(|| self.nodes.any(&self.http.allowed(self.cache.addrs())));
-        match self.poll(&addr, Some(TOPOLOGY_WAIT)).await {
+        match self.poll(&addr, TOPOLOGY_WAIT).await {
             Ok(_) => {
                 self.failures = 0;
                 self.addr = Some(addr);
@@ -139,17 +146,17 @@ impl TopologyRefresher {
         TOPOLOGY_INTERVAL_MIN + jitter
     }
 
-    /// Requests the topology from `addr`. Returns true if it is newer. With `wait`, the node holds the
-    /// request until there is a newer topology.
-    async fn poll(&self, addr: &str, wait: Option<Duration>) -> Result<bool, PollError> {
-        let version = self.cache.routes().version;
-        let path = match wait {
-            Some(wait) => format!("/v1/topology?wait={}s", wait.as_secs()),
-            None => "/v1/topology".to_owned(),
-        };
-        let request = Request::get(path).header(IF_NONE_MATCH, format!("\"{version}\"")).body(Bytes::new());
-        let request = request.expect("a path and a number are a valid request");
-        let patience = wait.map_or(TOPOLOGY_TIMEOUT, |wait| wait + TOPOLOGY_GRACE);
+    /// Requests the topology from `addr`. Returns true if it is newer. The node holds the
+    /// request for at most `wait`, until there is a newer topology.
+    async fn poll(&self, addr: &str, wait: Duration) -> Result<bool, PollError> {
+        self.fetch(addr, &format!("/v1/topology?wait={}s", wait.as_secs()), wait + TOPOLOGY_GRACE).await
+    }
+
+    async fn fetch(&self, addr: &str, path: &str, patience: Duration) -> Result<bool, PollError> {
+        let known = self.cache.routes();
+        let request = Request::get(path).header(IF_NONE_MATCH, format!("\"{}\"", known.version));
+        let request = request.header("ck-cluster", &known.cluster).body(Bytes::new());
+        let request = request.map_err(|error| PollError::Foreign(error.into()))?;
         let response = self.http.send(addr, request, patience).await.map_err(PollError::Failed)?;
         match response.status() {
             StatusCode::NOT_MODIFIED => {
@@ -163,7 +170,10 @@ impl TopologyRefresher {
             status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
                 Err(PollError::Failed(AttemptError::Refused(problem(&response, ""))))
             }
-            status => Err(PollError::Foreign(format!("{addr} responded with status {status}").into())),
+            _ => {
+                let detail = format!("{addr} responded with: {}", problem(&response, "").body.detail);
+                Err(PollError::Foreign(detail.into()))
+            }
         }
     }
 
@@ -174,7 +184,7 @@ impl TopologyRefresher {
             return;
         }
         for addr in self.cache.addrs() {
-            if self.poll(&addr, None).await.is_ok() {
+            if self.fetch(&addr, "/v1/topology", TOPOLOGY_TIMEOUT).await.is_ok() {
                 return;
             }
         }

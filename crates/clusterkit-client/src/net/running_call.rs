@@ -6,6 +6,7 @@ use bytes::Bytes;
 use clusterkit_api::code;
 use clusterkit_api::kv::json::KvSession;
 use clusterkit_api::text::Query;
+use clusterkit_api::time::format_duration;
 use clusterkit_core::id::PartitionId;
 use futures_util::future::BoxFuture;
 use hyper::header::{IF_NONE_MATCH, USER_AGENT};
@@ -307,7 +308,11 @@ impl RunningCall<'_> {
         // the reason.
         let timeout = (patience - patience / 8).clamp(Duration::from_millis(1), NODE_TIMEOUT_MAX);
         let timeout = (*kind != CallKind::Open).then(|| format!("{}ms", timeout.as_millis()));
-        let mut request = Request::builder().method(method).uri(query.option("timeout", timeout).after(path));
+        let started = self.deadline - self.call.deadline;
+        let wait = self.call.wait.saturating_sub(started.elapsed());
+        let wait = (!wait.is_zero()).then(|| format_duration(wait));
+        let uri = query.option("timeout", timeout).option("wait", wait).after(path);
+        let mut request = Request::builder().method(method).uri(uri);
         request = request.header("x-request-id", self.reasons.request_id()).header(USER_AGENT, PRODUCT);
         if is_direct && self.policy.wants_redirects() {
             request = request.header("ck-route", "direct");

@@ -23,15 +23,17 @@ pub struct NewJob {
     pub priority: u8,
     /// Time until the job becomes ready, at most 366 days.
     pub delay: Duration,
-    /// Maximum number of retries after failures. Expired leases don't count. `None` for the setting of the
-    /// queue, which is 3 by default.
+    /// Maximum number of retries after failures. `None` for the setting of the queue, which is 3 by default. Expired
+    /// leases count separately: a job is dead after 10 of them, unless this value is `u32::MAX`.
     pub retries_max: Option<u32>,
     /// A key of at most 256 bytes that prevents duplicates for 24 hours: if a job with the same key was added
     /// to the queue, no other job is added, and the call returns the id of the first one. Acknowledged and
-    /// dead jobs keep their key; cancelled and purged jobs release it.
+    /// dead jobs keep their key; cancelled and purged jobs release it. In a queue with lanes, a duplicate is only
+    /// recognised if it has the same `group`.
     pub idempotency_key: Option<String>,
     /// The name of a group, 1 to 128 bytes. Jobs of a group are leased one at a time, in the order in which
-    /// they were added. While one of them is leased or waits for a retry, the later ones are blocked.
+    /// they were added. While one of them is leased or waits for a retry, the later ones are blocked. A delayed
+    /// job joins its group when the delay is over.
     pub group: Option<String>,
 }
 

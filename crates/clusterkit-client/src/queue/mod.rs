@@ -13,8 +13,6 @@ use clusterkit_api::queue::json::{
     QueueNack, QueueNewJob, QueueNewJobs, QueueReady, QueueRemoved, QueueSettled, QueueStats, QueueSuccess,
 };
 use clusterkit_api::queue::{InvalidJobId, JobHandle, QueueName};
-use clusterkit_api::text::Query;
-use clusterkit_api::time::format_duration;
 use hyper::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,7 +30,7 @@ pub use worker::{Worker, WorkerOptions};
 /// A work queue. Returned by [`Client::queue`]. Cheap to clone.
 ///
 /// Delivery is at least once: a job is leased to one worker at a time, again and again, until a worker
-/// acknowledges it. If a lease expires, another worker can lease the job. Calls with the old lease then fail
+/// acknowledges it or the job is [dead](NewJob#structfield.retries_max). If a lease expires, another worker can lease the job. Calls with the old lease then fail
 /// with [`Error::LeaseLost`].
 ///
 /// Every call can fail with [`Error::Unavailable`], [`Error::Overloaded`], [`Error::Denied`] and
@@ -106,6 +104,7 @@ impl Queue {
 
     /// Leases jobs that are ready, without waiting. Returns no jobs if none is ready. The order is by
     /// priority, then by the time at which the jobs became due, then by the time at which they were added.
+    /// In a queue with lanes, this order holds within each lane.
     ///
     /// # Errors
     ///
@@ -128,8 +127,7 @@ impl Queue {
     /// See [`Queue`]. [`Error::NotFound`] if the queue still doesn't exist after the wait.
     pub async fn ready(&self, wait: Duration) -> Result<bool, Error> {
         let wait = wait.min(QUEUE_WAIT);
-        let path = Query::new().set("wait", format_duration(wait)).after(&self.path("/ready"));
-        let mut call = self.call(Method::GET, &path, CallKind::Read(Read::Leader));
+        let mut call = self.call(Method::GET, &self.path("/ready"), CallKind::Read(Read::Leader));
         (call.deadline, call.wait) = (call.deadline + wait, wait);
         Ok(self.scope.json::<QueueReady>(&call).await?.ready)
     }
@@ -173,7 +171,7 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// As for [`ack`](Self::ack).
+    /// As for [`ack`](Self::ack). Also [`Error::TooLarge`] if `reason` has more than 1,024 bytes; the job stays leased.
     pub async fn nack(&self, job: &Job, reason: &str, delay: Option<Duration>) -> Result<(), Error> {
         let QueueHeldJob { job_id, lease_id } = job.into();
         let body = QueueNack { job_id, lease_id, reason: reason.to_owned(), delay_ms: delay.map(millis::of) };

@@ -78,7 +78,9 @@ where
 
     /// Processes jobs until the future `stop` is ready. Then the worker leases no more jobs, and finishes the
     /// running ones. Temporary errors are retried without a limit. A request for leases that is under way isn't cancelled,
-    /// so without a cluster, the stop can take as long as the [deadline](Queue::deadline) of the queue.
+    /// so without a cluster, the stop can take as long as the [deadline](Queue::deadline) of the queue. The stop also waits for
+    /// the report of each result, which is retried for the duration of a lease. Dropping the future cancels the running handlers;
+    /// their jobs return when the leases expire.
     ///
     /// # Errors
     ///

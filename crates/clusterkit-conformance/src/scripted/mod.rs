@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use self::cuts::{
@@ -18,6 +19,7 @@ use self::cuts::{
 };
 use self::nodes::{Cluster, Reaction, RecordedRequest};
 use self::workers::{
+    a_repeated_wait_for_jobs_asks_only_for_the_remaining_time,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
     a_worker_extends_a_lease_and_cancels_the_handler_when_it_is_lost,
     a_worker_extends_a_lease_that_took_long_to_get, a_worker_pauses_if_its_queue_is_missing_at_once,
@@ -36,12 +38,15 @@ const OPEN: &str = "n1 POST /v1/kv/sessions?key=a direct";
 
 pub(crate) const CASES: &[Case<Language>] = cases![
     a_client_switches_to_a_recovered_cluster_at_the_same_addresses,
+    a_client_switches_to_a_new_cluster_with_the_same_route_version,
     a_write_that_spans_a_switch_of_clusters_leaves_no_session_behind,
     keys_are_hashed_as_in_the_shared_vectors,
     responses_become_the_errors_of_the_shared_vectors,
     invalid_unreachable_and_foreign_seeds_are_different_errors,
     a_foreign_seed_does_not_end_the_wait_for_another_seed,
     seeds_that_hang_leave_time_for_the_others,
+    seeds_that_hang_do_not_extend_the_deadline,
+    a_refused_host_name_is_reported_with_the_advice_of_the_node,
     a_node_without_a_cluster_does_not_count_as_connected,
     a_token_is_not_sent_to_another_machine_without_tls,
     writes_go_to_the_leader_with_increasing_request_numbers,
@@ -97,6 +102,7 @@ pub(crate) const CASES: &[Case<Language>] = cases![
     a_404_of_another_server_leaves_no_doubt_about_a_prefix_delete,
     a_worker_asks_for_no_more_jobs_than_one_lease_allows,
     a_worker_pauses_if_its_queue_is_missing_at_once,
+    a_repeated_wait_for_jobs_asks_only_for_the_remaining_time,
     a_scan_continues_with_the_cursor_after_an_error,
     a_scan_continues_after_an_empty_page,
     a_partly_executed_prefix_delete_has_an_unknown_outcome,
@@ -213,7 +219,7 @@ async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: La
     client.fails("connect", json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": 200}), "unavailable").await;
     let seeds = [&cluster.addrs["n1"], &cluster.addrs["n2"]];
     client.ok("connect", json!({"seeds": seeds, "deadline_ms": DEADLINE_MS})).await;
-    cluster.publish_text("<html>");
+    cluster.publish_text(StatusCode::OK, "<html>");
     client
         .fails("connect", json!({"seeds": [cluster.addrs["n2"]], "deadline_ms": DEADLINE_MS}), "protocol")
         .await;
@@ -222,7 +228,7 @@ async fn invalid_unreachable_and_foreign_seeds_are_different_errors(language: La
 async fn a_foreign_seed_does_not_end_the_wait_for_another_seed(language: Language) {
     let (starting, foreign) = (Cluster::with_reactions([]).await, Cluster::with_reactions([]).await);
     starting.publish(0, "crc16-slots", &[]);
-    foreign.publish_text("<html>");
+    foreign.publish_text(StatusCode::OK, "<html>");
     let (client, starting, foreign) = (language.driver(), &starting.addrs["n1"], &foreign.addrs["n1"]);
     for seeds in [[starting, foreign], [foreign, starting]] {
         client.fails("connect", json!({"seeds": seeds, "deadline_ms": 500}), "unavailable").await;
@@ -235,6 +241,24 @@ async fn a_node_without_a_cluster_does_not_count_as_connected(language: Language
     cluster.publish(0, "crc16-slots", &[]);
     let connect = json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": 500});
     language.driver().fails("connect", connect, "unavailable").await;
+}
+
+async fn seeds_that_hang_do_not_extend_the_deadline(language: Language) {
+    let cluster = Cluster::with_reactions([]).await;
+    let hanging = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [first, second] = hanging.each_ref().map(|listener| listener.local_addr().unwrap());
+    // Each seed gets at least 500 ms, so the last seed is never asked.
+    let options = json!({"seeds": [first, second, cluster.addrs["n1"]], "deadline_ms": 500});
+    language.driver().fails("connect", options, "unavailable").await;
+}
+
+async fn a_refused_host_name_is_reported_with_the_advice_of_the_node(language: Language) {
+    let cluster = Cluster::with_reactions([]).await;
+    let problem = json!({"code": "unknown_host", "detail": "set `allowed_hosts`", "request_id": "r1"});
+    cluster.publish_text(StatusCode::MISDIRECTED_REQUEST, &problem.to_string());
+    let options = json!({"seeds": [cluster.addrs["n1"]], "deadline_ms": DEADLINE_MS});
+    let error = language.driver().fails("connect", options, "protocol").await;
+    assert!(error["message"].as_str().unwrap().contains("set `allowed_hosts`"), "{error}");
 }
 
 async fn seeds_that_hang_leave_time_for_the_others(language: Language) {
@@ -378,14 +402,27 @@ async fn a_write_that_spans_a_switch_of_clusters_leaves_no_session_behind(langua
         cluster.id = "new";
         // The key `a` moves to partition 1, and `b` stays in partition 0.
         cluster.publish(1_000, "crc16-slots", &[("n3", 1_000), ("n3", 1_000)]);
-        while client.ok("route", json!({"key": "a"})).await["leader"] != "n3" {
-            tokio::time::sleep(20 * POLL_INTERVAL).await;
-        }
+        until_n3_leads(&client).await;
         switched.get_or_init(|| ());
     };
     tokio::join!(client.ok("put", put_a()), switch);
     client.ok("put", json!({"key": "b", "value": "x"})).await;
     assert!(cluster.lines().contains(&"n3 POST /v1/kv/sessions?key=b direct".to_owned()));
+}
+
+async fn a_client_switches_to_a_new_cluster_with_the_same_route_version(language: Language) {
+    let mut cluster = Cluster::with_reactions([]).await;
+    let client = connect(&language, &cluster).await;
+    cluster.id = "new";
+    cluster.publish(1, "crc16-slots", &[("n3", 1)]);
+    until_n3_leads(&client).await;
+}
+
+/// Waits until the client's topology names `n3` as the leader for the key `a`.
+async fn until_n3_leads(client: &Driver) {
+    while client.ok("route", json!({"key": "a"})).await["leader"] != "n3" {
+        tokio::time::sleep(20 * POLL_INTERVAL).await;
+    }
 }
 
 /// After the loss of its majority, a cluster can be recovered from a surviving node. It then has another id.
@@ -396,9 +433,7 @@ async fn a_client_switches_to_a_recovered_cluster_at_the_same_addresses(language
     client.ok("put", put_a()).await;
     cluster.id = "recovered";
     cluster.publish(1_000, "crc16-slots", &[("n3", 1_000)]);
-    while client.ok("route", json!({"key": "a"})).await["leader"] != "n3" {
-        tokio::time::sleep(20 * POLL_INTERVAL).await;
-    }
+    until_n3_leads(&client).await;
     // The sessions and log offsets of the old cluster mean nothing in the new one.
     client.ok("put", put_a()).await;
     client.ok("get", json!({"key": "a", "read": "session"})).await;

@@ -12,7 +12,7 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::service::service_fn;
-use hyper::{Request, Response, body::Incoming};
+use hyper::{Request, Response, StatusCode, body::Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use percent_encoding::percent_decode_str;
@@ -73,6 +73,15 @@ pub(crate) struct RecordedRequest {
 
 type Script = dyn Fn(&RecordedRequest, usize) -> Reaction + Send + Sync;
 
+/// The response of all nodes to a request for the topology.
+#[derive(Clone, Default)]
+struct Published {
+    cluster: &'static str,
+    version: u64,
+    status: StatusCode,
+    body: String,
+}
+
 /// A cluster of scripted nodes, its topology, and the received requests.
 pub(crate) struct Cluster {
     pub(crate) addrs: BTreeMap<&'static str, String>,
@@ -83,7 +92,7 @@ pub(crate) struct Cluster {
     /// The node that gets no new topologies, if set.
     pub(crate) cut_off: Arc<OnceLock<&'static str>>,
     seen: Arc<Mutex<Vec<RecordedRequest>>>,
-    topology: watch::Sender<(u64, String)>,
+    topology: watch::Sender<Published>,
     /// Number of clients that wait for a newer topology.
     waiting: Arc<AtomicUsize>,
 }
@@ -101,7 +110,7 @@ impl Cluster {
     pub(crate) async fn start(
         script: impl Fn(&RecordedRequest, usize) -> Reaction + Send + Sync + 'static,
     ) -> Self {
-        let (topology, script) = (watch::Sender::new((0, String::new())), Arc::new(script));
+        let (topology, script) = (watch::Sender::new(Published::default()), Arc::new(script));
         let (seen, waiting) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicUsize::new(0)));
         let cut_off = Arc::new(OnceLock::new());
         let mut addrs = BTreeMap::new();
@@ -154,12 +163,17 @@ impl Cluster {
             ..Topology::default()
         };
         let body = serde_json::to_string(&topology).expect("strings and numbers make JSON");
-        self.topology.send_replace((version, body));
+        self.topology.send_replace(Published { cluster: self.id, version, status: StatusCode::OK, body });
     }
 
-    /// Publishes a text that is not a valid topology.
-    pub(crate) fn publish_text(&self, text: &str) {
-        self.topology.send_replace((99, text.to_owned()));
+    /// Publishes a response that is not a valid topology.
+    pub(crate) fn publish_text(&self, status: StatusCode, text: &str) {
+        self.topology.send_replace(Published {
+            cluster: self.id,
+            version: 99,
+            status,
+            body: text.to_owned(),
+        });
     }
 
     /// Changes the address of `name` to one on which no process listens.
@@ -188,7 +202,7 @@ struct Node {
     script: Arc<Script>,
     cut_off: Arc<OnceLock<&'static str>>,
     seen: Arc<Mutex<Vec<RecordedRequest>>>,
-    topology: watch::Sender<(u64, String)>,
+    topology: watch::Sender<Published>,
     waiting: Arc<AtomicUsize>,
 }
 
@@ -256,6 +270,8 @@ impl Node {
     /// topology.
     async fn topology(&self, request: &Request<Incoming>) -> Response<Body> {
         let known = header(request.headers(), "if-none-match").trim_matches('"').parse().unwrap_or(0);
+        let cluster = header(request.headers(), "ck-cluster");
+        let is_news = |now: &Published| now.version > known || !["", now.cluster].contains(&cluster);
         let is_waiting = request.uri().query().is_some();
         let is_cut_off = || self.cut_off.get() == Some(&self.name);
         if is_cut_off() && !is_waiting {
@@ -264,18 +280,16 @@ impl Node {
         let mut topology = self.topology.subscribe();
         if is_waiting {
             let _waiting = Waiting::new(&self.waiting);
-            topology.wait_for(|(version, _)| *version > known).await.expect("the sender still exists");
+            topology.wait_for(is_news).await.expect("the sender still exists");
             if is_cut_off() {
                 pending::<()>().await;
             }
         }
-        let (version, body) = topology.borrow().clone();
-        let status = if version > known { 200 } else { 304 };
-        Response::builder()
-            .status(status)
-            .header("etag", format!("\"{version}\""))
-            .body(full(if version > known { body } else { String::new() }))
-            .expect("an answer")
+        let now = topology.borrow().clone();
+        let response = Response::builder().header("etag", format!("\"{}\"", now.version));
+        let (status, body) =
+            if is_news(&now) { (now.status, now.body) } else { (StatusCode::NOT_MODIFIED, String::new()) };
+        response.status(status).body(full(body)).expect("an answer")
     }
 
     /// Fails if the client gives up before it has sent the body, so that scripts see only complete requests.

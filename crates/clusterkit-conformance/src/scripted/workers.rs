@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use clusterkit_api::time::parse_duration;
 use serde_json::{Value, json};
 
 use super::nodes::{Cluster, Reaction};
@@ -15,6 +16,18 @@ pub(super) async fn a_worker_pauses_if_its_queue_is_missing_at_once(language: La
     client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 30_000})).await;
     until(|| cluster.lines().iter().filter(|line| line.contains("/ready")).count() >= 4).await;
     assert!(started.elapsed() >= Duration::from_millis(500));
+}
+
+/// Otherwise the second wait would outlast the deadline of the call.
+pub(super) async fn a_repeated_wait_for_jobs_asks_only_for_the_remaining_time(language: Language) {
+    let delay = Reaction::problem(429, "overloaded", "").with("retry-after", "1");
+    let cluster = Cluster::with_reactions([Reaction::json(r#"{"jobs":[]}"#), delay, Reaction::Hang]).await;
+    let client = connect(&language, &cluster).await;
+    client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 30_000})).await;
+    until(|| cluster.lines().len() >= 3).await;
+    let line = &cluster.lines()[2];
+    let wait = line.split([' ', '?', '&']).find_map(|part| parse_duration(part.strip_prefix("wait=")?));
+    assert!(wait.is_some_and(|wait| wait <= Duration::from_millis(19_500)), "{line}");
 }
 
 pub(super) async fn a_worker_asks_for_no_more_jobs_than_one_lease_allows(language: Language) {

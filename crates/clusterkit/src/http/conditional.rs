@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use clusterkit_core::id::RouteVersion;
 
 /// The versions that the client already has, from the header `If-None-Match`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct IfNoneMatch {
     /// True for `*`, which matches every version.
     pub(super) is_any: bool,

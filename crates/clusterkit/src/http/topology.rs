@@ -20,12 +20,19 @@ use super::limits::WAIT_MAX;
 use super::request::{Key, find_partition};
 use super::{Api, Code, Endpoint, JsonResult, PortClosing, Problem, Query, Requirement, code};
 
+/// Header with the id of the cluster whose route version the client has.
+const CK_CLUSTER: &str = "ck-cluster";
+
 pub(super) fn endpoints() -> Vec<Endpoint<Api>> {
     vec![
         Endpoint::get("/v1/topology", topology)
             .summary("Returns the topology; `wait` waits for a newer one than the client has.")
             .query::<TopologyQuery>()
             .conditional()
+            .header(
+                CK_CLUSTER,
+                "Id of the client's cluster. A node of another cluster ignores `if-none-match`.",
+            )
             .json::<cluster::Topology>("Topology of the cluster.")
             .fails(&[code::INVALID_VALUE, code::UNKNOWN_FIELD])
             .requires(Requirement::Credential),
@@ -83,7 +90,9 @@ async fn topology(
     Query(query): Query<TopologyQuery>,
     closing: PortClosing,
 ) -> Result<Response, Problem> {
-    let (known, wait) = (IfNoneMatch::of(&headers), wait_of(&query)?);
+    let wait = wait_of(&query)?;
+    let known =
+        if names_other_cluster(&api, &headers) { IfNoneMatch::default() } else { IfNoneMatch::of(&headers) };
     if let (IfNoneMatch { is_any: false, version: Some(version) }, Some(wait)) = (known, wait) {
         // Also waits if this node's topology is older than the client's; otherwise the client would repeat its
         // request in a busy loop.
@@ -109,6 +118,14 @@ async fn topology(
             partitions: partitions.collect(),
         })
     }))
+}
+
+/// Returns true if the client knows another cluster, whose route versions say nothing about this cluster.
+fn names_other_cluster(api: &Api, headers: &HeaderMap) -> bool {
+    let (Some(named), Some(own)) = (headers.get(CK_CLUSTER), &api.ck.topology().cluster) else {
+        return false;
+    };
+    !named.is_empty() && *named != own.id.to_string()
 }
 
 fn wait_of(query: &TopologyQuery) -> Result<Option<Duration>, Problem> {

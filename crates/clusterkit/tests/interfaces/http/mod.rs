@@ -112,6 +112,21 @@ async fn unchanged_topology_is_not_sent_again() {
 }
 
 #[tokio::test]
+async fn a_client_of_another_cluster_gets_the_topology_at_once() {
+    let node = single().await;
+    let first = get(node.addr, "/v1/topology").await;
+    let poll = |path: &str, tag: &str, cluster: &str| {
+        TestRequest::get(path).header("if-none-match", tag).header("ck-cluster", cluster).send(node.addr)
+    };
+    let (tag, topology) = (first.header("etag"), first.json());
+    let own = topology["cluster"]["id"].as_str().expect("an id");
+    assert_eq!(poll("/v1/topology", tag, own).await.status, 304);
+    assert_eq!(poll("/v1/topology", tag, "other").await.status, 200);
+    let ahead = poll("/v1/topology?wait=60s", "\"1000000\"", "other");
+    assert_eq!(timeout(PATIENCE, ahead).await.expect("in time").status, 200);
+}
+
+#[tokio::test]
 async fn a_long_poll_is_answered_as_soon_as_routes_change() {
     let node = single().await;
     let tag = get(node.addr, "/v1/topology").await.header("etag").to_owned();
