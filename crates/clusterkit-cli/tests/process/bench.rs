@@ -128,3 +128,12 @@ fn an_unreachable_cluster_is_an_error() {
     bench.assert_refused(3, "cannot reach");
     assert_eq!(bench.stdout, "");
 }
+
+#[test]
+fn a_benchmark_that_may_not_delete_its_queues_does_not_create_them() {
+    let cluster = SecureCluster::start(1);
+    let writer = cluster.user("writer", "queue:bench:write");
+    let bench = cluster.command(0, &writer, &["bench", "queue", "--seconds", "1", "--clients", "1"]);
+    bench.assert_refused(1, "lacks the permission");
+    assert!(!cluster.admin(&["queue", "list", "--ns", "bench", "--json"]).stdout.contains("ready"));
+}
