@@ -121,7 +121,9 @@ describe("three nodes", () => {
     await page.keyboard.type('{"to":"ann"}\n');
     await shows("is added to emails.");
     await pressByKeyboard(page, button("Retry the dead jobs of emails in namespace default"));
+    const replay = page.waitForRequest(/dlq\/replay/);
     await pressByKeyboard(page, button("Retry all"));
+    assert.match((await replay).url(), /timeout=60s/, "many dead jobs take longer than the default timeout");
     await shows("1 job will be tried again.");
     await page.keyboard.press("Escape");
     const { ready, dlq } = JSON.parse(await cluster.run("queue stats emails --json"));

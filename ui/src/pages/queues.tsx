@@ -7,6 +7,8 @@ import type { Page } from "../types";
 
 const JOBS_SHOWN = 20;
 const PAYLOAD_CHARACTERS_MAX = 300;
+/** The longest timeout that a node accepts, which `queue dlq replay` uses too. */
+const REPLAY_TIMEOUT_S = 60;
 
 interface Queue {
   name: string;
@@ -100,7 +102,10 @@ function OneQueue({ ns, queue, onChange }: { ns: string; queue: Queue; onChange:
     return `${queue.paused ? "Resumed" : "Paused"} ${name} in namespace ${ns}.`;
   };
   const retry = async () => {
-    const { replayed } = await request<{ replayed: number }>(path(ns, name, "dlq/replay"), { json: {} });
+    const target = path(ns, name, "dlq/replay", { timeout: `${REPLAY_TIMEOUT_S}s` });
+    // The node gives up first, so that it can report the reason.
+    const signal = AbortSignal.timeout((REPLAY_TIMEOUT_S + 5) * 1000);
+    const { replayed } = await request<{ replayed: number }>(target, { json: {}, signal });
     onChange();
     return `${counted(replayed, "job")} will be tried again.`;
   };
