@@ -6,8 +6,10 @@ use clusterkit::http::Endpoint;
 use crate::service::Server;
 use crate::{compat, graph, kv, monitoring, page, queue, sqs};
 
-const KEY_NOTE: &str = "Key, percent-encoded as in `%2F`. The keys `batch`, `sessions` and `watch` name other routes; \
+const KEY_NOTE: &str = "Key. In the path, it is percent-encoded, as in `%2F`; generated clients do that. The keys `batch`, `sessions` and `watch` name other routes; \
     use them in `POST /v1/kv/batch`.";
+/// Generated clients check a pattern before they percent-encode the value, so the pattern has to allow `/`.
+const NOT_EMPTY: &str = r"^[\s\S]+$";
 
 /// Returns everything that the public port serves: HTTP and gRPC, for the cluster and the services.
 pub(crate) fn app(server: &Server) -> Router {
@@ -31,9 +33,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Server>> {
     let describe = |endpoint: Endpoint<Server>| {
         endpoint
             .path_parameter("cid", "Content identifier of a block.", "^b[a-z2-7]+$")
-            .path_parameter("id", "Id of a graph node or edge, percent-encoded as in `%2F`.", "^[^/]+$")
+            .path_parameter("id", "Id of a graph node or edge, encoded like a key.", NOT_EMPTY)
             .path_parameter("job", "Id of a job.", "^[0-9]+(-[0-9]+){3}$")
-            .path_parameter("key", KEY_NOTE, "^[^/]+$")
+            .path_parameter("key", KEY_NOTE, NOT_EMPTY)
             .path_parameter("namespace", "Name of a namespace.", "^[A-Za-z0-9._-]{1,64}$")
             .path_parameter("queue", "Name of a queue.", "^[A-Za-z0-9._:-]{1,128}$")
     };

@@ -305,7 +305,9 @@ impl Builder {
     /// nodes rejects writes until another node has a replica. With 1, the partition accepts writes again at
     /// once, but writes from that period are lost if the last disk fails too. If the dead nodes don't return
     /// and no other node can take a replica, the cluster lowers the default, but never a value that is set
-    /// here.
+    /// here. The value in effect is at most the number of replicas and of nodes with data, so a cluster of one node
+    /// acknowledges writes that are on one disk. After a recovery or an accepted loss of data, it is 1 until other
+    /// replicas have caught up.
     pub fn min_in_sync(mut self, replicas: u32) -> Self {
         self.settings.min_in_sync = Some(replicas);
         self
@@ -366,7 +368,7 @@ impl Builder {
     }
 
     /// Sets how long the node searches for its cluster before [`start`](Self::start) fails with the response
-    /// of each seed. Default: two minutes; at most a year.
+    /// of each seed. Default: two minutes; at most a year. A node that is already a member waits without a limit.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.settings.join_timeout = timeout.min(TIMEOUT_MAX);
         self

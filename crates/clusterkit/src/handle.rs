@@ -121,7 +121,7 @@ impl ClusterKit {
     }
 
     /// Registers a server of the program, such as an HTTP listener. An orderly [`stop`](Self::stop) waits
-    /// until the returned guard is dropped.
+    /// until the returned guard is dropped, at most for 10 minutes.
     ///
     /// ```no_run
     /// # async fn example(node: clusterkit::ClusterKit, close: tokio_util::sync::CancellationToken) {

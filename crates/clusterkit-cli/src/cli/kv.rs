@@ -137,9 +137,9 @@ Examples:
 pub(crate) enum ReadMode {
     /// Any replica responds; the result can be stale
     Any,
-    /// The leader responds; the result can be stale if a new leader was just elected
+    /// The leader responds; the result can be stale if that leader doesn't know of its successor yet
     Leader,
-    /// The result includes every write that was acknowledged before the read
+    /// The result includes every write that was acknowledged before the read, except with `--ack leader`
     Linearizable,
 }
 

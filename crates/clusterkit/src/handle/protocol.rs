@@ -307,7 +307,7 @@ impl Protocol<'_> {
     /// [`messages`](crate::messages).
     ///
     /// `Ok` means that the message is queued. It is lost if the connection fails or the receiver does not
-    /// accept it. At most 1,024 messages and 64 MiB can be queued per receiver and lane.
+    /// accept it. At most 2,048 messages and requests, with 64 MiB, can be queued per receiver and lane.
     ///
     /// # Errors
     ///

@@ -222,8 +222,8 @@ impl fmt::Debug for Permit {
 
 /// This node may not write the partition, or may no longer write it.
 ///
-/// If [`Permit::confirm`] returns this error, the outcome of the write is unknown, whatever the variant. If
-/// any other method returns it, no write was begun. If several reasons apply, any of them is returned.
+/// If the program gets this error instead of a [`Permit`], no write was begun. If the program already holds a permit, the
+/// outcome of its write is unknown, whatever the variant. If several reasons apply, any of them is returned.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaseLost {

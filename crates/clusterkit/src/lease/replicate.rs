@@ -38,7 +38,8 @@ impl Permit {
     /// After `Ok`, every replica that can be elected leader has the write: it survives as long as one of them
     /// does. The minimum number of such replicas is set by [`min_in_sync`](crate::Builder::min_in_sync). If a node dies,
     /// the write waits until the cluster has removed it from the in-sync set, which takes about a second, and then
-    /// completes without it. Replicas that are being copied get the write too. A replica that is alive but does not
+    /// completes without it, unless fewer than `min_in_sync` replicas would remain.
+    /// Replicas that are being copied get the write too. A replica that is alive but does not
     /// accept writes is not removed, and writes fail until its node is repaired or stopped.
     ///
     /// ```
