@@ -85,7 +85,7 @@ func (c *call) needsLeader() bool {
 }
 
 // patience returns the time that a node has to respond. A call that concerns all partitions has until the deadline.
-func (c *call) patience(rest time.Duration, failedNodes int) time.Duration {
+func (c *call) patience(rest, wait time.Duration, failedNodes int) time.Duration {
 	if c.key == "" && c.node == "" {
 		return rest
 	}
@@ -93,7 +93,7 @@ func (c *call) patience(rest time.Duration, failedNodes int) time.Duration {
 	if !c.needsLeader() {
 		longest = min(longest, slowAfter<<min(failedNodes, doublingsMax))
 	}
-	return min(rest, longest+c.wait)
+	return min(rest, longest+wait)
 }
 
 // decode executes the call and parses the body of its response.

@@ -159,7 +159,7 @@ func (rc *runningCall) attempt(ctx context.Context) (*response, outcome) {
 		}
 	}
 
-	patience := rc.patience(remaining(ctx), len(rc.failed))
+	patience := rc.patience(remaining(ctx), rc.remainingWait(), len(rc.failed))
 	attemptCtx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	defer time.AfterFunc(patience, func() { abort(errTimedOut) }).Stop()
@@ -207,7 +207,7 @@ func (rc *runningCall) choose(topology *Topology) (addr string, isLeader bool) {
 // supervise refreshes the topology while an attempt is slow, and aborts the attempt if a newer topology shows that its
 // node is dead or no longer the leader. It runs beside the attempt, and only reads fields that never change.
 func (rc *runningCall) supervise(ctx context.Context, abort func(error), seen *Topology, addr string, isLeader bool) {
-	slow := time.NewTimer(slowAfter + rc.wait)
+	slow := time.NewTimer(slowAfter + rc.remainingWait())
 	defer slow.Stop()
 	for {
 		select {
@@ -231,6 +231,10 @@ func (rc *runningCall) isSuperseded(addr string, isLeader bool) bool {
 	return rc.client.Topology().dead[addr] || isLeader && leader != "" && leader != addr
 }
 
+func (rc *runningCall) remainingWait() time.Duration {
+	return max(time.Until(rc.waitEnd), 0)
+}
+
 func (rc *runningCall) newRequest(direct bool, patience time.Duration) request {
 	req := rc.request
 	req.query, req.header = maps.Clone(req.query), maps.Clone(req.header)
@@ -246,7 +250,7 @@ func (rc *runningCall) newRequest(direct bool, patience time.Duration) request {
 		timeout := min(max(patience-patience/8, time.Millisecond), nodeTimeoutMax)
 		req.query["timeout"] = strconv.FormatInt(timeout.Milliseconds(), 10) + "ms"
 	}
-	if wait := time.Until(rc.waitEnd); wait > 0 {
+	if wait := rc.remainingWait(); wait > 0 {
 		req.query["wait"] = formatDuration(wait)
 	}
 	switch {

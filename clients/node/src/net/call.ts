@@ -39,10 +39,10 @@ export function needsLeader({ kind, read }: Call): boolean {
 }
 
 /** Returns the time that a node has to respond, if `restMs` are left until the deadline. */
-export function attemptTimeoutMs(call: Call, restMs: number, failedNodes: number): number {
+export function attemptTimeoutMs(call: Call, restMs: number, waitMs: number, failedNodes: number): number {
   // A node that hangs must leave time for others.
   if (call.kind === "stream") return Math.min(restMs / 2, STREAM_OPEN_TIMEOUT_MS);
   if (call.key === undefined && call.node === undefined) return restMs;
   const longestMs = needsLeader(call) ? Infinity : SLOW_AFTER_MS * 2 ** failedNodes;
-  return Math.min(restMs, Math.min(longestMs, ATTEMPT_TIMEOUT_MS) + (call.waitMs ?? 0));
+  return Math.min(restMs, Math.min(longestMs, ATTEMPT_TIMEOUT_MS) + waitMs);
 }

@@ -76,6 +76,10 @@ export class RunningCall {
     return Math.max(this.#deadline - performance.now(), 0);
   }
 
+  get #remainingWaitMs(): number {
+    return Math.max(Math.ceil(this.#started + (this.#call.waitMs ?? 0) - performance.now()), 0);
+  }
+
   get #isOutcomeUnknown(): boolean {
     return changesData(this.#call) && this.#policy.maybeExecuted;
   }
@@ -186,7 +190,7 @@ export class RunningCall {
       follower.refresh();
       slowTimer = setTimeout(refresh, SLOW_CHECK_INTERVAL_MS);
     };
-    let slowTimer = setTimeout(refresh, SLOW_AFTER_MS + (this.#call.waitMs ?? 0));
+    let slowTimer = setTimeout(refresh, SLOW_AFTER_MS + this.#remainingWaitMs);
     routes.peer(address).breaker.sent(performance.now());
     try {
       const result = await transport.send(address, this.#request(isLeader), signal);
@@ -211,13 +215,13 @@ export class RunningCall {
 
   #request(isLeader: boolean): HttpRequest {
     const { kind, method, path, body } = this.#call;
-    const timeoutMs = attemptTimeoutMs(this.#call, this.#restMs, this.#failed.size);
+    const waitMs = this.#remainingWaitMs;
+    const timeoutMs = attemptTimeoutMs(this.#call, this.#restMs, waitMs, this.#failed.size);
     const query = { ...this.#call.query, ...this.#readQuery() };
     if (kind !== "open" && kind !== "stream") {
       // The node gives up a little earlier than this client, so that it can report the reason.
       query["timeout"] = `${Math.min(Math.max(Math.floor((timeoutMs * 7) / 8), 1), NODE_TIMEOUT_MAX_MS)}ms`;
     }
-    const waitMs = Math.ceil(this.#started + (this.#call.waitMs ?? 0) - performance.now());
     if (waitMs > 0) query["wait"] = formatDuration(waitMs);
     const headers: Record<string, string> = { ...this.#call.headers, "x-request-id": this.#log.requestId };
     // Without `ck-route`, a new leader that doesn't know its role yet holds the request until it does.

@@ -49,14 +49,14 @@ class Call:
     def needs_leader(self) -> bool:
         return self.kind is not CallKind.SWEEP and self.read not in ("any", "session")
 
-    def patience(self, rest: float, failed_nodes: int) -> float:
+    def patience(self, rest: float, wait: float, failed_nodes: int) -> float:
         """Returns the time that a node has to respond. If any replica can, the client soon tries another one."""
         if (self.key is None and self.address is None) or self.kind is CallKind.SWEEP:
             return rest
         longest = limits.ATTEMPT_TIMEOUT
         if self.kind is CallKind.READ and not self.needs_leader:
             longest = min(longest, limits.SLOW_AFTER * (1 << min(failed_nodes, limits.DOUBLINGS_MAX)))
-        return min(rest, longest + self.wait)
+        return min(rest, longest + wait)
 
 
 class RunningCall:
@@ -174,11 +174,12 @@ class RunningCall:
     async def _send(self, address: str, is_leader: bool, is_direct: bool) -> Response:
         """Sends a request. Refreshes the topology while the response is late, and gives up a superseded node."""
         router, http, now = self._router, self._cluster.http, monotonic()
-        patience = self._call.patience(self._until - now, len(self._failed))
-        ends_at, slow_at = now + patience, now + limits.SLOW_AFTER + self._call.wait
+        wait = max(self._wait_end - now, 0)
+        patience = self._call.patience(self._until - now, wait, len(self._failed))
+        ends_at, slow_at = now + patience, now + limits.SLOW_AFTER + wait
         router.breakers[address].sent(now)
         self._under_way = address
-        exchange = http.start(http.exchange(address, self._request(is_direct, patience)))
+        exchange = http.start(http.exchange(address, self._request(is_direct, patience, wait)))
         try:
             while not exchange.done() and (now := monotonic()) < ends_at:
                 if now >= slow_at:
@@ -197,7 +198,7 @@ class RunningCall:
         is_replaced = is_leader and self._router.leader(self._partition) not in (None, address)
         return is_replaced or address in self._router.dead
 
-    def _request(self, is_direct: bool, patience: float) -> Request:
+    def _request(self, is_direct: bool, patience: float, wait: float) -> Request:
         call = self._call
         query = dict(call.query)
         if call.read in ("any", "leader"):
@@ -207,7 +208,7 @@ class RunningCall:
         if call.kind is not CallKind.OPEN:
             # The timeout of the node ends first, so that it can report the reason.
             query["timeout"] = f"{max(1, int(min(patience * 7 / 8, limits.NODE_TIMEOUT_MAX) * 1000))}ms"
-        if (wait := self._wait_end - monotonic()) > 0:
+        if wait > 0:
             query["wait"] = format_duration(wait)
         headers = {**call.headers, "x-request-id": self._attempts.request_id}
         if is_direct:

@@ -83,7 +83,7 @@ impl Call {
 
     /// Returns the time that a node has to respond. Requests to all partitions and sweeps have until the
     /// deadline. If any replica can respond, the client soon tries another one; this time doubles with each failed node.
-    pub(super) fn attempt_timeout(&self, deadline: Instant, failed_nodes: usize) -> Duration {
+    pub(super) fn attempt_timeout(&self, deadline: Instant, wait: Duration, failed_nodes: usize) -> Duration {
         let rest = deadline.saturating_duration_since(Instant::now());
         if self.target == CallTarget::Any || self.kind == CallKind::Sweep {
             return rest;
@@ -92,6 +92,6 @@ impl Call {
             CallKind::Read(_) if !self.needs_leader() => SLOW_AFTER.saturating_mul(1 << failed_nodes.min(8)),
             _ => ATTEMPT_TIMEOUT,
         };
-        rest.min(longest.min(ATTEMPT_TIMEOUT) + self.wait)
+        rest.min(longest.min(ATTEMPT_TIMEOUT) + wait)
     }
 }

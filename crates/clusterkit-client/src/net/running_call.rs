@@ -33,6 +33,7 @@ struct RunningCall<'a> {
     shared: &'a Shared,
     call: &'a Call,
     partition: Option<PartitionId>,
+    started: Instant,
     deadline: Instant,
     policy: RetryPolicy,
     reasons: FailedAttempts,
@@ -72,11 +73,13 @@ impl Shared {
             CallKind::Unnumbered => false,
             CallKind::Write => partition.is_some(),
         };
-        let deadline = Instant::now() + call.deadline;
+        let started = Instant::now();
+        let deadline = started + call.deadline;
         let mut running = RunningCall {
             shared: self,
             call,
             partition,
+            started,
             deadline,
             policy: RetryPolicy::new(is_repeatable),
             reasons: FailedAttempts::new(new_request_id()),
@@ -262,8 +265,9 @@ impl RunningCall<'_> {
         if is_outdated() || was_admitted && !shared.nodes.admits(&addr) {
             return Err(AttemptResult::Misdirected { is_leader_named: true });
         }
-        let patience = call.attempt_timeout(self.deadline, self.failed.len());
-        let request = match self.request(number, is_direct && !is_ahead, patience) {
+        let wait = call.wait.saturating_sub(self.started.elapsed());
+        let patience = call.attempt_timeout(self.deadline, wait, self.failed.len());
+        let request = match self.request(number, is_direct && !is_ahead, patience, wait) {
             Ok(request) => request,
             Err(error) => return Ok(Err(error)),
         };
@@ -272,7 +276,7 @@ impl RunningCall<'_> {
         let response = tokio::select! {
             biased;
             response = shared.http.send(&addr, request, patience) => response,
-            () = shared.until_outdated(is_outdated, call.wait), if self.policy.is_repeatable => {
+            () = shared.until_outdated(is_outdated, wait), if self.policy.is_repeatable => {
                 Err(AttemptError::Moved)
             }
         };
@@ -298,6 +302,7 @@ impl RunningCall<'_> {
         number: Option<SessionRequest>,
         is_direct: bool,
         patience: Duration,
+        wait: Duration,
     ) -> Result<Request<Bytes>, Error> {
         let Call { method, path, body, headers, kind, .. } = self.call;
         let query = match kind {
@@ -308,8 +313,6 @@ impl RunningCall<'_> {
         // the reason.
         let timeout = (patience - patience / 8).clamp(Duration::from_millis(1), NODE_TIMEOUT_MAX);
         let timeout = (*kind != CallKind::Open).then(|| format!("{}ms", timeout.as_millis()));
-        let started = self.deadline - self.call.deadline;
-        let wait = self.call.wait.saturating_sub(started.elapsed());
         let wait = (!wait.is_zero()).then(|| format_duration(wait));
         let uri = query.option("timeout", timeout).option("wait", wait).after(path);
         let mut request = Request::builder().method(method).uri(uri);

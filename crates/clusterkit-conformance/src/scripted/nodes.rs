@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
+use clusterkit_api::time::parse_duration;
 use clusterkit_client::cluster::{self, HashConfig, Partition, Replica, Topology};
 use futures_util::{StreamExt as _, stream};
 use http_body_util::combinators::BoxBody;
@@ -59,7 +61,7 @@ impl Reaction {
     }
 }
 
-/// A received request, without random and time-dependent parts.
+/// A received request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RecordedRequest {
     pub(crate) node: &'static str,
@@ -67,6 +69,8 @@ pub(crate) struct RecordedRequest {
     pub(crate) line: String,
     pub(crate) body: String,
     pub(crate) request_id: String,
+    /// The parameter `timeout`, which is not part of `line`.
+    pub(crate) timeout: Option<Duration>,
     /// Port of the client, which identifies its connection.
     pub(crate) port: u16,
 }
@@ -301,6 +305,7 @@ impl Node {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map_err(|_| Reaction::Cut)?.to_bytes();
         let mut query: Vec<_> = head.uri.query().unwrap_or_default().split('&').collect();
+        let timeout = query.iter().find_map(|part| parse_duration(part.strip_prefix("timeout=")?));
         query.retain(|part| !part.starts_with("timeout=") && !["", "ns=default"].contains(part));
         query.sort_unstable();
         let target =
@@ -311,7 +316,7 @@ impl Node {
         }
         let (body, request_id) =
             (String::from_utf8_lossy(&body).into(), header(&head.headers, "x-request-id").into());
-        Ok(RecordedRequest { node: self.name, line, body, request_id, port })
+        Ok(RecordedRequest { node: self.name, line, body, request_id, timeout, port })
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clusterkit_api::time::parse_duration;
 use serde_json::{Value, json};
 
-use super::nodes::{Cluster, Reaction};
+use super::nodes::{Cluster, Reaction, RecordedRequest};
 use super::{connect, retry_until_true, until};
 use crate::driver::Language;
 
@@ -25,9 +25,11 @@ pub(super) async fn a_repeated_wait_for_jobs_asks_only_for_the_remaining_time(la
     let client = connect(&language, &cluster).await;
     client.ok("worker_start", json!({"queue": "q", "concurrency": 1, "visibility_ms": 30_000})).await;
     until(|| cluster.lines().len() >= 3).await;
-    let line = &cluster.lines()[2];
+    let RecordedRequest { line, timeout, .. } = &cluster.seen()[2];
     let wait = line.split([' ', '?', '&']).find_map(|part| parse_duration(part.strip_prefix("wait=")?));
     assert!(wait.is_some_and(|wait| wait <= Duration::from_millis(19_500)), "{line}");
+    // The node gets seven eighths of the time of an attempt, which is the wait plus 2.5 s.
+    assert!(timeout.is_some_and(|timeout| timeout <= Duration::from_millis(22_000) * 7 / 8), "{timeout:?}");
 }
 
 pub(super) async fn a_worker_asks_for_no_more_jobs_than_one_lease_allows(language: Language) {
