@@ -21,8 +21,8 @@ pub(super) async fn measure(options: &BenchQueue) -> Result {
     let (fleet, client) = unless_interrupted(cluster(&options.target, None)).await?;
     let queues = queues(&client, options.queues).map_err(Failure::Load)?;
     // Deleting needs a higher permission than the load. Without this check, the jobs could stay in the cluster.
-    if let Some(queue) = queues.first() {
-        queue.delete().await.map_err(Failure::Load)?;
+    if let (None, Some(queue)) = (&fleet, queues.first()) {
+        unless_interrupted(async { queue.delete().await.map_err(Failure::Load) }).await?;
     }
     let remove = async {
         for queue in &queues {
