@@ -62,7 +62,7 @@ pub const BODY_TOO_SLOW: Code =
 /// The node doesn't know the current controller.
 pub const CONTROLLER_UNKNOWN: Code =
     Code::retryable(404, "controller_unknown", "The controller is not known");
-/// A page of another web site tried to change something.
+/// A page of another web site tried to change something, or to embed a response.
 pub const CROSS_SITE: Code = Code::new(403, "cross_site", "Other web sites may not change anything");
 /// The headers of the request, or its URL, are too large.
 pub const HEADERS_TOO_LARGE: Code = Code::new(431, "headers_too_large", "The request headers are too large");

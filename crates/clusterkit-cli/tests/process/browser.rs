@@ -121,14 +121,16 @@ fn a_foreign_page_in_chromium_cannot_read_or_change_a_key() {
 fn a_foreign_page_can_link_to_a_node_but_not_embed_its_responses() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
-    let status = |site: &str, destination: &str| {
-        let headers = [format!("sec-fetch-site: {site}"), format!("sec-fetch-dest: {destination}")];
+    let status = |site: &str, destination: &str, mode: &str| {
+        let headers = [("site", site), ("dest", destination), ("mode", mode)];
+        let headers = headers.map(|(name, value)| format!("sec-fetch-{name}: {value}"));
         ask(&plan.http, "GET", "/v1/kv/missing", &headers.each_ref().map(String::as_str), "").status()
     };
 
-    assert_eq!(status("cross-site", "object"), 403);
-    assert_eq!(status("cross-site", "document"), 404);
-    assert_eq!(status("same-origin", "empty"), 404);
+    assert_eq!(status("cross-site", "object", "navigate"), 403);
+    assert_eq!(status("cross-site", "document", "navigate"), 404);
+    assert_eq!(status("cross-site", "empty", "cors"), 404);
+    assert_eq!(status("same-origin", "script", "no-cors"), 404);
 }
 
 #[test]

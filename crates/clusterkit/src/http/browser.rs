@@ -23,19 +23,25 @@ use crate::net::host_of;
 
 const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
+const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Refuses a request that a foreign web page may have sent.
 pub(crate) fn check(settings: &Settings, request: &Request) -> Result<(), Problem> {
     check_host(settings, request)?;
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-    let is_embedded =
-        request.headers().get(SEC_FETCH_DEST).is_some_and(|destination| destination != "document");
-    if (!is_read || is_embedded) && is_foreign(request) {
+    if (!is_read || is_embedded(request.headers())) && is_foreign(request) {
         let detail = "a page of another web site sent this request; use the CLI or the cluster's own page";
         return Err(Problem::new(code::CROSS_SITE, detail));
     }
     Ok(())
+}
+
+/// Returns true if a page uses the response without the node's consent. In the mode `cors`, the browser hides the response
+/// unless the node or a proxy allows the page.
+fn is_embedded(headers: &HeaderMap) -> bool {
+    headers.get(SEC_FETCH_DEST).is_some_and(|destination| destination != "document")
+        && headers.get(SEC_FETCH_MODE).is_none_or(|mode| mode != "cors")
 }
 
 /// Refuses a request for a host name that this node doesn't know. Browsers always send a host.
