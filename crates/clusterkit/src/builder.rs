@@ -236,7 +236,7 @@ impl Builder {
     }
 
     /// Sets how much memory the requests and responses of the public port may hold together, in bytes. Default
-    /// [`REQUEST_MEMORY_BYTES_DEFAULT`], at least [`REQUEST_MEMORY_BYTES_MIN`]. One client gets at most half; its further
+    /// [`REQUEST_MEMORY_BYTES_DEFAULT`], at least [`REQUEST_MEMORY_BYTES_MIN`]. If one client holds half, its further
     /// requests fail with status 429. Large frames count, too, while they arrive from other nodes. Raise it if clients send
     /// many large values at a time.
     pub fn request_memory_bytes(mut self, bytes: usize) -> Self {

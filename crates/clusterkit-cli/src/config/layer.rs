@@ -51,7 +51,7 @@ pub(crate) struct Layer {
     /// Size of the memory cache that all partitions share [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) cache_size: Option<ByteSize>,
-    /// Memory for the requests and responses of all clients, at least 192MiB; one client gets at most half [default: 256MiB]
+    /// Memory for the requests and responses of all clients, at least 192MiB; a client that holds half is refused [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) request_memory: Option<ByteSize>,
     /// Number of tasks that share the partitions of this node: 1, 2, 4, 8 or 16 [default: half of the cores]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::future::poll_fn;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
@@ -12,9 +13,14 @@ use clusterkit_client::{Client, Error, Job, LeaseOptions, NewJob, Options, Worke
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1;
 use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tonic::Code;
+use tonic::body::Body;
+use tonic::client::GrpcService as _;
+use tonic::codegen::http;
+use tonic::transport::Endpoint;
 
 use crate::harness::{DEADLINE, NodePlan, clusterkit, eventually, finish, plans};
 use crate::http::{Reply, ask, serves, single};
@@ -409,6 +415,43 @@ async fn a_worker_completes_jobs_whose_handlers_fail_panic_or_exceed_the_lease()
     assert_eq!(ended, expect.map(|(name, tries)| (name.to_owned(), tries)).into());
     let stats = queue.stats().await.expect("the queue is there");
     assert_eq!((stats.ready, stats.inflight, stats.delayed, stats.dlq), (0, 0, 0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pop_keeps_a_job_for_whose_response_the_node_has_no_memory() {
+    // More than three quarters of the default memory for requests.
+    const JOB_COUNT: u64 = 220;
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    for _ in 0..JOB_COUNT {
+        assert_eq!(
+            ask(&plan.http, "POST", "/v1/queues/a/push", &[], &"x".repeat(JOB_BYTES_MAX)).status(),
+            200
+        );
+    }
+    fine(&plan.http, "POST", "/v1/queues/a/pause", &Value::Null);
+    // With this window, the node can send the status of a response, but has to keep the body.
+    let endpoint = Endpoint::try_from(format!("http://{}", plan.http)).expect("an address");
+    let endpoint = endpoint.initial_stream_window_size(1);
+    let mut pops = Vec::new();
+    for _ in 0..JOB_COUNT {
+        let mut channel = endpoint.connect().await.expect("a connection");
+        poll_fn(|context| channel.poll_ready(context)).await.expect("a ready connection");
+        let request = http::Request::post("/v1/queues/a/pop?wait=60s").body(Body::empty());
+        pops.push(channel.call(request.expect("a request")));
+    }
+    fine(&plan.http, "POST", "/v1/queues/a/resume", &Value::Null);
+    let responses = try_join_all(pops).await.expect("responses");
+    let sent_count = responses.iter().filter(|response| response.status() == 200).count() as u64;
+    drop(responses);
+
+    let stats = eventually("the memory is free again", || {
+        Some(call(&plan.http, "GET", "/v1/queues/a/stats", &Value::Null))
+            .filter(|reply| reply.status() == 200)
+    });
+    let kept = ["ready", "delayed", "inflight"].map(|state| stats.json()[state].as_u64().expect("a count"));
+    assert!(sent_count < JOB_COUNT, "the memory was never used up");
+    assert_eq!(sent_count + kept.iter().sum::<u64>(), JOB_COUNT);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -122,6 +122,10 @@ async fn pop(Pop { queue, wait }: Pop, call: Call<'_>) -> Result<Option<(JobHand
         let request = LeaseRequest { jobs_max: 1, visibility: None };
         let leased = lease(call, &queue, request, until).await?.into_iter().next();
         let Some((handle, job)) = leased else { return Ok(None) };
+        // After the acknowledgement, the response has the only copy of the job.
+        if let Some(memory) = call.memory {
+            memory.promise_response(job.payload.len())?;
+        }
         let held = HeldJob { job: handle, lease: job.lease };
         // The job can be in a lane that another node leads.
         let options = RequestOptions { forward: true, ..call.options.clone() };

@@ -80,7 +80,7 @@ pub(crate) struct Call<'a> {
     pub(crate) client: ClientId,
     pub(crate) options: &'a RequestOptions,
     pub(crate) closing: &'a CancellationToken,
-    memory: Option<&'a RequestMemory>,
+    pub(crate) memory: Option<&'a RequestMemory>,
 }
 
 impl Call<'_> {

@@ -22,6 +22,8 @@ struct RequestMemoryState {
     share: Share,
     is_read_only: bool,
     is_refused: bool,
+    /// Set if the response is sent in any case. These bytes of the response are already counted.
+    promised_bytes: Option<usize>,
 }
 
 impl RequestMemory {
@@ -39,7 +41,8 @@ impl RequestMemory {
     /// node's budget are in use; after that, the error is `outcome_unknown`.
     pub fn add_response(&self, bytes: usize) -> Result<(), Problem> {
         let mut state = self.0.lock();
-        let is_forced = !state.is_read_only && !state.share.is_scarce();
+        let is_forced = state.promised_bytes.is_some() || !state.is_read_only && !state.share.is_scarce();
+        let bytes = bytes.saturating_sub(state.promised_bytes.unwrap_or_default());
         // Small responses are part of the base.
         if bytes <= REQUEST_BASE_BYTES / 2 || state.share.grow(bytes, is_forced) {
             Ok(())
@@ -50,6 +53,18 @@ impl RequestMemory {
                           requests; the change may have been made; send fewer requests at a time, and read all responses";
             Err(Problem::new(code::OUTCOME_UNKNOWN, detail))
         }
+    }
+
+    /// Counts a response of about `bytes` in advance, so that the node won't drop the response. Call this before a change
+    /// after which the response is the only copy of some data.
+    ///
+    /// # Errors
+    ///
+    /// As for [`add_response`](Self::add_response). Return the error instead of making the change.
+    pub fn promise_response(&self, bytes: usize) -> Result<(), Problem> {
+        self.add_response(bytes)?;
+        self.0.lock().promised_bytes = Some(bytes);
+        Ok(())
     }
 
     /// Takes memory for a read of up to `bytes` from the client's share, until the result is dropped.
@@ -76,8 +91,8 @@ pub(super) fn begin(
 ) -> Result<RequestMemory, Problem> {
     let share = budget.take(client, REQUEST_BASE_BYTES).ok_or_else(overloaded)?;
     let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD);
-    let memory =
-        RequestMemory(Arc::new(Mutex::new(RequestMemoryState { share, is_read_only, is_refused: false })));
+    let state = RequestMemoryState { share, is_read_only, is_refused: false, promised_bytes: None };
+    let memory = RequestMemory(Arc::new(Mutex::new(state)));
     if request.body().size_hint().upper().is_none_or(|bytes| bytes > REQUEST_BASE_BYTES as u64 / 2) {
         let (body, counter) = (std::mem::take(request.body_mut()), memory.clone());
         let frames = futures_util::StreamExt::map(body.into_data_stream(), move |data| match data {
@@ -115,20 +130,35 @@ mod tests {
 
     use super::*;
 
+    const MIB: usize = 1 << 20;
+
+    fn write(budget: &Arc<FairShares>, client: u8) -> Result<RequestMemory, Problem> {
+        let mut request = Request::post("/").body(Body::empty()).expect("a request");
+        begin(budget, IpAddr::from([10, 0, 0, client]).into(), &mut request)
+    }
+
+    #[test]
+    fn a_promised_response_is_counted_once_and_never_dropped() {
+        let budget = FairShares::new("memory", 256 * MIB);
+        let [promised, other] = [(); 2].map(|()| write(&budget, 1).expect("small requests fit"));
+        promised.promise_response(3 * MIB).expect("the budget is unused");
+        let _frames = budget.take_for_node(250 * MIB);
+        let used = budget.used();
+
+        assert!(other.promise_response(3 * MIB).is_err());
+        assert!(promised.add_response(4 * MIB).is_ok());
+        assert_eq!(budget.used(), used + MIB);
+    }
+
     #[test]
     fn unread_responses_of_writes_leave_memory_for_other_clients() {
-        const MIB: usize = 1 << 20;
         let budget = FairShares::new("memory", 256 * MIB);
-        let write = |client: u8| {
-            let mut request = Request::post("/").body(Body::empty()).expect("a request");
-            begin(&budget, IpAddr::from([10, 0, 0, client]).into(), &mut request)
-        };
-        let writes: Vec<_> = (0..100).map(|_| write(1).expect("small requests fit")).collect();
+        let writes: Vec<_> = (0..100).map(|_| write(&budget, 1).expect("small requests fit")).collect();
         let dropped: Vec<_> = writes.iter().filter_map(|write| write.add_response(4 * MIB).err()).collect();
 
         // Responses are sent beyond the client's half, up to three quarters.
         assert_eq!(writes.len() - dropped.len(), 48);
         assert!(dropped.iter().all(|problem| problem.code() == code::OUTCOME_UNKNOWN));
-        assert!(write(2).is_ok_and(|write| write.add_response(4 * MIB).is_ok()));
+        assert!(write(&budget, 2).is_ok_and(|write| write.add_response(4 * MIB).is_ok()));
     }
 }
