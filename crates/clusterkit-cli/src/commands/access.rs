@@ -80,15 +80,17 @@ async fn create_token(options: cli::NewToken, to: &Remote) -> Result {
     };
     let request = NewToken { kind, user: options.user, ttl: options.ttl.map(|ttl| ttl.to_string()) };
     let admin = admin(&to.endpoint)?;
+    // After the token is created, a failure would lose its only copy.
+    let topology = if options.join { Some(admin.topology().await?) } else { None };
     let created = admin.create_token(&request).await?;
     if let Some(key) = created.access_key.as_ref().filter(|_| options.aws) {
         let variables = format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
         return print(to.output(), &created, |_| variables);
     }
-    if kind == TokenKind::User {
+    let Some(topology) = topology else {
         return print(to.output(), &created, |created| created.token.clone());
-    }
-    let command = join_command(&created.token, &admin.topology().await?);
+    };
+    let command = join_command(&created.token, &topology);
     let response = json!({ "token": created.token, "info": created.info, "command": command });
     print(to.output(), &response, |_| command)
 }

@@ -41,6 +41,18 @@ fn the_response_of_another_route_is_not_printed_as_a_value() {
     run(&["kv", "get", ".", "--url", &proxy(200, "ck-topology: 1\r\n")]).assert_refused(1, "is not a value");
 }
 
+/// Otherwise a failure between the two requests would lose the only copy of the token.
+#[test]
+fn the_command_line_reads_the_topology_before_it_creates_a_join_token() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let addr = listener.local_addr().expect("an address").to_string();
+    let first_line = thread::spawn(move || BufReader::new(listener.accept()?.0).lines().next().transpose());
+    run(&["token", "create", "--join", "--url", &addr]);
+
+    let first_line = first_line.join().expect("no panic").expect("a connection").expect("a request");
+    assert!(first_line.starts_with("GET /v1/topology"), "{first_line}");
+}
+
 #[test]
 fn event_streams_ask_proxies_not_to_buffer_them() {
     let home = tempfile::tempdir().expect("a directory");
