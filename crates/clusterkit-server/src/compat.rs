@@ -319,7 +319,7 @@ async fn consume(request: HttpRequest) -> Result<Response> {
         ));
     }
     let (topic, options) = (topic(&request)?, request.options()?);
-    let pop = Pop { queue: topic.clone(), wait: Duration::ZERO };
+    let pop = Pop { queue: topic.clone(), wait: Duration::ZERO, is_escaped: true };
     let popped = match request.caller.call(pop, &options).await {
         Err(error) if error.code() == code::QUEUE_NOT_FOUND => None,
         popped => popped?,

@@ -35,6 +35,8 @@ pub struct Pop {
     pub queue: QueueName,
     /// How long to wait if no job is ready.
     pub wait: Duration,
+    /// Whether the response has the payload as a JSON string, which needs more memory than the plain bytes.
+    pub is_escaped: bool,
 }
 
 /// Waits until a job is ready. Another client may lease it first.

@@ -13,14 +13,14 @@ use clusterkit_client::{Client, Error, Job, LeaseOptions, NewJob, Options, Worke
 use clusterkit_wire::grpc::kv::v1::Failure;
 use clusterkit_wire::grpc::queue::v1;
 use clusterkit_wire::grpc::queue::v1::queue_service_client::QueueServiceClient;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tonic::Code;
 use tonic::body::Body;
 use tonic::client::GrpcService as _;
 use tonic::codegen::http;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::harness::{DEADLINE, NodePlan, clusterkit, eventually, finish, plans};
 use crate::http::{Reply, ask, serves, single};
@@ -417,32 +417,38 @@ async fn a_worker_completes_jobs_whose_handlers_fail_panic_or_exceed_the_lease()
     assert_eq!((stats.ready, stats.inflight, stats.delayed, stats.dlq), (0, 0, 0, 0));
 }
 
+/// Fills the queue `a` with 220 MiB, which is more than three quarters of the default memory for requests.
+fn fill_queue(addr: &str) -> usize {
+    const JOB_COUNT: usize = 220;
+    let payload = "\u{1}".repeat(JOB_BYTES_MAX);
+    for _ in 0..JOB_COUNT {
+        assert_eq!(ask(addr, "POST", "/v1/queues/a/push", &[], &payload).status(), 200);
+    }
+    JOB_COUNT
+}
+
+/// Opens a connection on which the node can send the status of a response, but has to keep the body.
+async fn stalled_channel(addr: String) -> Channel {
+    let endpoint = Endpoint::try_from(format!("http://{addr}")).expect("an address");
+    let mut channel = endpoint.initial_stream_window_size(1).connect().await.expect("a connection");
+    poll_fn(|context| channel.poll_ready(context)).await.expect("a ready connection");
+    channel
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pop_keeps_a_job_for_whose_response_the_node_has_no_memory() {
-    // More than three quarters of the default memory for requests.
-    const JOB_COUNT: u64 = 220;
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
-    for _ in 0..JOB_COUNT {
-        assert_eq!(
-            ask(&plan.http, "POST", "/v1/queues/a/push", &[], &"x".repeat(JOB_BYTES_MAX)).status(),
-            200
-        );
-    }
+    let job_count = fill_queue(&plan.http);
     fine(&plan.http, "POST", "/v1/queues/a/pause", &Value::Null);
-    // With this window, the node can send the status of a response, but has to keep the body.
-    let endpoint = Endpoint::try_from(format!("http://{}", plan.http)).expect("an address");
-    let endpoint = endpoint.initial_stream_window_size(1);
     let mut pops = Vec::new();
-    for _ in 0..JOB_COUNT {
-        let mut channel = endpoint.connect().await.expect("a connection");
-        poll_fn(|context| channel.poll_ready(context)).await.expect("a ready connection");
+    for _ in 0..job_count {
         let request = http::Request::post("/v1/queues/a/pop?wait=60s").body(Body::empty());
-        pops.push(channel.call(request.expect("a request")));
+        pops.push(stalled_channel(plan.http.clone()).await.call(request.expect("a request")));
     }
     fine(&plan.http, "POST", "/v1/queues/a/resume", &Value::Null);
     let responses = try_join_all(pops).await.expect("responses");
-    let sent_count = responses.iter().filter(|response| response.status() == 200).count() as u64;
+    let sent_count = responses.iter().filter(|response| response.status() == 200).count();
     drop(responses);
 
     let stats = eventually("the memory is free again", || {
@@ -450,8 +456,23 @@ async fn pop_keeps_a_job_for_whose_response_the_node_has_no_memory() {
             .filter(|reply| reply.status() == 200)
     });
     let kept = ["ready", "delayed", "inflight"].map(|state| stats.json()[state].as_u64().expect("a count"));
-    assert!(sent_count < JOB_COUNT, "the memory was never used up");
-    assert_eq!(sent_count + kept.iter().sum::<u64>(), JOB_COUNT);
+    assert!(sent_count < job_count, "the memory was never used up");
+    assert_eq!(sent_count + kept.iter().sum::<u64>() as usize, job_count);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn escaped_payloads_of_consume_stay_within_the_memory_for_requests() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (plan, _node) = single(&home);
+    let job_count = fill_queue(&plan.http);
+    let mut channels = join_all((0..job_count).map(|_| stalled_channel(plan.http.clone()))).await;
+    let request = || http::Request::get("/consume?topic=a").body(Body::empty()).expect("a request");
+    let responses = try_join_all(channels.iter_mut().map(|channel| channel.call(request()))).await;
+
+    let responses = responses.expect("responses");
+    let sent_count = responses.iter().filter(|response| response.status() == 200).count();
+    // Each response has 6 MiB.
+    assert!((1..=256 / 6).contains(&sent_count), "{sent_count}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

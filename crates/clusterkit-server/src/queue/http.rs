@@ -200,7 +200,7 @@ fn jobs() -> Vec<Endpoint<Server>> {
             .writes()
             .text(BYTES, "The payload. The header `ck-job` has the job id.")
             .empty_response(StatusCode::NO_CONTENT, "No job is ready.")
-            .call(|request| Ok(Pop { queue: request.name()?, wait: request.wait()? }), popped),
+            .call(|request| Ok(Pop { queue: request.name()?, wait: request.wait()?, is_escaped: false }), popped),
         wait(get("/v1/queues/{queue}/ready"))
             .summary("Waits until a job is ready. Another worker may lease it first.")
             .reads()

@@ -116,7 +116,8 @@ async fn lease(
     }
 }
 
-async fn pop(Pop { queue, wait }: Pop, call: Call<'_>) -> Result<Option<(JobHandle, LeasedJob)>> {
+async fn pop(Pop { queue, wait, is_escaped }: Pop, call: Call<'_>) -> Result<Option<(JobHandle, LeasedJob)>> {
+    let growth_max = if is_escaped { r"\u0000".len() } else { 1 };
     let until = Instant::now() + wait;
     loop {
         let request = LeaseRequest { jobs_max: 1, visibility: None };
@@ -124,7 +125,7 @@ async fn pop(Pop { queue, wait }: Pop, call: Call<'_>) -> Result<Option<(JobHand
         let Some((handle, job)) = leased else { return Ok(None) };
         // After the acknowledgement, the response has the only copy of the job.
         if let Some(memory) = call.memory {
-            memory.promise_response(job.payload.len())?;
+            memory.promise_response(job.payload.len() * growth_max)?;
         }
         let held = HeldJob { job: handle, lease: job.lease };
         // The job can be in a lane that another node leads.

@@ -55,14 +55,14 @@ impl RequestMemory {
         }
     }
 
-    /// Counts a response of about `bytes` in advance, so that the node won't drop the response. Call this before a change
+    /// Counts a response of at most about `bytes` in advance, so that the node won't drop the response. Call this before a change
     /// after which the response is the only copy of some data.
     ///
     /// # Errors
     ///
-    /// As for [`add_response`](Self::add_response). Return the error instead of making the change.
+    /// `overloaded` if [`add_response`](Self::add_response) would fail. Return the error instead of making the change.
     pub fn promise_response(&self, bytes: usize) -> Result<(), Problem> {
-        self.add_response(bytes)?;
+        self.add_response(bytes).map_err(|_| overloaded())?;
         self.0.lock().promised_bytes = Some(bytes);
         Ok(())
     }
@@ -145,7 +145,7 @@ mod tests {
         let _frames = budget.take_for_node(250 * MIB);
         let used = budget.used();
 
-        assert!(other.promise_response(3 * MIB).is_err());
+        assert!(other.promise_response(3 * MIB).is_err_and(|problem| problem.code() == code::OVERLOADED));
         assert!(promised.add_response(4 * MIB).is_ok());
         assert_eq!(budget.used(), used + MIB);
     }
