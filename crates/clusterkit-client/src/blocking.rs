@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Each method behaves like the async method of the same name, and has the same errors. [`Client::block_on`] runs calls that have no
-//! blocking form, such as workers. All methods panic if they are called from async code.
+//! blocking form, such as workers. Methods that wait for a node panic if they are called from async code.
 
 use std::iter;
 use std::sync::Arc;

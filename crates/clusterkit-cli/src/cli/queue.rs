@@ -143,7 +143,7 @@ Examples:
     #[command(after_help = "\
 All jobs are added as new jobs, even if they were leased or dead when they were exported. If the import fails, run it again: within 24 hours, no job is added twice.
 
-Groups are restored in the order in which their jobs were added, and a pending retry in a group is due at once. Delayed jobs of a group are due later by as long as the import has run, so a repeated import can change their order. A rate limit of the queue makes larger imports fail, so set it afterwards.
+Groups are restored in the order in which their jobs were added, and a pending retry in a group is due at once. Delayed jobs of a group are due later by as long as the import has run, so a repeated import can change their order. An import keeps to the rate limit of the queue, so set the limit afterwards to import faster.
 
 Examples:
   clusterkit queue import emails emails.ndjson

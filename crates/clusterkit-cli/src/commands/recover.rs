@@ -47,7 +47,8 @@ pub(crate) fn run(options: &Recover) -> Result {
     } else {
         (!log.exists()).then(|| {
             format!(
-                "{} is missing, so the listed partitions may be lost; prefer another survivor",
+                "{} is missing; unless this node is a sidecar or has its own storage, the listed partitions may be lost, \
+                 so prefer another survivor",
                 log.display()
             )
         })

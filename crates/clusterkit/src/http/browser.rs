@@ -5,7 +5,7 @@
 //! - **Cross-site request forgery**: any page can send a `POST` to any address. Browsers name the page in `origin`.
 //!   They also send `sec-fetch-site`, but only to HTTPS and loopback addresses.
 //! - **Cross-site inclusion**: any page can run a value as a `<script>`, or learn from the events of an `<object>` whether
-//!   a key exists. So a foreign page may only link to the node.
+//!   a key exists. So a foreign page may link to the node, but not embed its responses.
 //!
 //! The admin page of another member may use this node (CORS), so that the page survives the failure of its own node.
 
