@@ -137,9 +137,9 @@ Examples:
 pub(crate) enum ReadMode {
     /// Any replica responds; the result can be stale
     Any,
-    /// The leader responds; the result can be stale if that leader doesn't know of its successor yet
+    /// The leader responds; the result can be stale during a change of leader
     Leader,
-    /// The result includes every write that was acknowledged before the read, except with `--ack leader`
+    /// The result includes all acknowledged writes, except those with `--ack leader`
     Linearizable,
 }
 
