@@ -109,6 +109,8 @@ pub(crate) struct Cluster {
     /// For each node: how to handle an unexpected end.
     ends: Vec<UnexpectedEnd>,
     nodes: Vec<Option<Child>>,
+    /// For each data directory that was emptied: the id of the node, and the error that made this necessary.
+    pub(crate) emptied: Vec<(String, String)>,
 }
 
 impl Cluster {
@@ -141,6 +143,7 @@ impl Cluster {
             configs,
             ends,
             nodes: running,
+            emptied: Vec::new(),
         })
     }
 
@@ -282,6 +285,7 @@ impl Cluster {
         let is_unusable = words.contains(EMPTY_DATA_DIR_HINT) || words.contains(UNREADABLE_FILE_HINT);
         if ends == UnexpectedEnd::RestartEmpty && is_unusable {
             fs::remove_dir_all(&self.configs[index].dir)?;
+            self.emptied.push((self.configs[index].id.clone(), words));
         }
         thread::sleep(POLL_INTERVAL);
         self.start(index)
@@ -484,6 +488,7 @@ mod tests {
                 ends == UnexpectedEnd::RestartEmpty && words.contains("damaged"),
                 "{ends:?} {words}"
             );
+            assert_eq!(cluster.emptied, Vec::from_iter(is_emptied.then(|| ("node-1".into(), words.into()))));
             assert!(cluster.configs[1].dir.exists(), "{ends:?} {words}");
         };
         let damaged = format!("{ERROR}the data is damaged; {EMPTY_DATA_DIR_HINT}");

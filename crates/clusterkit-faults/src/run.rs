@@ -96,6 +96,10 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     let mut sum = LedgerResult::default();
     let settled =
         injected.and_then(|()| settle(&mut cluster, &mut fault_log, &mut recorded, &mut sum, report));
+    let emptied = cluster.emptied.iter();
+    report
+        .notes
+        .extend(emptied.map(|(id, error)| format!("emptied the data directory of {id} after {error}")));
     // Findings and histories also count if the run has stopped early.
     check_findings(sum, &traffic, report);
     let history = check_histories(recorded.operations, report);
