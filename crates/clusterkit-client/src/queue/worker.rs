@@ -20,7 +20,8 @@ pub struct WorkerOptions {
     /// Maximum number of jobs that are processed concurrently, at least 1. Default: 1.
     pub concurrency: usize,
     /// Duration of a lease. Default: 30 s. The worker extends the lease after each third of this time. If the
-    /// process fails, other workers get its jobs after this time.
+    /// process fails, other workers get its jobs after this time. Should be longer than the [deadline](Queue::deadline)
+    /// of the queue: if the request for a lease takes longer than the lease, the handler is cancelled at once.
     pub visibility: Duration,
 }
 
