@@ -8,7 +8,7 @@ use super::state::ControlState;
 use crate::id::{ClusterId, Epoch, NodeId, PartitionId};
 use crate::topology::{Cluster, DataLoss, Liveness, MembershipStage, Node, Partition, ReplicaPlacement};
 
-/// How far versions and epochs jump ahead of the last ones that the surviving node knew. Other nodes may have
+/// How far versions, epochs and uids jump ahead of the last ones that the surviving node knew. Other nodes may have
 /// continued without it, and clients and stores refuse versions and epochs lower than those they have seen.
 const GENERATION_GAP: u64 = 1 << 20;
 
@@ -45,6 +45,8 @@ impl ControlState {
         let mut state = self.clone();
         state.topology.version.0 += GENERATION_GAP;
         state.topology.route_version.0 += GENERATION_GAP;
+        // The node may store replicas that its Raft log doesn't have, because a command can be applied before it is durable here.
+        state.uid_last.0 += GENERATION_GAP;
         state.topology.cluster = Some(Arc::new(Cluster { id: cluster, ..earlier.as_ref().clone() }));
         // A node that registers again starts with a higher incarnation than any known one.
         let runs = self.topology.nodes.values().map(|node| node.incarnation);

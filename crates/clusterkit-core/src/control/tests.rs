@@ -680,6 +680,25 @@ fn recovery_makes_the_surviving_node_lead_all_partitions_of_a_new_cluster() {
     assert_eq!(world.state.topology.health(true).state, HealthState::Degraded);
 }
 
+/// The survivor may have created a replica for a command that its own Raft log lost. Storage knows a replica only by its uid.
+#[test]
+fn recovery_does_not_reuse_the_uid_of_a_replica_that_the_survivor_forgot() {
+    let mut world = World::formed(5, 32, 2);
+    let durable = world.state.clone();
+    world.apply(&Command::Drain { node: node(1) }).unwrap();
+    world.settle();
+    let uid_forgotten = world.state.uid_last;
+    assert!(uid_forgotten > durable.uid_last);
+    let (state, kept) = durable.recover(&node(3), ClusterId(2)).unwrap();
+    world.state = state;
+    world.restart(3, 30);
+    world.report(3, Liveness::Alive);
+    world.settle();
+    let empty = kept.iter().filter(|(_, data)| **data == RecoveredData::Nothing);
+    let uids = empty.map(|(partition, _)| world.record(partition.0).replica(&node(3)).unwrap().uid);
+    assert!(uids.min().unwrap() > uid_forgotten);
+}
+
 /// Two nodes die for good and one is drained, while all of them hold replicas.
 #[test]
 fn a_move_ends_even_if_other_replicas_are_lost_meanwhile() {
