@@ -1,18 +1,27 @@
-//! Sends HTTP and gRPC requests to the routes of a node. None may end in a panic or an internal error.
+//! Sends HTTP and gRPC requests to the routes of a node. No request may end in a panic or an internal error, or succeed
+//! with a false credential.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
-use axum::http::{Request, StatusCode};
+use axum::body::{Body, HttpBody as _, to_bytes};
+use axum::extract::ConnectInfo;
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderValue, Request, StatusCode};
+use bytes::Bytes;
 use clusterkit::ClusterKit;
+use clusterkit_api::access::CreatedToken;
 use clusterkit_data::Options;
 use clusterkit_server::Stores;
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
 use tokio::time::timeout;
 use tonic::codegen::Service as _;
+use tonic::{Code, Status};
 
 use super::split;
 
@@ -22,16 +31,36 @@ const INPUTS_PER_NODE: usize = 2_000;
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Time after which a request is dropped. Watches and long polls don't end by themselves.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 20 });
+/// Requests that create a user with few permissions. The last response has the user's token.
+const CREATE_USER: &[u8] = br#"PUT /v1/roles/limited
+
+{"permissions":["kv:default:write","queue:default:write"]}
+---
+PUT /v1/users/limited
+
+{"roles":["limited"]}
+---
+POST /v1/tokens
+
+{"user":"limited"}"#;
+/// Separates the requests of an input.
+const SEPARATOR: &[u8] = b"\n---\n";
 
 struct Node {
     app: Router,
     ck: ClusterKit,
+    /// The token of the user `limited`.
+    token: CreatedToken,
     input_count: usize,
     _home: TempDir,
 }
 
 /// Sends the requests of an input, which lines `---` separate. A request has a line with its method and target, lines with
-/// headers, an empty line, and its body.
+/// headers, an empty line, and its body. In headers, `{token}` and `{key}` stand for the token and the access key id of the
+/// user `limited`, and `{date}` for the time in the format of `x-amz-date`.
+///
+/// A request with the header `authorization` comes from another machine. All others come from the node's own machine, and
+/// may do everything.
 pub(super) fn send(input: &[u8]) {
     thread_local! {
         static NODE: RefCell<Option<(Node, Runtime)>> = const { RefCell::new(None) };
@@ -45,9 +74,8 @@ pub(super) fn send(input: &[u8]) {
             (runtime.block_on(Box::pin(start())), runtime)
         });
         node.input_count += 1;
-        for request in split(input, b"\n---\n").filter_map(parse) {
-            runtime
-                .block_on(async { drop(timeout(REQUEST_TIMEOUT, exchange(&mut node.app, request)).await) });
+        for request in split(input, SEPARATOR).filter_map(parse) {
+            runtime.block_on(async { drop(timeout(REQUEST_TIMEOUT, node.check(request)).await) });
         }
     });
 }
@@ -57,15 +85,49 @@ async fn start() -> Node {
     let options = Options::new("partitions").in_memory().segment_bytes(SEGMENT_BYTES).shards(1);
     let stores = Stores::new(options);
     let builder = ClusterKit::builder("node-1", "127.0.0.1:8080").listen("127.0.0.1:0").data_dir(home.path());
-    let builder = builder.insecure().expect(1).partitions(2).replication_factor(1);
+    let builder = builder.expect(1).partitions(2).replication_factor(1);
     let ck = stores.attach(builder).launch().await.expect("the node starts");
-    let (app, _) = stores.run(&ck);
+    let (mut app, _) = stores.run(&ck);
     ck.ready().await.expect("the node forms a cluster");
     ck.protocol().wait_until_serving().await;
-    Node { app, ck, input_count: 0, _home: home }
+    let mut body = Bytes::new();
+    for request in split(CREATE_USER, SEPARATOR).filter_map(parse) {
+        let Ok(response) = app.call(request.map(Body::from)).await;
+        body = to_bytes(response.into_body(), usize::MAX).await.expect("a body");
+    }
+    let token = serde_json::from_slice(&body).unwrap_or_else(|_| panic!("no token in {body:?}"));
+    Node { app, ck, token, input_count: 0, _home: home }
 }
 
-fn parse(bytes: &[u8]) -> Option<Request<Body>> {
+impl Node {
+    /// Sends a request, and returns true if the request has succeeded.
+    async fn check(&mut self, mut request: Request<Bytes>) -> bool {
+        request.headers_mut().values_mut().for_each(|value| self.fill_in(value));
+        let Some(credential) = request.headers().get(AUTHORIZATION) else {
+            return exchange(&mut self.app, request).await;
+        };
+        // No input has a valid signature, because the secret access key differs for each node.
+        let is_valid = credential.as_bytes().trim_ascii().ends_with(self.token.token.as_bytes());
+        let has_succeeded = exchange(&mut self.app, request.clone()).await;
+        if has_succeeded && !is_valid {
+            let text = format!("{request:?}");
+            request.headers_mut().remove(AUTHORIZATION);
+            assert!(exchange(&mut self.app, request).await, "a false credential was accepted: {text}");
+        }
+        has_succeeded
+    }
+
+    /// Replaces the placeholders in the value of a header.
+    fn fill_in(&self, value: &mut HeaderValue) {
+        let Some(text) = value.to_str().ok().filter(|text| text.contains('{')) else { return };
+        let key = self.token.access_key.as_ref().expect("the token of a user is an access key");
+        let date = format!("{:.15}Z", self.token.info.created_at.replace(['-', ':'], ""));
+        let text = text.replace("{token}", &self.token.token).replace("{key}", &key.id);
+        *value = text.replace("{date}", &date).parse().expect("the replacements are printable");
+    }
+}
+
+fn parse(bytes: &[u8]) -> Option<Request<Bytes>> {
     let head = split(bytes, b"\n\n").next()?;
     let mut lines = str::from_utf8(head).ok()?.lines();
     let (method, target) = lines.next()?.split_once(' ')?;
@@ -78,12 +140,45 @@ fn parse(bytes: &[u8]) -> Option<Request<Body>> {
     let prefix = if is_grpc { [&[0][..], &(body.len() as u32).to_be_bytes()].concat() } else { Vec::new() };
     let request =
         request.header("content-type", if is_grpc { "application/grpc" } else { "application/json" });
-    request.body([&prefix, body].concat().into()).ok()
+    let mut request = request.body([&prefix, body].concat().into()).ok()?;
+    if !request.headers().contains_key(AUTHORIZATION) {
+        request.extensions_mut().insert(ConnectInfo(SocketAddr::from((Ipv4Addr::LOCALHOST, 1))));
+    }
+    Some(request)
 }
 
-async fn exchange(app: &mut Router, request: Request<Body>) {
+/// Sends a request and reads the whole response. Returns true if the request has succeeded.
+async fn exchange(app: &mut Router, request: Request<Bytes>) -> bool {
     let line = format!("{} {}", request.method(), request.uri());
-    let Ok(response) = app.call(request).await;
-    assert_ne!(response.status(), StatusCode::INTERNAL_SERVER_ERROR, "{line}");
-    drop(to_bytes(response.into_body(), usize::MAX).await);
+    let Ok(response) = app.call(request.map(Body::from)).await;
+    let (head, mut body) = response.into_parts();
+    assert_ne!(head.status, StatusCode::INTERNAL_SERVER_ERROR, "{line}");
+    let mut last_headers = head.headers;
+    while let Some(Ok(frame)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+        last_headers = frame.into_trailers().unwrap_or(last_headers);
+    }
+    let Some(status) = Status::from_header_map(&last_headers) else { return head.status.is_success() };
+    // The list of gRPC status codes requires `INTERNAL` for a malformed message.
+    let is_malformed = status.message().starts_with("failed to decode Protobuf message");
+    assert!(is_malformed || !matches!(status.code(), Code::Internal | Code::Unknown), "{line}: {status}");
+    status.code() == Code::Ok
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise the inputs with credentials would all be refused at once, and test nothing.
+    #[tokio::test]
+    async fn placeholders_become_the_credentials_of_a_limited_user() {
+        let mut node = Box::pin(start()).await;
+        let put = |ns| parse(format!("PUT /v1/kv/k?ns={ns}\nauthorization: Bearer {{token}}").as_bytes());
+        assert!(node.check(put("default").unwrap()).await);
+        assert!(!node.check(put("other").unwrap()).await);
+        let mut signed = parse(include_bytes!("../../corpus/requests/signature")).unwrap();
+        signed.headers_mut().values_mut().for_each(|value| node.fill_in(value));
+        let Ok(response) = node.app.call(signed.map(Body::from)).await;
+        let refusal = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(String::from_utf8_lossy(&refusal).contains("the signature doesn't match"), "{refusal:?}");
+    }
 }
