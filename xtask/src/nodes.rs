@@ -100,6 +100,16 @@ impl Client {
     }
 }
 
+/// Requests a stream, given as a method and a target, and closes the stream at once. Fails unless the status is 200.
+pub(crate) fn probe_stream(addr: SocketAddr, request: &str) -> io::Result<()> {
+    let mut connection = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+    connection.set_read_timeout(Some(TIMEOUT))?;
+    connection.write_all(head(request, 0).as_bytes())?;
+    let mut status = String::new();
+    BufReader::new(connection).read_line(&mut status)?;
+    if status.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("{request}: {status}"))) }
+}
+
 /// Returns the head of a request, given as a method and a target.
 pub(crate) fn head(request: &str, body_bytes: usize) -> String {
     format!(

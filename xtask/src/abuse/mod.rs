@@ -29,6 +29,8 @@ const LATENCY_MAX: Duration = Duration::from_millis(100);
 const INTERVAL: Duration = Duration::from_millis(20);
 /// Number of connections of the honest client, which take turns. With one, a slow request would delay the next ones.
 const CONNECTIONS: u32 = 8;
+/// Interval at which the honest client opens a watch, on a new connection.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the honest client runs alone before the first attack.
 const WARM_UP: Duration = Duration::from_secs(5);
 
@@ -113,8 +115,9 @@ fn measure(node: &Node, attacks: &[Attack], end: Instant) -> (Vec<Duration>, usi
         }
         let start = Instant::now();
         let honest = |number| scope.spawn(move || send_honest_requests(node.public, number, start, end));
-        let (mut latencies, mut failed) = (Vec::new(), 0);
-        for connection in (0..CONNECTIONS).map(honest).collect::<Vec<_>>() {
+        let connections: Vec<_> = (0..CONNECTIONS).map(honest).collect();
+        let (mut latencies, mut failed) = (Vec::new(), count_failed_watches(node.public, end));
+        for connection in connections {
             for (latency, has_failed) in connection.join().expect("the client doesn't panic") {
                 latencies.push(latency);
                 failed += usize::from(has_failed);
@@ -123,6 +126,16 @@ fn measure(node: &Node, attacks: &[Attack], end: Instant) -> (Vec<Duration>, usi
         latencies.sort_unstable();
         (latencies, failed)
     })
+}
+
+/// Opens one watch after the other until `end`, and returns the number of watches that could not be opened.
+fn count_failed_watches(addr: SocketAddr, end: Instant) -> usize {
+    let mut failed = 0;
+    while Instant::now() + WATCH_INTERVAL < end {
+        sleep(WATCH_INTERVAL);
+        failed += usize::from(nodes::probe_stream(addr, "GET /v1/kv/watch?key=honest").is_err());
+    }
+    failed
 }
 
 /// Writes and reads keys in turn on one connection. Returns the latency of each request, and true if it failed.
