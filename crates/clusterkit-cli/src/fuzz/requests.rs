@@ -1,5 +1,5 @@
-//! Sends HTTP and gRPC requests to the routes of a node. No request may end in a panic or an internal error, or succeed
-//! with a false credential.
+//! Sends HTTP and gRPC requests to the routes of a node. No request may end in a panic or an internal error. A route
+//! that requires a credential may not accept a false credential.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -103,18 +103,22 @@ impl Node {
     /// Sends a request, and returns true if the request has succeeded.
     async fn check(&mut self, mut request: Request<Bytes>) -> bool {
         request.headers_mut().values_mut().for_each(|value| self.fill_in(value));
-        let Some(credential) = request.headers().get(AUTHORIZATION) else {
-            return exchange(&mut self.app, request).await;
-        };
         // No input has a valid signature, because the secret access key differs for each node.
-        let is_valid = credential.as_bytes().trim_ascii().ends_with(self.token.token.as_bytes());
-        let has_succeeded = exchange(&mut self.app, request.clone()).await;
-        if has_succeeded && !is_valid {
-            let text = format!("{request:?}");
-            request.headers_mut().remove(AUTHORIZATION);
-            assert!(exchange(&mut self.app, request).await, "a false credential was accepted: {text}");
+        let token = self.token.token.as_bytes();
+        let is_false = |credential: &HeaderValue| !credential.as_bytes().trim_ascii().ends_with(token);
+        if request.headers().get(AUTHORIZATION).is_some_and(is_false) && self.accepts(request.clone()).await {
+            let mut anonymous = request.clone();
+            anonymous.headers_mut().remove(AUTHORIZATION);
+            assert!(self.accepts(anonymous).await, "a false credential was accepted: {request:?}");
         }
-        has_succeeded
+        exchange(&mut self.app, request).await
+    }
+
+    /// Returns true if the head of the response reports no error. Doesn't read the body, which can be endless.
+    async fn accepts(&mut self, request: Request<Bytes>) -> bool {
+        let Ok(response) = self.app.call(request.map(Body::from)).await;
+        response.status().is_success()
+            && Status::from_header_map(response.headers()).is_none_or(|status| status.code() == Code::Ok)
     }
 
     /// Replaces the placeholders in the value of a header.
