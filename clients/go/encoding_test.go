@@ -78,6 +78,11 @@ func TestAnEmptyCIDDoesNotRemoveTheCondition(t *testing.T) {
 	expect(t, "JSON", string(text), `{"delete_node":{"id":"a","expect":""}}`)
 }
 
+func TestAnEmptyValueIsWrittenInABatch(t *testing.T) {
+	text, _ := json.Marshal([]batchOperation{{"put", newWireKey("a"), nonNil(nil)}, {"get", newWireKey("a"), nil}})
+	expect(t, "JSON", string(text), `[{"op":"put","key":"a","value_base64":""},{"op":"get","key":"a"}]`)
+}
+
 type secret string
 
 func (*secret) MarshalText() ([]byte, error) { return []byte("***"), nil }

@@ -101,8 +101,8 @@ func protocolError(requestID string, fault error) error {
 }
 
 func isRetryable(err error) bool {
-	var failure *Error
-	return errors.As(err, &failure) && failure.Retryable
+	failure, ok := errors.AsType[*Error](err)
+	return ok && failure.Retryable
 }
 
 // attemptLog has the errors of the latest attempts of a call.

@@ -1,3 +1,3 @@
 module github.com/clusterkit/clusterkit/clients/go
 
-go 1.23
+go 1.27

@@ -108,8 +108,7 @@ func (kv KV) setBatch(ctx context.Context, b *batch, pairs []Pair, results []Set
 	}
 	c := kv.newCall(writeCall, http.MethodPost, batchPath, pairs[first].Key)
 	outcomes, err := b.send(ctx, c, func(i int) batchOperation {
-		value := nonNil(pairs[i].Value)
-		return batchOperation{"put", newWireKey(pairs[i].Key), &value}
+		return batchOperation{"put", newWireKey(pairs[i].Key), nonNil(pairs[i].Value)}
 	})
 	for at, i := range b.indexes {
 		if results[i].Err = err; err == nil {
@@ -152,12 +151,10 @@ func (s *batchSet) run(execute func(*batch)) {
 	slots := make(chan struct{}, batchRequestsMax)
 	for _, b := range s.all {
 		slots <- struct{}{}
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			execute(b)
 			<-slots
-		}()
+		})
 	}
 	running.Wait()
 }
@@ -165,7 +162,7 @@ func (s *batchSet) run(execute func(*batch)) {
 type batchOperation struct {
 	Op string `json:"op"`
 	wireKey
-	Value *[]byte `json:"value_base64,omitempty"` // As text, escapes could make a value six times as large.
+	Value []byte `json:"value_base64,omitzero"` // As text, escapes could make a value six times as large.
 }
 
 type batchOutcome struct {

@@ -32,7 +32,7 @@ func connectToFakeNode(t *testing.T, serve http.HandlerFunc) (context.Context, *
 		w.Write(topologyBody(1, r.Host, "alive"))
 	}))
 	t.Cleanup(node.Close)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(cancel)
 	client, err := New(ctx, WithSeeds(node.URL), WithTimeout(patience))
 	if err != nil {

@@ -61,7 +61,7 @@ func TestSessionNumbersStayWithinTheWindow(t *testing.T) {
 	var numbers []*requestNumber
 	name := "1"
 	for range sessionWindow * sessionsPerPartitionMax {
-		number, _ := pool.claim(context.Background(), func() (string, error) { name += "0"; return name, nil })
+		number, _ := pool.claim(t.Context(), func() (string, error) { name += "0"; return name, nil })
 		numbers = append(numbers, number)
 	}
 	expect(t, "last of the first session", numbers[47].String(), "10.48")
@@ -77,7 +77,7 @@ func TestSessionNumbersStayWithinTheWindow(t *testing.T) {
 }
 
 func TestCancelledWriteMatchesItsKindAndTheContext(t *testing.T) {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	rc := runningCall{call: &call{kind: writeCall}, policy: retryPolicy{uncertain: true}}
 	err := rc.failure(ctx)

@@ -100,8 +100,6 @@ func etag(version uint64) string { return `"` + strconv.FormatUint(version, 10) 
 
 func randomHex(size int) string {
 	random := make([]byte, size)
-	if _, err := rand.Read(random); err != nil {
-		panic("clusterkit: the system has no source of randomness; check that getrandom is allowed: " + err.Error())
-	}
+	rand.Read(random) // Never fails.
 	return hex.EncodeToString(random)
 }

@@ -107,12 +107,10 @@ func (w *worker) startJobs(ctx context.Context) (bool, error) {
 	jobs, err := w.queue.Lease(ctx, LeaseOptions{min(cap(w.slots)-len(w.slots), leaseJobsMax), w.visibility})
 	for _, job := range jobs {
 		w.slots <- struct{}{}
-		w.running.Add(1)
-		go func() {
-			defer w.running.Done()
+		w.running.Go(func() {
 			defer func() { <-w.slots }()
 			w.process(ctx, job, expiry)
-		}()
+		})
 	}
 	return len(jobs) > 0, err
 }
@@ -174,11 +172,10 @@ func (w *worker) keepLease(ctx context.Context, job Job, expiry time.Time) error
 func (w *worker) finish(ctx context.Context, job Job, failure error) {
 	for until := time.Now().Add(w.visibility); ; sleep(ctx, workerPause) {
 		var err error
-		var delayed *retryAfterError
-		switch {
+		switch delayed, isDelayed := errors.AsType[*retryAfterError](failure); {
 		case failure == nil:
 			err = w.queue.Ack(ctx, job)
-		case errors.As(failure, &delayed):
+		case isDelayed:
 			err = w.queue.NackAfter(ctx, job, failure.Error(), delayed.delay)
 		default:
 			err = w.queue.Nack(ctx, job, failure.Error())

@@ -113,8 +113,8 @@ func result(value any, err error) object {
 	if err == nil {
 		return object{"ok": value}
 	}
-	var e *clusterkit.Error
-	if !errors.As(err, &e) {
+	e, ok := errors.AsType[*clusterkit.Error](err)
+	if !ok {
 		return object{"error": object{"kind": "driver", "message": err.Error()}}
 	}
 	return object{"error": object{
