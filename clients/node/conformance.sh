@@ -29,7 +29,7 @@ samples() {
         /^```/ { file = "" }
         file { print > file }' README.md
     cd "$app/samples"
-    "$tsc" --strict --allowJs --checkJs --noImplicitAny false --module node16 --target es2022 --outDir out line-*
+    "$tsc" --strict --allowJs --checkJs --noImplicitAny false --module nodenext --target es2026 --outDir out line-*
     for sample in out/*.mjs; do
         echo "README.md: $(basename "$sample" .mjs)"
         node "$sample"

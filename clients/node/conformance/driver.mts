@@ -136,8 +136,8 @@ const operations: Record<string, (c: Command) => unknown> = {
     // `worker_stop` reports the error.
     worker.finished.catch(() => {});
   },
-  worker_next: async () => (await started.next()).value[0],
-  worker_cancelled: async () => (await cancelled.next()).value[0],
+  worker_next: async () => (await started.next()).value![0],
+  worker_cancelled: async () => (await cancelled.next()).value![0],
   worker_finish: (c) => handlers.get(c.job)!(c.error),
   worker_stop: () => worker.stop(),
 

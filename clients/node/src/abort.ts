@@ -7,12 +7,11 @@ export const TIMED_OUT = new Error("the deadline has passed");
 const callbacksBySignal = new WeakMap<AbortSignal, Set<() => void>>();
 
 function callbacksOf(signal: AbortSignal): Set<() => void> {
-  const known = callbacksBySignal.get(signal);
-  if (known !== undefined) return known;
-  const callbacks = new Set<() => void>();
-  callbacksBySignal.set(signal, callbacks);
-  signal.addEventListener("abort", () => callbacks.forEach((callback) => callback()), { once: true });
-  return callbacks;
+  return callbacksBySignal.getOrInsertComputed(signal, () => {
+    const callbacks = new Set<() => void>();
+    signal.addEventListener("abort", () => callbacks.forEach((callback) => callback()), { once: true });
+    return callbacks;
+  });
 }
 
 /** Calls `callback` when `signal` is aborted, at once if it already is. Returns a function that unsubscribes. */

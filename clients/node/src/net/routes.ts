@@ -63,18 +63,14 @@ export class Routes {
   }
 
   peer(address: string): Peer {
-    let peer = this.#peers.get(address);
-    if (peer === undefined) {
-      peer = { breaker: new CircuitBreaker(), permits: new Semaphore(this.#requestsPerNodeMax) };
-      this.#peers.set(address, peer);
-    }
-    return peer;
+    return this.#peers.getOrInsertComputed(address, () => ({
+      breaker: new CircuitBreaker(),
+      permits: new Semaphore(this.#requestsPerNodeMax),
+    }));
   }
 
   sessions(partition: number): SessionPool {
-    const pool = this.#sessions.get(partition) ?? new SessionPool();
-    this.#sessions.set(partition, pool);
-    return pool;
+    return this.#sessions.getOrInsertComputed(partition, () => new SessionPool());
   }
 
   isDead(address: string): boolean {
