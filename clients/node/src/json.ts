@@ -1,4 +1,4 @@
-// JSON that keeps 64-bit integers exact. `JSON.parse` rounds them, and in Node.js 20 a reviver can't see the digits.
+// JSON that keeps 64-bit integers exact. `JSON.parse` alone rounds them.
 
 import { InvalidArgumentError } from "./errors.js";
 
@@ -8,61 +8,45 @@ export type Unchecked = any;
 /** Selects members whose value is returned as its source text. The members of the root have depth 1. */
 export type KeepSource = (name: string, depth: number) => boolean;
 
+/** Strings and punctuation, which are all that determines the structure of a document. */
+const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]/g;
+
 /** Parses JSON. Integers outside the safe range of `number` become a `bigint`. */
 export function parseJson(text: string, keepSource?: KeepSource): Unchecked {
-  const parsed: unknown = JSON.parse(text);
-  return keepSource !== undefined || /\d{16}/.test(text) ? parseValidJson(text, keepSource) : parsed;
+  if (keepSource !== undefined) {
+    JSON.parse(text); // `quoteMembers` needs valid JSON.
+    text = quoteMembers(text, keepSource);
+  }
+  // A reviver is slow, and all integers with fewer digits are safe.
+  return JSON.parse(text, /\d{16}/.test(text) ? reviveInteger : undefined);
 }
 
-function parseValidJson(text: string, keepSource?: KeepSource): unknown {
-  const separators = /[\s,:]*/y;
-  const literal = /[^\s,\]}]+/y;
-  let at = 0;
+function reviveInteger(_name: string, value: unknown, { source = "" }: { source?: string } = {}): unknown {
+  return !Number.isSafeInteger(value) && /^-?\d+$/.test(source) ? BigInt(source) : value;
+}
 
-  function match(pattern: RegExp): string {
-    pattern.lastIndex = at;
-    const found = pattern.exec(text)?.[0] ?? "";
-    at += found.length;
-    return found;
+/** Replaces selected values with strings of their source text. A reviver doesn't get the source of objects and arrays. */
+function quoteMembers(text: string, keepSource: KeepSource): string {
+  let quoted = "";
+  let copiedLength = 0;
+  let previous = "";
+  let depth = 0;
+  let keptDepth: number | undefined;
+  for (const { 0: token, index } of text.matchAll(TOKENS)) {
+    if (keptDepth === undefined && token === ":" && keepSource(JSON.parse(previous), depth)) {
+      quoted += text.slice(copiedLength, index + 1);
+      copiedLength = index + 1;
+      keptDepth = depth;
+    } else if (keptDepth === depth && (token === "," || token === "}")) {
+      quoted += JSON.stringify(text.slice(copiedLength, index).trim());
+      copiedLength = index;
+      keptDepth = undefined;
+    }
+    if (token === "{" || token === "[") depth++;
+    if (token === "}" || token === "]") depth--;
+    previous = token;
   }
-
-  function peek(): string | undefined {
-    match(separators);
-    return text[at];
-  }
-
-  function string(): string {
-    const start = at++;
-    while (text[at] !== '"') at += text[at] === "\\" ? 2 : 1;
-    return JSON.parse(text.slice(start, ++at));
-  }
-
-  function items<T>(end: string, item: () => T): T[] {
-    const found: T[] = [];
-    at++;
-    while (peek() !== end) found.push(item());
-    at++;
-    return found;
-  }
-
-  function member(depth: number): [string, unknown] {
-    const name = string();
-    peek();
-    const start = at;
-    const parsed = value(depth);
-    return [name, keepSource?.(name, depth) ? text.slice(start, at) : parsed];
-  }
-
-  function value(depth: number): unknown {
-    const first = peek();
-    if (first === '"') return string();
-    if (first === "[") return items("]", () => value(depth + 1));
-    if (first === "{") return Object.fromEntries(items("}", () => member(depth + 1)));
-    const source = match(literal);
-    return /^-?\d+$/.test(source) && !Number.isSafeInteger(Number(source)) ? BigInt(source) : JSON.parse(source);
-  }
-
-  return value(0);
+  return quoted + text.slice(copiedLength);
 }
 
 /** Writes JSON, with a `bigint` as an integer. Refuses values that `JSON.stringify` would change silently. */

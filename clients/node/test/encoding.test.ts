@@ -51,6 +51,13 @@ test("a JSON payload keeps its bytes", () => {
   assert.deepEqual(parsed, { jobs: [{ payload, headers: { payload: "x" } }] });
 });
 
+test("a JSON payload of any type is kept, wherever it is in the job", () => {
+  for (const payload of ["null", "18446744073709551616", '"\\\\"', '"\\",}"', "[]", `"${"\\n".repeat(2 ** 20)}"`]) {
+    const parsed = parseJson(`{"jobs":[{"payload":${payload}},{"payload": ${payload} ,"n":${2n ** 60n}}]}`, keepPayloads);
+    assert.deepEqual(parsed, { jobs: [{ payload }, { payload, n: 2n ** 60n }] });
+  }
+});
+
 test("no key is taken for a route or a relative path", () => {
   const paths = ["batch", "..", "a/%2F", "\xff\0"].map((key) => keyPath(Buffer.from(key, "latin1")));
   assert.deepEqual(paths, ["/v1/kv/%62atch", "/v1/kv/%2E%2E", "/v1/kv/%61%2F%252F", "/v1/kv/%FF%00"]);
