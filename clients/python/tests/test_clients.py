@@ -6,6 +6,7 @@ import pickle
 import signal
 import threading
 import unittest
+import warnings
 from functools import partial
 from importlib.metadata import version
 from typing import Any
@@ -116,7 +117,10 @@ class BlockingTest(unittest.TestCase):
     @unittest.skipUnless(hasattr(os, "fork"), "needs fork")
     def test_calls_run_after_a_fork(self) -> None:
         run(asyncio.sleep(0))
-        if (child := os.fork()) == 0:
+        # Python warns of each fork of a process that has threads.
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            child = os.fork()
+        if child == 0:
             signal.alarm(PATIENCE)
             os._exit(run(asyncio.sleep(0, 7)))
         self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 7)

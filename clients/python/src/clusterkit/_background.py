@@ -7,14 +7,9 @@ import selectors
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from .limits import SIGNAL_CHECK_INTERVAL
-
-A = TypeVar("A")
-A_co = TypeVar("A_co", covariant=True)
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _lock = threading.RLock()  # reentrant, because a signal handler may stop a worker
 _loop: asyncio.AbstractEventLoop | None = None
@@ -46,7 +41,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_reset_after_fork)
 
 
-def run(call: Coroutine[Any, Any, T]) -> T:
+def run[T](call: Coroutine[Any, Any, T]) -> T:
     """Waits for a call. If the wait is interrupted, as by Ctrl-C, the call is cancelled."""
     if threading.current_thread() is _thread:
         call.close()
@@ -72,17 +67,19 @@ def run(call: Coroutine[Any, Any, T]) -> T:
     return started[0].result()
 
 
-class Blocking(Generic[A_co]):
+class Blocking[A]:
     """Base class of the blocking counterpart of an asynchronous class."""
 
-    def __init__(self, inner: A_co) -> None:
+    def __init__(self, inner: A) -> None:
         self._inner = inner
 
     def __repr__(self) -> str:
         return repr(self._inner).replace("Async", "", 1)
 
 
-def blocking(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Blocking[A], P], T]:
+def blocking[A, **P, T](
+    method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Blocking[A], P], T]:
     """Returns the blocking counterpart of a method, with the same parameters and documentation."""
 
     @functools.wraps(method)
@@ -92,7 +89,7 @@ def blocking(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Cal
     return call
 
 
-def closing(method: Callable[[A], Coroutine[Any, Any, None]]) -> Callable[[Blocking[A]], None]:
+def closing[A](method: Callable[[A], Coroutine[Any, Any, None]]) -> Callable[[Blocking[A]], None]:
     """Like `blocking`, for `close`. Finalizers call it too: in any thread, and while the interpreter exits."""
 
     @functools.wraps(method)

@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from ._call import Call
 from ._reply import Problem
@@ -12,8 +12,6 @@ from ._scope import Scope
 from ._wire import Data, checked_key, checked_value
 from .errors import BatchError, ClusterKitError, UnavailableError
 from .limits import BATCH_BYTES_MAX, BATCH_KEYS_MAX, BATCH_REQUESTS_MAX
-
-T = TypeVar("T")
 
 _TEMPORARY = {
     "internal",
@@ -36,7 +34,7 @@ class Part:
     value: bytes
 
 
-async def run_batch(
+async def run_batch[T](
     pairs: Iterable[tuple[Data, Data]],
     destination: Callable[[bytes], Hashable],
     execute: Callable[[list[Part]], Awaitable[Sequence[T | ClusterKitError]]],
@@ -82,7 +80,7 @@ def split(parts: list[Part]) -> Iterator[list[Part]]:
     yield request
 
 
-async def send_batch(
+async def send_batch[T](
     scope: Scope, call: Call, parts: list[Part], parse: Callable[[Part, Any], T]
 ) -> list[T | ClusterKitError]:
     """Executes the call of a batch, and returns the result of each part."""
@@ -99,7 +97,7 @@ async def send_batch(
     return await scope.run_with_places(call, results)
 
 
-def all_succeeded(results: list[T | ClusterKitError], *, is_write: bool) -> list[T]:
+def all_succeeded[T](results: list[T | ClusterKitError], *, is_write: bool) -> list[T]:
     """Returns the results, or raises `BatchError` if any is an error."""
     failures = [result for result in results if isinstance(result, ClusterKitError)]
     if not failures:

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from time import monotonic
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from . import errors, limits
 from ._cluster import Cluster, closed_error
@@ -16,7 +16,7 @@ from ._retry import RANDOM, AttemptError, FailedAttempts, Failure, RetryPolicy
 from ._sessions import RequestNumber
 from ._wire import Query, format_duration, with_query
 
-Read: TypeAlias = Literal["linearizable", "leader", "session", "any"]
+Read = Literal["linearizable", "leader", "session", "any"]
 """How recent the result of a read is; see "What a read promises" in docs/http.md."""
 
 

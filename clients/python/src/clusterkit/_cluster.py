@@ -24,7 +24,7 @@ def closed_error() -> ClosedError:
 class Cluster:
     """The connections, sessions and topology of a client, which belong to one event loop in one process."""
 
-    def __init__(self, settings: Settings, earlier: "Cluster | None") -> None:
+    def __init__(self, settings: Settings, earlier: Cluster | None) -> None:
         self.loop = asyncio.get_running_loop()
         self.pid = os.getpid()
         self.http = Http(settings)

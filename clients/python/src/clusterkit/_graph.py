@@ -140,7 +140,7 @@ class AsyncGraph:
 def _parse_value(value: Any) -> Any:
     match value:
         case {"/": {"bytes": str(encoded)}} if len(value) == 1:
-            return base64.b64decode(encoded + "=" * (-len(encoded) % 4))
+            return base64.b64decode(encoded, padded=False)
         case dict():
             return _parse_map(value)
         case list():

@@ -7,15 +7,13 @@ Each connection has its own transport, because the pool of httpx examines all it
 import asyncio
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
 from . import limits
 from ._retry import AttemptError, Failure
 from ._settings import ADDRESS, Settings, is_loopback
-
-T = TypeVar("T")
 
 VERSION = "0.1.0"
 
@@ -54,7 +52,7 @@ class _Connection:
 class Stream:
     """A response whose body hasn't been read yet. Must be closed."""
 
-    def __init__(self, http: "Http", connection: _Connection, response: httpx.Response) -> None:
+    def __init__(self, http: Http, connection: _Connection, response: httpx.Response) -> None:
         self.status = response.status_code
         self.headers = dict(response.headers.items())
         self._http, self._connection, self._chunks = http, connection, response.aiter_raw()
@@ -101,14 +99,14 @@ class Http:
         self._requests: set[asyncio.Task[Any]] = set()
         self._closing: set[asyncio.Task[None]] = set()
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Runs `work` until it ends, is abandoned, or the client is closed."""
         task = asyncio.create_task(work)
         self._requests.add(task)
         task.add_done_callback(self._forget)
         return task
 
-    async def within(self, patience: float, work: Coroutine[Any, Any, T]) -> T:
+    async def within[T](self, patience: float, work: Coroutine[Any, Any, T]) -> T:
         task = self.start(work)
         try:
             await asyncio.wait([task], timeout=patience)
@@ -202,7 +200,7 @@ class Http:
             task.exception()  # otherwise asyncio logs the errors of abandoned requests
 
 
-def result_of(task: asyncio.Task[T]) -> T:
+def result_of[T](task: asyncio.Task[T]) -> T:
     """Returns the result of a request whose time is up."""
     if not task.done():
         raise AttemptError(Failure.UNKNOWN, "no response in time")

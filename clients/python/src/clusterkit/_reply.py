@@ -3,14 +3,12 @@
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from . import errors
 from ._http import Response
 from ._retry import AttemptError, Failure
 from ._wire import MALFORMED, typed
-
-T = TypeVar("T")
 
 _NO_CODE = "unknown"
 
@@ -57,7 +55,7 @@ class Problem:
 
     @classmethod
     def of(cls, status: int, body: object, request_id: str) -> Self:
-        def optional(name: str, kind: type[T]) -> T | None:
+        def optional[T](name: str, kind: type[T]) -> T | None:
             value = body.get(name) if isinstance(body, dict) else None
             return value if isinstance(value, kind) else None
 
@@ -151,15 +149,15 @@ class Reply:
             raise self.problem.error(kind)
         return self
 
-    def read(self, convert: Callable[[Response], T]) -> T:
+    def read[T](self, convert: Callable[[Response], T]) -> T:
         response = self.required().response
         try:
             return convert(response)
         except MALFORMED as error:
             raise protocol_error("a header or the body has an unexpected format", self.request_id) from error
 
-    def json(self, convert: Callable[[Any], T]) -> T:
+    def json[T](self, convert: Callable[[Any], T]) -> T:
         return self.read(lambda response: convert(json.loads(response.body)))
 
-    def field(self, name: str, kind: type[T]) -> T:
+    def field[T](self, name: str, kind: type[T]) -> T:
         return self.json(lambda body: typed(body[name], kind))

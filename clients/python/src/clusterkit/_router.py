@@ -22,7 +22,7 @@ class Router:
         indexes: The highest offset seen of each partition. Continued from the router of an earlier process or loop.
     """
 
-    def __init__(self, settings: Settings, earlier: "Router | None") -> None:
+    def __init__(self, settings: Settings, earlier: Router | None) -> None:
         self.topology = Topology()
         self.changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.wanted = asyncio.Event()

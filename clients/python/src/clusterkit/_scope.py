@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from time import monotonic
-from typing import Any, Literal, TypeAlias, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 from ._call import Call, Read, RunningCall
 from ._cluster import Cluster, Connector
@@ -13,9 +13,7 @@ from ._wire import typed
 from .errors import InvalidArgumentError
 from .limits import NAMESPACE_BYTES_MAX
 
-T = TypeVar("T")
-
-Ack: TypeAlias = Literal["quorum", "all"]
+Ack = Literal["quorum", "all"]
 """When a write is acknowledged: when all in-sync replicas have it on disk, or when every replica has."""
 
 JSON_BODY = {"content-type": "application/json"}
@@ -51,7 +49,7 @@ class Scope:
         """Executes a call in the namespace. The deadline includes connecting."""
         return (await self._run(call))[1]
 
-    async def run_with_places(self, call: Call, convert: Callable[[Any, str], T]) -> T:
+    async def run_with_places[T](self, call: Call, convert: Callable[[Any, str], T]) -> T:
         """Executes a call for many keys, and converts the body and the request id of its response.
 
         Later session reads reflect the offsets in the field `places`.

@@ -6,12 +6,11 @@ import re
 import ssl
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import TypeAlias
 
 from .errors import InvalidArgumentError
 from .limits import URL_DEFAULT
 
-CertificateAuthority: TypeAlias = str | os.PathLike[str] | bytes
+type CertificateAuthority = str | os.PathLike[str] | bytes
 
 ADDRESS = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})", re.ASCII)
 _SEED = re.compile(rf"(?:(https?)://)?({ADDRESS.pattern})/*", re.ASCII)

@@ -127,7 +127,7 @@ class AsyncWatch:
         try:
             async with asyncio.timeout(limits.STREAM_SILENCE_MAX):
                 await self._receive(self._stream)
-        except (AttemptError, TimeoutError):
+        except AttemptError, TimeoutError:
             self._disconnect()
         finally:
             watchdog.cancel()

@@ -6,21 +6,21 @@ import math
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 from urllib.parse import quote_from_bytes
 
 from .errors import InvalidArgumentError, TooLargeError
 from .limits import KEY_BYTES_MAX, VALUE_BYTES_MAX
 
-Data: TypeAlias = bytes | bytearray | memoryview | str
+# Public aliases don't use `type`, which would hide their members from `isinstance` and `typing.get_args`.
+Data = bytes | bytearray | memoryview | str
 """A key, value or payload. Text is encoded as UTF-8."""
 
-Duration: TypeAlias = float | timedelta
+Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
-Query: TypeAlias = Mapping[str, str | bytes | int | None]
+type Query = Mapping[str, str | bytes | int | None]
 
-T = TypeVar("T")
 
 MALFORMED = (AttributeError, LookupError, OverflowError, RecursionError, TypeError, ValueError)
 """The exceptions of code that reads JSON of an unexpected shape."""
@@ -56,7 +56,7 @@ def checked_value(value: Data) -> bytes:
     return encoded
 
 
-def checked_list(items: Iterable[T], expected: str) -> list[T]:
+def checked_list[T](items: Iterable[T], expected: str) -> list[T]:
     """Returns the items of a batch. Text, bytes and mappings are iterable too, but yield characters or only keys."""
     if isinstance(items, Data | Mapping) or not isinstance(items, Iterable):
         raise InvalidArgumentError(f"the batch has the type {type(items).__name__}; pass a list of {expected}")
@@ -115,7 +115,7 @@ def parse_time(text: str | None) -> datetime | None:
     return None if text is None else datetime.fromisoformat(text)
 
 
-def typed(value: object, kind: type[T]) -> T:
+def typed[T](value: object, kind: type[T]) -> T:
     if not isinstance(value, kind):
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     return value
@@ -174,7 +174,7 @@ def _check_exact(value: object) -> None:
 def _tagged(value: object) -> object:
     """Writes bytes as the graph store does."""
     if isinstance(value, bytes):
-        return {"/": {"bytes": to_base64(value).rstrip("=")}}
+        return {"/": {"bytes": base64.b64encode(value, padded=False).decode()}}
     if isinstance(value, Mapping):
         return dict(value)
     raise TypeError(f"an argument can't be written as JSON (type {type(value).__name__}); convert or remove that value")

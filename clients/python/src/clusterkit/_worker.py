@@ -6,15 +6,13 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ._job import Job
 from ._wire import Duration, seconds
 from .errors import ClosedError, ClusterKitError, InvalidArgumentError, LeaseLostError, NotFoundError
 from .limits import JOBS_MAX, WORKER_PAUSE
-
-if TYPE_CHECKING:
-    from ._queue import AsyncQueue
+lazy from ._queue import AsyncQueue  # `_queue` imports this module
 
 _log = logging.getLogger("clusterkit")
 
@@ -42,7 +40,7 @@ class AsyncWorker:
     """
 
     def __init__(
-        self, queue: "AsyncQueue", handler: Callable[[Job], Awaitable[object]], concurrency: int, visibility: float
+        self, queue: AsyncQueue, handler: Callable[[Job], Awaitable[object]], concurrency: int, visibility: float
     ) -> None:
         if concurrency < 1 or visibility <= 0:
             raise InvalidArgumentError("`concurrency` or `visibility` is too low; use values greater than 0")
@@ -172,7 +170,7 @@ class AsyncWorker:
                     try:
                         await self._queue.extend(job, self._visibility)
                         until, pause = asked + self._visibility, asked + self._visibility / 3 - monotonic()
-                    except (ClosedError, LeaseLostError):
+                    except ClosedError, LeaseLostError:
                         raise
                     except ClusterKitError:
                         pause = WORKER_PAUSE
