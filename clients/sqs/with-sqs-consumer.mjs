@@ -32,14 +32,13 @@ await run({
     const QueueUrl = await create("consumer-slow");
     await sqs.sendMessage({ QueueUrl, MessageBody: "slow" });
     const client = new SQS();
-    const extended = new Promise((resolve) => {
-      const observe = (next, { commandName }) => async (request) => {
-        const response = await next(request);
-        if (commandName === "ChangeMessageVisibilityCommand") resolve();
-        return response;
-      };
-      client.middlewareStack.add(observe, { step: "initialize" });
-    });
+    const { promise: extended, resolve } = Promise.withResolvers();
+    const observe = (next, { commandName }) => async (request) => {
+      const response = await next(request);
+      if (commandName === "ChangeMessageVisibilityCommand") resolve();
+      return response;
+    };
+    client.middlewareStack.add(observe, { step: "initialize" });
     const handleMessage = (message) => extended.then(() => message);
     const options = { sqs: client, handleMessage, visibilityTimeout: 600, heartbeatInterval: 1 };
     assert.deepEqual([await consume(QueueUrl, 1, options), await counts(QueueUrl)], [["slow"], [0, 0]]);
