@@ -1,6 +1,6 @@
 # Build from the root of the repository: docker build --file deploy/Dockerfile --tag clusterkit:0.1.0 .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN deploy/image-files.sh "$(deploy/build-static.sh)" /image

@@ -7,7 +7,7 @@
 set -eu
 
 # The names and options of passes differ between releases of LLVM. Other releases use their own pipeline.
-llvm_release=22
+llvm_release=23
 
 # Only optimized builds with `lto = "off"` trade speed for build time. Fuzzers, sanitizers and profile-guided
 # optimization add passes to LLVM's pipeline.

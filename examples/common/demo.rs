@@ -81,7 +81,6 @@ pub fn check_guarantee(promise: &'static str, count: usize) -> Result<(), DemoEr
 }
 
 /// Converts the outcome to an exit code, and prints an error together with its causes.
-#[must_use]
 pub fn exit(outcome: Result<(), impl Error>) -> ExitCode {
     let Err(error) = outcome else { return ExitCode::SUCCESS };
     let mut text = error.to_string();

@@ -137,7 +137,7 @@ impl VersionClock {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let micros = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
         let later = |last: u64| Some(micros.max(last + 1));
-        let last = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, later);
+        let last = self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, later);
         let last = last.expect("a later time is always given");
         ValueVersion(micros.max(last + 1), self.number)
     }

@@ -153,7 +153,7 @@ fn needs_test(condition: &Meta) -> bool {
 
 fn conditions(tokens: &TokenStream) -> Vec<Meta> {
     let parser = Punctuated::<Meta, Token![,]>::parse_terminated;
-    parser.parse2(tokens.clone()).map(|list| list.into_iter().collect()).unwrap_or_default()
+    parser.parse2(tokens.clone()).map_or_default(|list| list.into_iter().collect())
 }
 
 /// Returns true if the name or the directory of `path` marks a test file.

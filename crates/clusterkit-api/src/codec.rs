@@ -13,16 +13,13 @@ use serde::ser::Serialize;
 /// If the value has a sequence or a map of unknown length. No type of this crate has one.
 #[must_use]
 pub fn write<T: Serialize>(value: &T, into: Vec<u8>) -> Vec<u8> {
-    postcard::to_io(value, into).expect("every value here knows its lengths")
+    postcard::serialize_with_flavor(value, into).expect("every value here knows its lengths")
 }
 
 /// Decodes a value; `None` if the bytes are malformed or continue after the value.
 #[must_use]
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Some(value),
-        _ => None,
-    }
+    postcard::from_bytes_exact(bytes).ok()
 }
 
 /// Encodes a duration as whole milliseconds, rounded up so that nothing expires early.

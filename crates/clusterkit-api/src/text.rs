@@ -58,7 +58,7 @@ pub fn escaped(bytes: impl AsRef<[u8]>) -> String {
 /// route, whatever routes a later version has.
 #[must_use]
 pub fn key_path(key: &[u8]) -> String {
-    let first = key.first().map(|first| format!("%{first:02X}")).unwrap_or_default();
+    let first = key.first().map_or_default(|first| format!("%{first:02X}"));
     format!("/v1/kv/{first}{}", escaped(key.get(1..).unwrap_or_default()))
 }
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, SecondsFormat, Utc};
 use clusterkit_core::replica::LogTime;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The last millisecond of the year 9999. RFC 3339 has no later times, and most parsers refuse them.
 const TIME_MAX_MS: u64 = 253_402_300_799_999;
@@ -11,15 +12,17 @@ const TIME_MAX_MS: u64 = 253_402_300_799_999;
 /// Formats a time as in `2026-01-31T12:00:00.250Z` (RFC 3339). Times after the year 9999 are shown as its end.
 #[must_use]
 pub fn rfc3339(at: LogTime) -> String {
-    let time = DateTime::UNIX_EPOCH + Duration::from_millis(at.0.min(TIME_MAX_MS));
-    time.to_rfc3339_opts(SecondsFormat::Millis, true)
+    let time = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(at.0.min(TIME_MAX_MS));
+    // The format `Rfc3339` omits zeros at the end of the fraction, so its texts wouldn't sort by time.
+    let (hour, minute, second, millisecond) = time.to_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z", time.date())
 }
 
 /// Parses a time in the format of [`rfc3339`].
 #[must_use]
 pub fn parse_rfc3339(text: &str) -> Option<LogTime> {
-    let time: DateTime<Utc> = text.parse().ok()?;
-    u64::try_from(time.timestamp_millis()).ok().map(LogTime)
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    u64::try_from(time.unix_timestamp_nanos().div_euclid(1_000_000)).ok().map(LogTime)
 }
 
 /// Parses a duration: a whole number and one of the units `ms`, `s`, `m` and `h`, as in `500ms`.
@@ -57,7 +60,14 @@ mod tests {
         check(0, "1970-01-01T00:00:00.000Z");
         check(1_709_208_000_250, "2024-02-29T12:00:00.250Z");
         assert_eq!(parse_rfc3339("2026-13-31T12:00:00Z"), None);
+        assert_eq!(parse_rfc3339("1969-12-31T23:59:59.9999Z"), None);
         assert_eq!(parse_rfc3339("soon"), None);
+    }
+
+    #[test]
+    fn times_with_offsets_are_converted_to_utc() {
+        assert_eq!(parse_rfc3339("1970-01-01T01:00:01+01:00"), Some(LogTime(1_000)));
+        assert_eq!(parse_rfc3339("9999-12-31T23:59:59.999-01:00"), Some(LogTime(TIME_MAX_MS + 3_600_000)));
     }
 
     #[test]

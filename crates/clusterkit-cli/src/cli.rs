@@ -506,7 +506,7 @@ fn values<T: ValueEnum>(option: &str) -> String {
     let values: Vec<_> = T::value_variants().iter().filter_map(ValueEnum::to_possible_value).collect();
     let width = values.iter().map(|value| value.get_name().len()).max().unwrap_or_default();
     let rows = values.iter().map(|value| {
-        let meaning = value.get_help().map(ToString::to_string).unwrap_or_default();
+        let meaning = value.get_help().map_or_default(ToString::to_string);
         format!("\n  {:<width$}  {meaning}", value.get_name())
     });
     format!("Values of {option}:{}", rows.collect::<String>())
@@ -556,7 +556,7 @@ mod tests {
     #[test]
     fn help_texts_have_no_hard_line_breaks_and_no_long_options() {
         fn check(command: &clap::Command) {
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = command.get_after_help().map_or_default(ToString::to_string);
             for paragraph in help.split("\n\n") {
                 let mut lines = paragraph.lines();
                 let is_list = lines.next().is_some_and(|head| head.ends_with(':'));

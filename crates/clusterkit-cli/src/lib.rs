@@ -32,7 +32,6 @@ use self::failure::{EXIT_USAGE, Failure, Result};
 pub use self::fuzz::fuzz;
 
 /// Runs the command in the arguments of the process.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,

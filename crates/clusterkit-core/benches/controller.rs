@@ -47,7 +47,7 @@ fn main() {
         let Failover { deciding, applying, step_max, entry_count, entry_bytes } =
             fastest.expect("a trial ran");
         let idle_percent = 100.0 * idle_second(&state).as_secs_f64();
-        let snapshot = postcard::to_allocvec(&state).expect("a state can be encoded");
+        let snapshot = postcard::to_vec(&state).expect("a state can be encoded");
         let memory = memory_kib(&snapshot).map_or("-".to_owned(), |kib| format!("{kib} KiB"));
         println!(
             "{node_count:>5}  {partition_count:>10}  {idle_percent:>6.2} %  {deciding:>8.1?}  {applying:>8.1?}  \
@@ -149,8 +149,7 @@ fn fail_node(state: &ControlState, dead: &NodeId) -> Failover {
             }
             Action::Propose { token, commands } => {
                 failover.entry_count += 1;
-                failover.entry_bytes +=
-                    postcard::to_allocvec(&commands).expect("commands can be encoded").len();
+                failover.entry_bytes += postcard::to_vec(&commands).expect("commands can be encoded").len();
                 let applying = WallInstant::now();
                 commands.iter().for_each(|command| drop(state.apply(command)));
                 failover.applying += applying.elapsed();

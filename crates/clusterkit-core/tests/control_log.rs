@@ -35,7 +35,7 @@ impl Log {
     fn apply(&mut self, command: &Command) -> Result<Applied, Rejected> {
         let outcome = self.state.apply(command);
         assert_eq!(self.state.check(), Ok(()), "{command:?}");
-        self.digest.update(postcard::to_allocvec(&self.state).expect("a state knows its lengths"));
+        self.digest.update(postcard::to_vec(&self.state).expect("a state knows its lengths"));
         if outcome.is_ok() {
             self.accepted.insert(kind(command));
         }

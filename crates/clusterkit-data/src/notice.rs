@@ -89,7 +89,7 @@ fn put_head(kind: u8, message: &ReplicaMessage, bytes: &mut BytesMut) {
 
 fn put_other(message: &Message, bytes: &mut BytesMut) {
     bytes.put_u8(KIND_OTHER);
-    let encoded = postcard::to_io(message, Vec::new()).expect("encoding into memory cannot fail");
+    let encoded = postcard::to_vec(message).expect("encoding into memory cannot fail");
     bytes.put_slice(&encoded);
 }
 
@@ -131,10 +131,7 @@ fn read_message(notice: &Bytes, mut fields: &[u8]) -> Option<Message> {
             let records = read_records(notice, fields)?;
             Some(message(ReplicaMessageBody::Append { start, previous_epoch, records, commit }))
         }
-        KIND_OTHER => match postcard::take_from_bytes(fields) {
-            Ok((message, [])) => Some(message),
-            _ => None,
-        },
+        KIND_OTHER => postcard::from_bytes_exact(fields).ok(),
         _ => None,
     }
 }

@@ -61,7 +61,7 @@ impl Response {
 
     /// Returns the error code of the response, or an empty string if there is none.
     pub(crate) fn code(&self) -> String {
-        self.json::<Problem>().map(|problem| problem.code).unwrap_or_default()
+        self.json::<Problem>().map_or_default(|problem| problem.code)
     }
 }
 

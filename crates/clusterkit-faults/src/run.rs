@@ -118,7 +118,7 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
         check_throughput(plan.floor, report);
     }
     if checked.is_err() || report.verdict > Verdict::Passed {
-        let text = history.map(|history| history.text::<Register>()).unwrap_or_default();
+        let text = history.map_or_default(|history| history.text::<Register>());
         let written = fs::write(home.join("history.txt"), text);
         // A violation is more important than a history that could not be written.
         return checked.and(written.map_err(Failure::from));
@@ -160,7 +160,7 @@ fn inject(
         report.note_gap(cause, gap);
         let longest = fault.write_gap_max(context.cluster.configs.len()).filter(|_| is_own);
         if let Some(longest) = longest.filter(|longest| gap > longest.as_secs_f64()) {
-            let what = fault.variant().map(|shape| format!(" ({shape})")).unwrap_or_default();
+            let what = fault.variant().map_or_default(|shape| format!(" ({shape})"));
             let reason = format!(
                 "no failover within {longest:?}: a partition acknowledged no write for {gap:.1} s{what}"
             );

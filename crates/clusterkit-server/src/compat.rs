@@ -268,7 +268,7 @@ fn publish(request: &mut HttpRequest) -> Result<Enqueue> {
 }
 
 fn published(jobs: Vec<(JobHandle, bool)>, request: &HttpRequest) -> Result<Json<CompatPublished>> {
-    let message_id = jobs.into_iter().next().map(|(job, _)| job.to_string()).unwrap_or_default();
+    let message_id = jobs.into_iter().next().map_or_default(|(job, _)| job.to_string());
     let topic = topic(request)?.to_string();
     Ok(Json(CompatPublished { message_id, topic, status: "published".into() }))
 }

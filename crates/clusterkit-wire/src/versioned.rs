@@ -1,5 +1,5 @@
 //! Small records: a version byte, followed by the fields in the format of
-//! [postcard](https://postcard.jamesmunns.com).
+//! [postcard](https://postcard.rs/wire/1.1/).
 //!
 //! Use this module for messages and metadata that are rare or small; frequent data has formats of its own.
 //! Rules that keep records compatible with later versions:
@@ -22,7 +22,8 @@ use serde::de::DeserializeOwned;
 /// Panics if a sequence or map in `value` doesn't know its length, or if its `Serialize` implementation
 /// fails. Both are bugs of the type, which its first test finds.
 pub fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Vec<u8> {
-    postcard::to_io(value, vec![version]).expect("all sequences of a record know their lengths")
+    postcard::serialize_with_flavor(value, vec![version])
+        .expect("all sequences of a record know their lengths")
 }
 
 /// Decodes a record. Its version must be in `supported`, and the record must fill `bytes` completely.
@@ -34,7 +35,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], supported: RangeInclusive<u8>) 
     if !supported.contains(&version) {
         return Err(DecodeError::Version { version, supported });
     }
-    let (value, rest) = postcard::take_from_bytes(fields)?;
+    let (value, rest) = postcard::take_from_bytes(fields).map_err(|_| DecodeError::Malformed)?;
     match rest.len() {
         0 => Ok(value),
         count => Err(DecodeError::Trailing { count }),
@@ -51,7 +52,7 @@ pub enum DecodeError {
     /// The fields are incomplete or have invalid values. The bytes are damaged, or are not a record of this
     /// type.
     #[error("the record is malformed")]
-    Malformed(#[from] postcard::Error),
+    Malformed,
     /// Bytes are left after the last field.
     #[error("{count} unexpected bytes after the record")]
     Trailing {
@@ -110,7 +111,7 @@ mod tests {
         bytes.extend([1, 2]);
         assert_eq!(decode::<u8>(&bytes, 1..=1), Err(DecodeError::Trailing { count: 2 }));
         assert_eq!(decode::<u8>(&[], 1..=1), Err(DecodeError::Empty));
-        assert!(matches!(decode::<u8>(&[1], 1..=1), Err(DecodeError::Malformed(_))));
+        assert_eq!(decode::<u8>(&[1], 1..=1), Err(DecodeError::Malformed));
     }
 
     #[test]
@@ -118,8 +119,8 @@ mod tests {
         let mut bytes = vec![1];
         bytes.extend([0xff; 9]);
         bytes.push(1);
-        assert!(matches!(decode::<Vec<u64>>(&bytes, 1..=1), Err(DecodeError::Malformed(_))));
-        assert!(matches!(decode::<String>(&bytes, 1..=1), Err(DecodeError::Malformed(_))));
+        assert_eq!(decode::<Vec<u64>>(&bytes, 1..=1), Err(DecodeError::Malformed));
+        assert_eq!(decode::<String>(&bytes, 1..=1), Err(DecodeError::Malformed));
     }
 
     proptest! {

@@ -128,7 +128,7 @@ impl Events {
         stop: CancellationToken,
     ) -> Self {
         let history = log.history.lock();
-        let backlog = last.map(|last| history.items_after(last)).unwrap_or_default().into();
+        let backlog = last.map_or_default(|last| history.items_after(last)).into();
         let closed = || broadcast::channel(1).1;
         let receiver = history.sender.as_ref().map_or_else(closed, broadcast::Sender::subscribe);
         Self { backlog, receiver, expected_count: history.published_count, last, topology, stop }

@@ -60,7 +60,7 @@ impl Renderer<'_> {
     fn part(&self, root: &str, path: &[String], part: &Part) -> String {
         let name = [&[root.to_owned()], path].concat().join("::");
         let module = self.tree.module(&part.module);
-        let attributes = module.map(|module| attribute_lines(&module.attributes)).unwrap_or_default();
+        let attributes = module.map_or_default(|module| attribute_lines(&module.attributes));
         let entries: Vec<String> = part.entries.iter().map(|entry| self.entry(entry)).collect();
         format!("\n// ---- {name}{attributes}\n\n{}", entries.join("\n"))
     }

@@ -250,7 +250,7 @@ impl Layout {
     pub fn of_block(&self, cid: &Cid) -> PartitionId {
         // The digest is a hash already. As a key, it could contain braces by chance, which would select only
         // a part of it.
-        let first = cid.digest()[..8].try_into().map(u64::from_be_bytes).unwrap_or_default();
+        let first = cid.digest()[..8].try_into().map_or_default(u64::from_be_bytes);
         let partition = first % u64::from(self.partition_count.max(1));
         PartitionId(u32::try_from(partition).expect("the remainder is below the number of partitions"))
     }

@@ -75,7 +75,7 @@ impl Load {
             }
             Op::Enqueue => {
                 let take = |left: u64| Some(left.saturating_sub(self.batch.into()));
-                let left = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).unwrap_or(0);
+                let left = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).unwrap_or(0);
                 let count = usize::try_from(left).unwrap_or(usize::MAX).min(self.batch as usize);
                 if count == 0 {
                     return None;

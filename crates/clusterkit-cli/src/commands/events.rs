@@ -48,7 +48,7 @@ async fn print_events(mut stream: EventStream, last: &mut Option<EventId>, outpu
             Err(_) => {
                 let lost: EventsLost = serde_json::from_str(&data).map_err(Failure::Event)?;
                 print_event(output, &lost, |EventsLost { kind, count }| {
-                    let count = count.map(|count| format!("{count} or more events")).unwrap_or_default();
+                    let count = count.map_or_default(|count| format!("{count} or more events"));
                     format!("{:<24}  {kind:<18}  {count}", "").trim_end().to_owned()
                 })?;
             }

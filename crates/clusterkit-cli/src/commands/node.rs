@@ -49,7 +49,7 @@ pub(crate) async fn run(RemoteCommand { command, to }: &RemoteCommand<cli::Node,
                 Some(node) => node.clone(),
                 None => admin.status().await?.node,
             };
-            let check = stop_check(&admin, &node, wait.map(|Span(wait)| wait).unwrap_or_default()).await?;
+            let check = stop_check(&admin, &node, wait.map_or_default(|Span(wait)| wait)).await?;
             print(output, &check, |check| verdict(&node, check))?;
             if check.safe { Ok(()) } else { Err(Failure::Negative(EXIT_FAILED)) }
         }

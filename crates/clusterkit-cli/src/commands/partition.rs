@@ -145,7 +145,7 @@ pub(super) fn move_text(Changed { changed }: &Changed, partition: &str, to: &str
 
 fn route_text(key: &KeyText, route: &Route) -> String {
     let Route { name, epoch, leader, replicas, .. } = route;
-    let slot = route.slot.map(|slot| format!(", slot {slot}")).unwrap_or_default();
+    let slot = route.slot.map_or_default(|slot| format!(", slot {slot}"));
     let sentence = match leader {
         Some(RouteNode { id, public_addr, .. }) => {
             format!("{key} is in {name}{slot}, led by {id} at {public_addr} under epoch {epoch}")

@@ -31,9 +31,7 @@ pub(super) fn properties<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) 
 
 /// Returns the line below a page that has a successor.
 pub(super) fn more(next_cursor: Option<&String>) -> String {
-    next_cursor
-        .map(|cursor| format!("\nthere may be more; continue with --cursor {cursor}\n"))
-        .unwrap_or_default()
+    next_cursor.map_or_default(|cursor| format!("\nthere may be more; continue with --cursor {cursor}\n"))
 }
 
 fn finished(mut table: Table) -> String {

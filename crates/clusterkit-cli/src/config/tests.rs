@@ -40,7 +40,7 @@ fn a_size_below_its_minimum_is_refused() {
     let refusal = |memory: &str, rate: &str| {
         let options =
             Layer { request_memory: memory.parse().ok(), copy_rate: rate.parse().ok(), ..options("a") };
-        resolve(options, None, nothing).err().map(|error| error.to_string()).unwrap_or_default()
+        resolve(options, None, nothing).err().map_or_default(|error| error.to_string())
     };
     assert_eq!(refusal("192MiB", "8MiB"), "");
     assert_eq!(refusal("191MiB", "8MiB"), "--request-memory is too small; use at least 192MiB");

@@ -123,7 +123,7 @@ impl Ledger {
         }
         for (tag, Verdict { acked, unknown, .. }) in counters {
             let found = kv.get(format!("{tag}.count")).await.map_err(Failure::Demo)?;
-            let text = found.map(|entry| entry.value).unwrap_or_default();
+            let text = found.map_or_default(|entry| entry.value);
             let value: u64 = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).unwrap_or(0);
             verdict.acked += acked;
             verdict.unknown += unknown;

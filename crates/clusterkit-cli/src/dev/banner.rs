@@ -34,7 +34,7 @@ pub(super) fn addresses(home: &ClusterDir, nodes: &[NodeWithPid<'_>], formed: &F
     text += &format!("   Metrics   {url}/metrics\n");
     text += &format!("   Data      {data}  ({fate})\n\n");
     for (node, pid) in nodes {
-        let pid = pid.map(|pid| pid.to_string()).unwrap_or_default();
+        let pid = pid.map_or_default(|pid| pid.to_string());
         let (id, url, node_addr) = (&node.id, node.url(), &node.node_addr);
         text += &format!("   {id:<9} {url:<24}  nodes at {node_addr:<16}  pid {pid}\n");
     }

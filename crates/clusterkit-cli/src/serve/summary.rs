@@ -46,7 +46,7 @@ impl StartedNode<'_> {
         let topology = self.node.topology();
         let cluster = topology.cluster.as_ref();
         let (cluster, name) =
-            cluster.map(|cluster| (cluster.id.to_string(), cluster.name.as_str())).unwrap_or_default();
+            cluster.map_or_default(|cluster| (cluster.id.to_string(), cluster.name.as_str()));
         // The controller may not have recorded this node's first heartbeat yet.
         let others = self.node.nodes().iter().filter(|node| node.id != *self.node.node_id()).count();
         let (milliseconds, nodes) = (took.as_millis(), others + 1);

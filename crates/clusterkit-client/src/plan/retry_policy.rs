@@ -147,7 +147,7 @@ mod tests {
             NextStep::GiveUp => "end".to_owned(),
             NextStep::Later(wait) => millis(wait),
             NextStep::Now => "now".to_owned(),
-            NextStep::Renew(wait) => format!("renew{}", wait.map(millis).unwrap_or_default()),
+            NextStep::Renew(wait) => format!("renew{}", wait.map_or_default(millis)),
         });
         assert_eq!(shown.collect::<Vec<_>>().join(" "), expect);
     }

@@ -64,7 +64,7 @@ impl Peers {
 
     /// Keeps the members of this node's durable vote from now on.
     pub(super) fn pin(&mut self, vote: Option<&Vote>) {
-        let members = vote.map(|vote| vote.members.as_slice()).unwrap_or_default();
+        let members = vote.map_or_default(|vote| vote.members.as_slice());
         self.pinned = members.iter().filter(|member| !member.is_same_node(&self.me)).cloned().collect();
     }
 

@@ -231,7 +231,7 @@ impl World {
         self.check_open(node, partition, epoch);
         let gates = &mut self.process_mut(node).gates;
         let attached = gates.get_mut(&partition).filter(|gate| gate.epoch == epoch);
-        let attached = attached.map(|gate| std::mem::take(&mut gate.attached)).unwrap_or_default();
+        let attached = attached.map_or_default(|gate| std::mem::take(&mut gate.attached));
         let gate = Gate {
             epoch,
             phase: GatePhase::Open,

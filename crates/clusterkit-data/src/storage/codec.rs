@@ -96,9 +96,9 @@ pub(crate) fn decode_record(mut bytes: Bytes) -> Result<Record, UnknownFormat> {
 pub(crate) fn encode_outcome(outcome: &Result<Bytes, LimitExceeded>) -> Bytes {
     match outcome {
         Ok(response) => [&[OUTCOME_RESPONSE], &response[..]].concat().into(),
-        Err(excess) => {
-            postcard::to_io(excess, vec![OUTCOME_EXCESS]).expect("encoding into memory cannot fail").into()
-        }
+        Err(excess) => postcard::serialize_with_flavor(excess, vec![OUTCOME_EXCESS])
+            .expect("encoding into memory cannot fail")
+            .into(),
     }
 }
 

@@ -130,7 +130,7 @@ impl Registers {
 
     fn perform(&mut self, key: Key, input: RegisterInput) {
         let place = self.keys.place(key);
-        let tag = self.seen[place].as_ref().map(|seen| seen.tag.clone()).unwrap_or_default();
+        let tag = self.seen[place].as_ref().map_or_default(|seen| seen.tag.clone());
         let invoked = self.client.traffic.now();
         let answer = ask(&mut self.client, key, &input, &tag);
         let returned = self.client.traffic.now();

@@ -164,7 +164,7 @@ fn serve(shared: &Shared, mut stream: TcpStream) -> io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
     while let Some(asked) = read(&mut reader)? {
         let (status, version, body) = shared.answer(&asked);
-        let tag = version.map(|version| format!("etag: \"{version}\"\r\n")).unwrap_or_default();
+        let tag = version.map_or_default(|version| format!("etag: \"{version}\"\r\n"));
         let head = format!("HTTP/1.1 {status} Status\r\n{tag}content-length: {}\r\n\r\n", body.len());
         stream.write_all((head + &body).as_bytes())?;
     }
@@ -263,7 +263,7 @@ impl Shared {
         if errs(Mistake::DuplicateWrite) {
             state.put(key, value);
         }
-        Some(version).filter(|_| !errs(Mistake::RefusedWrite))
+        (!errs(Mistake::RefusedWrite)).then_some(version)
     }
 
     fn batch(&self, state: &mut State, body: &str) -> RawResponse {

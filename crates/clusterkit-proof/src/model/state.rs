@@ -464,9 +464,7 @@ fn first_topology(setting: &Setting) -> Topology {
         partition.in_sync = partition.replicas;
         partition.leader = number as u8;
     }
-    for node in 0..setting.nodes {
-        topology.inc[node] = 1;
-    }
+    topology.inc[..setting.nodes].fill(1);
     topology
 }
 

@@ -193,7 +193,7 @@ impl ModelState {
     }
 
     fn only(&self, partition: usize) -> Option<usize> {
-        Some(partition).filter(|_| !self.is_enabled(super::Rule::AdoptAtOnce))
+        (!self.is_enabled(super::Rule::AdoptAtOnce)).then_some(partition)
     }
 
     fn adopt_latest(&mut self, node: usize, partition: usize) -> bool {

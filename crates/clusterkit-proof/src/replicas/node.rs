@@ -142,7 +142,7 @@ impl Node {
         let process = self.process.as_ref();
         Registration {
             damaged: process.is_some_and(|process| process.is_doubtful),
-            replicas_damaged: process.map(|process| process.damaged.clone()).unwrap_or_default(),
+            replicas_damaged: process.map_or_default(|process| process.damaged.clone()),
             reports_position: true,
             ..Registration::new(self.name.clone(), self.store, boot, addrs)
         }

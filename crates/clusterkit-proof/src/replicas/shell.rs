@@ -325,7 +325,7 @@ impl World {
         bytes_max: usize,
     ) {
         let disk = &self.nodes[node].disk;
-        let records = disk.store(key).map(|store| store.read(first, end, bytes_max)).unwrap_or_default();
+        let records = disk.store(key).map_or_default(|store| store.read(first, end, bytes_max));
         let run = disk.run;
         self.cover(if records.is_empty() { Step::FetchNothing } else { Step::Fetch });
         let delay = self.disk_delay(node);

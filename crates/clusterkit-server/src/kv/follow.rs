@@ -149,7 +149,7 @@ fn format_positions(positions: &Positions) -> String {
 }
 
 fn format_position((partition, position): (&PartitionId, &WatchPosition)) -> String {
-    let epoch = position.epoch.map(|epoch| format!(":{}", epoch.0)).unwrap_or_default();
+    let epoch = position.epoch.map_or_default(|epoch| format!(":{}", epoch.0));
     format!("{}:{}{epoch}", partition.0, position.offset)
 }
 

@@ -49,7 +49,7 @@ pub(crate) fn unix_seconds() -> u64 {
 /// needn't agree.
 pub(crate) fn report_calls(data: &Data, calls: CallMetrics) {
     data.set_reporter(move |request| {
-        let count = request.try_into().map(u64::from_be_bytes).unwrap_or_default();
+        let count = request.try_into().map_or_default(u64::from_be_bytes);
         let seconds = calls.seconds_before(unix_seconds(), count);
         serde_json::to_vec(&seconds).expect("numbers make JSON").into()
     });

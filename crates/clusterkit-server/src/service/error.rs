@@ -322,7 +322,7 @@ impl From<CallError> for v1::Failure {
             retryable: error.code.is_retryable(),
             partition: partition.map(|partition| partition.0),
             not_leader: leader.map(|Leader { node, public_addr, epoch }| v1::NotLeader {
-                leader: node.map(|node| node.to_string()).unwrap_or_default(),
+                leader: node.map_or_default(|node| node.to_string()),
                 leader_addr: public_addr.unwrap_or_default(),
                 epoch: epoch.0,
             }),

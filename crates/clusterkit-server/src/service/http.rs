@@ -221,7 +221,7 @@ impl HttpRequest {
 
 /// Returns the URI without the scheme and the host, which it has over HTTP/2.
 fn path_and_query(uri: &Uri) -> String {
-    uri.path_and_query().map(ToString::to_string).unwrap_or_default()
+    uri.path_and_query().map_or_default(ToString::to_string)
 }
 
 fn wrong_escape(name: &str) -> CallError {

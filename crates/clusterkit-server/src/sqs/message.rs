@@ -98,7 +98,8 @@ pub(super) fn from_headers(headers: &Headers) -> MessageAttributes {
         .iter()
         .filter_map(|(header, text)| {
             let (name, data_type) = header.split_once(':').unwrap_or((header, "String"));
-            Some((name.to_owned(), AttributeValue::new(data_type, text)?)).filter(|_| is_attribute_name(name))
+            let value = AttributeValue::new(data_type, text)?;
+            is_attribute_name(name).then(|| (name.to_owned(), value))
         })
         .collect()
 }

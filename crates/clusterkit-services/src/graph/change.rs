@@ -35,7 +35,7 @@ pub(super) fn execute(
         next: MessageId { epoch: entry.epoch, offset: entry.offset, index: 0 },
         indexes: index::list(namespace, state)?,
         removed: 0,
-        stats: state.get(&row::stats(namespace))?.map(row::read).unwrap_or_default(),
+        stats: state.get(&row::stats(namespace))?.map_or_default(row::read),
         state,
     };
     let mut changed = Vec::with_capacity(operations.len());

@@ -56,7 +56,7 @@ pub(crate) fn query(
             Ok(GraphPartitionResult::Owner(state.get(&row::owner(namespace, cid))?.map(row::read)))
         }
         GraphPartitionQuery::Stats => {
-            let stats = state.get(&row::stats(namespace))?.map(row::read).unwrap_or_default();
+            let stats = state.get(&row::stats(namespace))?.map_or_default(row::read);
             let waiting = state.get(&row::total())?.map_or(0, row::read);
             Ok(GraphPartitionResult::Stats { stats, waiting })
         }
@@ -336,7 +336,7 @@ impl Reader<'_> {
                 true => (&mut incoming, Cid::of(value)),
                 false => (&mut out, row::read(value)),
             };
-            let first = cid.digest()[..8].try_into().map(u64::from_be_bytes).unwrap_or_default();
+            let first = cid.digest()[..8].try_into().map_or_default(u64::from_be_bytes);
             *sums = (sums.0 + 1, sums.1.wrapping_add(first));
             Ok(RowCost { read_bytes: value.len(), taken: None })
         })?;

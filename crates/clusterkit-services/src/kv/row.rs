@@ -133,5 +133,5 @@ pub(super) fn stats(stats: KvStats) -> Bytes {
 
 /// Decodes a stats row. Without a row, the namespace is empty.
 pub(super) fn read_stats(row: Option<Bytes>) -> KvStats {
-    row.map(|mut row| KvStats { keys: row.get_u64(), value_bytes: row.get_u64() }).unwrap_or_default()
+    row.map_or_default(|mut row| KvStats { keys: row.get_u64(), value_bytes: row.get_u64() })
 }

@@ -157,7 +157,7 @@ impl KvStore {
         writes: Vec<Write>,
         options: &RequestOptions,
     ) -> Result<Reply<Option<Vec<WriteOutcome>>>> {
-        let first = self.partition(writes.first().map(|write| write.key.as_ref()).unwrap_or_default())?;
+        let first = self.partition(writes.first().map_or_default(|write| write.key.as_ref()))?;
         for write in &writes {
             let other = self.partition(&write.key)?;
             if other != first {

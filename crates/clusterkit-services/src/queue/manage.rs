@@ -89,7 +89,7 @@ impl Changes<'_, '_> {
     ) -> Result<QueueResponse, Abort> {
         self.existing(name)?;
         let row = row::attributes(self.namespace, name);
-        let mut attributes: QueueAttributes = self.state.get(&row)?.map(row::read).unwrap_or_default();
+        let mut attributes: QueueAttributes = self.state.get(&row)?.map_or_default(row::read);
         for name in remove {
             attributes.remove(name);
         }

@@ -285,7 +285,8 @@ impl Row {
         if length > bytes.len() || start > end {
             return None;
         }
-        let note = Some(bytes.split_to(length)).filter(|_| flags & NOTE != 0);
+        let note = bytes.split_to(length);
+        let note = (flags & NOTE != 0).then_some(note);
         Some(Row { stream, start, end, last, note, loss: StreamLoss::from_bits(u64::from(flags)) })
     }
 }

@@ -50,7 +50,7 @@ fn get(cluster: &mut Cluster<Node>, at: u32, read: ReadConsistency) -> String {
     let options = RequestOptions { read, ..RequestOptions::default() };
     let seen =
         cluster.run_on(at, |node| async move { node.kv.read(&"key".into(), &options).await.unwrap().value });
-    let value = seen.unwrap().map(|value| value.bytes.to_vec()).unwrap_or_default();
+    let value = seen.unwrap().map_or_default(|value| value.bytes.to_vec());
     String::from_utf8(value).unwrap()
 }
 

@@ -181,7 +181,7 @@ impl ClusterService for ClusterApi {
             node: self.node.node_id().to_string(),
             ready: self.node.protocol().is_ready(),
             cluster_id: cluster.map(|cluster| cluster.id.to_string()),
-            cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
+            cluster_name: cluster.map_or_default(|cluster| cluster.name.clone()),
             version: topology.version.0,
             route_version: topology.route_version.0,
             health: Some((&self.node.health_in(&topology)).into()),

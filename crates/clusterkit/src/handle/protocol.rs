@@ -281,8 +281,7 @@ impl Protocol<'_> {
     /// Returns the first `count` nodes that hold the partition of `key`, the leader first.
     #[must_use]
     pub fn nodes_for_key(self, key: &[u8], count: usize) -> Vec<Arc<Node>> {
-        let mut nodes =
-            self.ck.partition(key).map(|partition| self.ck.replicas(partition)).unwrap_or_default();
+        let mut nodes = self.ck.partition(key).map_or_default(|partition| self.ck.replicas(partition));
         nodes.truncate(count);
         nodes
     }
@@ -338,7 +337,7 @@ impl Protocol<'_> {
         in_sync: BTreeSet<NodeId>,
         added: BTreeMap<NodeId, Incarnation>,
     ) -> Result<Applied, ChangeError> {
-        let epoch = self.partition_info(partition).map(|record| record.epoch).unwrap_or_default();
+        let epoch = self.partition_info(partition).map_or_default(|record| record.epoch);
         let (leader, leader_incarnation) = (self.ck.node_id().clone(), self.incarnation());
         let proposal =
             InSyncProposal { partition, version, epoch, leader, leader_incarnation, in_sync, added };

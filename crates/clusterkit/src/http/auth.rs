@@ -101,7 +101,7 @@ pub(crate) async fn guard<F: Future<Output = Response>>(
         return Ok(handler(request).await);
     }
     let connection = ClientConnection::of(&request);
-    let client = connection.peer.map(|peer| ClientId::from(peer.ip())).unwrap_or_default();
+    let client = connection.peer.map_or_default(|peer| ClientId::from(peer.ip()));
     request.extensions_mut().insert(client);
     // Nodes stream whole partitions in one request.
     let counted = (requirement != Requirement::Node)

@@ -161,7 +161,7 @@ impl FaultyDirection {
     /// Waits until data that is sent now may arrive.
     async fn pass(&mut self) {
         let (addr, part, sent_at) = (&self.addr, self.part, Instant::now());
-        let faults = |links: &BTreeMap<String, LinkFaults>| links.get(addr).map(part).unwrap_or_default();
+        let faults = |links: &BTreeMap<String, LinkFaults>| links.get(addr).map_or_default(part);
         // The switch was dropped during a cut, so the cut is permanent.
         if self.links.wait_for(|links| !faults(links).is_cut).await.is_err() {
             std::future::pending::<()>().await;

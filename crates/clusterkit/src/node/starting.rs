@@ -160,7 +160,7 @@ impl Shared {
 
     /// Returns true if this node is the controller, or has a connection from the controller.
     pub(super) fn hears_controller(&self) -> bool {
-        let leadership = self.raft.get().map(RaftGroup::leadership).unwrap_or_default();
+        let leadership = self.raft.get().map_or_default(RaftGroup::leadership);
         leadership.is_me
             || leadership.leader.is_some_and(|leader| self.transport().has_connection_from(leader))
     }

@@ -187,7 +187,7 @@ fn rows(page: &KvPage, has_values: bool) -> String {
     let rows = page.items.iter().map(|entry| {
         let key = name(entry.key.as_deref(), entry.key_base64.as_deref());
         let expires = or_dash(entry.expires_at.as_deref());
-        let value = entry.value_base64.as_deref().map(shown).unwrap_or_default();
+        let value = entry.value_base64.as_deref().map_or_default(shown);
         row([&key, &entry.version, &entry.value_bytes, &expires, &value])
     });
     let value_head = if has_values { "VALUE" } else { "" };

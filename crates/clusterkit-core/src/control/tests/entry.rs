@@ -97,7 +97,7 @@ fn handoff() -> Command {
 #[test]
 fn the_largest_batches_of_commands_fit_into_one_entry() {
     let check = |what: &str, commands: &[Command]| {
-        let bytes = postcard::to_allocvec(commands).unwrap().len();
+        let bytes = postcard::to_vec(commands).unwrap().len();
         // In the log, one version byte precedes the commands.
         assert!(bytes < ENTRY_BYTES_MAX, "{what}: {bytes} bytes");
     };

@@ -359,8 +359,8 @@ impl Replica {
         open.sent_at = cx.now;
         let missing: Vec<NodeId> = open.missing.iter().cloned().collect();
         for node in missing {
-            let uid = self.record.replica(&node).map(|replica| replica.uid).unwrap_or_default();
-            let incarnation = cx.topology.node(&node).map(|known| known.incarnation).unwrap_or_default();
+            let uid = self.record.replica(&node).map_or_default(|replica| replica.uid);
+            let incarnation = cx.topology.node(&node).map_or_default(|known| known.incarnation);
             self.send(&Peer { node: &node, uid, incarnation }, ReplicaMessageBody::Barrier { round });
         }
     }

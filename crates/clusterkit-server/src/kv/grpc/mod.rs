@@ -30,7 +30,7 @@ async fn write(
 ) -> Result<v1::WriteResponse> {
     let reply = caller.call(write.only_if(convert::condition(condition)?), options).await?;
     Ok(v1::WriteResponse {
-        written: Some(reply.value.map(convert::outcome).unwrap_or_default()),
+        written: Some(reply.value.map_or_default(convert::outcome)),
         place: Some(grpc_position(reply.position)),
         replayed: reply.replayed,
     })
@@ -167,7 +167,7 @@ grpc_service! {
         let page = caller.call(ListKeys { prefix, cursor, limit, with_values: values }, &options).await?;
         v1::ScanResponse {
             entries: page.entries.into_iter().map(convert::entry).collect(),
-            next_cursor: page.cursor.as_ref().map(ToString::to_string).unwrap_or_default(),
+            next_cursor: page.cursor.as_ref().map_or_default(ToString::to_string),
             places: grpc_places(page.places),
         }
     }

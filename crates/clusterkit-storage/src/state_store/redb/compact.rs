@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::redb::CompactionError;
+use ::redb::{CompactionError, CompactionMode};
 use parking_lot::{Condvar, Mutex};
 
 use super::Inner;
@@ -85,7 +85,7 @@ impl StateFile {
         let Some(_closed) = self.gate.close(VIEWS_TIMEOUT) else { return Ok(false) };
         // redb makes some of these commits in one phase, so the order of syncs has to be enforced.
         let _ordered = self.pages.order_syncs();
-        let is_done = self.run_exclusive(|database| match database.compact() {
+        let is_done = self.run_exclusive(|database| match database.compact(CompactionMode::Balanced) {
             Err(CompactionError::TransactionInProgress) => Ok(false),
             outcome => Ok(outcome.map(|_| true)?),
         })?;
@@ -149,7 +149,7 @@ impl ReclaimableSpace {
     /// Subtracts the size of new entries, which reuse free space first.
     pub(super) fn note_added(&self, bytes: usize) {
         // The closure always returns a value, so the update can't fail.
-        let _ = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |slack| {
+        let _ = self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |slack| {
             Some(slack.saturating_sub(bytes as u64))
         });
         self.least.fetch_min(self.now(), Ordering::Relaxed);

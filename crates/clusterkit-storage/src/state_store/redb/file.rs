@@ -12,7 +12,7 @@ use ::redb::{
     TableError, WriteTransaction,
 };
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{FairMutex, FairMutexGuard, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::buffer::{
     BufferMiss, BufferedEntry, ChangeTable, ReplicaBuffer, ReplicaBuffers, WriteBuffer, overlay,
@@ -55,8 +55,9 @@ pub(super) struct StateFile {
     /// Number of the next buffer of a replica.
     buffer_next: AtomicU64,
     /// Locked during each write transaction and compaction. Lock it before the buffer: a thread that waits for a
-    /// transaction while it has locked the buffer would block all reads.
-    writing: Mutex<()>,
+    /// transaction while it has locked the buffer would block all reads. The lock is fair, so that a flush waits for
+    /// only one of the many transactions that reclaim garbage or install a snapshot.
+    writing: FairMutex<()>,
     pub(super) gate: Arc<SnapshotGate>,
     pub(super) slack: ReclaimableSpace,
     generation_next: AtomicU64,
@@ -93,7 +94,7 @@ impl StateFile {
             buffer: WriteBuffer::new(cache),
             buffer_next: AtomicU64::new(0),
             buffer_bytes_max,
-            writing: Mutex::default(),
+            writing: FairMutex::default(),
             gate: Arc::default(),
             slack: ReclaimableSpace::default(),
             generation_next: AtomicU64::new(0),
@@ -183,7 +184,7 @@ impl StateFile {
         self.flush_locked(&self.writing.lock())
     }
 
-    fn flush_locked(&self, writing: &MutexGuard<'_, ()>) -> Result<Vec<Damage>, StateError> {
+    fn flush_locked(&self, writing: &FairMutexGuard<'_, ()>) -> Result<Vec<Damage>, StateError> {
         let tables = self.buffer.begin_flush();
         if tables.is_empty() {
             return Ok(Vec::new());
@@ -201,7 +202,7 @@ impl StateFile {
     /// Writes the changes of each replica in a transaction of its own, because one of them is damaged.
     fn flush_each(
         &self,
-        writing: &MutexGuard<'_, ()>,
+        writing: &FairMutexGuard<'_, ()>,
         tables: &[(ReplicaKey, Arc<ChangeTable>)],
     ) -> Result<Vec<Damage>, StateError> {
         let mut damages = Vec::new();
@@ -231,7 +232,7 @@ impl StateFile {
             let Some(applied) = changes.applied else { continue };
             let row = row_of(&rows, *replica)?;
             let generation = row.map_or_else(|| self.next_generation(), |row| row.generation);
-            let mut digest = row.map(|row| row.digest).unwrap_or_default();
+            let mut digest = row.map_or_default(|row| row.digest);
             digest.applied_offset = applied;
             let (replica, slack) = (*replica, &self.slack);
             let mut writer =
@@ -520,7 +521,7 @@ impl StateFile {
 
     fn write_locked<T>(
         &self,
-        _writing: &MutexGuard<'_, ()>,
+        _writing: &FairMutexGuard<'_, ()>,
         step: impl FnOnce(&WriteTransaction) -> Result<T, EngineError>,
     ) -> Result<T, StateError> {
         self.run(|database| {
@@ -679,7 +680,7 @@ fn remove_some(
     let mut entries = transaction.open_table(ENTRIES)?;
     let (start, end) = (generation.full_key(&[]), Generation(generation.0 + 1).full_key(&[]));
     let mut full_keys = Vec::new();
-    for entry in entries.range::<&[u8]>(&start[..]..&end[..])?.take(entries_max) {
+    for entry in entries.range(&start[..]..&end[..])?.take(entries_max) {
         full_keys.push(entry?.0.value().to_vec());
     }
     for full_key in &full_keys {
@@ -754,7 +755,8 @@ impl FileView {
         generation: Generation,
         key: &[u8],
     ) -> Result<Option<Bytes>, EngineError> {
-        let record = self.table(ENTRIES)?.get(&generation.full_key(key)[..])?;
+        let entries = self.table(ENTRIES)?;
+        let record = entries.get(&generation.full_key(key)[..])?;
         let value = record.map(|record| Ok(Bytes::copy_from_slice(unseal(replica, key, record.value())?)));
         value.transpose()
     }
@@ -789,7 +791,7 @@ impl FileView {
         query: &Query<'_>,
     ) -> Result<impl Iterator<Item = Result<BufferedEntry, EngineError>> + use<>, EngineError> {
         let (start, end) = full_bounds(generation, query);
-        let mut range = self.table(ENTRIES)?.range::<&[u8]>((as_slices(&start), as_slices(&end)))?;
+        let mut range = self.table(ENTRIES)?.range_owned((as_slices(&start), as_slices(&end)))?;
         let order = query.order;
         let ordered = iter::from_fn(move || match order {
             Order::Ascending => range.next(),
@@ -840,7 +842,7 @@ impl FileView {
         }
         let previous = cursor.replica.map(|(replica, _)| replica).or(cursor.previous);
         let start = previous.map_or(Bound::Unbounded, |replica| Bound::Excluded(replica.0));
-        for entry in rows.range::<u64>((start, Bound::Unbounded))? {
+        for entry in rows.range((start, Bound::Unbounded))? {
             let (replica, row) = entry?;
             let replica = ReplicaKey(replica.value());
             scanned.entries += 1;
@@ -869,7 +871,7 @@ impl FileView {
         let after = cursor.after.clone();
         let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let (start, end) = full_bounds(row.generation, &Query { start, ..Query::default() });
-        for entry in table.range::<&[u8]>((as_slices(&start), as_slices(&end)))? {
+        for entry in table.range((as_slices(&start), as_slices(&end)))? {
             if scanned.entries >= entries_max {
                 return Ok(false);
             }

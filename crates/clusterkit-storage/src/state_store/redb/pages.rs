@@ -51,6 +51,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use ::redb::BackendError;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -317,7 +318,7 @@ impl Pages {
     /// Reads whole pages of one group and verifies each.
     fn fill_pages(&self, state: &PagesState, first: u64, out: &mut [u8]) -> io::Result<()> {
         let filled = self.file.read_at(physical(first), out).map_err(|error| self.unreadable(error))?;
-        for (page, contents) in (first..).zip(out.chunks_exact(PAGE_BYTES)) {
+        for (page, contents) in (first..).zip(out.as_chunks::<PAGE_BYTES>().0) {
             let is_read = (page - first + 1) * PAGE_BYTES as u64 <= filled as u64;
             if !is_read || !state.matches(self.identity, page, contents) {
                 self.take_out_of_service(DamageKind::Page { page });
@@ -356,7 +357,7 @@ impl Pages {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.file.write_at(physical(first), bytes).map_err(|error| self.poison(error))?;
-        for (page, contents) in (first..).zip(bytes.chunks_exact(PAGE_BYTES)) {
+        for (page, contents) in (first..).zip(bytes.as_chunks::<PAGE_BYTES>().0) {
             let entry = PageChecksum {
                 sum: checksum(self.identity, page, state.epoch, contents),
                 epoch: state.epoch,
@@ -450,8 +451,8 @@ impl PagesState {
             // written.
             let mut block = [0; PAGE_BYTES];
             file.read_at(HEADERS_BYTES + group * GROUP_BYTES, &mut block)?;
-            for (entry, bytes) in entries.iter_mut().zip(block.chunks_exact(ENTRY_BYTES)) {
-                let found = PageChecksum::decode(bytes);
+            for (entry, bytes) in entries.iter_mut().zip(block.as_chunks().0) {
+                let found = PageChecksum::decode(*bytes);
                 *entry = if found.epoch <= self.synced { found } else { PageChecksum::default() };
             }
         }
@@ -487,8 +488,8 @@ impl PagesState {
     fn block(&self, group: u64) -> [u8; PAGE_BYTES] {
         let mut block = [0; PAGE_BYTES];
         let entries = self.entries.iter().skip((group * GROUP_PAGES) as usize);
-        for (bytes, entry) in block.chunks_exact_mut(ENTRY_BYTES).zip(entries) {
-            entry.encode(bytes);
+        for (bytes, entry) in block.as_chunks_mut().0.iter_mut().zip(entries) {
+            *bytes = entry.encode();
         }
         block
     }
@@ -519,14 +520,13 @@ impl PagesState {
 }
 
 impl PageChecksum {
-    fn decode(bytes: &[u8]) -> Self {
-        let word = u64::from_le_bytes(bytes.try_into().expect("a chunk has the size of an entry"));
+    fn decode(bytes: [u8; ENTRY_BYTES]) -> Self {
+        let word = u64::from_le_bytes(bytes);
         PageChecksum { sum: word as u32, epoch: (word >> 32) as u32 }
     }
 
-    fn encode(self, bytes: &mut [u8]) {
-        let word = u64::from(self.epoch) << 32 | u64::from(self.sum);
-        bytes.copy_from_slice(&word.to_le_bytes());
+    fn encode(self) -> [u8; ENTRY_BYTES] {
+        (u64::from(self.epoch) << 32 | u64::from(self.sum)).to_le_bytes()
     }
 }
 
@@ -612,24 +612,24 @@ fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = PageSpan> {
 pub(super) struct Backend(pub(super) Arc<Pages>);
 
 impl ::redb::StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.state.read().length)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.fill(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.fill(offset, out)?)
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        self.0.resize(length)
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        Ok(self.0.resize(length)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync()?)
     }
 
-    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.put(offset, bytes)
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.put(offset, bytes)?)
     }
 }
 

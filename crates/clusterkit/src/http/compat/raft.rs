@@ -129,7 +129,7 @@ struct PartitionEntry {
 fn partition_entry(record: &Partition) -> PartitionEntry {
     PartitionEntry {
         id: record.id.to_string(),
-        primary_node: record.leader.as_ref().map(ToString::to_string).unwrap_or_default(),
+        primary_node: record.leader.as_ref().map_or_default(ToString::to_string),
         replica_nodes: record.followers().map(ToString::to_string).collect(),
     }
 }
@@ -161,7 +161,7 @@ async fn cluster(State(api): State<Api>, headers: HeaderMap) -> Response {
     let topology = api.ck.topology();
     let mut response = cached(&headers, &topology, || {
         let cluster = topology.cluster.as_deref();
-        let name = cluster.map(|cluster| cluster.name.clone()).unwrap_or_default();
+        let name = cluster.map_or_default(|cluster| cluster.name.clone());
         let partitions = topology.partitions.iter();
         let partitions = partitions.map(|record| (record.id.to_string(), partition_entry(record))).collect();
         let config = ClusterSettings {
@@ -170,7 +170,7 @@ async fn cluster(State(api): State<Api>, headers: HeaderMap) -> Response {
             replication_factor: cluster.map_or(0, |cluster| cluster.config.replication_factor),
         };
         let entry = ClusterEntry {
-            id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+            id: cluster.map_or_default(|cluster| cluster.id.to_string()),
             name,
             nodes: node_entries(&topology).collect(),
             partition_map: PartitionMap { partitions },
@@ -281,7 +281,7 @@ async fn consensus_stats(State(api): State<Api>) -> Json<ConsensusStats> {
         commit_index: status.index_committed,
         applied_index: status.index_applied,
         num_peers: others.count(),
-        leader: status.controller.as_ref().map(ToString::to_string).unwrap_or_default(),
+        leader: status.controller.as_ref().map_or_default(ToString::to_string),
     })
 }
 
@@ -365,7 +365,7 @@ struct JoinedCluster {
 async fn join(State(api): State<Api>, Body(request): Body<JoinRequest>) -> JsonResult<JoinResponse> {
     check_member(&api, &request.node.id)?;
     let topology = api.ck.topology();
-    let cluster_id = topology.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default();
+    let cluster_id = topology.cluster.as_ref().map_or_default(|cluster| cluster.id.to_string());
     let data =
         JoinedCluster { node_id: request.node.id.to_string(), cluster_id, node_count: topology.nodes.len() };
     Ok(Json(JoinResponse { success: true, message: "the node is a member", data }))

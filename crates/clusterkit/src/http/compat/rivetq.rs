@@ -104,7 +104,7 @@ async fn info(State(api): State<Api>) -> Json<NodeAndMembers> {
         cluster_name: cluster
             .map_or_else(|| api.ck.shared().settings.cluster_name.clone(), |cluster| cluster.name.clone()),
         cluster_id: cluster.map(|cluster| cluster.id.to_string()),
-        leader: controller.as_ref().map(ToString::to_string).unwrap_or_default(),
+        leader: controller.as_ref().map_or_default(ToString::to_string),
         member_count: topology.nodes.len(),
         members: member_entries(&topology, controller.as_ref()),
     })

@@ -195,7 +195,7 @@ impl Port {
             () = slot.evicted.cancelled() => return,
             () = &mut closed => return,
         };
-        let distrusted = client.node.as_ref().map(|node| node.distrusted.clone()).unwrap_or_default();
+        let distrusted = client.node.as_ref().map_or_default(|node| node.distrusted.clone());
         let io = TokioIo::new(ClientStream::new(stream, activity.clone()));
         let mut builder = Builder::new(TrackedExecutor(self.tracker.clone()));
         // `Activity` enforces the timeouts, for both protocols in the same way.
