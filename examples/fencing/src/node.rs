@@ -244,7 +244,7 @@ async fn halt(owner: &Owner, writing: Option<JoinHandle<()>>) {
 
 /// Reports once the cluster is complete. Never returns, so that it can be polled together with other
 /// futures.
-async fn tell_when_whole(node: &ClusterKit) -> std::convert::Infallible {
+async fn tell_when_whole(node: &ClusterKit) -> ! {
     while !is_whole(node) {
         sleep(LOOK_PAUSE).await;
     }

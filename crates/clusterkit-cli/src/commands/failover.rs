@@ -1,7 +1,6 @@
 //! Streams of events, exports and imports that continue at another node when their node stops or fails.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ impl KnownNodes {
         }
     }
 
-    async fn keep_discovering(&mut self) -> Infallible {
+    async fn keep_discovering(&mut self) -> ! {
         loop {
             sleep(DISCOVERY_INTERVAL).await;
             self.discover().await;

@@ -1,7 +1,5 @@
 //! Watching keys with server-sent events: `GET /v1/kv/watch` for browsers, and `POST` for clients that send their position in the body.
 
-use std::convert::Infallible;
-
 use axum::http::HeaderName;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event as SseEvent, KeepAlive, Sse};
@@ -83,7 +81,7 @@ fn response(watch: KeyWatch, id: EventId) -> impl IntoResponse {
     Sse::new(events(watch, id)).keep_alive(keep_alive)
 }
 
-fn events(watch: KeyWatch, id: EventId) -> impl Stream<Item = Result<SseEvent, Infallible>> + Send {
+fn events(watch: KeyWatch, id: EventId) -> impl Stream<Item = Result<SseEvent, !>> + Send {
     // The first event tells the client that the watch has begun, and where to resume it.
     let first = SseEvent::default().id(id(&watch)).comment("watching").retry(WATCH_RETRY);
     let rest = stream::unfold(watch, move |mut watch| async move {

@@ -3,7 +3,6 @@
 //! The servers that tonic generates compile its framing and streaming again for each method. Here tonic sees only bytes,
 //! so that code is compiled once, and each method decodes and encodes its own messages.
 
-use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::task::{Context, Poll};
 
@@ -117,10 +116,7 @@ impl GrpcMethods {
     }
 
     /// Answers a request. The request is [checked](check_grpc) before it is decoded.
-    async fn answer(
-        self,
-        request: Request<tonic::body::Body>,
-    ) -> Result<Response<tonic::body::Body>, Infallible> {
+    async fn answer(self, request: Request<tonic::body::Body>) -> Result<Response<tonic::body::Body>, !> {
         let Self { server, find, request_bytes_max, response_bytes_max } = self;
         let uri = request.uri().clone();
         let Some(handler) = uri.path().splitn(3, '/').nth(2).and_then(find) else {
@@ -167,10 +163,10 @@ impl<N: NamedService> NamedService for Named<N> {
 
 impl<N> Service<Request<tonic::body::Body>> for Named<N> {
     type Response = Response<tonic::body::Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -1,6 +1,5 @@
 //! gRPC services of the program that embeds a node.
 
-use std::convert::Infallible;
 use std::fmt;
 
 use axum::response::IntoResponse;
@@ -31,7 +30,7 @@ impl Service {
     /// service, an encoded `FileDescriptorSet`. The schema may contain other services; they aren't served.
     pub fn new<S>(server: S, schema: &'static [u8]) -> Self
     where
-        S: tower::Service<axum::http::Request<Body>, Error = Infallible>
+        S: tower::Service<axum::http::Request<Body>, Error = !>
             + NamedService
             + Clone
             + Send

@@ -1,7 +1,5 @@
 //! Events of the cluster, as a stream or as a list.
 
-use std::convert::Infallible;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName};
@@ -88,7 +86,7 @@ fn feed(
     last: Option<EventId>,
     closing: PortClosing,
     permit: super::Share,
-) -> impl Stream<Item = Result<SseEvent, Infallible>> + Send + use<> {
+) -> impl Stream<Item = Result<SseEvent, !>> + Send + use<> {
     // Sent first, so that the client knows immediately that the stream is open.
     let open = SseEvent::default().comment("events").retry(EVENT_RETRY);
     let events = events_and_losses(ck, last).take_until(closing.0.cancelled_owned()).map(move |next| {

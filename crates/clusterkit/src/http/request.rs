@@ -1,7 +1,5 @@
 //! Extractors that parse and validate the parts of a request.
 
-use std::convert::Infallible;
-
 use axum::body::HttpBody as _;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query as AxumQuery, Request};
 use axum::http::request::Parts;
@@ -344,9 +342,9 @@ pub struct PortClosing(
 );
 
 impl<S: Sync> FromRequestParts<S> for PortClosing {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, !> {
         Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default())
     }
 }
@@ -364,7 +362,7 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_body_is_refused_before_a_client_with_expect_continue_sends_it() {
-        let body = axum::body::Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
+        let body = axum::body::Body::from_stream(stream::pending::<Result<Bytes, !>>());
         let request = Request::post("/").header("expect", "100-continue").header("content-length", "6");
         let (parts, body) = request.body(body).expect("valid request").into_parts();
         let refused = read_body(&parts.headers, body, 5).await.expect_err("too large");

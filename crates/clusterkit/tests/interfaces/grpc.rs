@@ -2,7 +2,6 @@
 #![cfg(feature = "grpc")]
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -570,7 +569,7 @@ async fn unread_small_messages_do_not_close_a_channel() {
         let guard = sent.clone().drop_guard();
         Body::from_stream(stream::iter(0..MESSAGES).then(move |_| {
             let _guard = &guard;
-            tokio::task::yield_now().map(|()| Ok::<_, Infallible>("small"))
+            tokio::task::yield_now().map(|()| Ok::<_, !>("small"))
         }))
     });
     let unread = open_stream(&channel.await).await;
@@ -580,7 +579,7 @@ async fn unread_small_messages_do_not_close_a_channel() {
 
 #[tokio::test]
 async fn cancelled_streams_do_not_close_a_channel() {
-    let chunk = |()| tokio::task::yield_now().map(|()| Ok::<_, Infallible>(&[0_u8; 256][..]));
+    let chunk = |()| tokio::task::yield_now().map(|()| Ok::<_, !>(&[0_u8; 256][..]));
     let channel = channel_to(move || Body::from_stream(stream::repeat(()).then(chunk))).await;
     let mut kept = open_stream(&channel).await;
     let cancelling = stream::iter(0..4_000).for_each_concurrent(50, |_| open_stream(&channel).map(drop));

@@ -1,7 +1,5 @@
 //! `clusterkit kv watch`: prints changes of keys.
 
-use std::convert::Infallible;
-
 use axum::http::Request;
 use bytes::Bytes;
 use clusterkit_api::kv::json::{KvChange, WatchPositions};
@@ -55,7 +53,7 @@ impl<'a> Watch<'a> {
     }
 
     /// Prints changes until an error occurs.
-    async fn follow(&mut self) -> Result<Infallible> {
+    async fn follow(&mut self) -> Result<!> {
         let mut stream = self.nodes.current.stream(self.request()).await?;
         loop {
             let printing = print_changes(stream, &mut self.positions, self.to.remote.output());

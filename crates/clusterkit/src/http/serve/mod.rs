@@ -7,7 +7,6 @@ mod reconnect;
 mod response_body;
 mod stream;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -246,7 +245,7 @@ impl Port {
         client: ClientConnection,
         activity: &Activity,
         reconnect: Arc<Reconnect>,
-    ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send + use<> {
+    ) -> impl Future<Output = Result<Response<ResponseBody>, !>> + Send + use<> {
         let version = request.version();
         let running = activity.begin(version);
         let mut request = request.map(Body::new);

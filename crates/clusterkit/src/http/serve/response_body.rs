@@ -94,7 +94,6 @@ impl Body for ResponseBody {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use futures_util::stream;
     use http_body_util::BodyExt as _;
@@ -146,7 +145,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stream_that_waits_for_events_has_no_timeout() {
         let (activity, mut body) =
-            respond(axum::body::Body::from_stream(stream::pending::<Result<Bytes, Infallible>>()));
+            respond(axum::body::Body::from_stream(stream::pending::<Result<Bytes, !>>()));
         assert!(timeout(SEND_TIMEOUT / 2, body.frame()).await.is_err());
         assert!(timeout(SEND_TIMEOUT * 10, activity.silence()).await.is_err());
     }

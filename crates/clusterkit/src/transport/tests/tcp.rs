@@ -102,7 +102,7 @@ async fn http_server_of_hyper_is_recognised() {
     let mut listener = TcpNet.listen("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr();
     tokio::spawn(async move {
-        let answer = async |_| Ok::<_, std::convert::Infallible>(hyper::Response::new(Empty::<Bytes>::new()));
+        let answer = async |_| Ok::<_, !>(hyper::Response::new(Empty::<Bytes>::new()));
         while let Ok(connection) = listener.accept().await {
             let io = hyper_util::rt::TokioIo::new(connection);
             let _ = hyper::server::conn::http1::Builder::new().serve_connection(io, service_fn(answer)).await;
