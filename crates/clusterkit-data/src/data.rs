@@ -616,6 +616,8 @@ fn random() -> Result<u128, OpenError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::storage::tests::Registers;
 
@@ -623,6 +625,6 @@ mod tests {
     async fn a_panic_in_a_shard_is_reported_as_a_failure() {
         let data = Data::new(Options::new("partitions"), Registers);
         run_shard(data.shared().clone(), async { panic!("a bug") }).await;
-        assert!(matches!(*data.stopped().await.unwrap_err(), StorageError::Panicked));
+        assert_matches!(*data.stopped().await.unwrap_err(), StorageError::Panicked);
     }
 }

@@ -234,6 +234,8 @@ impl EventHub {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clusterkit_core::id::Epoch;
     use futures_util::FutureExt as _;
 
@@ -441,6 +443,6 @@ mod tests {
         here.reset(key(2), 3, &epochs(&[(1, 0), (5, 2)]));
         relay(lost);
         assert_eq!(there.position(P), Some(WatchPosition { offset: 3, epoch: Some(Epoch(5)) }));
-        assert!(matches!(there.read(P, lost), PartitionEvents::Diverged { applied: 3, .. }));
+        assert_matches!(there.read(P, lost), PartitionEvents::Diverged { applied: 3, .. });
     }
 }

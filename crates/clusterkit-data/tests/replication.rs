@@ -1,6 +1,7 @@
 //! Several nodes in one process, on real sockets and disks: acknowledged writes survive restarts and moves.
 #![allow(clippy::unwrap_used, reason = "steps of a test that cannot go on without the value")]
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::Path;
@@ -580,7 +581,7 @@ async fn impossible_writes_are_refused_with_the_reason() {
     assert_eq!(unknown, Err(WriteError::NoPartition));
     let large = vec![0; 9 << 20];
     let large = within(data.write(PartitionId(0), large, &write_options())).await;
-    assert!(matches!(large, Err(WriteError::TooLarge { .. })), "{large:?}");
+    assert_matches!(large, Err(WriteError::TooLarge { .. }));
     let leader = WriteOptions { ack: Ack::Leader, ..write_options() };
     let written = within(data.write(PartitionId(0), "a", &leader)).await.unwrap();
     assert_eq!(written.response, None);
@@ -855,6 +856,6 @@ async fn a_query_or_response_that_fits_into_no_message_is_not_repeated() {
     let partition = topology.partitions.iter().find(|record| is_remote(record)).unwrap().id;
     for query in [b"huge".to_vec(), vec![0; 16 << 20]] {
         let error = nodes[0].data.query(partition, query, &read_options(ReadConsistency::Leader)).await.err();
-        assert!(matches!(error, Some(QueryError::TooLarge { .. })), "{error:?}");
+        assert_matches!(error, Some(QueryError::TooLarge { .. }));
     }
 }

@@ -258,6 +258,7 @@ fn check_throughput(floor: f64, report: &mut Report) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use super::*;
@@ -296,7 +297,7 @@ mod tests {
         for failures in [vec![finding(), command()], vec![command(), finding()]] {
             let mut report = Report::new(FaultKind::Crash, 1, 1);
             let result = inject(1, &mut FailsTwice(failures), &mut context, &mut report);
-            assert!(matches!(result, Err(Failure::Ended { .. })), "{result:?}");
+            assert_matches!(result, Err(Failure::Ended { .. }));
         }
     }
 }

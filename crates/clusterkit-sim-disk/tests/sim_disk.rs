@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "steps of a test that cannot go on without the value")]
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -122,7 +123,7 @@ fn a_lock_ends_with_its_process_and_an_old_guard_does_not_release_a_new_lock() {
     disk.kill();
     let _new = disk.lock(path("/lock")).unwrap();
     drop(old);
-    assert!(matches!(disk.lock(path("/lock")), Err(LockError::Locked { .. })));
+    assert_matches!(disk.lock(path("/lock")), Err(LockError::Locked { .. }));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "steps of a test that cannot go on without the value")]
 
+use std::assert_matches;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -66,14 +67,14 @@ fn errors_tell_whether_the_file_may_have_been_replaced() {
         let disk = disk_with(b"old");
         disk.fail(operation, 0);
         let error = write_checked(&disk, path(), b"new").unwrap_err();
-        assert!(matches!(error, WriteFileError::NotReplaced { .. }), "{error:?}");
+        assert_matches!(error, WriteFileError::NotReplaced { .. });
         assert_eq!(read(&disk).unwrap(), "old");
     }
     for operation in [Operation::Rename, Operation::SyncDir] {
         let disk = disk_with(b"old");
         disk.fail(operation, 0);
         let error = write_checked(&disk, path(), b"new").unwrap_err();
-        assert!(matches!(error, WriteFileError::OutcomeUnknown { .. }), "{error:?}");
+        assert_matches!(error, WriteFileError::OutcomeUnknown { .. });
     }
 }
 
@@ -85,7 +86,7 @@ fn any_flipped_bit_is_detected() {
             let disk = disk.fork();
             disk.flip_bit(path(), byte, bit).unwrap();
             let error = read_checked(&disk, path()).unwrap_err();
-            assert!(matches!(error, ReadFileError::Damaged { .. }), "byte {byte} bit {bit}: {error:?}");
+            assert_matches!(error, ReadFileError::Damaged { .. }, "byte {byte} bit {bit}: {error:?}");
         }
     }
 }
@@ -96,6 +97,6 @@ fn a_wrong_length_is_detected() {
         let disk = disk_with(b"a vote");
         disk.open(path(), OpenMode::Write).unwrap().set_length(length).unwrap();
         let error = read_checked(&disk, path()).unwrap_err();
-        assert!(matches!(error, ReadFileError::Damaged { damage: FileDamage::Length, .. }), "{error:?}");
+        assert_matches!(error, ReadFileError::Damaged { damage: FileDamage::Length, .. });
     }
 }

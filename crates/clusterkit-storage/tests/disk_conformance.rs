@@ -1,5 +1,6 @@
 //! Both implementations of `Disk` pass the same tests. Crashes are tested in `sim_disk`.
 
+use std::assert_matches;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -117,7 +118,7 @@ fn a_list_names_what_lies_directly_inside(disk: &dyn Disk, dir: &Path) {
 fn a_lock_has_one_holder(disk: &dyn Disk, dir: &Path) {
     let path = dir.join("lock");
     let held = disk.lock(&path).expect("a free lock is taken");
-    assert!(matches!(disk.lock(&path), Err(LockError::Locked { .. })), "a held lock is refused");
+    assert_matches!(disk.lock(&path), Err(LockError::Locked { .. }), "a held lock is refused");
     let _other = disk.lock(&dir.join("other")).expect("another lock is free");
     drop(held);
     disk.lock(&path).expect("a lock is free once its guard is dropped");

@@ -5,6 +5,7 @@
 //! lost, and the recorded history must be linearizable. The same test has to fail for hooks with a planted
 //! mistake.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -277,7 +278,7 @@ fn a_read_is_sent_to_the_new_leader_if_a_handover_follows_routing() {
         })
         .await
     });
-    assert!(matches!(outcome, Err(RequestError::NotLeader { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(RequestError::NotLeader { .. }));
 }
 
 #[test]
@@ -289,7 +290,7 @@ fn a_write_is_sent_to_the_new_leader_if_a_handover_follows_routing() {
         })
         .await
     });
-    assert!(matches!(outcome, Err(RequestError::NotLeader { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(RequestError::NotLeader { .. }));
 }
 
 /// Reads the key `a` at its leader, and responds with the leader's id. The node `drained` hands the partition over first.
@@ -327,7 +328,7 @@ fn attempt_count(error: fn(LeaseLost) -> WriteError) -> usize {
             count.fetch_add(1, Ordering::Relaxed);
             Err::<(), _>(error(LeaseLost::HandingOver).into())
         });
-        assert!(matches!(outcome.await, Err(RequestError::Write(_))));
+        assert_matches!(outcome.await, Err(RequestError::Write(_)));
         count.into_inner()
     })
 }
@@ -360,6 +361,6 @@ fn the_attempts_of_a_request_share_one_routing_timeout() {
         (outcome.await, expired_after.into_inner(), started.elapsed())
     });
     let (outcome, expired_after, elapsed) = request.unwrap();
-    assert!(matches!(outcome, Err(RequestError::LeaseLost(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(RequestError::LeaseLost(_)));
     assert_eq!(elapsed, expired_after.unwrap().max(ROUTE_TIMEOUT));
 }

@@ -295,6 +295,8 @@ impl From<&str> for PropertyValue {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -365,6 +367,6 @@ mod tests {
     #[test]
     fn a_decoded_list_has_no_spare_capacity() {
         let list = PropertyValue::of_ipld(Ipld::List(vec![Ipld::Null]));
-        assert!(matches!(list, Some(PropertyValue::Array(values)) if values.capacity() == 1));
+        assert_matches!(list, Some(PropertyValue::Array(values)) if values.capacity() == 1);
     }
 }

@@ -168,6 +168,8 @@ impl KnownNodes {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -200,6 +202,6 @@ mod tests {
         nodes.known = Some(("previous".into(), 1));
         let failure =
             nodes.repeat(async |_| Ok(()), None, Duration::ZERO).await.expect_err("no node is left");
-        assert!(matches!(failure, Failure::ClusterReplaced { .. }), "{failure}");
+        assert_matches!(failure, Failure::ClusterReplaced { .. }, "{failure}");
     }
 }

@@ -222,6 +222,7 @@ pub(super) async fn import_lines<T>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Cursor;
 
     use serde_json::Value;
@@ -258,7 +259,7 @@ mod tests {
         assert_eq!(batch(&mut input, 9).await.expect("the lines before it").len(), 2);
         assert_eq!(input.offset, 5);
         let failure = batch(&mut input, 9).await.expect_err("the error is returned by the next call");
-        assert!(matches!(failure, Failure::ImportLine { line: 4, behind: 13, .. }), "{failure}");
+        assert_matches!(failure, Failure::ImportLine { line: 4, behind: 13, .. }, "{failure}");
     }
 
     #[tokio::test]
@@ -288,7 +289,7 @@ mod tests {
             assert!(failure.starts_with("line 4 is not a line: "), "{failure}");
         }
         for offset in [1, 3, text.len() as u64 + 1] {
-            assert!(matches!(reader(text).skip(offset).await, Err(Failure::ImportOffset { .. })), "{offset}");
+            assert_matches!(reader(text).skip(offset).await, Err(Failure::ImportOffset { .. }), "{offset}");
         }
         let mut input = reader(text);
         input.skip(text.len() as u64).await.expect("the end");

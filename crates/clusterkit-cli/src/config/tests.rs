@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::fs;
 
 use super::*;
@@ -50,7 +51,7 @@ fn a_size_below_its_minimum_is_refused() {
 #[test]
 fn a_setting_that_is_not_utf8_is_refused() {
     let check = |name: &str| environment::check([(name.to_owned(), String::from_utf8_lossy(b"\xff").into())]);
-    assert!(matches!(check("CK_DATA_DIR"), Err(ConfigError::Encoding { .. })));
+    assert_matches!(check("CK_DATA_DIR"), Err(ConfigError::Encoding { .. }));
     assert!(check("PWD").is_ok());
 }
 

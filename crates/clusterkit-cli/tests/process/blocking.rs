@@ -1,5 +1,6 @@
 //! The blocking form of the Rust client.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit_client::blocking::Client;
@@ -23,7 +24,7 @@ fn all_services_are_used_without_async_code() {
 
     let mut changes = kv.watch("one").unwrap();
     let version = kv.put("one", "1").unwrap();
-    assert!(matches!(changes.next(), Some(Ok(WatchEvent::Put { version: seen, .. })) if seen == version));
+    assert_matches!(changes.next(), Some(Ok(WatchEvent::Put { version: seen, .. })) if seen == version);
     assert_eq!(kv.incr("one", 2).unwrap(), 3);
 
     // More keys than one page has.
@@ -52,29 +53,29 @@ fn conditions_and_options_of_writes_reach_the_node() {
 
     let first = kv.put("a", "1").unwrap();
     let second = kv.compare_and_set("a", first, "2").unwrap();
-    assert!(matches!(kv.compare_and_set("a", first, "3"), Err(Error::VersionMismatch { .. })));
-    assert!(matches!(kv.compare_and_set("missing", first, "3"), Err(Error::VersionMismatch { .. })));
+    assert_matches!(kv.compare_and_set("a", first, "3"), Err(Error::VersionMismatch { .. }));
+    assert_matches!(kv.compare_and_set("missing", first, "3"), Err(Error::VersionMismatch { .. }));
     let delete = |version| client.block_on(async_kv.delete_version("a", version));
-    assert!(matches!(delete(first), Err(Error::VersionMismatch { .. })));
+    assert_matches!(delete(first), Err(Error::VersionMismatch { .. }));
     assert_eq!(value("a").unwrap(), "2");
     delete(second).unwrap();
-    assert!(matches!(delete(second), Err(Error::VersionMismatch { .. })));
+    assert_matches!(delete(second), Err(Error::VersionMismatch { .. }));
     assert!(!kv.delete("a").unwrap());
 
     let hour = Duration::from_secs(3_600);
     kv.put_with("b", "1", &PutOptions::default().ttl(hour)).unwrap();
     kv.put_with("b", "2", &PutOptions::default().keep_ttl().ack(Ack::InSync)).unwrap();
-    assert!(matches!(kv.ttl("b").unwrap(), Ttl::Expires(left) if left <= hour));
+    assert_matches!(kv.ttl("b").unwrap(), Ttl::Expires(left) if left <= hour);
     assert_eq!(client.block_on(async_kv.decr("b", 5)).unwrap(), -3);
 
     client.block_on(async_kv.put_unconfirmed("c", "3", Some(hour))).unwrap();
     assert_eq!(eventually("the unconfirmed write", || value("c")), "3");
-    assert!(matches!(kv.ttl("c").unwrap(), Ttl::Expires(_)));
+    assert_matches!(kv.ttl("c").unwrap(), Ttl::Expires(_));
 
     let found: Vec<_> = kv.get_many(["c", "a"]).into_iter().map(|entry| entry.unwrap().is_some()).collect();
     assert_eq!(found, [true, false]);
     let keys = client.block_on(async_kv.scan("c").unwrap().keys_only().next_page()).unwrap().unwrap();
-    assert!(matches!(&keys[..], [entry] if entry.key == "c" && entry.value.is_none()), "{keys:?}");
+    assert_matches!(&keys[..], [entry] if entry.key == "c" && entry.value.is_none(), "{keys:?}");
 }
 
 #[test]
@@ -94,7 +95,7 @@ fn a_failed_job_is_leased_again_with_its_headers() {
     queue.nack(&first, "busy", Some(Duration::ZERO)).unwrap();
     let second = lease();
     assert_eq!((&second.id, second.headers["trace"].as_str()), (&first.id, "7"));
-    assert!(matches!(queue.ack(&first), Err(Error::LeaseLost { .. })));
+    assert_matches!(queue.ack(&first), Err(Error::LeaseLost { .. }));
     queue.ack(&second).unwrap();
 }
 
@@ -110,7 +111,7 @@ fn replication_settings_are_changed_through_the_client() {
     }
     assert!(client.block_on(admin.set_min_in_sync(None)).unwrap().changed);
     let refused = client.block_on(admin.set_replication_factor(0));
-    assert!(matches!(refused, Err(Error::InvalidArgument { .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::InvalidArgument { .. }));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! The graph store, through plain HTTP, gRPC, commands and the Rust client.
 
+use std::assert_matches;
+
 use clusterkit_client::{Client, ElementId, Error, GraphOperation, Options, Properties};
 use clusterkit_wire::grpc::graph::v1;
 use clusterkit_wire::grpc::graph::v1::graph_service_client::GraphServiceClient;
@@ -420,7 +422,7 @@ async fn a_graph_survives_a_crash_of_all_nodes() {
     assert_eq!((found.nodes.len(), found.nodes[19].depth, found.complete), (20, Some(19), true));
     let twice =
         GraphOperation::CreateNode { id: "n0".parse().expect("an id"), properties: Properties::new() };
-    assert!(matches!(graph.execute(&[twice]).await, Err(Error::AlreadyExists { .. })));
+    assert_matches!(graph.execute(&[twice]).await, Err(Error::AlreadyExists { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

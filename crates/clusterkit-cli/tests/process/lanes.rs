@@ -1,5 +1,6 @@
 //! Queues with several lanes, and commands that move jobs and queues.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clusterkit_client::{Error, LeaseOptions, NewJob};
@@ -63,7 +64,7 @@ async fn a_queue_with_lanes_uses_several_partitions_and_keeps_groups_in_order() 
     let held = queue.lease(&LeaseOptions::default()).await.expect("leased");
     assert_eq!(held[0].id, job);
     queue.ack(&held[0]).await.expect("held");
-    assert!(matches!(queue.ack(&held[0]).await, Err(Error::LeaseLost { .. })));
+    assert_matches!(queue.ack(&held[0]).await, Err(Error::LeaseLost { .. }));
 
     // Both jobs are in one lane, which only one of the nodes leads.
     for node in [here, there] {

@@ -1,5 +1,6 @@
 //! Work queues, through commands, plain HTTP, gRPC and the worker of the Rust client.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::future::poll_fn;
@@ -583,7 +584,7 @@ async fn leases_and_acknowledgements_survive_a_crash_of_all_nodes() {
         "leased and acknowledged jobs are not delivered again"
     );
     queue.ack(&held[2]).await.expect("the lease survives the crash");
-    assert!(matches!(queue.ack(&held[0]).await, Err(Error::LeaseLost { .. })));
+    assert_matches!(queue.ack(&held[0]).await, Err(Error::LeaseLost { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! Web pages, other users of the machine and holders of revoked tokens can't get at the data of a node.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -106,7 +107,7 @@ fn streams_and_waiting_requests_end_when_their_token_loses_its_permission() {
                 scope.spawn(|| cluster.send(0, &user, "POST /v1/queues/q/lease?wait=60s", &[], b"").status());
             cluster.admin(revoke);
             // The response isn't `200`, whether the request has arrived before the change or after it.
-            assert!(matches!(lease.join().expect("no panic"), 401 | 403 | 504));
+            assert_matches!(lease.join().expect("no panic"), 401 | 403 | 504);
         });
         // Without the change, the stream would never end.
         drop(std::io::copy(&mut watch.body, &mut std::io::sink()));

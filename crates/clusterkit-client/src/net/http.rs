@@ -201,6 +201,8 @@ pub(super) fn addresses(seeds: &[String]) -> Result<Vec<String>, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -213,7 +215,7 @@ mod tests {
         );
         let http = http.expect("valid options");
         let error = http.open("192.0.2.1:8080", Request::default()).await.expect_err("refused");
-        assert!(matches!(error, AttemptError::TlsRequired), "{error:?}");
+        assert_matches!(error, AttemptError::TlsRequired);
         assert!(!format!("{http:?}").contains("secret"));
     }
 

@@ -225,6 +225,8 @@ impl Reply {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn response(status: u16, code: &str, headers: &[(&str, &str)]) -> Response<Bytes> {
@@ -256,19 +258,19 @@ mod tests {
 
     #[test]
     fn only_the_404_of_a_node_is_accepted() {
-        assert!(matches!(
+        assert_matches!(
             refuse_foreign_404(response(404, "", &[])),
             Err(AttemptError::NotClusterKit { status: 404 })
-        ));
+        );
         assert!(refuse_foreign_404(response(404, "", &[("ck-topology", "1")])).is_ok());
     }
 
     #[test]
     fn an_unknown_host_is_not_retried() {
-        assert!(matches!(
+        assert_matches!(
             classify(response(421, "unknown_host", &[]), false, "r"),
             AttemptOutcome::Final(Err(_))
-        ));
+        );
     }
 
     #[test]

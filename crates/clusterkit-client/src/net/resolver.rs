@@ -32,6 +32,8 @@ impl Service<Name> for Resolver {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::http::Http;
     use crate::error::AttemptError;
     use crate::limits::{ATTEMPT_TIMEOUT, CONNECT_TIMEOUT, DNS_TIMEOUT};
@@ -47,7 +49,7 @@ mod tests {
             tokio::task::spawn_blocking(move || released.recv());
             let http = Http::new(&[], &Options::default(), CONNECT_TIMEOUT, DNS_TIMEOUT).unwrap();
             let result = http.send("localhost:9", hyper::Request::default(), 10 * ATTEMPT_TIMEOUT).await;
-            assert!(matches!(result, Err(AttemptError::Unreachable(_))), "{result:?}");
+            assert_matches!(result, Err(AttemptError::Unreachable(_)));
         });
     }
 }

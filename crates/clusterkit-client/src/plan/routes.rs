@@ -120,6 +120,8 @@ fn supported_hash(config: &HashConfig) -> Option<(KeyHash, u32)> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clusterkit_api::cluster::{Cluster, HashSample, Partition, Replica};
 
     use super::*;
@@ -175,8 +177,8 @@ mod tests {
     fn a_cluster_that_has_not_formed_has_no_routes() {
         let json =
             r#"{"cluster":null,"version":0,"route_version":0,"hash_config":null,"nodes":[],"partitions":[]}"#;
-        assert!(matches!(Routes::read(json.as_bytes()), Err(InvalidTopology::NotFormed)));
-        assert!(matches!(Routes::read(b"<html>"), Err(InvalidTopology::Malformed(_))));
+        assert_matches!(Routes::read(json.as_bytes()), Err(InvalidTopology::NotFormed));
+        assert_matches!(Routes::read(b"<html>"), Err(InvalidTopology::Malformed(_)));
     }
 
     #[test]

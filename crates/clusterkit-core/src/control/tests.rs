@@ -1,6 +1,8 @@
 //! Tests of the control plane with a small simulated cluster, which applies the proposed commands and reports
 //! as nodes would.
 
+use core::assert_matches;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::ToString;
@@ -888,7 +890,7 @@ fn a_node_that_holds_replicas_is_removed_only_by_force_and_never_with_the_last_g
     world.report(3, Liveness::Dead);
     world.settle();
     let outcome = world.apply(&Command::RemoveNode { node: node(1), force: true });
-    assert!(matches!(outcome, Err(Rejected::WouldLoseData { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(Rejected::WouldLoseData { .. }));
     assert_eq!(world.apply(&Command::RemoveNode { node: node(3), force: true }), Ok(Applied::Changed));
     assert_eq!(
         world.apply(&Command::RemoveNode { node: node(3), force: true }),

@@ -171,6 +171,7 @@ impl fmt::Display for FaultKind {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
 
     use super::*;
@@ -203,7 +204,7 @@ mod tests {
         let home = tempfile::tempdir().expect("a folder");
         let mut cluster = Cluster::plan(Path::new("none"), home.path(), 1, 1).expect("planned");
         let failure = prepare(&mut Half, &mut cluster).expect_err("`false` fails");
-        assert!(matches!(&failure, Failure::Lacking(reason) if reason.contains("`false`")), "{failure:?}");
+        assert_matches!(&failure, Failure::Lacking(reason) if reason.contains("`false`"));
         assert!(cluster.configs[0].command_prefix.is_empty());
     }
 }

@@ -116,6 +116,8 @@ fn event(change: &KvChange) -> SseEvent {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clusterkit::PartitionId;
     use clusterkit_api::kv::{KvEvent, KvEventKind, Version};
 
@@ -139,8 +141,8 @@ mod tests {
     #[test]
     fn either_a_key_or_a_prefix_is_watched() {
         let text = |text: &'static str| Some(Bytes::from_static(text.as_bytes()));
-        assert!(matches!(keys(text("a/b"), None), Ok(Keys::One(key)) if key == "a/b"));
-        assert!(matches!(keys(None, text("")), Ok(Keys::Prefix(prefix)) if prefix.is_empty()));
+        assert_matches!(keys(text("a/b"), None), Ok(Keys::One(key)) if key == "a/b");
+        assert_matches!(keys(None, text("")), Ok(Keys::Prefix(prefix)) if prefix.is_empty());
         assert!(keys(text("a"), text("b")).is_err() && keys(None, None).is_err());
     }
 }

@@ -252,6 +252,8 @@ impl MessageHandler for Program {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clusterkit_wire::grpc::cluster::v1::call::{Request, Store};
     use futures_util::FutureExt as _;
 
@@ -280,7 +282,7 @@ mod tests {
         let _taken = program.request_permits.acquire_many(OPEN_CALLS_MAX as u32).await.unwrap();
         assert!(program.call(request()).await.is_err());
         assert!(program.call(Kind::Store(Store::default())).now_or_never().is_none());
-        assert!(matches!(calls.try_recv().unwrap().kind, Some(Kind::Store(_))));
+        assert_matches!(calls.try_recv().unwrap().kind, Some(Kind::Store(_)));
     }
 
     /// Passes on the arguments of `prepare`, which only a node can create.
@@ -317,7 +319,7 @@ mod tests {
         assert!(calls.is_empty() && program.admit_store(PartitionId(0)).is_none());
         program.handle_reply(CallReply { id, result: Some(Outcome::Done(Bytes::new())) });
         assert!(prepare.now_or_never().is_none());
-        assert!(matches!(calls.try_recv().unwrap().kind, Some(Kind::Hook(_))));
+        assert_matches!(calls.try_recv().unwrap().kind, Some(Kind::Hook(_)));
     }
 
     #[tokio::test]

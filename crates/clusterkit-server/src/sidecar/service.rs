@@ -192,6 +192,7 @@ fn no_lease(reason: impl Display) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
 
     use clusterkit_wire::grpc::cluster::v1::call_reply::Result as Outcome;
@@ -230,7 +231,7 @@ mod tests {
             api.node.set(node).unwrap();
         };
         let (found, ()) = tokio::join!(biased; api.find_owner(Request::new(Default::default())), launch);
-        assert!(matches!(found.unwrap().into_inner().owner, Some(FoundOwner::Lease(_))));
+        assert_matches!(found.unwrap().into_inner().owner, Some(FoundOwner::Lease(_)));
     }
 
     #[tokio::test]

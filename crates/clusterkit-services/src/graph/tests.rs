@@ -2,6 +2,7 @@
 
 mod encoding;
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -462,7 +463,7 @@ fn invalid_requests_and_messages_are_harmless() {
     let nowhere = Layout { partition_count: 0, ..LAYOUT };
     let operations = vec![GraphOperation::CreateNode { id: id("a"), properties: Properties::new() }];
     let answer = lab.run(PartitionId(0), &GraphCommand::Execute { operations, layout: nowhere });
-    assert!(matches!(answer, GraphResponse::Refused(_)));
+    assert_matches!(answer, GraphResponse::Refused(_));
     let (namespace, label) = ("default".to_owned(), "L".repeat(300));
     let stamp = |index| MessageId { epoch: Epoch(1), offset: 1, index };
     let block = edge_block(&id("{a}1"), &label, &id("a"), &id("b"), &Properties::new());

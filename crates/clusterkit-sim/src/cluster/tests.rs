@@ -1,6 +1,8 @@
 //! Nodes with replicated partitions, under each kind of fault.
 #![allow(clippy::unwrap_used, reason = "steps of a test that cannot go on without the value")]
 
+use std::assert_matches;
+
 use axum::Router;
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
@@ -151,8 +153,8 @@ fn tests_send_http_requests_to_the_router_of_a_node() {
     assert_eq!(cluster.request(1, request("/v1/topology")).unwrap().unwrap().status(), StatusCode::OK);
     let mut hanging = cluster.spawn_request(2, request("/hang"));
     cluster.run_for(Duration::from_secs(1));
-    assert!(matches!(hanging.progress(), Progress::Running));
+    assert_matches!(hanging.progress(), Progress::Running);
     cluster.kill(2);
-    assert!(matches!(hanging.progress(), Progress::Lost));
+    assert_matches!(hanging.progress(), Progress::Lost);
     assert!(cluster.request(2, request("/name")).is_none());
 }

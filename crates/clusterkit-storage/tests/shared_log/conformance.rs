@@ -1,5 +1,6 @@
 //! The log does what its methods promise, on both disks.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -70,7 +71,7 @@ fn records_are_read_as_appended(log: &mut SharedLog) {
     }
     for range in [0..5, 4..5, 7..9] {
         let refused = log.read(RED, range, 9);
-        assert!(matches!(refused, Err(ReadError::OutOfRange { start: 0, end: 4, .. })), "{refused:?}");
+        assert_matches!(refused, Err(ReadError::OutOfRange { start: 0, end: 4, .. }));
     }
 }
 
@@ -91,16 +92,16 @@ fn streams_know_nothing_of_each_other(log: &mut SharedLog) {
 
 fn an_append_goes_to_the_end(log: &mut SharedLog) {
     let refused = log.append(RED, 0, &[Bytes::new()]);
-    assert!(matches!(refused, Err(ChangeError::Unknown { stream: RED })), "{refused:?}");
+    assert_matches!(refused, Err(ChangeError::Unknown { stream: RED }));
     let log = red(log);
     append(log, RED, 0, &["a"]);
     for start in [0, 2] {
         let refused = log.append(RED, start, &[Bytes::from("b")]);
-        assert!(matches!(refused, Err(ChangeError::NotAtEnd { end: 1, .. })), "{refused:?}");
+        assert_matches!(refused, Err(ChangeError::NotAtEnd { end: 1, .. }));
     }
     let large = [Bytes::from("fits"), Bytes::from(vec![0; RECORD_BYTES_MAX + 1])];
     let refused = log.append(RED, 1, &large);
-    assert!(matches!(refused, Err(ChangeError::TooLarge { what: "record", .. })), "{refused:?}");
+    assert_matches!(refused, Err(ChangeError::TooLarge { what: "record", .. }));
     assert_eq!(range(log, RED), 0..1, "a refused append changes nothing");
 }
 
@@ -114,7 +115,7 @@ fn a_truncation_removes_the_end(log: &mut SharedLog) {
     log.release(RED, 1).expect("one record is released");
     for end in [0, 3] {
         let refused = log.truncate(RED, end);
-        assert!(matches!(refused, Err(ChangeError::OutOfRange { start: 1, end: 2, .. })), "{refused:?}");
+        assert_matches!(refused, Err(ChangeError::OutOfRange { start: 1, end: 2, .. }));
     }
     log.truncate(RED, 1).expect("the last record is removed");
     assert_eq!(range(log, RED), 1..1);
@@ -126,8 +127,8 @@ fn a_release_removes_the_beginning(log: &mut SharedLog) {
     log.release(RED, 2).expect("two records are released");
     log.release(RED, 1).expect("releasing the same records again succeeds");
     assert_eq!((range(log, RED), read(log, RED, 2..3)), (2..3, vec![Bytes::from("c")]));
-    assert!(matches!(log.read(RED, 1..3, 9), Err(ReadError::OutOfRange { start: 2, end: 3, .. })));
-    assert!(matches!(log.release(RED, 4), Err(ChangeError::OutOfRange { end: 3, .. })));
+    assert_matches!(log.read(RED, 1..3, 9), Err(ReadError::OutOfRange { start: 2, end: 3, .. }));
+    assert_matches!(log.release(RED, 4), Err(ChangeError::OutOfRange { end: 3, .. }));
     log.release(RED, 3).expect("all records are released");
     append(log, RED, 3, &["d"]);
     assert_eq!(read(log, RED, 3..4), ["d"]);
@@ -145,9 +146,9 @@ fn a_reset_goes_on_anywhere(log: &mut SharedLog) {
     }
     for start in [OFFSET_MAX + 1, u64::MAX] {
         let refused = log.reset(RED, start);
-        assert!(matches!(refused, Err(ChangeError::OffsetTooLarge { .. })), "{refused:?}");
+        assert_matches!(refused, Err(ChangeError::OffsetTooLarge { .. }));
         let refused = log.create(BLUE, start);
-        assert!(matches!(refused, Err(ChangeError::OffsetTooLarge { .. })), "{refused:?}");
+        assert_matches!(refused, Err(ChangeError::OffsetTooLarge { .. }));
     }
     let status = log.stream(RED).expect("the stream exists");
     assert_eq!(status.note.as_deref(), Some(&b"note"[..]), "a reset keeps the note");
@@ -155,16 +156,16 @@ fn a_reset_goes_on_anywhere(log: &mut SharedLog) {
 
 fn a_removed_stream_is_gone(log: &mut SharedLog) {
     let log = red(log);
-    assert!(matches!(log.create(RED, 0), Err(ChangeError::Exists { stream: RED })));
+    assert_matches!(log.create(RED, 0), Err(ChangeError::Exists { stream: RED }));
     append(log, RED, 0, &["a"]);
     log.set_note(RED, b"note").expect("a note is set");
     log.remove(RED).expect("a stream is removed");
-    assert!(matches!(log.remove(RED), Err(ChangeError::Unknown { stream: RED })));
-    assert!(matches!(log.truncate(RED, 0), Err(ChangeError::Unknown { .. })));
-    assert!(matches!(log.release(RED, 0), Err(ChangeError::Unknown { .. })));
-    assert!(matches!(log.reset(RED, 0), Err(ChangeError::Unknown { .. })));
-    assert!(matches!(log.set_note(RED, b""), Err(ChangeError::Unknown { .. })));
-    assert!(matches!(log.read(RED, 0..1, 9), Err(ReadError::Unknown { stream: RED })));
+    assert_matches!(log.remove(RED), Err(ChangeError::Unknown { stream: RED }));
+    assert_matches!(log.truncate(RED, 0), Err(ChangeError::Unknown { .. }));
+    assert_matches!(log.release(RED, 0), Err(ChangeError::Unknown { .. }));
+    assert_matches!(log.reset(RED, 0), Err(ChangeError::Unknown { .. }));
+    assert_matches!(log.set_note(RED, b""), Err(ChangeError::Unknown { .. }));
+    assert_matches!(log.read(RED, 0..1, 9), Err(ReadError::Unknown { stream: RED }));
     assert_eq!(log.stream(RED), None);
     log.create(RED, 5).expect("the id is free again");
     let status = log.stream(RED).expect("the stream exists");
@@ -179,7 +180,7 @@ fn the_last_note_stays(log: &mut SharedLog) {
         assert_eq!(status.note.as_deref(), Some(note.as_bytes()));
     }
     let large = log.set_note(RED, &[0; NOTE_BYTES_MAX + 1]);
-    assert!(matches!(large, Err(ChangeError::TooLarge { what: "note", .. })), "{large:?}");
+    assert_matches!(large, Err(ChangeError::TooLarge { what: "note", .. }));
     let status = log.stream(RED).expect("the stream exists");
     assert_eq!((status.records, status.damaged), (0..0, false));
     assert_eq!(status.note.as_deref(), Some(&b"three"[..]));

@@ -1,5 +1,6 @@
 //! Damage to synced data is reported with the affected streams, and a wrong record is never returned.
 
+use std::assert_matches;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -144,9 +145,9 @@ impl Sample {
 fn check_heals(disk: &SimDisk, mut log: SharedLog, context: &str) {
     for status in log.streams().into_iter().filter(|status| status.damaged) {
         let refused = log.append(status.stream, status.records.end, &[]);
-        assert!(matches!(refused, Err(ChangeError::Damaged { .. })), "{context}: {refused:?}");
+        assert_matches!(refused, Err(ChangeError::Damaged { .. }), "{context}: {refused:?}");
         let refused = log.read(status.stream, status.records, 9);
-        assert!(matches!(refused, Err(ReadError::Damaged { .. })), "{context}: {refused:?}");
+        assert_matches!(refused, Err(ReadError::Damaged { .. }), "{context}: {refused:?}");
         log.remove(status.stream).unwrap();
     }
     log.create(StreamId(99), 7).unwrap();
@@ -471,12 +472,12 @@ fn swapped_records_are_not_returned() {
     file.write_at(second, &entries[0]).unwrap();
     for stream in [1, 2] {
         let refused = log.read(StreamId(stream), 0..1, 9);
-        assert!(matches!(refused, Err(ReadError::Torn { offset: 0, .. })), "{refused:?}");
+        assert_matches!(refused, Err(ReadError::Torn { offset: 0, .. }));
     }
     drop(log);
     match open(&disk) {
         Ok((log, _)) => assert!(log.streams().iter().all(|status| status.damaged)),
-        Err(error) => assert!(matches!(error, OpenError::Damaged { .. }), "{error:?}"),
+        Err(error) => assert_matches!(error, OpenError::Damaged { .. }),
     }
 }
 
@@ -556,12 +557,12 @@ fn a_torn_tail_does_not_come_back_after_a_start_was_killed_while_cutting_it() {
 fn a_log_without_its_format_is_not_a_new_log() {
     let (disk, _) = closed();
     disk.remove(&Path::new(DIR).join("format")).unwrap();
-    assert!(matches!(open(&disk), Err(OpenError::FormatMissing { .. })));
+    assert_matches!(open(&disk), Err(OpenError::FormatMissing { .. }));
     let (disk, _) = closed();
     for path in files(&disk).iter().filter(|path| path.extension().is_some()) {
         disk.remove(path).unwrap();
     }
-    assert!(matches!(open(&disk), Err(OpenError::SegmentsMissing { .. })));
+    assert_matches!(open(&disk), Err(OpenError::SegmentsMissing { .. }));
 }
 
 /// Creates a log with streams 1 to 3 and damages the headers of the first records of `first` and of stream 2.
@@ -589,7 +590,7 @@ fn with_two_holes(first: u64, last: bool) -> Result<(SharedLog, Recovery), OpenE
 #[test]
 fn identifying_one_hole_does_not_identify_another() {
     let opened = with_two_holes(1, false);
-    assert!(matches!(opened, Err(OpenError::Damaged { .. })), "{opened:?}");
+    assert_matches!(opened, Err(OpenError::Damaged { .. }));
 }
 
 #[test]
@@ -667,7 +668,7 @@ fn damage_is_still_reported_after_its_segment_is_freed() {
         let (mut log, recovery) = open(&disk).unwrap();
         assert_eq!(recovery.damage.expect("damage is still reported").streams, [StreamId(1)], "{count}");
         let refused = log.read(StreamId(1), 12..13, 9);
-        assert!(matches!(refused, Err(ReadError::Damaged { .. })), "{refused:?}");
+        assert_matches!(refused, Err(ReadError::Damaged { .. }));
         fill_segments(&mut log, count);
         let end = log.stream(StreamId(9)).unwrap().records.end;
         log.release(StreamId(9), end).unwrap();
@@ -964,5 +965,5 @@ fn a_log_without_a_valid_table_reports_an_unreadable_page_instead_of_missing_seg
     disk.flip_bit(&path, 0, 0).unwrap();
     let bad = BadPage { disk, path, page: PAGE_BYTES as u64 };
     let opened = SharedLog::open(Arc::new(bad), Path::new(DIR), &options);
-    assert!(matches!(opened, Err(OpenError::Unreadable(_))), "{opened:?}");
+    assert_matches!(opened, Err(OpenError::Unreadable(_)));
 }

@@ -1,5 +1,7 @@
 //! After a disk failure, the log refuses all calls, and the next process finds a valid state.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::Operation;
@@ -20,18 +22,18 @@ const CHANGES: [Operation; 6] = [
 ];
 
 fn assert_poisoned(log: &mut SharedLog) {
-    assert!(matches!(log.append(RED, 0, &[]), Err(ChangeError::Log(LogError::Poisoned))));
-    assert!(matches!(log.create(RED, 0), Err(ChangeError::Log(LogError::Poisoned))));
-    assert!(matches!(log.set_note(RED, b""), Err(ChangeError::Log(LogError::Poisoned))));
-    assert!(matches!(log.release(RED, 0), Err(ChangeError::Log(LogError::Poisoned))));
-    assert!(matches!(log.remove(RED), Err(ChangeError::Log(LogError::Poisoned))));
-    assert!(matches!(log.reset(RED, 0), Err(ChangeError::Log(LogError::Poisoned))));
-    assert!(matches!(log.truncate(RED, 0), Err(ChangeError::Log(LogError::Poisoned))));
-    assert!(matches!(log.sync(), Err(LogError::Poisoned)));
-    assert!(matches!(log.compact(1), Err(CompactError::Log(LogError::Poisoned))));
-    assert!(matches!(log.prepare_next(), Err(ChangeError::Log(LogError::Poisoned))));
+    assert_matches!(log.append(RED, 0, &[]), Err(ChangeError::Log(LogError::Poisoned)));
+    assert_matches!(log.create(RED, 0), Err(ChangeError::Log(LogError::Poisoned)));
+    assert_matches!(log.set_note(RED, b""), Err(ChangeError::Log(LogError::Poisoned)));
+    assert_matches!(log.release(RED, 0), Err(ChangeError::Log(LogError::Poisoned)));
+    assert_matches!(log.remove(RED), Err(ChangeError::Log(LogError::Poisoned)));
+    assert_matches!(log.reset(RED, 0), Err(ChangeError::Log(LogError::Poisoned)));
+    assert_matches!(log.truncate(RED, 0), Err(ChangeError::Log(LogError::Poisoned)));
+    assert_matches!(log.sync(), Err(LogError::Poisoned));
+    assert_matches!(log.compact(1), Err(CompactError::Log(LogError::Poisoned)));
+    assert_matches!(log.prepare_next(), Err(ChangeError::Log(LogError::Poisoned)));
     assert!(log.begin_upkeep().is_none());
-    assert!(matches!(log.read(RED, 0..1, 1), Err(ReadError::Poisoned)));
+    assert_matches!(log.read(RED, 0..1, 1), Err(ReadError::Poisoned));
 }
 
 #[test]
@@ -62,7 +64,7 @@ fn a_failed_sync_is_never_retried() {
     let disk = SimDisk::new();
     let mut log = with_record(&disk);
     disk.fail(Operation::Sync, 0);
-    assert!(matches!(log.sync(), Err(LogError::Disk(error)) if error.operation == Operation::Sync));
+    assert_matches!(log.sync(), Err(LogError::Disk(error)) if error.operation == Operation::Sync);
     let operations = disk.operation_count();
     assert_poisoned(&mut log);
     assert_eq!(disk.operation_count(), operations, "a poisoned log doesn't change the disk");
@@ -73,7 +75,7 @@ fn a_failed_write_poisons_the_log() {
     let disk = SimDisk::new();
     let mut log = with_record(&disk);
     disk.fail(Operation::Write, 0);
-    assert!(matches!(log.sync(), Err(LogError::Disk(error)) if error.operation == Operation::Write));
+    assert_matches!(log.sync(), Err(LogError::Disk(error)) if error.operation == Operation::Write);
     assert_poisoned(&mut log);
 }
 
@@ -83,7 +85,7 @@ fn a_failed_read_does_not_poison_the_log() {
     let mut log = with_record(&disk);
     log.sync().unwrap();
     disk.fail(Operation::Read, 0);
-    assert!(matches!(log.read(RED, 0..1, 10), Err(ReadError::Disk(_))));
+    assert_matches!(log.read(RED, 0..1, 10), Err(ReadError::Disk(_)));
     assert_eq!(log.read(RED, 0..1, 10).unwrap(), [(0, Bytes::from("a"))]);
 }
 

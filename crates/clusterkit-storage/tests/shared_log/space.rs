@@ -1,5 +1,6 @@
 //! Unneeded segments are freed, compaction helps with that, and a full disk loses no data.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -252,7 +253,7 @@ fn compaction_frees_space_on_a_full_disk() {
         log.compact(u64::MAX).unwrap();
         log.sync().unwrap();
         let upkeep = log.prepare_next();
-        assert!(matches!(upkeep, Ok(()) | Err(ChangeError::DiskFull(_))), "{upkeep:?}");
+        assert_matches!(upkeep, Ok(()) | Err(ChangeError::DiskFull(_)));
     }
     assert_eq!(contents(&log), before);
     log.append(HOT, end, &[record(1)]).unwrap();
@@ -268,7 +269,7 @@ fn changes_refused_on_a_full_disk_lose_no_data() {
     log.prepare_next().unwrap();
     fill(&disk);
     let refused = (0..10_000_u64).find_map(|_| log.set_note(COLD, &[1; 100]).err());
-    assert!(matches!(refused, Some(ChangeError::DiskFull(_))), "{refused:?}");
+    assert_matches!(refused, Some(ChangeError::DiskFull(_)));
     log.sync().unwrap();
     let full = contents(&log);
     drop(log);
@@ -285,7 +286,7 @@ fn a_disk_without_free_inodes_counts_as_full() {
     log.create(HOT, 0).unwrap();
     disk.set_file_count_max(Some(disk.list(Path::new(DIR)).unwrap().len()));
     let upkeep = log.prepare_next();
-    assert!(matches!(upkeep, Err(ChangeError::DiskFull(_))), "{upkeep:?}");
+    assert_matches!(upkeep, Err(ChangeError::DiskFull(_)));
     let end = append_until_full(&mut log);
     disk.set_file_count_max(None);
     log.append(HOT, end, &[record(1)]).unwrap();
@@ -315,10 +316,10 @@ fn the_table_limits_the_number_of_streams_and_the_size_of_notes() {
     let disk = SimDisk::new();
     let mut log = reopen(&disk);
     let refused = (0..).find_map(|stream| log.create(StreamId(stream), 0).err());
-    assert!(matches!(refused, Some(ChangeError::TableFull { .. })), "{refused:?}");
+    assert_matches!(refused, Some(ChangeError::TableFull { .. }));
     let count = log.streams().len() as u64;
     assert!(count > 50 && count < SEGMENT / 4, "{count} streams");
-    assert!(matches!(log.set_note(StreamId(0), &[0; 99]), Err(ChangeError::TableFull { .. })));
+    assert_matches!(log.set_note(StreamId(0), &[0; 99]), Err(ChangeError::TableFull { .. }));
     log.remove(StreamId(5)).unwrap();
     log.set_note(StreamId(0), b"fits").unwrap();
     (0..30).for_each(|offset| log.append(StreamId(0), offset, &[record(1)]).unwrap());
@@ -366,9 +367,9 @@ fn notes_on_a_full_disk_leave_room_for_changes_that_free_space() {
         log.sync().unwrap();
         log.set_note(COLD, &note()).err()
     });
-    assert!(matches!(refused, Some(ChangeError::DiskFull(_))), "{refused:?}");
+    assert_matches!(refused, Some(ChangeError::DiskFull(_)));
     let refused = (0..10_000_u64).find_map(|stream| log.create(StreamId(100 + stream), 0).err());
-    assert!(matches!(refused, Some(ChangeError::DiskFull(_))), "{refused:?}");
+    assert_matches!(refused, Some(ChangeError::DiskFull(_)));
     for below in log.stream(HOT).unwrap().records.start + 1..=end {
         match log.release(HOT, below) {
             Ok(()) => {}
@@ -396,7 +397,7 @@ fn the_log_leaves_the_reserved_disk_space_free() {
     log.sync().unwrap();
     drop(log);
     let refused = open().prepare_next();
-    assert!(matches!(refused, Ok(()) | Err(ChangeError::DiskFull(_))), "{refused:?}");
+    assert_matches!(refused, Ok(()) | Err(ChangeError::DiskFull(_)));
     assert!(disk.free_bytes(Path::new(DIR)).unwrap() >= 4 * SEGMENT);
 }
 
@@ -408,7 +409,7 @@ fn a_record_larger_than_a_segment_is_refused_on_a_full_disk() {
     fill(&disk);
     let end = log.stream(HOT).unwrap().records.end;
     let refused = log.append(HOT, end, &[Bytes::from(vec![3; 100_000])]);
-    assert!(matches!(refused, Err(ChangeError::DiskFull(_))), "{refused:?}");
+    assert_matches!(refused, Err(ChangeError::DiskFull(_)));
     log.append(HOT, end, &[record(1)]).unwrap();
     log.sync().unwrap();
     disk.set_capacity_bytes(None);
@@ -433,7 +434,7 @@ fn a_larger_segment_size_does_not_change_existing_segments() {
     append_until_full(&mut log);
     log.set_note(COLD, b"the spare segment still exists").unwrap();
     let refused = (0..1_000).find_map(|_| log.set_note(COLD, &record(1)).err());
-    assert!(matches!(refused, Some(ChangeError::DiskFull(_))), "{refused:?}");
+    assert_matches!(refused, Some(ChangeError::DiskFull(_)));
     log.sync().unwrap();
     let expected = contents(&log);
     drop(log);
@@ -492,7 +493,7 @@ fn a_log_without_live_records_continues_within_the_reserved_space() {
         log.append(HOT, offset, &[Bytes::from(vec![3; SEGMENT as usize / 8])]).unwrap();
         log.release(HOT, offset + 1).unwrap();
         log.sync().unwrap();
-        assert!(matches!(log.prepare_next(), Ok(()) | Err(ChangeError::DiskFull(_))));
+        assert_matches!(log.prepare_next(), Ok(()) | Err(ChangeError::DiskFull(_)));
         assert!(disk.free_bytes(Path::new(DIR)).unwrap() >= 2 * SEGMENT);
     }
 }

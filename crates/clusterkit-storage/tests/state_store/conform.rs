@@ -1,5 +1,6 @@
 //! Both implementations of `StateStore` pass the same tests.
 
+use std::assert_matches;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -142,14 +143,14 @@ fn a_large_batch_is_refused_as_a_whole(store: &dyn StateStore) {
     let large = Bytes::from(vec![0; STATE_KEY_BYTES_MAX + 1]);
     let changes = [put("a", "1"), Change::Put { key: large.clone(), value: Bytes::new() }];
     let refused = store.apply(ONE, &changes, 1);
-    assert!(matches!(refused, Err(WriteError::TooLarge { position: 1 })), "{refused:?}");
+    assert_matches!(refused, Err(WriteError::TooLarge { position: 1 }));
     let many = vec![put("a", "1"); STATE_CHANGES_MAX + 1];
     let refused = store.apply(ONE, &many, 1);
-    assert!(matches!(refused, Err(WriteError::TooMany { .. })), "{refused:?}");
+    assert_matches!(refused, Err(WriteError::TooMany { .. }));
     assert_eq!(applied(store, ONE), None, "a refused batch changes nothing");
     let mut install = store.install(ONE).expect("an installation begins");
     let refused = install.push(&[(large, Bytes::new())]);
-    assert!(matches!(refused, Err(WriteError::TooLarge { position: 0 })), "{refused:?}");
+    assert_matches!(refused, Err(WriteError::TooLarge { position: 0 }));
 }
 
 fn a_range_is_bounded_and_ordered(store: &dyn StateStore) {
@@ -306,7 +307,7 @@ fn an_index_is_applied_once(store: &dyn StateStore) {
     apply(store, ONE, 5, &[]);
     for offset in [0, 4, 5] {
         let refused = store.apply(ONE, &[put("a", "2")], offset);
-        assert!(matches!(refused, Err(WriteError::NotNewer { applied: 5, .. })), "{refused:?}");
+        assert_matches!(refused, Err(WriteError::NotNewer { applied: 5, .. }));
     }
     assert_eq!(all(store, ONE), entries(&[("a", "1")]));
 }
@@ -322,7 +323,7 @@ fn an_installation_ends_only_in_the_replica_that_it_began_with(store: &dyn State
     first.finish(Digest::empty(9)).expect("an installation ends");
     for install in [of_dropped, of_missing, second] {
         let refused = install.finish(Digest::empty(10));
-        assert!(matches!(refused, Err(WriteError::Replaced)), "{refused:?}");
+        assert_matches!(refused, Err(WriteError::Replaced));
     }
     let left = [ONE, TWO, ReplicaKey(3)].map(|replica| applied(store, replica));
     assert_eq!(left, [None, Some(1), Some(9)], "refused installations changed nothing");
@@ -330,8 +331,9 @@ fn an_installation_ends_only_in_the_replica_that_it_began_with(store: &dyn State
     store.drop_replica(TWO).expect("a replica is dropped");
     apply(store, TWO, 1, &[]);
     let refused = of_dropped.finish(Digest::empty(10));
-    assert!(
-        matches!(refused, Err(WriteError::Replaced)),
+    assert_matches!(
+        refused,
+        Err(WriteError::Replaced),
         "a replica that was created again is another one: {refused:?}"
     );
     while !store.reclaim(9).expect("a step of reclaiming succeeds").is_complete {}
@@ -345,7 +347,7 @@ fn an_installation_never_goes_back(store: &dyn StateStore) {
     apply(store, ONE, 150, &[put("a", "2")]);
     store.checkpoint().expect("a checkpoint succeeds");
     let refused = older.finish(Digest::empty(100));
-    assert!(matches!(refused, Err(WriteError::Outdated { offset: 100, applied: 150 })), "{refused:?}");
+    assert_matches!(refused, Err(WriteError::Outdated { offset: 100, applied: 150 }));
     assert_eq!((applied(store, ONE), all(store, ONE)), (Some(150), entries(&[("a", "2")])));
     equal.push(&all(store, ONE)).expect("entries are pushed");
     let expected = digest(store, ONE).expect("the replica exists");
@@ -362,7 +364,7 @@ fn an_installation_that_is_given_up_leaves_no_trace(store: &dyn StateStore) {
     wrong.push(&entries(&[("c", "3")])).expect("entries are pushed");
     drop(given_up);
     let refused = wrong.finish(before);
-    assert!(matches!(refused, Err(WriteError::Different { pushed: 1, expected: 1 })), "{refused:?}");
+    assert_matches!(refused, Err(WriteError::Different { pushed: 1, expected: 1 }));
     store.install(TWO).expect("an installation of a missing replica begins");
     while !store.reclaim(1).expect("a step of reclaiming succeeds").is_complete {}
     assert_eq!((digest(store, ONE), applied(store, TWO)), (Some(before), None));
@@ -401,10 +403,10 @@ fn changes_are_computed_and_applied_in_memory(store: &dyn StateStore) {
         });
         (result, is_asked)
     };
-    assert!(matches!(copy(1), (Ok(()), false)), "there is no replica");
+    assert_matches!(copy(1), (Ok(()), false), "there is no replica");
     apply(store, ONE, 1, &[put("a", "1")]);
-    assert!(matches!(copy(1), (Err(WriteError::NotNewer { .. }), true)));
-    assert!(matches!(copy(2), (Ok(()), true)));
+    assert_matches!(copy(1), (Err(WriteError::NotNewer { .. }), true));
+    assert_matches!(copy(2), (Ok(()), true));
     store.apply_in_memory(ONE, &mut |_| None).expect("nothing has to be applied");
     assert_eq!(store.checkpoint().expect("a checkpoint succeeds").offsets[&ONE], 2);
     assert_eq!(all(store, ONE), entries(&[("a", "1"), ("b", "1")]));

@@ -1,6 +1,8 @@
 //! After a crash at any moment, each replica has the state of the last checkpoint or a later one, never a
 //! mixture.
 
+use std::assert_matches;
+
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::disk::Operation;
 use clusterkit_storage::state_store::{Change, ReplicaKey, StateStore};
@@ -96,7 +98,7 @@ fn check_crash_after_interrupted_checkpoint(context: &str, interrupt: impl Fn(&S
         disk.crash(seed);
         let store = open(&disk).unwrap_or_else(|error| panic!("{context}, seed {seed}: {error:?}"));
         let applied = contents(&store)[&ReplicaKey(0)].applied;
-        assert!(matches!(applied, 1 | 2), "{context}, seed {seed}: {applied}");
+        assert_matches!(applied, 1 | 2, "{context}, seed {seed}: {applied}");
     }
     true
 }

@@ -1,5 +1,6 @@
 //! After a disk failure, the store refuses all calls, and the next process finds a valid state.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 
 use bytes::Bytes;
@@ -19,14 +20,14 @@ fn put(key: u64, bytes: usize) -> Change {
 }
 
 fn assert_poisoned(store: &RedbStore) {
-    assert!(matches!(store.apply(ONE, &[], u64::MAX), Err(WriteError::State(StateError::Poisoned))));
+    assert_matches!(store.apply(ONE, &[], u64::MAX), Err(WriteError::State(StateError::Poisoned)));
     for replica in (0..4).map(ReplicaKey) {
-        assert!(matches!(store.get(replica, b"a"), Err(StateError::Poisoned)));
+        assert_matches!(store.get(replica, b"a"), Err(StateError::Poisoned));
     }
-    assert!(matches!(store.checkpoint(), Err(StateError::Poisoned)));
-    assert!(matches!(store.scrub(1), Err(StateError::Poisoned)));
-    assert!(matches!(store.install(ONE), Err(WriteError::State(StateError::Poisoned))));
-    assert!(matches!(store.drop_replica(ONE), Err(StateError::Poisoned)));
+    assert_matches!(store.checkpoint(), Err(StateError::Poisoned));
+    assert_matches!(store.scrub(1), Err(StateError::Poisoned));
+    assert_matches!(store.install(ONE), Err(WriteError::State(StateError::Poisoned)));
+    assert_matches!(store.drop_replica(ONE), Err(StateError::Poisoned));
 }
 
 /// Creates a store with changes since its last checkpoint.
@@ -191,8 +192,8 @@ fn a_batch_is_refused_on_a_full_disk_before_anything_is_written() {
     store.apply(ONE, &[put(1, 100)], 1).unwrap();
     disk.set_capacity_bytes(Some(options().headroom_bytes + 10_000));
     let refused = store.apply(ONE, &[put(2, 100_000)], 2);
-    assert!(matches!(refused, Err(WriteError::Full { .. })), "{refused:?}");
-    assert!(matches!(store.install(ONE), Err(WriteError::Full { .. })));
+    assert_matches!(refused, Err(WriteError::Full { .. }));
+    assert_matches!(store.install(ONE), Err(WriteError::Full { .. }));
     assert_eq!(store.applied_offset(ONE).unwrap(), Some(1));
     store.checkpoint().unwrap();
     store.drop_replica(ONE).unwrap();
@@ -226,10 +227,10 @@ fn a_store_with_another_id_or_file_count_is_refused() {
         RedbStore::open(std::sync::Arc::new(disk.clone()), std::path::Path::new(DIR), options)
     };
     let other = open_as(&Options { store: 6, ..options() });
-    assert!(matches!(other, Err(OpenError::Foreign { found: 5, .. })), "{other:?}");
+    assert_matches!(other, Err(OpenError::Foreign { found: 5, .. }));
     for asked in [0, 3, 1_000] {
         let other = open_as(&Options { file_count: asked, ..options() });
-        assert!(matches!(other, Err(OpenError::FileCount { stored: 2, .. })), "{other:?}");
+        assert_matches!(other, Err(OpenError::FileCount { stored: 2, .. }));
     }
     open(&disk).unwrap();
 }

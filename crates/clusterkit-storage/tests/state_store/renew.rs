@@ -1,5 +1,6 @@
 //! A damaged file doesn't affect other files, and can be replaced.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -102,7 +103,7 @@ fn snapshots_and_installations_fail_after_their_file_was_replaced() {
         }
     };
     store.replace_damaged(&damage).unwrap();
-    assert!(matches!(snapshot.next_chunk(100), Err(StateError::Damaged(_))));
+    assert_matches!(snapshot.next_chunk(100), Err(StateError::Damaged(_)));
     assert!(install.push(&[]).is_err());
     assert!(install.finish(digest_of(&sample.held[&DAMAGED])).is_err());
     drop(snapshot);

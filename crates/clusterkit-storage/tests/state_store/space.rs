@@ -1,5 +1,6 @@
 //! The store never applies more than the next checkpoint has room for.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -92,7 +93,7 @@ fn installed_entries_count_against_the_free_space() {
         let entry = (Bytes::from(format!("{number}")), vec![1; VALUE_BYTES].into());
         install.push(&[entry]).err()
     });
-    assert!(matches!(refused, Some(WriteError::Full { .. })), "{refused:?}");
+    assert_matches!(refused, Some(WriteError::Full { .. }));
     store.checkpoint().expect("pushed entries have room");
 }
 

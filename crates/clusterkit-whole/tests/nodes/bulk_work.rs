@@ -1,5 +1,6 @@
 //! Work on many entries, whose large commands must leave room for other requests.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit::PartitionId;
@@ -149,7 +150,7 @@ fn a_refused_deletion_by_prefix_leaves_no_command_under_way() {
     let before = applied(&cluster, node);
     let deleted =
         cluster.run_on(node, |node| async move { node.kv.delete_prefix(&"k".into(), &options).await });
-    assert!(matches!(deleted.unwrap(), Err(ServiceError::Write(WriteError::NotLeader { .. }))));
+    assert_matches!(deleted.unwrap(), Err(ServiceError::Write(WriteError::NotLeader { .. })));
     let at_return = applied(&cluster, node);
     cluster.run_for(10 * SYNC_TIME);
     assert_eq!(applied(&cluster, node), at_return);

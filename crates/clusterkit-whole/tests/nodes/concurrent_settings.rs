@@ -1,5 +1,6 @@
 //! Concurrent requests that each write to several partitions.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit_api::graph::PropertyIndex;
@@ -74,7 +75,7 @@ fn lanes_agree_after_concurrent_changes_of_settings() {
                 let whole = node.queue.status(&name, &options).await.unwrap().settings;
                 let capacity = |rate: Option<RateLimit>| rate.map_or(0, |rate| rate.capacity);
                 // A share that is copied from the first lane can be rounded up.
-                assert!(matches!(capacity(whole.rate), 0 | 9 | 10 | 99 | 100), "{name}: {whole:?}");
+                assert_matches!(capacity(whole.rate), 0 | 9 | 10 | 99 | 100, "{name}: {whole:?}");
                 for partition in node.queue.partitions(&name, whole.lanes) {
                     let all = node.queue.everything(partition, &options).await.unwrap();
                     let lane = all.into_iter().find(|(_, queue, _)| *queue == name).unwrap().2.settings;

@@ -1,5 +1,7 @@
 //! Writes at a leader that is replaced before it learns whether they were committed.
 
+use std::assert_matches;
+
 use clusterkit::PartitionId;
 use clusterkit_api::kv::Write;
 use clusterkit_data::{SessionRequest, WriteError, WriteOptions};
@@ -36,6 +38,6 @@ fn a_write_that_must_not_be_forwarded_ends_with_an_unknown_outcome() {
                 Progress::Running => cluster.step(),
             }
         };
-        assert!(matches!(written, Err(ServiceError::Write(WriteError::OutcomeUnknown))), "{written:?}");
+        assert_matches!(written, Err(ServiceError::Write(WriteError::OutcomeUnknown)));
     }
 }

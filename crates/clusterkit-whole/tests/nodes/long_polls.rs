@@ -1,5 +1,6 @@
 //! Requests that wait for a job, while leaders are slow or unreachable.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -73,7 +74,7 @@ fn a_wait_ends_on_time_if_its_node_is_cut_off_shortly_before() {
     cluster.run_for(Duration::from_secs(6));
     cluster.partition(&[&[1], &[2, 3]]);
     cluster.run_for(Duration::from_millis(4_200));
-    assert!(matches!(poll.progress(), Progress::Done(_)));
+    assert_matches!(poll.progress(), Progress::Done(_));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Writes while too few followers make progress to commit them.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit_api::kv::Write;
@@ -56,7 +57,7 @@ fn a_write_fails_at_once_if_the_followers_are_dead() {
     cluster.run_for(STALL);
     let begun = cluster.elapsed();
     let written = cluster.run_on(leader, write).unwrap();
-    assert!(matches!(written, Err(ServiceError::Write(WriteError::NotEnoughReplicas { .. }))), "{written:?}");
+    assert_matches!(written, Err(ServiceError::Write(WriteError::NotEnoughReplicas { .. })));
     assert!(cluster.elapsed() - begun < Duration::from_millis(100));
 }
 
@@ -78,7 +79,7 @@ fn an_empty_lane_does_not_hide_the_unknown_outcome_of_a_lease() {
         options.deadline = STALL / 5;
         node.queue.lease(&name(), &LeaseRequest { jobs_max: 1, visibility: None }, &options).await
     });
-    assert!(matches!(leased, Some(Err(ServiceError::Write(WriteError::OutcomeUnknown)))), "{leased:?}");
+    assert_matches!(leased, Some(Err(ServiceError::Write(WriteError::OutcomeUnknown))));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Watches and metrics at nodes that can't reach other nodes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -64,7 +65,7 @@ fn the_position_of_a_watch_without_a_replica_follows_a_new_epoch_at_once() {
     cluster.run_for(Duration::from_secs(1));
     cluster.kill(leader);
     cluster.run_for(Duration::from_secs(4));
-    assert!(matches!(advanced.progress(), Progress::Done(())));
+    assert_matches!(advanced.progress(), Progress::Done(()));
 }
 
 #[test]
@@ -112,8 +113,8 @@ fn a_watch_ends_when_its_node_is_cut_off() {
     cluster.run_for(Duration::from_secs(1));
     cluster.partition(&[&[1], &[2, 3]]);
     cluster.run_for(Duration::from_secs(15));
-    assert!(matches!(cut_off.progress(), Progress::Done(Ok(response)) if response.status() == 200));
-    assert!(matches!(other.progress(), Progress::Running));
+    assert_matches!(cut_off.progress(), Progress::Done(Ok(response)) if response.status() == 200);
+    assert_matches!(other.progress(), Progress::Running);
 }
 
 #[test]

@@ -179,6 +179,7 @@ impl DataDir {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::error::Error;
 
     use clusterkit_sim_disk::SimDisk;
@@ -240,7 +241,7 @@ mod tests {
 
         write_identity(&disk, &[RECORD_VERSION]);
         let error = open(&disk).unwrap_err();
-        assert!(matches!(error, DataDirError::Unreadable { .. }), "{error}");
+        assert_matches!(error, DataDirError::Unreadable { .. }, "{error}");
         assert!(error.to_string().starts_with("/data/identity cannot be read: the record is malformed"));
     }
 

@@ -2,6 +2,7 @@
 #![cfg(feature = "grpc")]
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+use std::assert_matches;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -542,7 +543,7 @@ async fn a_program_calls_other_nodes_over_one_channel_each() {
     }
     assert_eq!(connections.load(Ordering::SeqCst), 1);
     let stranger = clusterkit::NodeId::new("stranger").unwrap();
-    assert!(matches!(node.channel(&stranger), Err(ChannelError::UnknownNode { .. })));
+    assert_matches!(node.channel(&stranger), Err(ChannelError::UnknownNode { .. }));
 }
 
 /// Returns a node's channel to a server that answers each request with `body()`.

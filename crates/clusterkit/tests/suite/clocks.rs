@@ -1,5 +1,6 @@
 //! Tests of nodes with faulty clocks.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -67,7 +68,7 @@ async fn node_id_conflicts_are_tolerated_for_a_time_independent_of_the_wall_cloc
         let error = ended.expect("response").expect_err("the node id is in use");
         let in_use =
             |refusal: &JoinRefusal| matches!(refusal, JoinRefusal::Rejected(Rejected::NodeIdInUse { .. }));
-        assert!(matches!(&error, StartError::Refused(refusal) if in_use(refusal)), "{error}");
+        assert_matches!(&error, StartError::Refused(refusal) if in_use(refusal), "{error}");
         let took = start.elapsed();
         assert!(took >= Duration::from_secs(3) && took < Duration::from_secs(5), "it took {took:?}");
     }

@@ -1,5 +1,6 @@
 //! Tests of whole clusters with a simulated network, disks and clock.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
@@ -25,8 +26,8 @@ async fn a_single_node_forms_a_cluster() {
     let partition = node.partition(b"key").unwrap();
     assert!(node.protocol().is_leader(partition));
     let route = node.route_settled(b"key", Duration::from_secs(30)).await;
-    assert!(matches!(route, Route::Local(_)), "{route:?}");
-    assert!(matches!(node.route(b"key"), Route::Local(_)));
+    assert_matches!(route, Route::Local(_));
+    assert_matches!(node.route(b"key"), Route::Local(_));
     assert_eq!(node.replicas(partition).len(), 1);
     assert_eq!(node.protocol().nodes_for_key(b"key", 3).len(), 1);
 }
@@ -37,11 +38,11 @@ async fn a_settled_route_waits_until_the_cluster_has_formed() {
     cluster.launch([1], |builder| builder.expect(2)).await;
     let first = cluster.node(1).clone();
     let route = first.route_settled(b"key", Duration::from_secs(5)).await;
-    assert!(matches!(route, Route::NotFormed), "{route:?}");
+    assert_matches!(route, Route::NotFormed);
     let waiting = tokio::spawn(async move { first.route_settled(b"key", Duration::from_secs(60)).await });
     cluster.launch([2], |builder| builder.expect(2)).await;
     let route = waiting.await.unwrap();
-    assert!(matches!(route, Route::Local(_) | Route::Remote { .. }), "{route:?}");
+    assert_matches!(route, Route::Local(_) | Route::Remote { .. });
 }
 
 #[tokio::test(start_paused = true)]
@@ -311,7 +312,7 @@ async fn a_minority_decides_nothing_and_heals_by_itself() {
         assert_eq!(node.topology().version, before.version, "the minority changed something");
         assert!(node.health().reasons.contains(&HealthReason::NoController));
         let refused = node.admin().drain(&id(5)).await.unwrap_err();
-        assert!(matches!(refused, ChangeError::NoController | ChangeError::OutcomeUnknown), "{refused}");
+        assert_matches!(refused, ChangeError::NoController | ChangeError::OutcomeUnknown, "{refused}");
     }
     cluster.net().heal();
     for number in 1..=5 {
@@ -410,10 +411,10 @@ async fn a_node_that_was_removed_stops_and_says_why() {
     let witness = (1..=4).find(|other| *other != number).unwrap();
     let removed = cluster.node(number).clone();
     let refused = cluster.node(witness).admin().remove(&id(number), false).await.unwrap_err();
-    assert!(matches!(refused, ChangeError::Rejected(Rejected::HoldsReplicas { .. })), "{refused}");
+    assert_matches!(refused, ChangeError::Rejected(Rejected::HoldsReplicas { .. }), "{refused}");
     cluster.node(witness).admin().remove(&id(number), true).await.unwrap();
     let error = removed.stopped().await.unwrap_err();
-    assert!(matches!(error, StartError::Removed), "{error}");
+    assert_matches!(error, StartError::Removed, "{error}");
     cluster.until(witness, "the other nodes hold all partitions", healthy_with(3)).await;
 }
 
@@ -437,7 +438,7 @@ async fn a_removed_controller_stops_although_all_other_voters_are_draining() {
     }
     removed.admin().remove(&id(controller), true).await.unwrap();
     let stopped = tokio::time::timeout(Duration::from_secs(20), removed.stopped()).await;
-    assert!(matches!(stopped, Ok(Err(StartError::Removed))), "{stopped:?}");
+    assert_matches!(stopped, Ok(Err(StartError::Removed)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -461,7 +462,7 @@ async fn the_last_node_cannot_leave_and_continues_to_serve() {
     let error = cluster.node(1).leave().await.unwrap_err();
     assert_eq!(error, ChangeError::Rejected(Rejected::LastNode { node: id(1) }));
     let route = cluster.node(1).route_settled(b"key", Duration::from_secs(30)).await;
-    assert!(matches!(route, Route::Local(_)), "{route:?}");
+    assert_matches!(route, Route::Local(_));
 }
 
 #[tokio::test(start_paused = true)]
@@ -561,7 +562,7 @@ async fn a_member_with_seeds_of_another_cluster_is_refused() {
         cluster.disk(number).kill();
     }
     let error = cluster.builder(9).seeds(["node-1:7000"]).start().await.unwrap_err();
-    assert!(matches!(error, StartError::OtherCluster { .. }), "{error}");
+    assert_matches!(error, StartError::OtherCluster { .. }, "{error}");
     assert!(error.to_string().contains("correct the seeds or use another data directory"));
 }
 
@@ -570,7 +571,7 @@ async fn settings_that_contradict_the_cluster_are_refused() {
     let mut cluster = Cluster::start(1).await;
     let error = cluster.builder(2).partitions(32).start().await.unwrap_err();
     let expect = JoinRefusal::OtherPartitionCount { found: 64, wanted: 32 };
-    assert!(matches!(&error, StartError::Refused(refusal) if *refusal == expect), "{error}");
+    assert_matches!(&error, StartError::Refused(refusal) if *refusal == expect, "{error}");
     cluster.net().kill("node-2");
     cluster.wipe(2);
     let error = cluster
@@ -599,7 +600,7 @@ async fn invalid_settings_are_refused_before_the_disk_is_used() {
     ];
     for builder in builders {
         let error = builder.start().await.unwrap_err();
-        assert!(matches!(error, StartError::Settings(_)), "{error}");
+        assert_matches!(error, StartError::Settings(_), "{error}");
     }
     assert_eq!(cluster.disk(1).operation_count(), 0);
 }

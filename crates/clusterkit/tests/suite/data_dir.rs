@@ -1,6 +1,7 @@
 //! Tests of data directories: power failures at every write of a simulated disk must be survived, and
 //! missing or foreign files must be refused.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,7 +67,7 @@ async fn check_refused(change: impl FnOnce(&SimDisk), text: &str) {
     let started = cluster.builder(3).start();
     let error =
         tokio::time::timeout(DEADLINE, started).await.expect("finished in time").expect_err("start fails");
-    assert!(matches!(error, StartError::DataDir(_)), "{error:?}");
+    assert_matches!(error, StartError::DataDir(_));
     assert_eq!(error.to_string(), text);
     assert_eq!(files(cluster.disk(3)), before);
 }
@@ -270,10 +271,10 @@ async fn program_storage_is_opened_only_in_a_checked_and_locked_directory() {
     drop(cluster.builder(1));
     let disk = cluster.disk(1).clone();
     let wrong = with_open_storage(cluster.builder(1), &disk, Ok(())).expect(0);
-    assert!(matches!(refused(wrong).await, StartError::Settings(_)));
+    assert_matches!(refused(wrong).await, StartError::Settings(_));
     cluster.launch([1], |builder| builder.expect(1)).await;
     let second = with_open_storage(cluster.builder(1), &disk, Ok(()));
-    assert!(matches!(refused(second).await, StartError::DataDir(_)));
+    assert_matches!(refused(second).await, StartError::DataDir(_));
     assert!(
         !disk.exists(opened).expect("disk access"),
         "the program's storage is not opened in the directory of another run"

@@ -2,6 +2,7 @@
 //! without a vote in the control plane.
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+use std::assert_matches;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +50,7 @@ async fn drained_and_ended(cluster: &Cluster, witness: u32, number: u32) {
         .until(witness, "the node has left", |topology| left(topology) && replicas(topology, number) == 0)
         .await;
     let refused = drained.ready().await.unwrap_err();
-    assert!(matches!(&refused, StartError::Left));
+    assert_matches!(&refused, StartError::Left);
 }
 
 /// Checks that the remaining cluster can still make changes.
@@ -104,7 +105,7 @@ async fn the_last_node_that_may_vote_is_not_drained() {
     let (admin, nodes) = (|| cluster.node(3).admin(), [1, 2].map(id));
     let drained = futures_util::future::join_all(nodes.iter().map(|node| admin().drain(node))).await;
     let refusals: Vec<_> = drained.into_iter().filter_map(Result::err).collect();
-    assert!(matches!(refusals[..], [ChangeError::Rejected(Rejected::HoldsVote { .. })]), "{refusals:?}");
+    assert_matches!(refusals[..], [ChangeError::Rejected(Rejected::HoldsVote { .. })], "{refusals:?}");
 }
 
 async fn with_min_in_sync(replicas: u32) -> Cluster {
@@ -120,7 +121,7 @@ async fn a_forced_removal_does_not_lower_a_configured_minimum() {
     cluster.kill(3).await;
     cluster.until(1, "node 3 is dead", status(3, NodeStatus::Dead)).await;
     let removed = cluster.node(1).admin().remove(&id(3), true).await;
-    assert!(matches!(removed, Err(ChangeError::Rejected(Rejected::BelowMinInSync { .. }))), "{removed:?}");
+    assert_matches!(removed, Err(ChangeError::Rejected(Rejected::BelowMinInSync { .. })));
     cluster.node(1).admin().set_min_in_sync(Some(2)).await.unwrap();
     cluster.node(1).admin().remove(&id(3), true).await.unwrap();
 }
@@ -131,10 +132,8 @@ async fn concurrent_drains_do_not_lower_a_configured_minimum() {
     let (admin, nodes) = (|| cluster.node(1).admin(), [2, 3].map(id));
     let drained = futures_util::future::join_all(nodes.iter().map(|node| admin().drain(node))).await;
     let refusals: Vec<_> = drained.into_iter().filter_map(Result::err).collect();
-    assert!(
-        matches!(&refusals[..], [only] if only.to_string().contains("`min_in_sync` of 2")),
-        "{refusals:?}"
-    );
+    assert_matches!(&refusals[..], [only] if only.to_string().contains("`min_in_sync` of 2"),
+        "{refusals:?}");
     admin().set_min_in_sync(None).await.unwrap();
     for node in &nodes {
         admin().drain(node).await.unwrap();
@@ -262,7 +261,7 @@ async fn a_removed_node_that_keeps_its_vote_is_reported() {
         cluster.net().partition(&[&["node-1"], &["node-2"]]);
     });
     assert_eq!(node.protocol().control_plane().voters, [id(1), id(2)].into());
-    assert!(matches!(removed, Err(ChangeError::UnderWay { .. })), "{removed:?}");
+    assert_matches!(removed, Err(ChangeError::UnderWay { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -274,7 +273,7 @@ async fn a_removal_does_not_succeed_because_the_asked_node_fails() {
         cluster.kill(other).await;
     });
     assert_eq!(node.protocol().control_plane().voters, [id(1), id(2)].into());
-    assert!(matches!(removed, Err(ChangeError::UnderWay { .. })), "{removed:?}");
+    assert_matches!(removed, Err(ChangeError::UnderWay { .. }));
 }
 
 async fn may_stop(cluster: &Cluster, number: u32) -> bool {
@@ -424,7 +423,7 @@ async fn a_stopping_node_hands_over_its_partitions_and_serves_until_its_ports_ar
         tokio::time::sleep(Duration::from_secs(20)).await; // tidy: the clock is paused
         assert!(!stopped.is_finished());
         let route = cluster.node(number).route(b"key");
-        assert!(matches!(route, Route::Remote { .. }), "requests are still forwarded: {route:?}");
+        assert_matches!(route, Route::Remote { .. }, "requests are still forwarded: {route:?}");
         drop(serving);
         within(stopped).await.unwrap();
         settle().await;

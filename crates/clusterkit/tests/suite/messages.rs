@@ -1,6 +1,7 @@
 //! Tests of messages between the programs that embed nodes.
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+use std::assert_matches;
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -106,7 +107,7 @@ async fn nothing_is_sent_to_unknown_nodes() {
     let notified = cluster.node(1).protocol().notify(&id(9), Lane::Data, Bytes::new()).unwrap_err();
     let asked = ask(&cluster, 1, 9, "").await.unwrap_err();
     for error in [notified, asked] {
-        assert!(matches!(&error, MessageError::UnknownNode { node } if *node == id(9)), "{error}");
+        assert_matches!(&error, MessageError::UnknownNode { node } if *node == id(9), "{error}");
         assert!(!error.was_sent());
     }
 }
@@ -115,7 +116,7 @@ async fn nothing_is_sent_to_unknown_nodes() {
 async fn a_node_without_a_message_handler_refuses_messages() {
     let (cluster, _heard) = two().await;
     let error = ask(&cluster, 2, 1, "hello").await.unwrap_err();
-    assert!(matches!(error, MessageError::NoHandler), "{error}");
+    assert_matches!(error, MessageError::NoHandler, "{error}");
     assert!(error.was_sent());
 }
 
@@ -123,7 +124,7 @@ async fn a_node_without_a_message_handler_refuses_messages() {
 async fn a_panic_in_a_message_handler_does_not_close_the_connection() {
     let (cluster, mut heard) = two().await;
     let error = ask(&cluster, 1, 2, "panic").await.unwrap_err();
-    assert!(matches!(error, MessageError::Failed), "{error}");
+    assert_matches!(error, MessageError::Failed, "{error}");
     for body in ["panic", "after"] {
         cluster.node(1).protocol().notify(&id(2), Lane::Data, Bytes::from_static(body.as_bytes())).unwrap();
     }
@@ -134,7 +135,7 @@ async fn a_panic_in_a_message_handler_does_not_close_the_connection() {
 async fn an_error_of_the_handler_refuses_the_request_with_its_text() {
     let (cluster, _heard) = two().await;
     let error = ask(&cluster, 1, 2, "refuse").await.unwrap_err();
-    assert!(matches!(&error, MessageError::Refused { reason } if reason == "no more space"), "{error}");
+    assert_matches!(&error, MessageError::Refused { reason } if reason == "no more space", "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,7 +149,7 @@ async fn errors_of_oversized_messages_say_whether_the_request_was_carried_out() 
     let MessageError::TooLarge { bytes, bytes_max } = error else { panic!("{error}") };
     assert_eq!((bytes, bytes_max), (largest + 1, largest));
     let error = ask(&cluster, 1, 2, "too much").await.unwrap_err();
-    assert!(matches!(error, MessageError::ResponseTooLarge), "{error}");
+    assert_matches!(error, MessageError::ResponseTooLarge, "{error}");
     assert!(error.was_sent());
 }
 
@@ -156,7 +157,7 @@ async fn errors_of_oversized_messages_say_whether_the_request_was_carried_out() 
 async fn an_error_says_whether_the_request_was_sent() {
     let (mut cluster, _heard) = two().await;
     let error = ask(&cluster, 1, 2, "hang").await.unwrap_err();
-    assert!(matches!(error, MessageError::TimedOut), "{error}");
+    assert_matches!(error, MessageError::TimedOut, "{error}");
     assert!(error.was_sent());
     let asking = cluster.node(1).clone();
     let asked = tokio::spawn(async move {
@@ -166,9 +167,9 @@ async fn an_error_says_whether_the_request_was_sent() {
     ask(&cluster, 1, 2, "hello").await.unwrap();
     cluster.kill(2).await;
     let error = within(asked).await.unwrap().unwrap_err();
-    assert!(matches!(error, MessageError::Lost), "{error}");
+    assert_matches!(error, MessageError::Lost, "{error}");
     let error = ask(&cluster, 1, 2, "hello").await.unwrap_err();
-    assert!(matches!(&error, MessageError::NotSent { reason: NotSent::Unreachable(_) }), "{error:?}");
+    assert_matches!(&error, MessageError::NotSent { reason: NotSent::Unreachable(_) });
     assert!(!error.was_sent());
 }
 
@@ -177,5 +178,5 @@ async fn a_node_that_is_not_registered_sends_nothing() {
     let mut cluster = Cluster::new();
     cluster.launch([1], |builder| builder.expect(2)).await;
     let error = cluster.node(1).protocol().notify(&id(2), Lane::Data, Bytes::new()).unwrap_err();
-    assert!(matches!(&error, MessageError::NotSent { reason: NotSent::NotReady }), "{error:?}");
+    assert_matches!(&error, MessageError::NotSent { reason: NotSent::NotReady });
 }

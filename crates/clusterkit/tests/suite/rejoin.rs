@@ -1,5 +1,6 @@
 //! Tests that nodes find their cluster again after they lost their disk or changed their address.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +72,7 @@ async fn a_node_with_a_cluster_id_joins_no_other_cluster_at_the_address_that_its
     ready(&cluster, 2).await;
     let joining = cluster.builder(3).seeds(["node-1:7000"]).cluster_id(cluster_id(cluster.node(1)));
     let error = joining.join_timeout(Duration::from_secs(20)).start().await.unwrap_err();
-    assert!(matches!(error, StartError::NoCluster { .. }), "{error}");
+    assert_matches!(error, StartError::NoCluster { .. }, "{error}");
     assert_eq!(cluster.node(2).topology().nodes.len(), 1);
 }
 
@@ -121,7 +122,7 @@ async fn a_second_cluster_stops_when_the_first_one_returns() {
     }
     let again = tokio::time::timeout(PATIENCE, alone(cluster.builder(1)).start()).await;
     let error = again.expect("finished in time").unwrap_err();
-    assert!(matches!(error, StartError::Superseded { .. }), "{error}");
+    assert_matches!(error, StartError::Superseded { .. }, "{error}");
     cluster.net().kill("node-1");
     cluster.wipe(1);
     cluster.launch([1], alone).await;
@@ -174,7 +175,7 @@ async fn a_wiped_controller_forms_no_new_cluster_before_its_death_is_detected() 
     cluster.kill(1).await;
     cluster.wipe(1);
     let error = alone(cluster.builder(1)).join_timeout(Duration::from_secs(20)).start().await.unwrap_err();
-    assert!(matches!(error, StartError::NoCluster { .. }), "{error}");
+    assert_matches!(error, StartError::NoCluster { .. }, "{error}");
 }
 
 /// After a power cut, nothing resets the connections of a machine, so they stay open for some seconds.

@@ -1,5 +1,6 @@
 //! Tests of whole nodes on disks with slow syncs.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit::core::control::{Applied, Rejected};
@@ -244,7 +245,7 @@ async fn a_node_with_a_hanging_disk_stops_but_keeps_its_directory_locked() {
     assert!(start.elapsed() < Duration::from_secs(30), "it took {:?}", start.elapsed());
     let error = cluster.builder(1).expect(1).start().await.unwrap_err();
     let StartError::DataDir(cause) = &error else { panic!("{error}") };
-    assert!(matches!(**cause, DataDirError::InUse { .. }), "{error}");
+    assert_matches!(**cause, DataDirError::InUse { .. }, "{error}");
     // The disk responds again.
     slow.send_replace(Duration::ZERO);
     sleep(10 * year).await; // tidy: the clock is paused

@@ -150,6 +150,8 @@ fn remove_state(file: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn subject(prefix: &str) -> ExportSubject {
@@ -185,9 +187,9 @@ mod tests {
         assert_eq!(partial.cursor(), None);
         partial.add(b"a\n", "1").expect("written");
         partial.write(b"b\nc").expect("written");
-        assert!(matches!(open("u", true), Err(Failure::ExportInProgress { .. })));
+        assert_matches!(open("u", true), Err(Failure::ExportInProgress { .. }));
         drop(partial);
-        assert!(matches!(open("v", true), Err(Failure::OtherExport { .. })));
+        assert_matches!(open("v", true), Err(Failure::OtherExport { .. }));
         let mut partial = open("u", true).expect("opened");
         assert_eq!(partial.cursor(), Some("1"));
         partial.finish(b"b\n").expect("written");

@@ -1,5 +1,7 @@
 //! Elections as carried out by the controller, and the requests for positions before them.
 
+use core::assert_matches;
+
 use super::hooks::{actions, apply_all, controller, elections, leaderless, position, report};
 use super::*;
 use crate::handoff::{Position, ReportKind};
@@ -60,8 +62,9 @@ fn f2_the_only_candidate_is_asked_too() {
     world.report(2, Liveness::Dead);
     let (mut controller, version) = asking(&world);
     say(&mut controller, 1, world.incarnation(1), version, Some(damaged(1, 9)));
-    assert!(
-        matches!(proposed(&mut controller)[..], [Command::Taint { .. }]),
+    assert_matches!(
+        proposed(&mut controller)[..],
+        [Command::Taint { .. }],
         "a damaged replica does not lead"
     );
 }
@@ -364,7 +367,7 @@ fn f6b_a_leader_that_resigned_leads_again_only_if_no_other_node_can() {
     let facts =
         ReconcileInput { relieved: BTreeMap::from([(P, leader.clone())]), ..ReconcileInput::default() };
     let commands = reconcile(&without_other, &facts, Limits::default());
-    assert!(matches!(&commands[..], [Command::Elect { leader: elected, .. }] if *elected == leader));
+    assert_matches!(&commands[..], [Command::Elect { leader: elected, .. }] if *elected == leader);
 }
 
 #[test]

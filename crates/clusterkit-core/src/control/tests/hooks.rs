@@ -1,5 +1,7 @@
 //! Reports about hooks, and the reactions of the controller.
 
+use core::assert_matches;
+
 use super::*;
 use crate::handoff::{Position, Report, ReportKind, Stage};
 use crate::id::Epoch;
@@ -58,7 +60,7 @@ fn the_source_of_a_move_stays_until_the_leader_reports_that_it_serves() {
     let earlier = ReconcileInput { activated: BTreeMap::from([(P, Epoch(epoch.0 - 1))]), ..quiet() };
     assert_eq!(wanted(&world, &earlier), []);
     let serves = ReconcileInput { activated: BTreeMap::from([(P, epoch)]), ..quiet() };
-    assert!(matches!(wanted(&world, &serves)[..], [Command::FinishMove { partition: P, .. }]));
+    assert_matches!(wanted(&world, &serves)[..], [Command::FinishMove { partition: P, .. }]);
 }
 
 #[test]
@@ -90,7 +92,7 @@ fn replicas_that_must_stay_do_not_block_the_removal_of_others() {
     let limits = Limits { moves_max: 1, ..Limits::default() };
     let commands = reconcile(&world.state, &facts, limits);
     let goes = |command: &Command| matches!(command, Command::DropReplica { partition: PartitionId(1), .. });
-    assert!(matches!(&commands[..], [command] if goes(command)), "{commands:?}");
+    assert_matches!(&commands[..], [command] if goes(command), "{commands:?}");
 }
 
 #[test]
@@ -117,7 +119,7 @@ fn a_declined_move_is_cancelled_and_its_target_removed() {
         let (mut world, _, target) = moving();
         let facts = ReconcileInput { declined: vec![declined(&world, stage)], ..quiet() };
         let commands = wanted(&world, &facts);
-        assert!(matches!(commands[..], [Command::AbortMove { .. }]), "{commands:?}");
+        assert_matches!(commands[..], [Command::AbortMove { .. }], "{commands:?}");
         world.apply(&commands[0]).unwrap();
         assert!(!world.record(0).holds(&node(target)));
     }
@@ -165,13 +167,13 @@ fn a_declined_handover_is_cancelled_and_not_retried_at_once() {
     let from = leader(&world);
     world.apply(&Command::Drain { node: node(from) }).unwrap();
     let begun = wanted(&world, &quiet());
-    assert!(matches!(begun[..], [Command::BeginTransfer { .. }]), "{begun:?}");
+    assert_matches!(begun[..], [Command::BeginTransfer { .. }], "{begun:?}");
     assert_eq!(wanted(&world, &ReconcileInput { handovers_avoided: BTreeSet::from([P]), ..quiet() }), []);
     world.apply(&begun[0]).unwrap();
     let held = BTreeSet::from([P]);
     let facts =
         ReconcileInput { declined: vec![declined(&world, Stage::Seal)], handovers_avoided: held, ..quiet() };
-    assert!(matches!(wanted(&world, &facts)[..], [Command::CancelTransfer { .. }]));
+    assert_matches!(wanted(&world, &facts)[..], [Command::CancelTransfer { .. }]);
     // A refusal of an earlier handover doesn't affect this one.
     let mut stale = declined(&world, Stage::Seal);
     stale.version = PartitionVersion(stale.version.0 - 1);
@@ -204,7 +206,7 @@ fn the_only_candidate_leads_again_once_its_pause_is_over() {
     world.apply(&Command::Revoke { partition: P, version, epoch }).unwrap();
     let avoided = BTreeSet::from([(P, node(1))]);
     assert_eq!(wanted(&world, &ReconcileInput { leaders_avoided: avoided, ..quiet() }), []);
-    assert!(matches!(wanted(&world, &quiet())[..], [Command::Elect { .. }]));
+    assert_matches!(wanted(&world, &quiet())[..], [Command::Elect { .. }]);
 }
 
 #[test]
@@ -213,7 +215,7 @@ fn a_move_to_a_dead_target_is_cancelled_after_a_timeout() {
     world.report(target, Liveness::Dead);
     assert_eq!(wanted(&world, &quiet()), []);
     let stranded = ReconcileInput { stranded: BTreeSet::from([P]), ..quiet() };
-    assert!(matches!(wanted(&world, &stranded)[..], [Command::AbortMove { .. }]));
+    assert_matches!(wanted(&world, &stranded)[..], [Command::AbortMove { .. }]);
 }
 
 #[test]
@@ -222,12 +224,12 @@ fn a_late_hook_is_recorded_until_it_ends_or_its_node_dies() {
     let late = LateHook { node: node(2), stage: Stage::Release };
     let facts = ReconcileInput { overruns: BTreeMap::from([(P, Some(late.clone()))]), ..quiet() };
     let commands = wanted(&world, &facts);
-    assert!(matches!(commands[..], [Command::RecordLateHook { .. }]), "{commands:?}");
+    assert_matches!(commands[..], [Command::RecordLateHook { .. }], "{commands:?}");
     world.apply(&commands[0]).unwrap();
     assert_eq!(world.record(0).overrun, Some(late));
     assert_eq!(wanted(&world, &facts), []);
     let over = ReconcileInput { overruns: BTreeMap::from([(P, None)]), ..quiet() };
-    assert!(matches!(wanted(&world, &over)[..], [Command::RecordLateHook { overrun: None, .. }]));
+    assert_matches!(wanted(&world, &over)[..], [Command::RecordLateHook { overrun: None, .. }]);
     world.report(2, Liveness::Dead);
     let commands = wanted(&world, &quiet());
     assert!(commands.iter().any(|command| matches!(command, Command::RecordLateHook { overrun: None, .. })));
@@ -420,10 +422,8 @@ fn progress_before_a_lapse_is_ignored() {
     assert_eq!(actions(&mut controller), []);
     controller.handle_reports(Instant::ORIGIN, [caught_up(&world, 1)]);
     let proposed = actions(&mut controller);
-    assert!(
-        matches!(&proposed[..], [Action::Propose { commands, .. }] if matches!(commands[..], [Command::SetInSync(_)])),
-        "{proposed:?}"
-    );
+    assert_matches!(&proposed[..], [Action::Propose { commands, .. }] if matches!(commands[..], [Command::SetInSync(_)]),
+        "{proposed:?}");
 }
 
 const SUPPORT: Duration = Duration::from_millis(900);

@@ -1,5 +1,7 @@
 //! Explicitly requested moves: they are permanent and keep the balance between nodes.
 
+use core::assert_matches;
+
 use core::time::Duration;
 
 use super::hooks::actions;
@@ -95,7 +97,7 @@ fn balancing_waits_for_the_exchange_of_a_manual_move() {
     controller.handle_state(now, world.state.clone());
     assert_eq!(actions(&mut controller), []);
     controller.handle_timeout(now + rebalance_delay);
-    assert!(matches!(actions(&mut controller)[..], [Action::Propose { .. }]), "the exchange never came");
+    assert_matches!(actions(&mut controller)[..], [Action::Propose { .. }], "the exchange never came");
 }
 
 #[test]
@@ -110,7 +112,7 @@ fn a_node_without_data_does_not_delay_balancing() {
     controller.handle_state(Instant::ORIGIN + rebalance_delay / 2, world.state.clone());
     assert_eq!(actions(&mut controller), []);
     controller.handle_timeout(Instant::ORIGIN + rebalance_delay);
-    assert!(matches!(actions(&mut controller)[..], [Action::Propose { .. }]));
+    assert_matches!(actions(&mut controller)[..], [Action::Propose { .. }]);
 }
 
 #[test]

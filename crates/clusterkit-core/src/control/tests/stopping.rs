@@ -1,5 +1,7 @@
 //! Nodes that stop for a restart, or leave the cluster.
 
+use core::assert_matches;
+
 use super::*;
 use crate::topology::EpochOrigin;
 
@@ -178,9 +180,7 @@ fn a_drain_reports_that_all_other_nodes_are_draining_too() {
     }
     world.apply(&Command::RemoveNode { node: node(4), force: true }).unwrap();
     world.settle();
-    assert!(
-        matches!(hindrance_of(&world, 3), Some(DrainBlocker::Copies { missing, .. }) if missing.is_empty())
-    );
+    assert_matches!(hindrance_of(&world, 3), Some(DrainBlocker::Copies { missing, .. }) if missing.is_empty());
 }
 
 #[test]

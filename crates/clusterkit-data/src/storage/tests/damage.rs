@@ -1,5 +1,7 @@
 //! Damage affects only the replicas whose data it hits.
 
+use std::assert_matches;
+
 use clusterkit_storage::shared_log::{SharedLog, StreamId};
 
 use super::*;
@@ -114,11 +116,9 @@ fn a_damaged_record_is_not_served() {
         bytes_max: 9_999,
     }]);
     let events = node.events();
-    assert!(
-        matches!(&events[..], [StorageEvent::Damaged { .. }, StorageEvent::Fetched { records, .. }]
-        if records.is_empty()),
-        "{events:?}"
-    );
+    assert_matches!(&events[..], [StorageEvent::Damaged { .. }, StorageEvent::Fetched { records, .. }]
+        if records.is_empty(),
+        "{events:?}");
     assert_eq!(damaged(&events), [key(2)]);
     assert_eq!(node.evaluate(key(2), "", 0), None);
 }
@@ -136,7 +136,7 @@ fn an_incomplete_snapshot_leaves_the_replica_damaged() {
     node.events();
     node.change_now(key(2), LogChange::Install(header(key(2), &history)));
     let events = node.events();
-    assert!(matches!(events[..], [StorageEvent::Damaged { .. }]), "{events:?}");
+    assert_matches!(events[..], [StorageEvent::Damaged { .. }], "{events:?}");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_replica_that_is_created_again_with_the_same_uid_is_damaged() {
     node.events();
     node.create(key(1));
     let events = node.events();
-    assert!(matches!(events[..], [StorageEvent::Damaged { .. }]), "{events:?}");
+    assert_matches!(events[..], [StorageEvent::Damaged { .. }], "{events:?}");
 }
 
 /// Otherwise the damage would only be noticed when the replica is placed here again.
@@ -178,7 +178,7 @@ fn an_emptied_log_directory_does_not_delete_the_states() {
     drop(filled(&disk, 1));
     let log = Path::new(DIR).join("log");
     disk.list(&log).unwrap().iter().for_each(|name| disk.remove(&log.join(name)).unwrap());
-    assert!(matches!(open(&disk), Err(OpenError::Missing { .. })));
+    assert_matches!(open(&disk), Err(OpenError::Missing { .. }));
 }
 
 /// The error may be transient, and this node may have the only copy.

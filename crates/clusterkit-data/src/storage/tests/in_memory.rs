@@ -1,5 +1,7 @@
 //! Applying records in the task of the caller gives the same results as applying them in a thread.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -65,7 +67,7 @@ fn a_panic_of_the_state_machine_stops_the_storage() {
     let node = node(false);
     let batch = Batch::new(key(1), 2, vec![record(1, 2, set("panic"))]);
     assert!(node.workers.state_worker.apply_in_memory(batch).is_err());
-    assert!(matches!(&node.events()[..], [event] if is_panic(event)));
+    assert_matches!(&node.events()[..], [event] if is_panic(event));
 }
 
 /// Returns entries with the time since the previous one, in milliseconds. Some pauses end the session.

@@ -9,6 +9,7 @@ mod space;
 mod threads;
 mod turns;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -270,21 +271,17 @@ fn a_record_is_applied_once_and_queries_see_it() {
     node.create(key(1));
     node.append(key(1), 0, &records);
     let durable = node.events();
-    assert!(
-        matches!(&durable[..], [StorageEvent::Durable(first), StorageEvent::Durable(second)]
-        if first[..] == [(key(1), LogChangeId(1))] && second[..] == [(key(1), LogChangeId(2))]),
-        "{durable:?}"
-    );
+    assert_matches!(&durable[..], [StorageEvent::Durable(first), StorageEvent::Durable(second)]
+        if first[..] == [(key(1), LogChangeId(1))] && second[..] == [(key(1), LogChangeId(2))],
+        "{durable:?}");
     node.apply(key(1), 0, &records);
     let results: [(u64, ApplyResult); 3] =
         [(0, Ok((Bytes::new(), false))), (1, Ok((Bytes::new(), false))), (2, Ok((Bytes::from("1"), false)))];
     let emitted = [(1, Bytes::from("a=1")), (2, Bytes::from("a=2"))];
     let applied = node.events();
-    assert!(
-        matches!(&applied[..], [StorageEvent::Applied { end: 3, results: given, events, .. }]
-        if given[..] == results && events[..] == emitted),
-        "{applied:?}"
-    );
+    assert_matches!(&applied[..], [StorageEvent::Applied { end: 3, results: given, events, .. }]
+        if given[..] == results && events[..] == emitted,
+        "{applied:?}");
     node.apply(key(1), 0, &records);
     assert!(node.events().is_empty(), "applied records are not applied again");
     assert_eq!(node.evaluate(key(1), "a", 6).unwrap(), "2 at 7 by 3");
@@ -300,7 +297,7 @@ fn waiting_changes_share_one_sync() {
     let inputs: Vec<_> = (0..4).map(|uid| node.change(key(uid), LogChange::Create)).collect();
     node.log(inputs);
     let durable = node.events();
-    assert!(matches!(&durable[..], [StorageEvent::Durable(ops)] if ops.len() == 4), "{durable:?}");
+    assert_matches!(&durable[..], [StorageEvent::Durable(ops)] if ops.len() == 4, "{durable:?}");
 }
 
 #[test]
@@ -319,7 +316,7 @@ fn states_in_memory_are_missing_after_a_restart() {
 fn storage_can_be_opened_only_once_at_a_time() {
     let disk = SimDisk::new();
     let (node, _) = Node::open(&disk);
-    assert!(matches!(open(&disk), Err(OpenError::Lock(_))));
+    assert_matches!(open(&disk), Err(OpenError::Lock(_)));
     drop(node);
     assert!(open(&disk).is_ok());
 }
@@ -333,7 +330,7 @@ fn storage_with_a_missing_part_does_not_open() {
     let disk = SimDisk::new();
     disk.create_dir_all(Path::new(DIR)).unwrap();
     write_checked(&disk, &path, &identity).unwrap();
-    assert!(matches!(open(&disk), Err(OpenError::Missing { path }) if path.ends_with("log")));
+    assert_matches!(open(&disk), Err(OpenError::Missing { path }) if path.ends_with("log"));
 }
 
 fn placed(uids: &[u64]) -> Options {
@@ -430,7 +427,7 @@ fn the_log_below_a_checkpoint_is_released() {
     node.events();
     node.maintain();
     let released = node.events();
-    assert!(matches!(released[..], [StorageEvent::Released { start: 2, .. }]), "{released:?}");
+    assert_matches!(released[..], [StorageEvent::Released { start: 2, .. }], "{released:?}");
     assert_eq!(node.fetch(key(1), 1..5), []);
     assert_eq!(node.fetch(key(1), 2..5), records[2..]);
 }
@@ -614,7 +611,7 @@ fn a_failed_sync_stops_everything_and_is_reported_once() {
     node.append(key(1), 0, &[record(1, 1, set("a=1"))]);
     let failed = node.events();
     let is_of_log = |error: &StorageError| matches!(error, StorageError::Log(_));
-    assert!(matches!(&failed[..], [StorageEvent::Failed(error)] if is_of_log(error)), "{failed:?}");
+    assert_matches!(&failed[..], [StorageEvent::Failed(error)] if is_of_log(error), "{failed:?}");
     node.append(key(1), 1, &[record(1, 1, set("a=1"))]);
     node.apply(key(1), 0, &[record(1, 1, set("a=1"))]);
     node.maintain();

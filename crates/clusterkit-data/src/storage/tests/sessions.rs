@@ -1,5 +1,7 @@
 //! Sessions are part of the state.
 
+use std::assert_matches;
+
 use super::*;
 use crate::error::WriteError;
 
@@ -98,6 +100,6 @@ fn a_large_batch_is_written_to_the_store_in_parts() {
     let records: Vec<_> = (0..12).map(|byte| record(1, 1, large(byte))).collect();
     let many: Vec<_> = (0..12).map(|number| record(1, 1, set(format!("{number}=1")))).collect();
     let mut node = twin_of(key(1), &[&records[..], &many].concat());
-    assert!(matches!(node.events()[..], [.., StorageEvent::Applied { end: 24, .. }]));
+    assert_matches!(node.events()[..], [.., StorageEvent::Applied { end: 24, .. }]);
     assert_eq!(node.evaluate(key(1), "11", 0).unwrap(), "1 at 1 by 24");
 }

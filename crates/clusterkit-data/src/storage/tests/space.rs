@@ -1,5 +1,7 @@
 //! Full disks: changes without room wait, and deleted data frees disk space.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Free disk space below which states accept nothing, in bytes.
@@ -100,18 +102,16 @@ fn a_batch_without_room_waits_and_continues_after_its_last_part() {
     node.events();
     node.apply(key(1), 0, &records);
     let reported = node.events();
-    assert!(matches!(reported[..], [StorageEvent::Applied { end: 2, .. }, StorageEvent::SpaceChanged]));
+    assert_matches!(reported[..], [StorageEvent::Applied { end: 2, .. }, StorageEvent::SpaceChanged]);
     assert_eq!(node.digest(key(1)).unwrap().applied_offset, 2, "the first part had room");
     assert!(node.evaluate(key(1), "a", 0).is_some(), "queries are answered");
     disk.set_capacity_bytes(None);
     node.workers.states[worker_of(key(1), STATE_THREADS_MIN)].step(Vec::new());
     let reported = node.events();
-    assert!(
-        matches!(&reported[..], [StorageEvent::SpaceChanged, StorageEvent::Applied { first: 2, end: 4, results, events, .. }]
+    assert_matches!(&reported[..], [StorageEvent::SpaceChanged, StorageEvent::Applied { first: 2, end: 4, results, events, .. }]
             | [StorageEvent::Applied { first: 2, end: 4, results, events, .. }, StorageEvent::SpaceChanged]
-            if results.len() == 2 && events.len() == 2),
-        "{reported:?}"
-    );
+            if results.len() == 2 && events.len() == 2,
+        "{reported:?}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The workers in threads and in tasks.
 
+use std::assert_matches;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver as Events, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
@@ -79,18 +80,18 @@ fn pushed_inputs_are_carried_out_and_survive_a_restart() {
     let records = vec![record(1, 1, set("a=1")), record(1, 2, set("a=2"))];
     let (running, events) = start(&disk, Registers);
     running.handles.log.push(change(1, LogChange::Create));
-    assert!(matches!(next(&events), StorageEvent::Durable(_)));
+    assert_matches!(next(&events), StorageEvent::Durable(_));
     running.handles.log.push(change(2, LogChange::Append { first: 0, records: records.clone() }));
-    assert!(matches!(next(&events), StorageEvent::Durable(_)));
+    assert_matches!(next(&events), StorageEvent::Durable(_));
     running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, records.clone())));
-    assert!(matches!(next(&events), StorageEvent::Applied { end: 2, .. }));
+    assert_matches!(next(&events), StorageEvent::Applied { end: 2, .. });
     running.handles.log.push(LogInput::Fetch {
         key: key(1),
         token: FetchToken::Apply,
         range: 0..2,
         bytes_max: 999,
     });
-    assert!(matches!(next(&events), StorageEvent::Fetched { records: found, .. } if found == records));
+    assert_matches!(next(&events), StorageEvent::Fetched { records: found, .. } if found == records);
     assert_eq!((running.handles.log.bytes(), running.handles.states.bytes()), (0, 0));
     drop(running);
     let recovered = open(&disk).unwrap().recovered;
@@ -102,9 +103,7 @@ fn a_long_batch_is_finished_without_further_inputs_even_during_a_stop() {
     let (running, events) = start(&SimDisk::new(), Registers);
     running.handles.states.push(turns::batch(1, turns::LONG, 1));
     drop(running);
-    assert!(
-        matches!(events.try_iter().last(), Some(StorageEvent::Applied { end, .. }) if end == turns::LONG as u64)
-    );
+    assert_matches!(events.try_iter().last(), Some(StorageEvent::Applied { end, .. }) if end == turns::LONG as u64);
 }
 
 /// A simulation uses tasks instead of threads, and determines how long a sync takes.
@@ -118,7 +117,7 @@ async fn tasks_wait_for_the_simulated_duration_of_a_sync() {
     time::sleep(Duration::from_millis(29)).await; // tidy: the clock is paused
     assert!(events.try_recv().is_err(), "the change is not durable yet");
     time::sleep(Duration::from_millis(2)).await; // tidy: the clock is paused
-    assert!(matches!(events.try_recv(), Ok(StorageEvent::Durable(_))));
+    assert_matches!(events.try_recv(), Ok(StorageEvent::Durable(_)));
     drop(running);
     closed.cancelled().await;
     assert_eq!(open(&disk).unwrap().recovered.len(), 1);
@@ -147,9 +146,9 @@ fn the_directory_is_locked_while_anything_in_it_is_open() {
     let disk = SimDisk::new();
     let (running, events) = start(&disk, Registers);
     running.handles.log.push(change(1, LogChange::Create));
-    assert!(matches!(next(&events), StorageEvent::Durable(_)));
+    assert_matches!(next(&events), StorageEvent::Durable(_));
     running.handles.states.push(StateInput::Apply(Batch::new(key(1), 0, vec![record(1, 1, set("a=1"))])));
-    assert!(matches!(next(&events), StorageEvent::Applied { .. }));
+    assert_matches!(next(&events), StorageEvent::Applied { .. });
     let (snapshots, closed) = (running.handles.snapshots.clone(), running.closed.clone());
     drop(running);
     let reader = snapshots.open_snapshot(key(1)).unwrap().expect("the snapshot can still be opened");
@@ -187,10 +186,10 @@ fn a_slow_query_delays_no_commands_and_no_other_queries() {
         assert_eq!((read, &result.unwrap().response[..]), (ReadId(expected), value.as_bytes()));
     };
     apply(0, "a=1");
-    assert!(matches!(next(&events), StorageEvent::Applied { end: 1, .. }));
+    assert_matches!(next(&events), StorageEvent::Applied { end: 1, .. });
     ask(1, "wait");
     apply(1, "a=2");
-    assert!(matches!(next(&events), StorageEvent::Applied { end: 2, .. }));
+    assert_matches!(next(&events), StorageEvent::Applied { end: 2, .. });
     ask(2, "now");
     evaluated(2, "2");
     go_on.send(()).unwrap();

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -167,7 +168,7 @@ fn conditions_of_a_batch_apply_to_the_state_before_it() {
     let mut lab = Lab::default();
     let fresh = |value: &'static str| Write::put("a", value).only_if(Condition::MustNotExist);
     let answer = lab.run(&KvCommand::Batch(vec![fresh("1"), fresh("2")]));
-    assert!(matches!(answer, KvResponse::BatchWritten(..)), "{answer:?}");
+    assert_matches!(answer, KvResponse::BatchWritten(..));
     let answer = lab.run(&KvCommand::Batch(vec![Write::put("b", "1"), fresh("3")]));
     let refusal = KvRefusal::Exists { version: version(1) };
     assert_eq!(answer, KvResponse::Refused(RefusedWrite { position: 1, refusal }));

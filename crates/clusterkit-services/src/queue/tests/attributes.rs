@@ -1,5 +1,7 @@
 //! Tests of the attributes of queues, and of the lifetimes of idempotency keys.
 
+use std::assert_matches;
+
 use super::lab::{Lab, name};
 use crate::queue::limits::{ATTRIBUTES_BYTES_MAX, SHORT_KEY_PREFIX};
 use crate::queue::{
@@ -49,10 +51,10 @@ fn attributes_outlive_a_purge_but_not_a_deletion() {
 fn all_attributes_of_a_queue_share_one_limit() {
     let (mut lab, half) = (Lab::default(), "x".repeat(ATTRIBUTES_BYTES_MAX / 2));
     create(&mut lab, &[("a", &half)]);
-    assert!(matches!(
+    assert_matches!(
         set(&mut lab, &[("b", &half)], &[]),
         QueueResponse::Refused(QueueRefusal::TooLarge { .. })
-    ));
+    );
     expect(&lab, &[("a", &half)]);
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the order of jobs within a group.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use super::lab::{Lab, name, text};
@@ -189,5 +190,5 @@ fn the_name_of_a_group_has_a_maximum_length() {
     assert_eq!(put(""), QueueResponse::Refused(QueueRefusal::GroupEmpty));
     let too_large = QueueRefusal::TooLarge { what: QueueLimit::GroupBytes, size: 129, limit: 128 };
     assert_eq!(put(&"a".repeat(129)), QueueResponse::Refused(too_large));
-    assert!(matches!(put(&"a".repeat(128)), QueueResponse::Enqueued(..)));
+    assert_matches!(put(&"a".repeat(128)), QueueResponse::Enqueued(..));
 }

@@ -1,5 +1,6 @@
 //! Tests of each guarantee of the work queues.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit_core::replica::LogTime;
@@ -266,7 +267,7 @@ fn the_first_lane_keeps_its_share_of_the_rate_limit() {
         assert_eq!(status.settings.rate, Some(RateLimit { capacity: 2, refill_millis: 1_000 }));
     }
     let more = QueueCommand::Enqueue { queue: name("jobs"), jobs: vec![NewJob::new("a"); 3], lanes: Some(4) };
-    assert!(matches!(lab.run(&more), QueueResponse::Refused(_)), "the bucket has shrunk, too");
+    assert_matches!(lab.run(&more), QueueResponse::Refused(_), "the bucket has shrunk, too");
 }
 
 #[test]
@@ -289,12 +290,12 @@ fn the_number_of_lanes_can_be_set_once_and_is_checked() {
     assert_eq!(put(&mut lab, Some(1)), refused(QueueRefusal::LanesOther(4)));
     let lease = QueueCommand::Lease { queue: name("jobs"), jobs_max: 1, visibility: None, lanes: Some(1) };
     assert_eq!(lab.run(&lease), refused(QueueRefusal::LanesOther(4)));
-    assert!(matches!(put(&mut lab, Some(4)), QueueResponse::Enqueued(..)));
+    assert_matches!(put(&mut lab, Some(4)), QueueResponse::Enqueued(..));
     assert_eq!(set(&mut lab, 8), refused(QueueRefusal::LanesFixed(4)));
     lab.run(&QueueCommand::Delete(name("jobs")));
     assert_eq!(lab.counts(), (0, 0, 0, 0));
     assert_eq!(set(&mut lab, 2), refused(QueueRefusal::LanesFixed(4)), "a deleted queue keeps its lanes");
-    assert!(matches!(put(&mut lab, Some(4)), QueueResponse::Enqueued(..)));
+    assert_matches!(put(&mut lab, Some(4)), QueueResponse::Enqueued(..));
     assert_eq!(
         lab.ask(&QueueQuery::Ready(name("jobs"))),
         QueueQueryResult::Ready { is_ready: true, lanes: 4 }

@@ -1,5 +1,7 @@
 //! Histories whose verdicts are known.
 
+use std::assert_matches;
+
 use super::super::{Counter, Limits, List, Register, Specification, Verdict, check};
 use super::{history, report};
 
@@ -10,7 +12,7 @@ fn linearizable<S: Specification + Default>(lines: &str) {
 
 fn broken<S: Specification + Default>(lines: &str) {
     let report = report::<S>(&history::<S>(lines));
-    assert!(matches!(report.verdict, Verdict::Broken(_)), "{report}");
+    assert_matches!(report.verdict, Verdict::Broken(_), "{report}");
 }
 
 #[test]
@@ -223,7 +225,7 @@ fn a_search_that_exceeds_its_steps_is_undecided() {
     let limits = Limits { steps_per_key: 1_000, steps_shortening: 1_000 };
     let report = check(&Counter::default(), &history, limits);
     assert!(!report.is_linearizable());
-    assert!(matches!(&report.verdict, Verdict::Undecided { keys } if keys.len() == 1), "{report}");
+    assert_matches!(&report.verdict, Verdict::Undecided { keys } if keys.len() == 1, "{report}");
 }
 
 #[test]
@@ -246,5 +248,5 @@ fn a_broken_key_is_found_after_an_undecided_one() {
     let history = history::<Counter>(&format!("{adds}p99 k1 1..2 read -> 700001\np99 k2 3..4 read -> 1"));
     let limits = Limits { steps_per_key: 1_000, steps_shortening: 1_000 };
     let report = check(&Counter::default(), &history, limits);
-    assert!(matches!(report.verdict, Verdict::Broken(_)), "{report}");
+    assert_matches!(report.verdict, Verdict::Broken(_), "{report}");
 }

@@ -1,5 +1,7 @@
 //! Reading the text of a history returns the same history.
 
+use std::assert_matches;
+
 use super::super::{Counter, History, List, Register, Specification, TextError, specification_name};
 
 fn round_trip<S: Specification>(lines: &str) {
@@ -52,5 +54,5 @@ fn invalid_text_is_refused_with_its_line_number() {
     line("p0 k1 0..1 read -> x");
     line("p99999999999 k1 0..1 read -> 1");
     let backward = History::read::<Register>("history register\np0 k1 5..1 read -> 1");
-    assert!(matches!(backward, Err(TextError::History(_))));
+    assert_matches!(backward, Err(TextError::History(_)));
 }

@@ -1,6 +1,7 @@
 //! Tests with pages that have valid checksums but inconsistent contents. The store must never return a wrong
 //! value or panic, and the scrub must find missing data.
 
+use std::assert_matches;
 use std::iter;
 use std::path::Path;
 use std::sync::Arc;
@@ -167,7 +168,7 @@ fn a_read_reports_that_the_store_was_poisoned_meanwhile() {
             &mut gathered,
         )
     });
-    assert!(matches!(stopped, Err(StateError::Poisoned)), "{stopped:?}");
+    assert_matches!(stopped, Err(StateError::Poisoned));
 }
 
 #[test]
@@ -270,7 +271,7 @@ fn a_page_newer_than_the_valid_header_slot_is_damage() {
     let backend = open_pages(&disk);
     assert_eq!(backend.0.synced(), 2);
     StorageBackend::read(&backend, PAGE_BYTES as u64, &mut page).unwrap_err();
-    assert!(matches!(backend.0.check(), Err(StateError::Damaged(_))));
+    assert_matches!(backend.0.check(), Err(StateError::Damaged(_)));
 }
 
 #[test]

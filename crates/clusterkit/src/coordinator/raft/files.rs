@@ -247,6 +247,8 @@ fn disk_error(dir: &Path, source: DiskError) -> DataDirError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clusterkit_sim_disk::SimDisk;
     use clusterkit_storage::disk::Operation;
     use clusterkit_wire::versioned;
@@ -401,11 +403,11 @@ mod tests {
             disk.remove(&Path::new(DIR).join(LOG_DIR).join(name)).unwrap();
         }
         for open in [open, open_or_create] {
-            assert!(matches!(open(&disk), Err(DataDirError::LogMissing { .. })));
+            assert_matches!(open(&disk), Err(DataDirError::LogMissing { .. }));
         }
         disk.remove(&Path::new(DIR).join(SNAPSHOT_FILE)).unwrap();
-        assert!(matches!(open(&disk), Err(DataDirError::LogMissing { .. })));
-        assert!(matches!(open(&SimDisk::new()), Err(DataDirError::LogMissing { .. })));
+        assert_matches!(open(&disk), Err(DataDirError::LogMissing { .. }));
+        assert_matches!(open(&SimDisk::new()), Err(DataDirError::LogMissing { .. }));
     }
 
     #[test]

@@ -270,13 +270,15 @@ fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn only_members_without_a_connection_are_unreachable() {
-        assert!(matches!(rpc_error(NotSent::TimedOut.into()), RPCError::Unreachable(_)));
-        assert!(matches!(rpc_error(NotSent::Stopping.into()), RPCError::Network(_)));
-        assert!(matches!(rpc_error(CallError::Lost), RPCError::Network(_)));
+        assert_matches!(rpc_error(NotSent::TimedOut.into()), RPCError::Unreachable(_));
+        assert_matches!(rpc_error(NotSent::Stopping.into()), RPCError::Network(_));
+        assert_matches!(rpc_error(CallError::Lost), RPCError::Network(_));
     }
 
     #[test]

@@ -240,6 +240,7 @@ impl SnapshotError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::error::Error as _;
 
     use clusterkit_core::control::{Command, FirstTable, MemberIndex, Registration};
@@ -274,7 +275,7 @@ mod tests {
     #[tokio::test]
     async fn invalid_snapshot_is_refused_at_start() {
         let error = open(&SimDisk::new(), Some(&bytes_of_an_impossible_state())).err().unwrap();
-        assert!(matches!(error, SnapshotError::State(_)), "{error:?}");
+        assert_matches!(error, SnapshotError::State(_));
         assert!(error.source().is_some());
     }
 
@@ -285,7 +286,7 @@ mod tests {
         let bytes = bytes_of_an_impossible_state();
         let error = machine.install_snapshot(&SnapshotMeta::default(), bytes).await.unwrap_err();
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<SnapshotError>());
-        assert!(matches!(inner, Some(SnapshotError::State(_))), "{error:?}");
+        assert_matches!(inner, Some(SnapshotError::State(_)), "{error:?}");
         assert_eq!(machine.applied.state, ControlState::default());
         assert_eq!(stored(&disk), None, "nothing was written");
     }

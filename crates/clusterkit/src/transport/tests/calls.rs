@@ -26,7 +26,7 @@ async fn error_of_the_service_is_returned_with_its_code() {
     let net = MemNet::new();
     let (a, _b) = (node(&net, "a").await, node(&net, "b").await);
     let error = a.call("b", kinds::FAIL, "why").await.unwrap_err();
-    assert_matches!(error, CallError::Remote { code: 7, body } if *body == "why");
+    assert_matches!(error, CallError::Remote { code: 7, body } if body == "why");
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,7 +127,7 @@ async fn too_large_request_is_not_sent() {
     let most = bytes_max - clusterkit_wire::limits::FRAME_HEADER_BYTES;
     assert_eq!(call(most).await.unwrap().len(), most);
     let error = call(most + 1).await.unwrap_err();
-    assert_matches!(error, CallError::TooLarge { bytes, bytes_max: max } if *bytes == max + 1 && *max == bytes_max);
+    assert_matches!(error, CallError::TooLarge { bytes, bytes_max: max } if bytes == max + 1 && max == bytes_max);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ mod strangers;
 mod tcp;
 mod tls;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit_core::id::{Incarnation, StoreId};
@@ -181,12 +182,3 @@ fn target(node: &str) -> Target {
 fn assert_echo(result: Result<Bytes, CallError>) {
     assert_eq!(result.unwrap(), "hello");
 }
-
-/// Asserts that a value matches a pattern, and shows the value if it does not.
-macro_rules! assert_matches {
-    ($value:expr, $pattern:pat $(if $guard:expr)?) => {{
-        let value = &$value;
-        assert!(matches!(value, $pattern $(if $guard)?), "{value:?}");
-    }};
-}
-use assert_matches;

@@ -19,7 +19,7 @@ async fn nodes_of_two_clusters_refuse_each_other() {
     let (a, b) = pair(&net, identity("a"), other.clone()).await;
     let error = a.echo("b").await.unwrap_err();
     let reason = Refusal::OtherCluster { cluster: ClusterId(2), name: "other".into() };
-    assert_matches!(error, CallError::NotSent { reason: NotSent::Refused { reason: found } } if *found == reason);
+    assert_matches!(&error, CallError::NotSent { reason: NotSent::Refused { reason: found } } if *found == reason);
     assert_eq!(
         error.to_string(),
         r#"the message was not sent: the node refused the connection: the node belongs to another cluster, "other" (0000000000000002); check the address and the data directories"#
@@ -62,7 +62,7 @@ async fn call_for_another_node_is_not_sent() {
     let wrong = Target { addr: "b:7000".into(), node: Some(name("c")) };
     let error =
         a.transport.call(&wrong, TrafficClass::Data, kinds::TELL, Bytes::new(), SECOND).await.unwrap_err();
-    assert_matches!(error, CallError::NotSent { reason: NotSent::OtherNode { found } } if *found == name("b"));
+    assert_matches!(error, CallError::NotSent { reason: NotSent::OtherNode { found } } if found == name("b"));
     let any = Target { addr: "b:7000".into(), node: None };
     a.transport.call(&any, TrafficClass::Data, kinds::TELL, "told".into(), SECOND).await.unwrap();
     assert_eq!(b.notices.recv().await.unwrap(), "told");
@@ -80,7 +80,7 @@ async fn node_with_an_id_in_use_is_refused() {
         "node id a is in use by a:7000; use another node id and a new data directory"
     );
     let refused = twin.echo("a").await.unwrap_err();
-    assert_matches!(refused, CallError::NotSent { reason: NotSent::Refused { reason: found } } if *found == reason);
+    assert_matches!(refused, CallError::NotSent { reason: NotSent::Refused { reason: found } } if found == reason);
     assert_eq!(twin.probe("a:7000").await, ProbeOutcome::Answered(identity("a")));
     assert_matches!(a.probe("elsewhere:7000").await, ProbeOutcome::Answered(_));
 }

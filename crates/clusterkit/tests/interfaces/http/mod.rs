@@ -10,6 +10,7 @@ mod reconnect;
 #[cfg(feature = "http-client")]
 mod requests;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -960,7 +961,7 @@ mod several {
         assert!(ready.text.contains("[-]controller not reachable\n"), "{}", ready.text);
         assert_eq!(get(node.addr, "/readyz?exclude=controller").await.status, 200);
         let refused = TestRequest::new("POST", "/v1/nodes/node-2/drain").send(node.addr).await;
-        assert!(matches!(refused.status.as_u16(), 503 | 504), "{}", refused.text);
+        assert_matches!(refused.status.as_u16(), 503 | 504, "{}", refused.text);
     }
 
     /// Sends a change, and repeats it as long as the response is marked as retryable, as clients should do.

@@ -1,5 +1,6 @@
 //! Nodes with a public port, each with its own data directory.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -94,7 +95,7 @@ pub(crate) fn is_whole(topology: &Topology, copies: usize) -> bool {
 pub(crate) async fn wait_for(ck: &ClusterKit, wanted: impl Fn(&Topology) -> bool) {
     let mut watch = ck.watch();
     let found = timeout(PATIENCE, watch.wait_for(wanted)).await;
-    assert!(matches!(found, Ok(Some(_))), "condition not met in time: {:?}", ck.topology());
+    assert_matches!(found, Ok(Some(_)), "condition not met in time: {:?}", ck.topology());
 }
 
 /// Polls a condition for which there is no event.

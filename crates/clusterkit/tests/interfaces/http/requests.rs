@@ -1,5 +1,6 @@
 //! Tests of the HTTP client that a program uses for requests to other nodes.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -64,7 +65,7 @@ async fn invalid_requests_are_refused_without_sending() {
     let client = program.ck.http();
     let stranger = NodeId::new("stranger").expect("valid node id");
     let error = client.get(&stranger, "/").await.expect_err("unknown node");
-    assert!(matches!(&error, RequestError::NotSent { node, .. } if *node == stranger), "{error:?}");
+    assert_matches!(&error, RequestError::NotSent { node, .. } if *node == stranger);
     for path in ["no path", "http://127.0.0.1/other", "*", ""] {
         let error = program.refusal(&client, path).await;
         assert!(!error.was_sent(), "{path}: {error:?}");

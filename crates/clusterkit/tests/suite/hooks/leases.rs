@@ -1,6 +1,7 @@
 //! Two nodes must never be able to write a partition at the same time, whatever the network does: a lease
 //! ends before that of the next leader begins.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -186,7 +187,7 @@ async fn a_leader_whose_resignation_was_refused_continues_with_the_new_record() 
     let (changed, refused, ()) = tokio::join!(change, resign, check);
     changed.expect("node leads");
     let refused = refused.expect_err("the record has changed");
-    assert!(matches!(refused, ChangeError::Rejected(Rejected::StaleVersion { .. })), "{refused}");
+    assert_matches!(refused, ChangeError::Rejected(Rejected::StaleVersion { .. }), "{refused}");
     assert_eq!(lease.check(), Ok(()));
 }
 
@@ -197,7 +198,7 @@ async fn a_leader_without_a_successor_keeps_the_leadership() {
     let leading = cluster.node(source).clone();
     let lease = leading.lead(P).expect("node leads");
     let refused = leading.protocol().report_stalled(P).await.expect_err("no other node has a replica");
-    assert!(matches!(refused, ChangeError::Rejected(Rejected::NoSuccessor { .. })), "{refused}");
+    assert_matches!(refused, ChangeError::Rejected(Rejected::NoSuccessor { .. }), "{refused}");
     led(&cluster).await;
     assert_eq!(lease.check(), Ok(()));
 }

@@ -12,6 +12,7 @@ mod recorder;
 mod simple;
 mod stop;
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ async fn led(cluster: &Cluster) -> u32 {
     let topology = cluster.until(any, "a node leads", |topology| leader(topology).is_some()).await;
     let number = leader(&topology).expect("a node leads");
     let route = cluster.node(number).protocol().route_partition_settled(P, Duration::from_secs(30)).await;
-    assert!(matches!(route, Route::Local(_)), "{route:?}");
+    assert_matches!(route, Route::Local(_));
     number
 }
 
@@ -103,7 +104,7 @@ async fn a_drained_leader_seals_before_another_activates_and_releases_at_the_end
     leaving.leave().await.expect("node leaves");
     drop(leaving);
     cluster.stop(source).await;
-    assert!(matches!(lease.check(), Err(LeaseLost::Superseded { .. } | LeaseLost::Stopped)));
+    assert_matches!(lease.check(), Err(LeaseLost::Superseded { .. } | LeaseLost::Stopped));
     let moved = |topology: &Topology| leader(topology).is_some_and(|leader| leader != source);
     let topology = cluster.until(other, "another node leads", moved).await;
     let target = leader(&topology).expect("another node leads");
@@ -128,7 +129,7 @@ async fn a_failover_calls_only_activate_and_the_old_leader_catches_up_when_it_re
     let target = leader(&topology).expect("another node leads");
     led(&cluster).await;
     assert_eq!(recorders.stages(target), [Stage::Prepare, Stage::Activate]);
-    assert!(matches!(recorders.causes(target)[..], [ActivateCause::Elected(_)]));
+    assert_matches!(recorders.causes(target)[..], [ActivateCause::Elected(_)]);
     recorders.forget(source);
     launch(&mut cluster, &recorders, source, 3, 3).await;
     cluster.ready(source).await.expect("node is ready");
@@ -191,7 +192,7 @@ async fn another_node_leads_if_the_new_leader_refuses_to_activate() {
     let expected = others[1];
     cluster.until(expected, "the other node leads", |topology| leader(topology) == Some(expected)).await;
     let route = cluster.node(expected).protocol().route_partition_settled(P, Duration::from_secs(30)).await;
-    assert!(matches!(route, Route::Local(_)), "{route:?}");
+    assert_matches!(route, Route::Local(_));
 }
 
 #[tokio::test(start_paused = true)]
@@ -258,5 +259,5 @@ async fn replicate_is_refused_if_the_leader_is_not_told_about_copies() {
     cluster.node(1).protocol().route_partition_settled(P, Duration::from_secs(120)).await;
     let permit = cluster.node(1).lead(P).and_then(|lease| lease.begin()).expect("the node leads");
     let replicated = permit.replicate(Duration::from_secs(1), |_| async { std::io::Result::Ok(()) }).await;
-    assert!(matches!(replicated, Err(clusterkit::NotReplicated::Unsupported)), "{replicated:?}");
+    assert_matches!(replicated, Err(clusterkit::NotReplicated::Unsupported));
 }

@@ -1,5 +1,6 @@
 //! Tests of elections in which the programs report the log positions of their replicas.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use clusterkit::hooks::Position;
@@ -37,7 +38,7 @@ async fn elect(positions: [Option<Position>; 2]) -> (Cluster, [u32; 2], u32, Epo
     let topology = cluster.until(others[0], "another node leads", elected).await;
     let now = leader(&topology).expect("another node leads");
     let route = cluster.node(now).protocol().route_partition_settled(P, Duration::from_secs(30)).await;
-    assert!(matches!(route, Route::Local(_)), "{route:?}");
+    assert_matches!(route, Route::Local(_));
     let origin = cluster.node(now).topology().partitions[0].origin;
     (cluster, others, now, origin)
 }
