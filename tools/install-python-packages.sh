@@ -12,5 +12,4 @@ if ! python3 -m pip config list | grep -Eq 'index-url|no-index' &&
     "$uv" pip install --quiet --python "$python" --requirement "$2"; then
     exit
 fi
-# Needs pip 22.3 or later.
 python3 -m pip --python "$python" install --quiet --no-compile --disable-pip-version-check --requirement "$2"
