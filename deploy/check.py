@@ -158,7 +158,9 @@ class Containers(Case):
         (self.directory / "image/dev").mkdir()
         run("cp", "--archive", "/dev/null", "/dev/random", "/dev/urandom", self.directory / "image/dev")
         if not IS_DISTRIBUTION:
-            run("cp", "--parents", "--dereference", *re.findall(r"(/\S+) \(", run("ldd", BINARY)), self.directory / "image")
+            # The loader needs its cache to find libraries in other than the default directories, such as those of a newer GCC.
+            libraries = re.findall(r"(/\S+) \(", run("ldd", BINARY))
+            run("cp", "--parents", "--dereference", "/etc/ld.so.cache", *libraries, self.directory / "image")
         run("ip", "link", "add", "bridge0", "up", "type", "bridge")
         self.addCleanup(run, "ip", "link", "delete", "bridge0")
         run("ip", "address", "add", "10.9.0.254/24", "dev", "bridge0")
