@@ -724,11 +724,17 @@ fn the_command_of_a_worker_can_run_clusterkit() {
 fn commands_print_payloads_unchanged() {
     let home = tempfile::tempdir().expect("a directory");
     let (plan, _node) = single(&home);
-    for payload in [r#"{"n":12345678901234567890123,"a":1}"#, r#"{"$serde_json::private::RawValue":1}"#] {
+    let large_number = r#"{"n":12345678901234567890123,"a":1}"#;
+    // serde_json refuses to embed this key.
+    let reserved_key = r#"{"$serde_json::private::RawValue":1}"#;
+    let reserved_base64 = clusterkit_api::text::to_base64(reserved_key.as_bytes());
+    for (payload, in_json) in [(large_number, large_number), (reserved_key, &reserved_base64)] {
         assert_eq!(plan.ask(&["queue", "enqueue", "q", payload]).code, Some(0));
-        for args in [&["queue", "peek", "q"][..], &["queue", "lease", "q", "--json"]] {
+        for (args, expected) in
+            [(&["queue", "peek", "q"][..], payload), (&["queue", "lease", "q", "--json"], in_json)]
+        {
             let printed = plan.ask(args);
-            assert!(printed.stdout.contains(payload), "{printed:?}");
+            assert!(printed.stdout.contains(expected), "{printed:?}");
         }
     }
 }
