@@ -296,8 +296,9 @@ fn a_scrub_finds_damage_on_disk_despite_the_cache() {
         sample.disk.flip_bit(&path, byte, 1).unwrap();
         assert!(damages.len() <= 1);
         for damage in damages {
-            // The first group's checksums are on page 4 of the file, after two slots of two pages.
-            assert_eq!((damage.kind, damage.path), (DamageKind::Page { page: page - 5 }, Some(path.clone())));
+            // Two slots of two pages come first. Then each group of 513 pages starts with a page of checksums.
+            let page = page - 4 - (page - 4).div_ceil(513);
+            assert_eq!((damage.kind, damage.path), (DamageKind::Page { page }, Some(path.clone())));
             seen += 1;
         }
     }
