@@ -26,18 +26,17 @@ async fn run(example: &str, nodes: u32, args: &[&str]) -> Output {
     let mut command = Command::new(built(example));
     command.args(args).stdin(Stdio::null()).kill_on_drop(true);
     let ended = timeout(EXAMPLE_TIMEOUT, command.output()).await;
-    let output =
-        ended.expect("the example must end in time").expect("cannot run the example; build it first");
+    let output = ended.expect("the example must end in time").expect("cannot run the example");
     let words = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{example} {args:?}: {}\n{words}", output.status);
     output
 }
 
-/// Returns the path of an example. Cargo puts examples into a directory beside that of this test.
+/// Returns the path of an example. Cargo puts it into `target/<profile>/examples`, and this test deeper below that profile.
 fn built(example: &str) -> PathBuf {
     let test = std::env::current_exe().expect("the path of the running test");
-    let profile = test.ancestors().nth(2).expect("the test is in target/<profile>/deps");
-    profile.join("examples").join(example)
+    let mut candidates = test.ancestors().map(|directory| directory.join("examples").join(example));
+    candidates.find(|path| path.is_file()).expect("cannot find the example; build it first")
 }
 
 async fn compare(mode: &str) -> Value {

@@ -4,6 +4,7 @@
 //! features, and compiles a probe crate against it that defines its own panic handler. This fails if core or
 //! any of its dependencies links std. The check needs neither another target nor a network.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -23,12 +24,11 @@ const CORE_IN_CODE: &str = "clusterkit_core";
 /// Builds core without features in the workspace at `root`, and compiles the probe against it. `target` is
 /// cargo's target directory; all output goes there.
 pub fn check(root: &Path, target: &Path) -> Result<(), NoStdError> {
-    let library = build(root)?;
-    probe(CORE_IN_CODE, &library, &target.join("no-std"))
+    probe(CORE_IN_CODE, &build(root)?, &target.join("no-std"))
 }
 
-/// Checks core without generating code, and returns the path of the library's metadata.
-fn build(root: &Path) -> Result<PathBuf, NoStdError> {
+/// Checks core without generating code.
+fn build(root: &Path) -> Result<Artifacts, NoStdError> {
     let output = cargo()
         .args(["check", "--package", CORE, "--no-default-features"])
         .env("CARGO_INCREMENTAL", "0")
@@ -41,16 +41,29 @@ fn build(root: &Path) -> Result<PathBuf, NoStdError> {
     if !output.status.success() {
         return Err(NoStdError::Build { status: output.status });
     }
-    let messages = String::from_utf8_lossy(&output.stdout);
-    messages.lines().find_map(library).ok_or(NoStdError::NoLibrary)
+    artifacts(&String::from_utf8_lossy(&output.stdout)).ok_or(NoStdError::NoLibrary)
 }
 
-/// Returns the path of core's library if `message` has it.
-fn library(message: &str) -> Option<PathBuf> {
-    let message: Message = serde_json::from_str(message).ok()?;
-    let is_core = message.target.is_some_and(|target| target.name == CORE_IN_CODE);
-    let file = message.filenames.into_iter().find(|file| file.extension().is_some_and(|end| end == "rmeta"));
-    file.filter(|_| is_core)
+/// Results of a build.
+#[derive(Debug, PartialEq)]
+struct Artifacts {
+    library: PathBuf,
+    /// Directories of all built crates. Cargo gives each crate its own.
+    directories: BTreeSet<PathBuf>,
+}
+
+/// Reads the JSON messages of cargo. Returns `None` if they don't name the metadata of core.
+fn artifacts(output: &str) -> Option<Artifacts> {
+    let messages: Vec<Message> = output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    let core = messages
+        .iter()
+        .find(|message| message.target.as_ref().is_some_and(|target| target.name == CORE_IN_CODE))?;
+    let library = core.filenames.iter().find(|file| file.extension().is_some_and(|end| end == "rmeta"))?;
+    let files = messages.iter().flat_map(|message| &message.filenames);
+    Some(Artifacts {
+        library: library.clone(),
+        directories: files.map(|file| file.with_file_name("")).collect(),
+    })
 }
 
 /// A JSON message of `cargo check`, limited to the fields used here.
@@ -66,24 +79,21 @@ struct Target {
     name: String,
 }
 
-/// Compiles the probe against the crate `name`, whose library is the file `library`. Its dependencies are in
-/// the same directory. `folder` receives the output.
-fn probe(name: &str, library: &Path, folder: &Path) -> Result<(), NoStdError> {
+/// Compiles the probe against the crate `name`. `folder` receives the output.
+fn probe(name: &str, artifacts: &Artifacts, folder: &Path) -> Result<(), NoStdError> {
     fs::create_dir_all(folder).map_err(NoStdError::Probe)?;
     let source = folder.join("probe.rs");
     fs::write(&source, text(name)).map_err(NoStdError::Probe)?;
-    let libraries = library.with_file_name("");
     let output = Command::new(rustc())
         .args(["--edition=2024", "--crate-type=lib", "--emit=metadata"])
         .args([
             OsString::from("--out-dir"),
             folder.into(),
             "--extern".into(),
-            joined(&format!("{name}="), library),
-            "-L".into(),
-            joined("dependency=", &libraries),
+            joined(&format!("{name}="), &artifacts.library),
             source.into(),
         ])
+        .args(artifacts.directories.iter().map(|directory| joined("-Ldependency=", directory)))
         .output()
         .map_err(NoStdError::Spawn)?;
     if output.status.success() {
@@ -142,18 +152,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_library_is_found_in_cargo_messages() {
-        let check = |message: &str, expect: Option<&str>| {
-            assert_eq!(library(message), expect.map(PathBuf::from), "{message}");
-        };
-        check(
-            r#"{"target":{"name":"clusterkit_core"},"filenames":["t/libclusterkit_core.rlib","t/deps/a.rmeta"]}"#,
-            Some("t/deps/a.rmeta"),
-        );
-        check(r#"{"target":{"name":"serde"},"filenames":["t/libserde.rmeta"]}"#, None);
-        check(r#"{"target":{"name":"clusterkit_core"},"filenames":["t/deps/a.d"]}"#, None);
-        check(r#"{"reason":"build-finished","success":true}"#, None);
-        check("no json", None);
+    fn the_library_and_its_dependencies_are_found_in_cargo_messages() {
+        let others = r#"{"target":{"name":"serde"},"filenames":["serde/out/libserde.rmeta"]}
+            {"reason":"build-finished","success":true}
+            no json"#;
+        let core = r#"{"target":{"name":"clusterkit_core"},"filenames":["core/out/a.d","core/out/a.rmeta"]}"#;
+        let directories = ["core/out".into(), "serde/out".into()].into();
+        let expected = Artifacts { library: "core/out/a.rmeta".into(), directories };
+        assert_eq!(artifacts(&format!("{others}\n{core}")), Some(expected));
+        assert_eq!(artifacts(others), None);
     }
 
     #[test]
@@ -169,7 +176,11 @@ mod tests {
                 .expect("rustc runs");
             assert!(built.success());
             let library = folder.path().join("libprobed.rlib");
-            let result = probe("probed", &library, &folder.path().join("no-std"));
+            let result = probe(
+                "probed",
+                &Artifacts { library, directories: BTreeSet::new() },
+                &folder.path().join("no-std"),
+            );
             assert_eq!(result.is_ok(), passes, "{text}: {result:?}");
         };
         check("#![no_std]\npub fn a() {}\n", true);

@@ -15,11 +15,11 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(240);
 const WRITES: u64 = 500;
 
-/// Returns the path of the example. Cargo puts examples into a directory beside that of this test.
+/// Returns the path of the example. Cargo puts it into `target/<profile>/examples`, and this test deeper below that profile.
 fn built() -> PathBuf {
     let test = std::env::current_exe().expect("the path of the running test");
-    let profile = test.ancestors().nth(2).expect("the test is in target/<profile>/deps");
-    profile.join("examples").join("fencing")
+    let mut candidates = test.ancestors().map(|directory| directory.join("examples").join("fencing"));
+    candidates.find(|path| path.is_file()).expect("cannot find the example; build it first")
 }
 
 async fn run(args: &[&str]) -> Output {
@@ -28,7 +28,7 @@ async fn run(args: &[&str]) -> Output {
     timeout(TIMEOUT, command.output())
         .await
         .expect("the example must end in time")
-        .expect("cannot run the example; build it first")
+        .expect("cannot run the example")
 }
 
 /// Checks the result of one store. A tested store has refused all stale writes and holds the last good
