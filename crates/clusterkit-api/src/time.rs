@@ -21,7 +21,8 @@ pub fn rfc3339(at: LogTime) -> String {
 /// Parses a time in the format of [`rfc3339`].
 #[must_use]
 pub fn parse_rfc3339(text: &str) -> Option<LogTime> {
-    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    // The parser accepts any character between the date and the time.
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok().filter(|_| text.contains('T'))?;
     u64::try_from(time.unix_timestamp_nanos().div_euclid(1_000_000)).ok().map(LogTime)
 }
 
@@ -61,6 +62,7 @@ mod tests {
         check(1_709_208_000_250, "2024-02-29T12:00:00.250Z");
         assert_eq!(parse_rfc3339("2026-13-31T12:00:00Z"), None);
         assert_eq!(parse_rfc3339("1969-12-31T23:59:59.9999Z"), None);
+        assert_eq!(parse_rfc3339("2026-01-31X12:00:00Z"), None);
         assert_eq!(parse_rfc3339("soon"), None);
     }
 
