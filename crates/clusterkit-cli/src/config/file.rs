@@ -40,13 +40,15 @@ fn text(path: &Path) -> io::Result<String> {
 
 /// Parses a file. An error is the number of the line and the message of the parser.
 pub(crate) fn parse_yaml(text: &str) -> Result<Layer, (u64, String)> {
+    // Templates often quote numbers and booleans.
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
     // The parser returns null for a file that is empty or has only comments.
-    let parsed = serde_saphyr::from_str::<Option<Layer>>(text);
+    let parsed = serde_saphyr::from_str_with_options::<Option<Layer>>(text, options);
     parsed.map(Option::unwrap_or_default).map_err(|error| {
         let line = error.location().map_or(0, |location| location.line());
         // Cut off the location, which is shown before the message, and advice for programmers.
         let message = error.without_snippet().to_string();
-        let end = [" at line ", ", set DuplicateKeyPolicy", "; use from_str_multiple"]
+        let end = [" (defined at ", " at line ", ", set DuplicateKeyPolicy", "; use from_str_multiple"]
             .iter()
             .filter_map(|tail| message.find(tail))
             .min();
@@ -135,6 +137,29 @@ mod tests {
         assert_eq!(layer("yaml", ""), Layer::default());
         assert_eq!(layer("yaml", "# nothing\n"), Layer::default());
         assert_eq!(layer("toml", ""), Layer::default());
+    }
+
+    #[test]
+    fn a_list_or_map_without_items_is_empty() {
+        for text in
+            ["seeds:\n# - a:1\n", "allowed_hosts: null\n", "metadata:\n", "cluster:\n  seed_nodes: ~\n"]
+        {
+            assert_eq!(layer("yaml", text), Layer::default(), "{text}");
+        }
+    }
+
+    #[test]
+    fn numbers_and_booleans_may_be_quoted() {
+        assert_eq!(
+            layer("yaml", "expect: \"3\"\nno_data: 'true'\n"),
+            layer("yaml", "expect: 3\nno_data: true\n")
+        );
+    }
+
+    #[test]
+    fn the_error_for_an_alias_is_a_whole_sentence() {
+        let (line, message) = parse_yaml("zone: &a x\nexpect: *a\n").expect_err("not a number");
+        assert_eq!((line, &*message), (2, "invalid u32"));
     }
 
     #[test]

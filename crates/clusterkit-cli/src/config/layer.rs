@@ -40,7 +40,7 @@ pub(crate) struct Layer {
     /// Further host names of the public port, separated by commas, as in kv.example.com or *.example.com; IP
     /// addresses, localhost, the node id and advertised names are always allowed
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    #[serde(default)]
+    #[serde(default, deserialize_with = "value::null_as_empty")]
     pub(crate) allowed_hosts: Vec<String>,
     /// Maximum number of connections from one IP address to a public port; raise it behind a load balancer [default: 512]
     #[arg(long, value_name = "N")]
@@ -71,7 +71,7 @@ pub(crate) struct Layer {
     pub(crate) cluster_id: Option<Cluster>,
     /// Addresses of other nodes, separated by commas; one reachable node is enough to join
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
-    #[serde(default)]
+    #[serde(default, deserialize_with = "value::null_as_empty")]
     pub(crate) seeds: Vec<String>,
     /// Number of nodes that form a new cluster together; must be the same on all of them
     #[arg(long, value_name = "N")]
@@ -190,7 +190,7 @@ pub(super) struct ClusterBlock {
     node_id: Option<String>,
     raft_addr: Option<String>,
     bootstrap: Option<bool>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "value::null_as_empty")]
     seed_nodes: Vec<String>,
     replication: Option<u32>,
 }

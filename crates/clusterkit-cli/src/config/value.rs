@@ -128,7 +128,14 @@ pub(crate) fn pair(text: &str) -> Result<MetadataEntry, &'static str> {
 pub(super) fn pairs_of_map<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<MetadataEntry>, D::Error> {
-    Ok(BTreeMap::deserialize(deserializer)?.into_iter().collect())
+    null_as_empty(deserializer).map(|map: BTreeMap<_, _>| map.into_iter().collect())
+}
+
+/// Deserializes a list or a map. In YAML, a key whose items are all commented out has the value null.
+pub(super) fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 /// Returns the port of `host:port`, or of `:port` for all interfaces. Returns `None` if the port is missing or invalid,
