@@ -56,7 +56,11 @@ def eventually(attempt):
 
 def probe(url):
     """Sends a request as the kubelet does. Raises `HTTPError` unless the response is a success."""
-    build_opener(ProxyHandler({})).open(url, timeout=10).close()
+    try:
+        build_opener(ProxyHandler({})).open(url, timeout=10).close()
+    except HTTPError as error:
+        error.close()
+        raise
 
 
 def render(*values):
