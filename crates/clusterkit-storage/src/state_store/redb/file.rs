@@ -584,8 +584,9 @@ impl Drop for StateFile {
 /// of service, so that the state that the panic left behind is never read. redb keeps the visible state
 /// separate from that of a running transaction, and discards a transaction that unwinds.
 ///
-/// Only a bug in redb can lead here: the checksums of pages detect changes by the disk before. During a
-/// durable commit, redb can panic again while it unwinds, which ends the process.
+/// A bug in redb can lead here, or a disk that loses a flushed page together with its checksum. The checksums of
+/// pages detect other changes by the disk before. During a durable commit, redb can panic again while it unwinds,
+/// which ends the process.
 fn run_engine<T>(pages: &Pages, step: impl FnOnce() -> Result<T, EngineError>) -> Result<T, StateError> {
     pages.check()?;
     match catch_unwind(AssertUnwindSafe(step)) {
