@@ -35,7 +35,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], supported: RangeInclusive<u8>) 
     if !supported.contains(&version) {
         return Err(DecodeError::Version { version, supported });
     }
-    let (value, rest) = postcard::take_from_bytes(fields).map_err(|_| DecodeError::Malformed)?;
+    let (value, rest) = postcard::take_from_bytes(fields)?;
     match rest.len() {
         0 => Ok(value),
         count => Err(DecodeError::Trailing { count }),
@@ -52,7 +52,7 @@ pub enum DecodeError {
     /// The fields are incomplete or have invalid values. The bytes are damaged, or are not a record of this
     /// type.
     #[error("the record is malformed")]
-    Malformed,
+    Malformed(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, !>),
     /// Bytes are left after the last field.
     #[error("{count} unexpected bytes after the record")]
     Trailing {
@@ -71,6 +71,7 @@ pub enum DecodeError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
@@ -111,7 +112,7 @@ mod tests {
         bytes.extend([1, 2]);
         assert_eq!(decode::<u8>(&bytes, 1..=1), Err(DecodeError::Trailing { count: 2 }));
         assert_eq!(decode::<u8>(&[], 1..=1), Err(DecodeError::Empty));
-        assert_eq!(decode::<u8>(&[1], 1..=1), Err(DecodeError::Malformed));
+        assert_matches!(decode::<u8>(&[1], 1..=1), Err(DecodeError::Malformed(_)));
     }
 
     #[test]
@@ -119,8 +120,8 @@ mod tests {
         let mut bytes = vec![1];
         bytes.extend([0xff; 9]);
         bytes.push(1);
-        assert_eq!(decode::<Vec<u64>>(&bytes, 1..=1), Err(DecodeError::Malformed));
-        assert_eq!(decode::<String>(&bytes, 1..=1), Err(DecodeError::Malformed));
+        assert_matches!(decode::<Vec<u64>>(&bytes, 1..=1), Err(DecodeError::Malformed(_)));
+        assert_matches!(decode::<String>(&bytes, 1..=1), Err(DecodeError::Malformed(_)));
     }
 
     proptest! {
