@@ -38,7 +38,7 @@ pub(crate) const STEP_BYTES_MAX: usize = 16 << 20;
 /// work itself.
 pub(crate) const BACKGROUND_TASKS_MAX: usize = 1_024;
 /// Maximum time between two checkpoints of the states. After a restart, the records since the last checkpoint
-/// are applied again. Each checkpoint costs two syncs per changed file, and delays writes.
+/// are applied again. Each checkpoint costs three syncs per changed file, and delays writes.
 pub(crate) const CHECKPOINT_PAUSE: Duration = Duration::from_secs(5);
 /// Size of the records that are appended to the log before an early checkpoint, in bytes.
 pub(crate) const CHECKPOINT_BYTES: u64 = 64 << 20;

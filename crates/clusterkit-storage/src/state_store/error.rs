@@ -232,6 +232,10 @@ impl fmt::Display for Damage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DamageKind {
+    /// The checksums of the pages belong to another moment than the header: the disk lost or changed data that
+    /// it had reported as durable.
+    #[error("the checksums of the pages do not match the header")]
+    Checksums,
     /// The entries of a replica don't match its digest: entries are missing or surplus.
     #[error("the entries of a replica do not match its digest")]
     Digest,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use clusterkit_random::Random;
 use clusterkit_sim_disk::SimDisk;
 use clusterkit_storage::checked::{read_checked, write_checked};
 use clusterkit_storage::disk::{Disk, OpenMode};
@@ -246,6 +247,95 @@ fn a_file_older_than_its_last_checkpoint_is_reported() {
     }
 }
 
+/// A disk that ignores flushes can lose a page together with its checksum, and keep the newer header.
+#[test]
+fn an_outdated_page_with_its_outdated_checksum_is_reported() {
+    // Two slots of two pages come first, then the checksums of the first group.
+    const CHECKSUMS_PAGE: u64 = 4;
+    let disk = SimDisk::new();
+    let store = reopen(&disk);
+    let mut model = BTreeMap::new();
+    let mut rewrite = |rounds: std::ops::Range<u64>| {
+        for round in rounds {
+            let changes: Vec<Change> = (0..120).map(|key| put(key, round)).collect();
+            apply(&store, &mut model, 0, &changes);
+            store.checkpoint().unwrap();
+        }
+        let copy = disk.fork();
+        copy.crash_clean();
+        copy
+    };
+    let (old, new) = (rewrite(0..4), rewrite(4..8));
+    let path = files(&new).remove(0);
+    let (old_bytes, new_bytes) = (bytes(&old, &path), bytes(&new, &path));
+    let mut outdated_count = 0;
+    for page in 1..(old_bytes.len().min(new_bytes.len()) / PAGE_BYTES - 5).min(512) {
+        // A sector of 512 bytes has the checksums of 64 pages.
+        let sector_at = page_at(CHECKSUMS_PAGE).start + page / 64 * 512;
+        let lost = [sector_at..sector_at + 512, page_at(CHECKSUMS_PAGE + 1 + page as u64)];
+        if lost.iter().any(|range| old_bytes[range.clone()] == new_bytes[range.clone()]) {
+            continue;
+        }
+        let disk = new.fork();
+        let file = disk.open(&path, OpenMode::Write).unwrap();
+        for range in lost {
+            file.write_at(range.start as u64, &old_bytes[range]).unwrap();
+        }
+        let refused = open(&disk).expect_err("the loss is found before redb reads the page");
+        let OpenError::State(StateError::Damaged(damage)) = refused else { panic!("{refused:?}") };
+        assert_eq!((damage.kind, damage.path.as_ref()), (DamageKind::Checksums, Some(&path)), "page {page}");
+        outdated_count += 1;
+    }
+    assert!(outdated_count > 20, "{outdated_count} pages were written again");
+}
+
+/// Each sector of each file, also of the manifest, can be that of any recent checkpoint.
+#[test]
+fn a_disk_that_ignores_flushes_leaves_a_checkpoint_or_reported_damage() {
+    let disk = SimDisk::new();
+    let store = reopen(&disk);
+    let mut model = BTreeMap::new();
+    let mut checkpoints = Vec::new();
+    for round in 0..8 {
+        let changes: Vec<Change> = (0..120).map(|key| put(key, round)).collect();
+        apply(&store, &mut model, 0, &changes);
+        store.checkpoint().unwrap();
+        checkpoints.push((disk.fork(), model.clone()));
+    }
+    let mut opened_count = 0;
+    for seed in 0..u64::from(CASES) {
+        let mut random = Random::new(seed);
+        let recent = &checkpoints[random.between(3, 6) as usize..];
+        let (disk, lost_percent) = (disk.fork(), random.below(101));
+        let block_bytes = if random.one_in(4) { 512 } else { PAGE_BYTES };
+        for path in files(&disk) {
+            let copies: Vec<_> = recent.iter().map(|(disk, _)| bytes(disk, &path)).collect();
+            let file = disk.open(&path, OpenMode::Write).unwrap();
+            for at in (0..copies[0].len()).step_by(block_bytes) {
+                if !random.percent(lost_percent) {
+                    continue;
+                }
+                let rest = copies[random.index(copies.len())].get(at..).unwrap_or_default();
+                file.write_at(at as u64, &rest[..block_bytes.min(rest.len())]).unwrap();
+            }
+        }
+        let damages = match open(&disk) {
+            Err(OpenError::State(StateError::Damaged(damage))) => vec![damage],
+            Err(other) => panic!("seed {seed}: {other:?}"),
+            Ok(store) => {
+                opened_count += 1;
+                if let Ok(Some(applied)) = store.applied_offset(ReplicaKey(0)) {
+                    check_reads(&store, &checkpoints[applied as usize - 1].1, &format!("seed {seed}"));
+                }
+                scrubbed(&store)
+            }
+        };
+        let is_late = |damage: &Damage| matches!(damage.kind, DamageKind::Digest | DamageKind::Structure);
+        assert!(!damages.iter().any(is_late), "seed {seed}: redb read an outdated page: {damages:?}");
+    }
+    assert!(opened_count > 10, "{opened_count} of {CASES} stores could be opened");
+}
+
 #[test]
 fn swapped_files_are_reported() {
     let sample = sample();
@@ -353,13 +443,15 @@ fn a_damaged_page_is_reported_with_file_replica_and_key() {
 
 /// An earlier build would take the checksums of new pages for damage.
 #[test]
-fn opening_a_store_of_version_1_marks_it_as_version_2() {
+fn opening_a_store_of_an_earlier_version_marks_it_as_current() {
     let (Sample { disk, held, .. }, path) = (sample(), Path::new(DIR).join("manifest"));
-    let read = || read_checked(&disk, &path).unwrap().unwrap();
-    let current = read();
-    assert_eq!(current[..2], [2, 0]);
-    write_checked(&disk, &path, &[&[1, 0], &current[2..]].concat()).unwrap();
-    let store = reopen(&disk);
-    assert_eq!(read(), current);
-    assert_eq!(contents(&store), held);
+    let current = read_checked(&disk, &path).unwrap().unwrap();
+    assert_eq!(current[..2], [3, 0]);
+    for version in [1, 2] {
+        let disk = disk.fork();
+        write_checked(&disk, &path, &[&[version, 0], &current[2..]].concat()).unwrap();
+        let store = reopen(&disk);
+        assert_eq!(read_checked(&disk, &path).unwrap().unwrap(), current);
+        assert_eq!(contents(&store), held);
+    }
 }

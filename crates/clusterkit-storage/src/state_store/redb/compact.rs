@@ -83,8 +83,6 @@ impl StateFile {
             return Ok(false);
         }
         let Some(_closed) = self.gate.close(VIEWS_TIMEOUT) else { return Ok(false) };
-        // redb makes some of these commits in one phase, so the order of syncs has to be enforced.
-        let _ordered = self.pages.order_syncs();
         let is_done = self.run_exclusive(|database| match database.compact(CompactionMode::Balanced) {
             Err(CompactionError::TransactionInProgress) => Ok(false),
             outcome => Ok(outcome.map(|_| true)?),

@@ -460,8 +460,7 @@ impl StateFile {
         let durable = self.run(|database| {
             let mut transaction = database.begin_write()?;
             transaction.set_durability(Durability::Immediate)?;
-            // Commit in two phases, which the pages rely on. It also makes reopening fast, because redb need
-            // not scan the file.
+            // Makes reopening fast, because redb need not scan the file.
             transaction.set_quick_repair(true);
             let durable = applied_of(&transaction.open_table(ROWS)?)?;
             self.store_slack(&transaction)?;
@@ -584,9 +583,8 @@ impl Drop for StateFile {
 /// of service, so that the state that the panic left behind is never read. redb keeps the visible state
 /// separate from that of a running transaction, and discards a transaction that unwinds.
 ///
-/// A bug in redb can lead here, or a disk that loses a flushed page together with its checksum. The checksums of
-/// pages detect other changes by the disk before. During a durable commit, redb can panic again while it unwinds,
-/// which ends the process.
+/// Only a bug in redb should lead here, because the checksums of pages detect changes by the disk before. During a
+/// durable commit, redb can panic again while it unwinds, which ends the process.
 fn run_engine<T>(pages: &Pages, step: impl FnOnce() -> Result<T, EngineError>) -> Result<T, StateError> {
     pages.check()?;
     match catch_unwind(AssertUnwindSafe(step)) {

@@ -1,5 +1,6 @@
 //! The two header slots of a page file.
 
+use std::ops::Range;
 use std::path::Path;
 
 use super::pages::Identity;
@@ -10,8 +11,7 @@ use crate::state_store::{Damage, DamageKind, OpenError};
 const MAGIC: [u8; 4] = *b"CKST";
 const VERSION: u16 = 1;
 const SLOT_BYTES: usize = 2 * PAGE_BYTES;
-const CHECKSUM_AT: usize = 38;
-const FIXED_BYTES: usize = CHECKSUM_AT + 4;
+const CHECKSUM: Range<usize> = 38..42;
 
 /// Position of the first group, after the header slots.
 pub(super) const HEADERS_BYTES: u64 = 2 * SLOT_BYTES as u64;
@@ -23,13 +23,21 @@ pub(super) struct Header {
     pub(super) synced: u32,
     /// Length of the file as seen by redb, in bytes.
     pub(super) length: u64,
+    /// Digest of the [versions](super::checksums) of all sectors of checksums.
+    pub(super) version_digest: u64,
     /// Page 0 of redb.
     pub(super) first_page: Box<[u8; PAGE_BYTES]>,
 }
 
 impl Header {
+    /// Returns the state of a new file.
+    pub(super) fn empty() -> Self {
+        Header { synced: 0, length: 0, version_digest: 0, first_page: Box::new([0; PAGE_BYTES]) }
+    }
+
     /// Encodes a slot of two pages. The first page has magic, version, file, store, number of the sync,
-    /// length and checksum; the second has redb's page 0. The checksum covers both pages except itself.
+    /// length, checksum and digest of versions; the second has redb's page 0. The checksum covers both pages except
+    /// itself.
     pub(super) fn encode(&self, identity: Identity) -> Vec<u8> {
         let mut bytes = vec![0; SLOT_BYTES];
         bytes[..4].copy_from_slice(&MAGIC);
@@ -38,9 +46,10 @@ impl Header {
         bytes[8..24].copy_from_slice(&identity.store.to_le_bytes());
         bytes[24..28].copy_from_slice(&self.synced.to_le_bytes());
         bytes[30..38].copy_from_slice(&self.length.to_le_bytes());
+        bytes[42..50].copy_from_slice(&self.version_digest.to_le_bytes());
         bytes[PAGE_BYTES..].copy_from_slice(&*self.first_page);
         let crc = checksum(&bytes);
-        bytes[CHECKSUM_AT..FIXED_BYTES].copy_from_slice(&crc.to_le_bytes());
+        bytes[CHECKSUM].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 }
@@ -82,7 +91,7 @@ fn read_slot(file: &dyn DiskFile, synced: u32) -> Result<Option<Slot>, DiskError
     let filled = file.read_at(slot_offset(synced), &mut bytes)?;
     let is_intact = filled == SLOT_BYTES
         && bytes[..4] == MAGIC
-        && u32::from_le_bytes(array(&bytes[CHECKSUM_AT..FIXED_BYTES])) == checksum(&bytes);
+        && u32::from_le_bytes(array(&bytes[CHECKSUM])) == checksum(&bytes);
     Ok(is_intact.then(|| Slot {
         version: u16::from_le_bytes(array(&bytes[4..6])),
         identity: Identity {
@@ -92,13 +101,14 @@ fn read_slot(file: &dyn DiskFile, synced: u32) -> Result<Option<Slot>, DiskError
         header: Header {
             synced: u32::from_le_bytes(array(&bytes[24..28])),
             length: u64::from_le_bytes(array(&bytes[30..38])),
+            version_digest: u64::from_le_bytes(array(&bytes[42..50])),
             first_page: Box::new(array(&bytes[PAGE_BYTES..])),
         },
     }))
 }
 
 fn checksum(bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&bytes[..CHECKSUM_AT]), &bytes[FIXED_BYTES..])
+    crc32c::crc32c_append(crc32c::crc32c(&bytes[..CHECKSUM.start]), &bytes[CHECKSUM.end..])
 }
 
 fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {

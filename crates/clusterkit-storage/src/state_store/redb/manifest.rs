@@ -7,8 +7,9 @@ use bytes::Buf;
 use crate::checked::{FileDamage, ReadFileError, read_checked, write_checked};
 use crate::disk::{Disk, DiskError};
 
-/// Version 2 has the same layout as version 1, but its page files can have checksums that earlier builds take for damage.
-pub(super) const VERSION: u16 = 2;
+/// All versions have the same layout, but the page files of each have checksums that earlier builds take for damage.
+/// Version 2 changed the hash function, and version 3 added the versions of sectors.
+pub(super) const VERSION: u16 = 3;
 const FIXED_BYTES: usize = 20;
 
 /// The files of a store.

@@ -15,6 +15,7 @@
 
 mod buffer;
 mod cache;
+mod checksums;
 mod compact;
 mod error;
 mod file;
@@ -57,7 +58,7 @@ use crate::limits::{
 ///
 /// Only one store may have a directory open. The caller ensures that with a [lock](crate::disk::Disk::lock).
 /// A write waits for other writes to the same file. A read never waits for a whole write, but may wait while
-/// pages of its file are written, and while the file grows, which takes a sync. In addition to the caches,
+/// pages of its file are written, and while the file grows, which takes two syncs. In addition to the caches,
 /// the store uses 8 bytes of memory for each 4 KiB page of its files. Dropping the store makes the applied
 /// state durable, if the disk still works.
 ///
@@ -96,7 +97,7 @@ pub struct Options {
     /// Default: [`STATE_CACHE_BYTES_DEFAULT`]. May differ from one opening to the next.
     pub cache_bytes: usize,
     /// Number of files, 1 to [`STATE_FILES_MAX`]. Writes to different files don't wait for each other, but a
-    /// checkpoint costs two syncs for each changed file. Default: [`STATE_FILES_DEFAULT`]. Can't be changed
+    /// checkpoint costs three syncs for each changed file. Default: [`STATE_FILES_DEFAULT`]. Can't be changed
     /// for an existing store.
     pub file_count: u16,
     /// Disk space to leave free, in bytes, in addition to the data that the next checkpoint may write. With
@@ -511,11 +512,7 @@ fn open_pages(
     if synced == 0 {
         return Ok(Pages::create(disk, &path, identity, Arc::clone(health))?);
     }
-    let pages = Pages::open(disk, &path, identity, Arc::clone(health))?;
-    if pages.synced() < synced {
-        return Err(Damage::in_file(DamageKind::RolledBack, &path).into());
-    }
-    Ok(pages)
+    Pages::open(disk, &path, identity, synced, Arc::clone(health))
 }
 
 fn path_of(dir: &Path, file: u16) -> PathBuf {

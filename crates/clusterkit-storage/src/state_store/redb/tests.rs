@@ -10,9 +10,8 @@ use ::redb::StorageBackend;
 use bytes::Bytes;
 use clusterkit_random::Random;
 
-use super::pages::{Backend, Identity, Pages};
-use super::{Health, Options, RedbStore};
-use crate::disk::{Disk, OpenMode};
+use super::pages::tests::open_pages;
+use super::{Options, RedbStore};
 use crate::limits::PAGE_BYTES;
 use crate::sim_disk::SimDisk;
 use crate::state_store::{
@@ -56,7 +55,7 @@ fn filled() -> SimDisk {
 
 /// Changes some bytes of pages that are in use and updates their checksums, as a bug in redb would.
 fn contradict(disk: &SimDisk, random: &mut Random) {
-    let backend = open_pages(disk);
+    let backend = open_pages(disk).unwrap();
     let count = (StorageBackend::len(&backend).unwrap() / PAGE_BYTES as u64) as usize;
     let mut page = vec![0; PAGE_BYTES];
     for _ in 0..40 {
@@ -172,28 +171,6 @@ fn a_read_reports_that_the_store_was_poisoned_meanwhile() {
 }
 
 #[test]
-fn pages_missing_from_a_truncated_file_count_as_never_written() {
-    let disk = SimDisk::new();
-    disk.create_dir_all(Path::new(DIR)).unwrap();
-    let path = Path::new(DIR).join("000.pages");
-    let identity = Identity { store: 0, file: 0 };
-    let backend =
-        Backend(Arc::new(Pages::create(&disk, &path, identity, Arc::new(Health::default())).unwrap()));
-    let page = PAGE_BYTES as u64;
-    StorageBackend::set_len(&backend, 1_024 * page).unwrap();
-    for number in 1..1_024 {
-        StorageBackend::write(&backend, number * page, &[1; PAGE_BYTES]).unwrap();
-    }
-    StorageBackend::sync_data(&backend).unwrap();
-    disk.kill();
-    // Keep the headers and the first group: 512 pages and their checksums.
-    disk.open(&path, OpenMode::Write).unwrap().set_length((4 + 1 + 512) * page).unwrap();
-    let backend = open_pages(&disk);
-    assert!(backend.0.is_written(511) && !(512..1_024).any(|page| backend.0.is_written(page)));
-    StorageBackend::write(&backend, 600 * page, &[2; 100]).expect("part of a new page is written");
-}
-
-#[test]
 fn a_damaged_row_does_not_stop_checkpoints() {
     let disk = SimDisk::new();
     let store = open(&disk).unwrap();
@@ -234,49 +211,4 @@ fn changes_of_a_damaged_replica_do_not_hold_back_those_of_others() {
     for replica in 1..=3 {
         assert_eq!(store.get(ReplicaKey(replica), &key(3)).unwrap(), Some(value(replica, 3)));
     }
-}
-
-fn open_pages(disk: &SimDisk) -> Backend {
-    let path = Path::new(DIR).join("000.pages");
-    let identity = Identity { store: 0, file: 0 };
-    Backend(Arc::new(Pages::open(disk, &path, identity, Arc::new(Health::default())).unwrap()))
-}
-
-/// Creates a file whose page 1 was written before the second and before the third sync.
-fn written_twice() -> SimDisk {
-    let disk = SimDisk::new();
-    disk.create_dir_all(Path::new(DIR)).unwrap();
-    let path = Path::new(DIR).join("000.pages");
-    let identity = Identity { store: 0, file: 0 };
-    let backend =
-        Backend(Arc::new(Pages::create(&disk, &path, identity, Arc::new(Health::default())).unwrap()));
-    StorageBackend::set_len(&backend, 4 * PAGE_BYTES as u64).unwrap();
-    StorageBackend::sync_data(&backend).unwrap();
-    for contents in [1, 2] {
-        StorageBackend::write(&backend, PAGE_BYTES as u64, &[contents; PAGE_BYTES]).unwrap();
-        StorageBackend::sync_data(&backend).unwrap();
-    }
-    disk.kill();
-    disk
-}
-
-#[test]
-fn a_page_newer_than_the_valid_header_slot_is_damage() {
-    let disk = written_twice();
-    let mut page = [0; PAGE_BYTES];
-    StorageBackend::read(&open_pages(&disk), PAGE_BYTES as u64, &mut page).unwrap();
-    assert_eq!(page[0], 2);
-    // The third sync wrote the second slot.
-    disk.flip_bit(&Path::new(DIR).join("000.pages"), 2 * PAGE_BYTES as u64 + 25, 0).unwrap();
-    let backend = open_pages(&disk);
-    assert_eq!(backend.0.synced(), 2);
-    StorageBackend::read(&backend, PAGE_BYTES as u64, &mut page).unwrap_err();
-    assert_matches!(backend.0.check(), Err(StateError::Damaged(_)));
-}
-
-#[test]
-fn reading_a_page_that_was_never_written_fails() {
-    let backend = open_pages(&written_twice());
-    let mut page = [0; PAGE_BYTES];
-    StorageBackend::read(&backend, 2 * PAGE_BYTES as u64, &mut page).unwrap_err();
 }

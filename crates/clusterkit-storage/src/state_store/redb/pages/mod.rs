@@ -4,28 +4,25 @@
 //! # Layout
 //!
 //! The file starts with two header slots of two pages each. Groups follow: one page of checksums and the 512
-//! pages that they cover. A checksum entry has 8 bytes: a 32-bit hash of (store, file, page, epoch, contents),
-//! and the epoch. So no entry crosses a sector boundary. The epoch of a page is the number of the first sync
-//! after the page was written. redb overwrites its page 0 in place, so that page is stored in the header
-//! slots, together with the length of redb's file and the number of the sync. The slots are written
-//! alternately, so that one of them is always valid. Opening makes the newest slot durable before the other
-//! one is overwritten.
+//! pages that they cover. A [checksum entry](super::checksums) has a 32-bit hash of (store, file, page, epoch,
+//! contents), and the epoch. The epoch of a page is the number of the first sync after the page was written.
+//! redb overwrites its page 0 in place, so that page is stored in the header slots, together with the length of
+//! redb's file and the number of the sync. The slots are written alternately, so that one of them is always
+//! valid. Opening makes the newest slot durable before the other one is overwritten.
 //!
-//! Syncs are counted in 32 bits. A checkpoint takes two, so one checkpoint a second is possible for 68 years;
-//! then the file refuses writes.
+//! Syncs are counted in 31 bits. A checkpoint uses two numbers, so one checkpoint a second is possible for
+//! 34 years; then the file refuses writes.
 //!
 //! # Why a crash is not mistaken for damage, or damage for a crash
 //!
-//! A sync writes checksum pages and a header slot, and until it returns, any of these writes may be lost. So
-//! after a crash, the newest valid slot belongs either to the last sync that returned, n, or to the sync that
-//! was in progress. redb commits in two phases: one sync makes all pages of a commit durable, and only the
-//! next sync makes page 0 refer to them. redb never overwrites a page that the commit of its durable page 0
-//! uses. Hence:
+//! A sync flushes the file up to twice: first changed pages, checksum pages and the length, and then the header
+//! slot. Until the sync returns, the slot may be lost. Let n be the sync of the newest valid slot after a crash.
+//! redb never overwrites a page that the commit of its durable page 0 uses. Hence:
 //!
 //! 1. A page that redb reads after a crash was written before sync n and not since. Its contents are durable,
 //!    and so is its checksum entry: if the checksum page was written again, it had the same bytes for this
 //!    entry, whichever sectors survived. So the checksum must match, and a mismatch is damage.
-//! 2. A page that was being written when the power failed may have any contents, and so may its entry. redb
+//! 2. A page that was being written when the power failed may have any contents, and its entry is old or new. redb
 //!    overwrites such a page before it reads it. No damage is reported, because checksums are verified only
 //!    when a page is read, and the scrub checks only pages that were read or written since the file was
 //!    opened.
@@ -33,17 +30,12 @@
 //!    another tree. Their epoch is above that of the slot: such entries are void, and reading one of these
 //!    pages is damage. If the slot is older than the last checkpoint, the manifest of the store reveals that
 //!    before anything is read.
-//! 4. If the newest slot belongs to the sync that was in progress, the file may be shorter than the slot
-//!    says. According to rule 1, redb doesn't read pages beyond the end, so reading one is damage.
-//!
-//! A compaction also makes one-phase commits, whose pages become durable only together with their header
-//! slot. So while it runs ([`Pages::order_syncs`]), each sync is split in two: first the pages, then the
-//! slot. This keeps the rules above valid.
+//! 4. Each sector of checksums is that of sync n or n + 1. Opening verifies that with the
+//!    [versions](super::checksums) of the sectors, and reports a mismatch as damage.
 //!
 //! An entry of zeros belongs to a page that was never written. redb doesn't read such pages, so reading one
 //! is damage. A lost checksum page is therefore never mistaken for pages of zeros.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::mem;
@@ -56,16 +48,13 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Health;
+use super::checksums::{Checksums, EPOCH_MAX, GROUP_PAGES, PageChecksum};
 use super::header::{self, HEADERS_BYTES, Header};
 use crate::disk::{Disk, DiskError, DiskFile, OpenMode, Operation};
 use crate::limits::PAGE_BYTES;
 use crate::state_store::{Damage, DamageKind, OpenError, StateError};
 
-const GROUP_PAGES: u64 = 512;
-const GROUP_BYTES: u64 = (GROUP_PAGES + 1) * PAGE_BYTES as u64;
-const ENTRY_BYTES: usize = 8;
-
-const _: () = assert!(GROUP_PAGES as usize * ENTRY_BYTES == PAGE_BYTES);
+const GROUP_BYTES: u64 = ((GROUP_PAGES + 1) * PAGE_BYTES) as u64;
 
 /// Identifies a file of a store. Part of every checksum, so that a page of another file is never accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +66,8 @@ pub(super) struct Identity {
 /// One page file.
 ///
 /// Invariants:
-/// - `entries` has one entry for each page below `length`, and `verified` has one bit for each.
-/// - Entries that are not written to the disk yet are in a group of `changed`.
+/// - `checksums` has one entry for each page below `length`, and `verified` has one bit for each.
+/// - The file on disk is at most `physical_length` bytes long.
 /// - Pages written from now on get `epoch`, which is above `synced`.
 pub(super) struct Pages {
     file: Box<dyn DiskFile>,
@@ -88,8 +77,6 @@ pub(super) struct Pages {
     fault: Mutex<Option<Fault>>,
     /// True if any damage was reported, even if the file is still in service.
     damaged: AtomicBool,
-    /// True if pages are made durable before the header slot is written.
-    is_ordered: AtomicBool,
     /// Locked while the file is changed, so that a sync covers all earlier writes.
     writing: Mutex<()>,
     state: RwLock<PagesState>,
@@ -99,20 +86,13 @@ pub(super) struct Pages {
 struct PagesState {
     length: u64,
     physical_length: u64,
+    /// True if the length changed since the last sync began.
+    is_resized: bool,
     synced: u32,
     epoch: u32,
     first_page: Box<[u8; PAGE_BYTES]>,
-    entries: Vec<PageChecksum>,
-    /// Number of entries that belong to written pages.
-    written_count: u64,
+    checksums: Checksums,
     verified: Vec<AtomicU64>,
-    changed: BTreeSet<u64>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct PageChecksum {
-    sum: u32,
-    epoch: u32,
 }
 
 /// Reason why the file is out of service.
@@ -149,15 +129,16 @@ impl Pages {
         let file = disk.open(path, OpenMode::Create)?;
         file.set_length(0)?;
         file.set_length(HEADERS_BYTES)?;
-        let header = Header { synced: 0, length: 0, first_page: Box::new([0; PAGE_BYTES]) };
-        Ok(Self::new(file, path, identity, health, PagesState::of(header, HEADERS_BYTES)))
+        Ok(Self::new(file, path, identity, health, PagesState::of(Header::empty())))
     }
 
-    /// Opens an existing file that was synced before, and makes its newest header slot durable.
+    /// Opens an existing file that has at least the sync `synced_min`, and makes its newest header slot durable.
+    /// Doesn't change a file that it refuses.
     pub(super) fn open(
         disk: &dyn Disk,
         path: &Path,
         identity: Identity,
+        synced_min: u32,
         health: Arc<Health>,
     ) -> Result<Self, OpenError> {
         let file = match disk.open(path, OpenMode::Write) {
@@ -167,14 +148,31 @@ impl Pages {
             other => other?,
         };
         let header = header::read_newest(&*file, path, identity)?;
+        if header.synced < synced_min {
+            return Err(Damage::in_file(DamageKind::RolledBack, path).into());
+        }
+        let (slot, version_digest) = (header.encode(identity), header.version_digest);
+        let mut state = PagesState::of(header);
+        if !state.load_checksums(&*file)? || state.checksums.digest(state.synced) != version_digest {
+            return Err(Damage::in_file(DamageKind::Checksums, path).into());
+        }
         // The next sync overwrites the other slot, which is the only durable one if an earlier process ended
         // during a sync. Write the slot again: after a failed sync, the operating system considers it written.
         // The bytes are the same, so a torn write is harmless.
-        file.write_at(header::slot_offset(header.synced), &header.encode(identity))?;
+        file.write_at(header::slot_offset(state.synced), &slot)?;
         file.sync_data()?;
-        let mut state = PagesState::of(header, file.length()?);
-        state.load_entries(&*file)?;
-        Ok(Self::new(file, path, identity, health, state))
+        // An unfinished sync may have left checksum pages beyond the end. The file must not grow over them,
+        // because new groups start with version 0.
+        if file.length()? > state.physical_length {
+            file.set_length(state.physical_length)?;
+        }
+        let has_unfinished_sync = state.checksums.is_changed();
+        let pages = Self::new(file, path, identity, health, state);
+        if has_unfinished_sync {
+            // Use up the epoch of that sync, so that its sectors never pass for those of later writes.
+            pages.sync().map_err(|_| pages.take_fault().unwrap_or(StateError::Poisoned))?;
+        }
+        Ok(pages)
     }
 
     fn new(
@@ -191,7 +189,6 @@ impl Pages {
             health,
             fault: Mutex::new(None),
             damaged: AtomicBool::new(false),
-            is_ordered: AtomicBool::new(false),
             writing: Mutex::new(()),
             state: RwLock::new(state),
         }
@@ -204,24 +201,17 @@ impl Pages {
 
     #[cfg(test)]
     pub(super) fn is_written(&self, page: u64) -> bool {
-        self.state.read().entry(page) != PageChecksum::default()
+        self.state.read().checksums.entry(page).is_written()
     }
 
     pub(super) fn page_count(&self) -> u64 {
-        self.state.read().entries.len() as u64
+        self.state.read().checksums.page_count() as u64
     }
 
     /// Returns the size of all pages that were ever written, in bytes, including free pages. This is about
     /// the space that the file takes on disk.
     pub(super) fn written_bytes(&self) -> u64 {
-        self.state.read().written_count * PAGE_BYTES as u64
-    }
-
-    /// While the returned guard exists, each sync makes pages durable before it writes the header slot that
-    /// refers to them.
-    pub(super) fn order_syncs(&self) -> OrderedSyncs<'_> {
-        self.is_ordered.store(true, Ordering::Release);
-        OrderedSyncs(self)
+        self.state.read().checksums.written_count() * PAGE_BYTES as u64
     }
 
     /// Fails if the file is out of service or the whole store is poisoned.
@@ -285,8 +275,9 @@ impl Pages {
     }
 
     fn begin_writing(&self) -> io::Result<MutexGuard<'_, ()>> {
+        let writing = self.writing.lock();
         self.check_usable()?;
-        Ok(self.writing.lock())
+        Ok(writing)
     }
 
     fn check_usable(&self) -> io::Result<()> {
@@ -340,7 +331,7 @@ impl Pages {
                 self.put_pages(&mut state, piece.page, bytes)?;
             } else {
                 let mut page = [0; PAGE_BYTES];
-                if state.entry(piece.page) != PageChecksum::default() {
+                if state.checksums.entry(piece.page).is_written() {
                     self.fill_pages(&state, piece.page, &mut page)?;
                 }
                 page[piece.within..piece.within + piece.bytes].copy_from_slice(bytes);
@@ -362,11 +353,9 @@ impl Pages {
                 sum: checksum(self.identity, page, state.epoch, contents),
                 epoch: state.epoch,
             };
-            let before = mem::replace(&mut state.entries[page as usize], entry);
-            state.written_count += u64::from(before == PageChecksum::default());
+            state.checksums.set(page, entry);
             state.set_verified(page);
         }
-        state.changed.insert(first / GROUP_PAGES);
         Ok(())
     }
 
@@ -380,6 +369,7 @@ impl Pages {
             state.physical_length = physical_length;
         }
         state.set_length(length);
+        state.is_resized = true;
         Ok(())
     }
 
@@ -397,15 +387,18 @@ impl Pages {
 
     /// Writes checksums and header, and syncs the file. Reads continue meanwhile.
     fn sync_all(&self) -> Result<(u32, u64), DiskError> {
-        let (header, blocks) = self.state.write().begin_sync();
+        let mut state = self.state.write();
+        let (header, blocks) = state.begin_sync();
+        let is_resized = mem::take(&mut state.is_resized);
+        drop(state);
         let synced = header.synced;
-        if synced == u32::MAX {
+        if synced > EPOCH_MAX {
             return Err(DiskError::new(Operation::Sync, &self.path, io::ErrorKind::QuotaExceeded.into()));
         }
-        for (group, block) in blocks {
-            self.file.write_at(HEADERS_BYTES + group * GROUP_BYTES, &block)?;
+        for (group, block) in &blocks {
+            self.file.write_at(group_offset(*group), block)?;
         }
-        if self.is_ordered.load(Ordering::Acquire) {
+        if is_resized || !blocks.is_empty() {
             self.file.sync_data()?;
         }
         self.file.write_at(header::slot_offset(synced), &header.encode(self.identity))?;
@@ -427,80 +420,61 @@ impl Pages {
 }
 
 impl PagesState {
-    fn of(header: Header, physical_length: u64) -> Self {
+    fn of(header: Header) -> Self {
         let mut state = PagesState {
             length: 0,
-            physical_length,
+            // The file may be shorter, for example after a crash of an earlier build. Writes then extend it.
+            physical_length: physical_end(header.length),
+            is_resized: false,
             synced: header.synced,
             epoch: header.synced + 1,
             first_page: header.first_page,
-            entries: Vec::new(),
-            written_count: 0,
+            checksums: Checksums::default(),
             verified: Vec::new(),
-            changed: BTreeSet::new(),
         };
         state.set_length(header.length);
         state
     }
 
-    /// Loads the checksum entries. Entries with an epoch above the last sync are void; see the module
-    /// documentation.
-    fn load_entries(&mut self, file: &dyn DiskFile) -> Result<(), DiskError> {
-        for (group, entries) in (0_u64..).zip(self.entries.chunks_mut(GROUP_PAGES as usize)) {
+    /// Loads the checksum pages. Returns false if one of them is more than one sync ahead of the header.
+    fn load_checksums(&mut self, file: &dyn DiskFile) -> Result<bool, DiskError> {
+        for group in 0..self.checksums.group_count() {
             // If the file is too short, the missing entries stay zero, like those of pages that were never
             // written.
             let mut block = [0; PAGE_BYTES];
-            file.read_at(HEADERS_BYTES + group * GROUP_BYTES, &mut block)?;
-            for (entry, bytes) in entries.iter_mut().zip(block.as_chunks().0) {
-                let found = PageChecksum::decode(*bytes);
-                *entry = if found.epoch <= self.synced { found } else { PageChecksum::default() };
+            file.read_at(group_offset(group), &mut block)?;
+            if !self.checksums.load(group, &block, self.synced) {
+                return Ok(false);
             }
         }
-        self.written_count = written_count(&self.entries);
-        Ok(())
+        Ok(true)
     }
 
     fn set_length(&mut self, length: u64) {
         let pages = length.div_ceil(PAGE_BYTES as u64) as usize;
-        if pages < self.entries.len() {
-            self.changed.insert(pages as u64 / GROUP_PAGES);
-        }
-        for page in pages..self.entries.len() {
+        for page in pages..self.checksums.page_count() {
             self.clear_verified(page as u64);
         }
-        self.written_count -= written_count(self.entries.get(pages..).unwrap_or_default());
-        self.entries.resize(pages, PageChecksum::default());
+        self.checksums.resize(pages);
         self.verified.resize_with(pages.div_ceil(64), AtomicU64::default);
-        let groups = (pages as u64).div_ceil(GROUP_PAGES);
-        self.changed.retain(|group| *group < groups);
         self.length = length;
     }
 
     /// Returns the data that a sync has to write. Pages written from now on belong to the next epoch.
-    fn begin_sync(&mut self) -> (Header, Vec<(u64, [u8; PAGE_BYTES])>) {
-        let header = Header { synced: self.epoch, length: self.length, first_page: self.first_page.clone() };
-        let changed = mem::take(&mut self.changed);
-        let blocks = changed.into_iter().map(|group| (group, self.block(group))).collect();
-        self.epoch = self.epoch.saturating_add(1);
-        (header, blocks)
-    }
-
-    fn block(&self, group: u64) -> [u8; PAGE_BYTES] {
-        let mut block = [0; PAGE_BYTES];
-        let entries = self.entries.iter().skip((group * GROUP_PAGES) as usize);
-        for (bytes, entry) in block.as_chunks_mut().0.iter_mut().zip(entries) {
-            *bytes = entry.encode();
-        }
-        block
-    }
-
-    fn entry(&self, page: u64) -> PageChecksum {
-        self.entries.get(page as usize).copied().unwrap_or_default()
+    fn begin_sync(&mut self) -> (Header, Vec<(usize, [u8; PAGE_BYTES])>) {
+        let header = Header {
+            synced: self.epoch,
+            length: self.length,
+            version_digest: self.checksums.digest(self.epoch),
+            first_page: self.first_page.clone(),
+        };
+        self.epoch += 1;
+        (header, self.checksums.take_changed())
     }
 
     fn matches(&self, identity: Identity, page: u64, contents: &[u8]) -> bool {
-        let PageChecksum { sum, epoch } = self.entry(page);
-        epoch != 0
+        let entry @ PageChecksum { sum, epoch } = self.checksums.entry(page);
+        entry.is_written()
             && (sum == checksum(identity, page, epoch, contents)
                 || sum == checksum_v1(identity, page, epoch, contents))
     }
@@ -517,21 +491,6 @@ impl PagesState {
     fn clear_verified(&self, page: u64) {
         self.verified[(page / 64) as usize].fetch_and(!(1 << (page % 64)), Ordering::Relaxed);
     }
-}
-
-impl PageChecksum {
-    fn decode(bytes: [u8; ENTRY_BYTES]) -> Self {
-        let word = u64::from_le_bytes(bytes);
-        PageChecksum { sum: word as u32, epoch: (word >> 32) as u32 }
-    }
-
-    fn encode(self) -> [u8; ENTRY_BYTES] {
-        (u64::from(self.epoch) << 32 | u64::from(self.sum)).to_le_bytes()
-    }
-}
-
-fn written_count(entries: &[PageChecksum]) -> u64 {
-    entries.iter().filter(|entry| **entry != PageChecksum::default()).count() as u64
 }
 
 /// Not a CRC: rows end with their own CRC-32C, so all rows of one length would have the same effect on it, and an
@@ -554,8 +513,14 @@ fn checksum_prefix(identity: Identity, page: u64, epoch: u32) -> [u8; 30] {
     prefix
 }
 
+/// Returns the position of a group, which starts with its checksum page.
+fn group_offset(group: usize) -> u64 {
+    HEADERS_BYTES + group as u64 * GROUP_BYTES
+}
+
 fn physical(page: u64) -> u64 {
-    HEADERS_BYTES + page / GROUP_PAGES * GROUP_BYTES + (page % GROUP_PAGES + 1) * PAGE_BYTES as u64
+    let page = page as usize;
+    group_offset(page / GROUP_PAGES) + ((page % GROUP_PAGES + 1) * PAGE_BYTES) as u64
 }
 
 /// Returns the file size for a length as seen by redb, in bytes.
@@ -563,15 +528,6 @@ fn physical_end(length: u64) -> u64 {
     match length.div_ceil(PAGE_BYTES as u64) {
         0 => HEADERS_BYTES,
         pages => physical(pages - 1) + PAGE_BYTES as u64,
-    }
-}
-
-/// Guard of [`Pages::order_syncs`].
-pub(super) struct OrderedSyncs<'a>(&'a Pages);
-
-impl Drop for OrderedSyncs<'_> {
-    fn drop(&mut self) {
-        self.0.is_ordered.store(false, Ordering::Release);
     }
 }
 
@@ -596,7 +552,7 @@ fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = PageSpan> {
         let left = bytes - at;
         let position = offset + at as u64;
         let (page, within) = (position / PAGE_BYTES as u64, (position % PAGE_BYTES as u64) as usize);
-        let whole = (left / PAGE_BYTES).min((GROUP_PAGES - page % GROUP_PAGES) as usize);
+        let whole = (left / PAGE_BYTES).min(GROUP_PAGES - page as usize % GROUP_PAGES);
         let bytes = match (page, within, whole) {
             (1.., 0, 1..) => whole * PAGE_BYTES,
             _ => left.min(PAGE_BYTES - within),
@@ -634,45 +590,4 @@ impl ::redb::StorageBackend for Backend {
 }
 
 #[cfg(test)]
-mod checksum_tests {
-    use super::super::record::{Generation, Row};
-    use super::*;
-    use crate::state_store::{Digest, ReplicaKey};
-
-    const IDENTITY: Identity = Identity { store: 1, file: 2 };
-
-    fn page_with_row(applied_offset: u64) -> Vec<u8> {
-        let row = Row { generation: Generation(1), digest: Digest { applied_offset, entries: 0, sum: 0 } };
-        let mut page = row.encode(ReplicaKey(1)).to_vec();
-        page.resize(PAGE_BYTES, 0);
-        page
-    }
-
-    fn state_with(sum: u32) -> PagesState {
-        let header =
-            Header { synced: 1, length: 2 * PAGE_BYTES as u64, first_page: Box::new([0; PAGE_BYTES]) };
-        let mut state = PagesState::of(header, 0);
-        state.entries[1] = PageChecksum { sum, epoch: 1 };
-        state
-    }
-
-    #[test]
-    fn a_page_with_an_outdated_row_is_damaged() {
-        let state = state_with(checksum(IDENTITY, 1, 1, &page_with_row(4)));
-        assert!(state.matches(IDENTITY, 1, &page_with_row(4)));
-        assert!(!state.matches(IDENTITY, 1, &page_with_row(2)));
-    }
-
-    /// Otherwise existing files would count as damaged.
-    #[test]
-    fn the_checksums_never_change() {
-        assert_eq!(checksum_v1(IDENTITY, 3, 4, &[5; PAGE_BYTES]), 0xab14_e70c);
-        assert_eq!(checksum(IDENTITY, 3, 4, &[5; PAGE_BYTES]), 0x7f52_b978);
-    }
-
-    #[test]
-    fn a_page_of_version_1_is_still_read() {
-        let page = page_with_row(4);
-        assert!(state_with(checksum_v1(IDENTITY, 1, 1, &page)).matches(IDENTITY, 1, &page));
-    }
-}
+pub(super) mod tests;
