@@ -26,7 +26,7 @@ use tracing::warn;
 
 use super::log_store::{self, StoredEntry};
 use super::log_worker::{LogFailure, LogWorker};
-use super::state_machine::{replay, snapshot_of_one};
+use super::state_machine::{Replayed, replay, snapshot_of_one};
 use super::types::{LogId, RaftEntry, Vote};
 use crate::error::{DataDirError, DirResult};
 
@@ -110,7 +110,11 @@ impl RaftFiles {
         purged.map_err(|source| change_error(dir, source))?;
         let entries = entries(&log, dir)?;
         let replayed = replay(snapshot.as_deref(), entries.values().map(|stored| &stored.entry));
-        let (state, last) = replayed.map_err(|error| error.in_file(&dir.join(SNAPSHOT_FILE)))?;
+        let Replayed { state, snapshot_last, last } =
+            replayed.map_err(|error| error.in_file(&dir.join(SNAPSHOT_FILE)))?;
+        if snapshot_last < note.purged {
+            return Err(DataDirError::FileOutdated { file: dir.join(SNAPSHOT_FILE), dir: dir.to_owned() });
+        }
         // The first entry of a group has term 0 and needs no vote.
         let term_voted = note.vote.map_or(0, |vote| vote.leader_id.term);
         if last.map_or(0, |last| last.leader_id.term) > term_voted {
@@ -314,6 +318,7 @@ mod tests {
         // Simulates a power failure after the note of a purge up to entry 20 was written, but before the log
         // was purged.
         let mut files = open(&disk).unwrap();
+        write_checked(&disk, &files.snapshot_path(), &snapshot(log_id(3, 20))).unwrap();
         let note = LogNote { purged: Some(log_id(3, 20)), ..files.recovered.note };
         files.log.set_note(STREAM, &log_store::encode(&note)).unwrap();
         files.log.sync().unwrap();
@@ -386,6 +391,14 @@ mod tests {
             "/data/raft/snapshot is gone, and the control-plane log in /data/raft cannot be used without it; \
              start with an empty --data-dir, with --seeds and, in a secure cluster, a valid join token: the node then copies its data from other nodes, if they have it; keep the old directory",
         );
+    }
+
+    /// `recover` would apply the remaining entries to the outdated state, and make the result permanent.
+    #[test]
+    fn snapshot_older_than_the_purged_entries_is_refused() {
+        let (disk, path) = (used(), Path::new(DIR).join(SNAPSHOT_FILE));
+        write_checked(&disk, &path, &snapshot(log_id(3, 4))).unwrap();
+        assert_matches!(open(&disk), Err(DataDirError::FileOutdated { file, .. }) if file == path);
     }
 
     #[test]

@@ -172,12 +172,20 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// Returns the state after applying all `entries` that follow `snapshot`, committed or not, and the id of
-/// the last entry.
+/// Result of [`replay`].
+pub(super) struct Replayed {
+    pub(super) state: ControlState,
+    /// Last entry that the snapshot covers.
+    pub(super) snapshot_last: Option<LogId>,
+    /// Last entry of the log or of the snapshot.
+    pub(super) last: Option<LogId>,
+}
+
+/// Applies all `entries` that follow `snapshot`, committed or not.
 pub(super) fn replay<'a>(
     snapshot: Option<&[u8]>,
     entries: impl IntoIterator<Item = &'a RaftEntry>,
-) -> Result<(ControlState, Option<LogId>), SnapshotError> {
+) -> Result<Replayed, SnapshotError> {
     let record = snapshot.map(decode_snapshot).transpose()?.unwrap_or_default();
     let (mut state, mut last) = (record.state, record.last_applied);
     for entry in entries.into_iter().filter(|entry| Some(entry.log_id) > record.last_applied) {
@@ -186,7 +194,7 @@ pub(super) fn replay<'a>(
         }
         last = Some(entry.log_id);
     }
-    Ok((state, last))
+    Ok(Replayed { state, snapshot_last: record.last_applied, last })
 }
 
 /// Returns the encoded snapshot of `state` at `last`, for a group whose only member is `store`.

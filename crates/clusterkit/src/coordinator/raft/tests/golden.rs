@@ -115,7 +115,7 @@ async fn snapshot_encoding_is_stable() {
     // Version 2 lacks `dead_after`, and version 1 also the five fields of an empty `Access`.
     let second = [&[2], &written[1..written.len() - 1]].concat();
     let first = [&[1], &second[1..second.len() - 5]].concat();
-    assert_eq!(replay(Some(&second), []).expect("snapshot can be decoded").0, state);
+    assert_eq!(replay(Some(&second), []).expect("snapshot can be decoded").state, state);
     let (views, seen) = watch::channel(Arc::new(ControlView::default()));
     let clock = Arc::new(TokioClock::new(WallTime(0)));
     let events = Arc::new(EventLog::new(clock));
