@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use clusterkit_storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, OpenMode, Operation};
-use clusterkit_storage::limits::PAGE_BYTES;
+use clusterkit_storage::limits::{PAGE_BYTES, SECTOR_BYTES};
 
 use self::state::{InodeId, OperationOutcome, State};
 use clusterkit_random::Random;
@@ -323,7 +323,10 @@ impl DiskFile for SimFile {
             let growth = state.inode(self.inode).growth(offset, bytes.len()) as u64;
             let missing = growth.saturating_sub(state.free_bytes()) as usize;
             let fits = bytes.len().saturating_sub(missing);
-            let count = if fate == OperationOutcome::Fails { state.random.index(fits + 1) } else { fits };
+            let mut count = if fate == OperationOutcome::Fails { state.random.index(fits + 1) } else { fits };
+            if offset.is_multiple_of(SECTOR_BYTES) && bytes.len().is_multiple_of(SECTOR_BYTES) {
+                count -= count % SECTOR_BYTES;
+            }
             state.inode(self.inode).write(offset, &bytes[..count]);
             fate.answer()?;
             if missing > 0 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }

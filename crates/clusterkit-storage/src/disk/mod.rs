@@ -59,7 +59,8 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, DiskError>;
 
     /// Writes all of `bytes` at `offset`. A gap between the end of the file and `offset` is filled with
-    /// zeros. After an error, any part of `bytes` may have been written.
+    /// zeros. After an error, any part of `bytes` may have been written. A write of whole sectors, however,
+    /// changes each sector completely or not at all, also in a crash.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
     /// Returns the file's length, in bytes.

@@ -109,11 +109,15 @@ impl Checksums {
 
     /// Changes the number of pages. The versions of removed groups stay until the next sync, because the header
     /// on the disk counts them, and the file may grow again before.
+    ///
+    /// New groups count as changed, so that their checksum pages are durable before a header counts them. Their
+    /// place may have remains of a crash, or be a hole, in which a crash can expose old blocks of the disk.
     pub(super) fn resize(&mut self, page_count: usize) {
         if let Some(removed @ [_, ..]) = self.entries.get(page_count..) {
             self.written_count -= removed.iter().filter(|entry| entry.is_written()).count() as u64;
             self.changed.insert(page_count / GROUP_PAGES);
         }
+        self.changed.extend(self.group_count()..page_count.div_ceil(GROUP_PAGES));
         self.entries.resize(page_count, PageChecksum::default());
         let sector_count = self.versions.len().max(self.group_count() * GROUP_SECTORS);
         self.versions.resize(sector_count, SectorVersion::default());
@@ -123,6 +127,7 @@ impl Checksums {
     /// versions counts as changed. Returns false if the page is more than one sync ahead.
     #[must_use]
     pub(super) fn load(&mut self, group: usize, bytes: &[u8; PAGE_BYTES], synced: u32) -> bool {
+        self.changed.remove(&group);
         for (sector, bytes) in (group * GROUP_SECTORS..).zip(bytes.as_chunks().0) {
             let (version, entries) = decode_sector(bytes);
             if version.current > synced + 1 {

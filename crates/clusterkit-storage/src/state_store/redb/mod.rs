@@ -103,7 +103,8 @@ pub struct Options {
     /// Disk space to leave free, in bytes, in addition to the data that the next checkpoint may write. With
     /// less free space, batches are refused, so that checkpoints and drops remain possible. Other programs
     /// that write to the same disk must leave this space free as well, plus [`DiskUse::unwritten_bytes`]: a
-    /// checkpoint that runs out of space stops the store. Default: [`STATE_HEADROOM_BYTES_DEFAULT`].
+    /// checkpoint that runs out of space stops the store. A file that grows takes 0.2 % of the added length from
+    /// this space, usually at most 8 MiB. Default: [`STATE_HEADROOM_BYTES_DEFAULT`].
     pub headroom_bytes: u64,
     /// Id of the store, unique to its data directory. Files with another store id are refused. Default: 0.
     pub store: u128,

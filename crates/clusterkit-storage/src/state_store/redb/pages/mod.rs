@@ -15,12 +15,12 @@
 //!
 //! # Why a crash is not mistaken for damage, or damage for a crash
 //!
-//! A sync flushes the file up to twice: first changed pages, checksum pages and the length, and then the header
+//! A sync flushes the file up to twice: first changed pages and checksum pages, and then the header
 //! slot. Until the sync returns, the slot may be lost. Let n be the sync of the newest valid slot after a crash.
 //! redb never overwrites a page that the commit of its durable page 0 uses. Hence:
 //!
 //! 1. A page that redb reads after a crash was written before sync n and not since. Its contents are durable,
-//!    and so is its checksum entry: if the checksum page was written again, it had the same bytes for this
+//!    and so is its checksum entry: if the checksum page was written again, it had the same sum and epoch for this
 //!    entry, whichever sectors survived. So the checksum must match, and a mismatch is damage.
 //! 2. A page that was being written when the power failed may have any contents, and its entry is old or new. redb
 //!    overwrites such a page before it reads it. No damage is reported, because checksums are verified only
@@ -28,8 +28,8 @@
 //!    opened.
 //! 3. If the newest slot is damaged, the older one is used, and pages that were written since belong to
 //!    another tree. Their epoch is above that of the slot: such entries are void, and reading one of these
-//!    pages is damage. If the slot is older than the last checkpoint, the manifest of the store reveals that
-//!    before anything is read.
+//!    pages is damage. Opening refuses a slot that is older than the last checkpoint in the manifest of the
+//!    store, or that violates the next rule.
 //! 4. Each sector of checksums is that of sync n or n + 1. Opening verifies that with the
 //!    [versions](super::checksums) of the sectors, and reports a mismatch as damage.
 //!
@@ -38,7 +38,6 @@
 
 use std::fmt;
 use std::io;
-use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -86,8 +85,6 @@ pub(super) struct Pages {
 struct PagesState {
     length: u64,
     physical_length: u64,
-    /// True if the length changed since the last sync began.
-    is_resized: bool,
     synced: u32,
     epoch: u32,
     first_page: Box<[u8; PAGE_BYTES]>,
@@ -129,7 +126,7 @@ impl Pages {
         let file = disk.open(path, OpenMode::Create)?;
         file.set_length(0)?;
         file.set_length(HEADERS_BYTES)?;
-        Ok(Self::new(file, path, identity, health, PagesState::of(Header::empty())))
+        Ok(Self::new(file, path, identity, health, PagesState::of(Header::empty(), HEADERS_BYTES)))
     }
 
     /// Opens an existing file that has at least the sync `synced_min`, and makes its newest header slot durable.
@@ -152,7 +149,7 @@ impl Pages {
             return Err(Damage::in_file(DamageKind::RolledBack, path).into());
         }
         let (slot, version_digest) = (header.encode(identity), header.version_digest);
-        let mut state = PagesState::of(header);
+        let mut state = PagesState::of(header, file.length()?);
         if !state.load_checksums(&*file)? || state.checksums.digest(state.synced) != version_digest {
             return Err(Damage::in_file(DamageKind::Checksums, path).into());
         }
@@ -161,11 +158,6 @@ impl Pages {
         // The bytes are the same, so a torn write is harmless.
         file.write_at(header::slot_offset(state.synced), &slot)?;
         file.sync_data()?;
-        // An unfinished sync may have left checksum pages beyond the end. The file must not grow over them,
-        // because new groups start with version 0.
-        if file.length()? > state.physical_length {
-            file.set_length(state.physical_length)?;
-        }
         let has_unfinished_sync = state.checksums.is_changed();
         let pages = Self::new(file, path, identity, health, state);
         if has_unfinished_sync {
@@ -369,7 +361,6 @@ impl Pages {
             state.physical_length = physical_length;
         }
         state.set_length(length);
-        state.is_resized = true;
         Ok(())
     }
 
@@ -387,10 +378,7 @@ impl Pages {
 
     /// Writes checksums and header, and syncs the file. Reads continue meanwhile.
     fn sync_all(&self) -> Result<(u32, u64), DiskError> {
-        let mut state = self.state.write();
-        let (header, blocks) = state.begin_sync();
-        let is_resized = mem::take(&mut state.is_resized);
-        drop(state);
+        let (header, blocks) = self.state.write().begin_sync();
         let synced = header.synced;
         if synced > EPOCH_MAX {
             return Err(DiskError::new(Operation::Sync, &self.path, io::ErrorKind::QuotaExceeded.into()));
@@ -398,7 +386,7 @@ impl Pages {
         for (group, block) in &blocks {
             self.file.write_at(group_offset(*group), block)?;
         }
-        if is_resized || !blocks.is_empty() {
+        if !blocks.is_empty() {
             self.file.sync_data()?;
         }
         self.file.write_at(header::slot_offset(synced), &header.encode(self.identity))?;
@@ -420,12 +408,11 @@ impl Pages {
 }
 
 impl PagesState {
-    fn of(header: Header) -> Self {
+    fn of(header: Header, physical_length: u64) -> Self {
         let mut state = PagesState {
             length: 0,
-            // The file may be shorter, for example after a crash of an earlier build. Writes then extend it.
-            physical_length: physical_end(header.length),
-            is_resized: false,
+            // After a crash, the file may be shorter than the header says. Writes then extend it.
+            physical_length: physical_length.max(physical_end(header.length)),
             synced: header.synced,
             epoch: header.synced + 1,
             first_page: header.first_page,

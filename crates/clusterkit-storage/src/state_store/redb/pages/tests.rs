@@ -180,6 +180,19 @@ fn a_failed_sync_beyond_the_end_of_the_file_causes_no_damage_after_it_grows() {
     }
 }
 
+/// With some file systems, a crash during the first write to a hole exposes the earlier contents of its block.
+#[test]
+fn growing_writes_the_new_checksum_pages() {
+    let (disk, backend) = create(4);
+    backend.set_len(2_048 * PAGE).unwrap();
+    backend.sync_data().unwrap();
+    disk.set_capacity_bytes(Some(0));
+    let file = disk.open(Path::new(PATH), OpenMode::Write).unwrap();
+    for group in 0..4 {
+        file.write_at(group_offset(group), &[0; PAGE_BYTES]).expect("only a hole needs space");
+    }
+}
+
 #[test]
 fn a_file_without_versions_is_read_and_gets_versions() {
     let (disk, _) = create(4);
@@ -222,13 +235,14 @@ fn use_until_failure(disk: &SimDisk, random: &mut Random, durable: &mut BTreeMap
 }
 
 #[test]
-fn crashes_and_failed_syncs_are_never_mistaken_for_damage() {
+fn crashes_and_disk_errors_are_never_mistaken_for_damage() {
     for seed in 0..1_000 {
         let (random, (disk, _), mut durable) = (&mut Random::new(seed), create(1_024), BTreeMap::new());
         for round in 0..12 {
             disk.set_fault_seed(random.next_u64());
             if random.one_in(3) {
-                disk.fail(Operation::Sync, random.below(8));
+                let operation = if random.one_in(2) { Operation::Sync } else { Operation::Write };
+                disk.fail(operation, random.below(12));
             } else {
                 disk.stop_after(random.below(40));
             }
@@ -255,7 +269,7 @@ fn page_with_row(applied_offset: u64) -> Vec<u8> {
 }
 
 fn state_with(sum: u32) -> PagesState {
-    let mut state = PagesState::of(Header { length: 2 * PAGE_BYTES as u64, ..Header::empty() });
+    let mut state = PagesState::of(Header { length: 2 * PAGE_BYTES as u64, ..Header::empty() }, 0);
     state.checksums.set(1, PageChecksum { sum, epoch: 1 });
     state
 }
