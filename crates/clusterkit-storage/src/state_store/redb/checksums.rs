@@ -83,16 +83,14 @@ impl Checksums {
     /// Returns the digest of the versions that the sectors had at the sync `synced`.
     pub(super) fn digest(&self, synced: u32) -> u64 {
         let versions = &self.versions[..self.group_count() * GROUP_SECTORS];
-        (0..).zip(versions).fold(0, |digest, (sector, &SectorVersion { current, previous })| match if current
-            <= synced
-        {
-            current
-        } else {
-            previous
-        } {
-            0 => digest,
-            version => digest ^ xxh3_64(&(sector << 32 | u64::from(version)).to_le_bytes()),
-        })
+        let mut digest = 0;
+        for (sector, &SectorVersion { current, previous }) in (0_u64..).zip(versions) {
+            let version = if current <= synced { current } else { previous };
+            if version != 0 {
+                digest ^= xxh3_64(&(sector << 32 | u64::from(version)).to_le_bytes());
+            }
+        }
+        digest
     }
 
     /// Records that a page was written.

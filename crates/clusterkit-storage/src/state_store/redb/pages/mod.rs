@@ -162,7 +162,7 @@ impl Pages {
         let pages = Self::new(file, path, identity, health, state);
         if has_unfinished_sync {
             // Use up the epoch of that sync, so that its sectors never pass for those of later writes.
-            pages.sync().map_err(|_| pages.take_fault().unwrap_or(StateError::Poisoned))?;
+            pages.sync_locked(&pages.writing.lock())?;
         }
         Ok(pages)
     }
@@ -365,19 +365,13 @@ impl Pages {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let _writing = self.begin_writing()?;
-        let (synced, length) = self.sync_all().map_err(|error| self.poison(error))?;
-        let mut state = self.state.write();
-        state.synced = synced;
-        if physical_end(length) < state.physical_length && length == state.length {
-            self.file.set_length(physical_end(length)).map_err(|error| self.poison(error))?;
-            state.physical_length = physical_end(length);
-        }
-        Ok(())
+        let writing = self.begin_writing()?;
+        self.sync_locked(&writing).map_err(|error| self.poison(error))
     }
 
-    /// Writes checksums and header, and syncs the file. Reads continue meanwhile.
-    fn sync_all(&self) -> Result<(u32, u64), DiskError> {
+    /// Writes checksums and header, syncs the file, and truncates it if it has shrunk. Reads continue during the
+    /// sync.
+    fn sync_locked(&self, _writing: &MutexGuard<'_, ()>) -> Result<(), DiskError> {
         let (header, blocks) = self.state.write().begin_sync();
         let synced = header.synced;
         if synced > EPOCH_MAX {
@@ -391,7 +385,14 @@ impl Pages {
         }
         self.file.write_at(header::slot_offset(synced), &header.encode(self.identity))?;
         self.file.sync_data()?;
-        Ok((synced, header.length))
+        let mut state = self.state.write();
+        state.synced = synced;
+        let physical_length = physical_end(state.length);
+        if physical_length < state.physical_length {
+            self.file.set_length(physical_length)?;
+            state.physical_length = physical_length;
+        }
+        Ok(())
     }
 
     fn poison(&self, error: DiskError) -> io::Error {
