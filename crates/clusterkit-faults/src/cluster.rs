@@ -34,6 +34,8 @@ const BEGINNING: &str = "--- a process begins";
 const ERROR: &str = "error: ";
 /// Text in the output of a process that has panicked.
 const PANICKED: &str = "panicked";
+/// Text in the output of a node that has found damage in its files. Must match the log lines of the server.
+const DAMAGED: &str = "damaged";
 /// Text in the error of a node whose data directory cannot be repaired. Must match the error messages of
 /// the crate `clusterkit`.
 const EMPTY_DATA_DIR_HINT: &str = "start with an empty --data-dir";
@@ -338,15 +340,17 @@ impl Cluster {
         led.map(|(place, partition)| (place, partition.epoch)).collect()
     }
 
-    /// Returns the first panic message of each node.
-    pub(crate) fn panics(&self) -> Vec<String> {
-        let panics = (0..self.configs.len()).flat_map(|index| {
+    /// Returns the first line of each node's log that fails the run: a panic, or a report of damage that isn't
+    /// expected. The other nodes repair such a false alarm, so no other check would notice it.
+    pub(crate) fn alarms(&self, is_damage_expected: bool) -> Vec<String> {
+        let is_alarm =
+            |line: &&str| line.contains(PANICKED) || (!is_damage_expected && line.contains(DAMAGED));
+        let alarms = (0..self.configs.len()).filter_map(|index| {
             let log = fs::read(self.log(index)).unwrap_or_default();
-            let lines = String::from_utf8_lossy(&log).into_owned();
-            let panic = lines.lines().find(|line| line.contains(PANICKED)).map(str::to_owned);
-            panic.map(|line| format!("{}: {line}", self.configs[index].id))
+            let log = String::from_utf8_lossy(&log);
+            log.lines().find(is_alarm).map(|line| format!("{}: {line}", self.configs[index].id))
         });
-        panics.collect()
+        alarms.collect()
     }
 
     /// Returns the running node that leads the most partitions.
@@ -499,5 +503,17 @@ mod tests {
         check(UnexpectedEnd::RestartEmpty, &unreadable, [true, false]);
         check(UnexpectedEnd::RestartEmpty, "error: no room", [true, false]);
         check(UnexpectedEnd::RestartEmpty, "a panic", [false, false]);
+    }
+
+    #[test]
+    fn reported_damage_is_an_alarm_unless_it_is_expected() {
+        let home = tempfile::tempdir().expect("a folder");
+        let cluster = Cluster::plan(Path::new("none"), home.path(), 3, 1).expect("planned");
+        for (index, log) in ["ready", "ready\na state file is damaged", "thread panicked"].iter().enumerate()
+        {
+            fs::write(cluster.log(index), log).expect("written");
+        }
+        assert_eq!(cluster.alarms(false), ["node-2: a state file is damaged", "node-3: thread panicked"]);
+        assert_eq!(cluster.alarms(true), ["node-3: thread panicked"]);
     }
 }

@@ -110,8 +110,8 @@ fn attempt(plan: &Plan, home: &Path, report: &mut Report) -> Result<(), Failure>
     {
         report.set_worse_verdict(Verdict::Invalid, why);
     }
-    for panic in cluster.panics() {
-        report.set_worse_verdict(Verdict::Failed, panic);
+    for alarm in cluster.alarms(plan.kind.damages_files()) {
+        report.set_worse_verdict(Verdict::Failed, alarm);
     }
     let checked = settled.and_then(|()| check_idle_cpu(&cluster, report));
     if checked.is_ok() {
@@ -181,8 +181,8 @@ fn settle(
 ) -> Result<(), Failure> {
     report.healed_seconds = cluster.wait_until_recovered()?.as_secs_f64();
     fault_log.record("all replicas are in sync");
-    recorded.check_ledger(report.fault.reads_from_replicas(), sum)?;
-    if report.fault.reads_from_replicas() && sum.copies == 0 {
+    recorded.check_ledger(report.fault.damages_files(), sum)?;
+    if report.fault.damages_files() && sum.copies == 0 {
         report.set_worse_verdict(Verdict::Invalid, "no node could be asked for its own replicas");
     }
     Ok(())

@@ -140,8 +140,8 @@ impl FaultKind {
         matches!(self, Self::Clock | Self::Mixture | Self::Partition | Self::Pause)
     }
 
-    /// Returns true if each node's own replicas are read in the end, because they may be damaged.
-    pub(crate) fn reads_from_replicas(self) -> bool {
+    /// Returns true if the fault can damage files. Each node's own replicas are then read in the end.
+    pub(crate) fn damages_files(self) -> bool {
         matches!(self, Self::Damage | Self::LyingDisk | Self::Mixture)
     }
 
