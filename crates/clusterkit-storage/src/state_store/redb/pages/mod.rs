@@ -158,7 +158,9 @@ impl Pages {
         // The bytes are the same, so a torn write is harmless.
         file.write_at(header::slot_offset(state.synced), &slot)?;
         file.sync_data()?;
-        let has_unfinished_sync = state.checksums.is_changed();
+        // The sectors of an unfinished sync may all lie beyond the length in the header.
+        let has_unfinished_sync =
+            state.checksums.is_changed() || state.physical_length > physical_end(state.length);
         let pages = Self::new(file, path, identity, health, state);
         if has_unfinished_sync {
             // Use up the epoch of that sync, so that its sectors never pass for those of later writes.

@@ -138,6 +138,22 @@ fn a_page_of_an_unfinished_sync_does_not_pass_for_a_later_one() {
 }
 
 #[test]
+fn a_page_of_an_unfinished_sync_beyond_the_end_does_not_pass_for_a_later_one() {
+    let grow_and_write = |backend: &Backend, byte| {
+        backend.set_len(1_024 * PAGE).unwrap();
+        write(backend, [600], byte);
+    };
+    let (disk, backend) = create(4);
+    let earlier = disk.fork();
+    grow_and_write(&backend, 1);
+    lose(&disk, &earlier, 0, HEADERS_BYTES as usize);
+    let crashed = disk.fork();
+    grow_and_write(&open_pages(&disk).unwrap(), 2);
+    lose(&disk, &crashed, group_offset(1), GROUP_BYTES as usize);
+    assert_checksums_damaged(&disk);
+}
+
+#[test]
 fn a_truncated_file_is_damage_only_if_it_lacks_written_pages() {
     for written in [511, 600] {
         let (disk, backend) = create(1_024);
