@@ -139,6 +139,12 @@ impl SimDisk {
         self.state().file_count_max = file_count_max;
     }
 
+    /// Makes syncs of files succeed without any effect, like a disk that ignores flushes. Syncs of directories
+    /// still work. The setting survives a crash.
+    pub fn set_ignores_syncs(&self, ignores_syncs: bool) {
+        self.state().ignores_syncs = ignores_syncs;
+    }
+
     /// Flips a bit of a file, on the disk and in the cache. Does nothing if `byte` is beyond the end of the
     /// file.
     pub fn flip_bit(&self, path: &Path, byte: u64, bit: u32) -> Result<(), DiskError> {
@@ -299,6 +305,7 @@ impl SimFile {
             let fate = state.change(Operation::Sync)?;
             let mut random = state.random.clone();
             match fate {
+                OperationOutcome::Done if state.ignores_syncs => {}
                 OperationOutcome::Done => state.inode(self.inode).sync(),
                 OperationOutcome::Fails => state.inode(self.inode).sync_fails(&mut random),
                 OperationOutcome::PowerGoes => {}

@@ -8,7 +8,7 @@
 //! | 12 | 1 | kind, followed by 3 bytes of zero |
 //! | 16 | 4 | distance to the synced mark, in entries |
 //! | 20 | 4 | distance to the previous entry of the same stream, in entries; 0 if there is none |
-//! | 24 | 8 | number: entries are counted from 1 across all segments |
+//! | 24 | 8 | number: entries are counted from 1 across all segments, except for skips |
 //! | 32 | 8 | stream |
 //! | 40 | 8 | offset, or another value that depends on the kind |
 //!
@@ -55,10 +55,12 @@ pub(super) enum EntryKind {
     Table = 11,
     /// Truncates the stream to this end offset.
     Truncate = 12,
+    /// Skips the entry numbers that a torn tail has used. The offset field has the number of the next entry.
+    Skip = 13,
 }
 
 impl EntryKind {
-    const ALL: [EntryKind; 12] = [
+    const ALL: [EntryKind; 13] = [
         EntryKind::Append,
         EntryKind::Create,
         EntryKind::Free,
@@ -71,11 +73,12 @@ impl EntryKind {
         EntryKind::Seal,
         EntryKind::Table,
         EntryKind::Truncate,
+        EntryKind::Skip,
     ];
 
     /// Returns true if an entry of this kind belongs to one stream.
     pub(super) fn has_stream(self) -> bool {
-        !matches!(self, EntryKind::Free | EntryKind::Seal | EntryKind::Table)
+        !matches!(self, EntryKind::Free | EntryKind::Seal | EntryKind::Skip | EntryKind::Table)
     }
 
     fn from_code(code: u8) -> Option<EntryKind> {

@@ -97,6 +97,15 @@ pub(super) struct LogEnd {
     pub(super) written: BTreeMap<usize, u64>,
 }
 
+/// Summary of the entries after a reader's position.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RemainingEntries {
+    /// The highest synced mark.
+    pub(super) mark: u64,
+    /// Number after the highest entry number.
+    pub(super) number_end: u64,
+}
+
 enum Read {
     Nothing,
     Torn(EntryHeader),
@@ -136,15 +145,15 @@ impl<'a> EntryReader<'a> {
         }
     }
 
-    /// Returns the highest synced mark in all remaining entries.
-    pub(super) fn highest_mark(&mut self) -> Result<u64, DiskError> {
+    /// Summarizes all remaining entries, without moving the reader.
+    pub(super) fn look_ahead(&mut self) -> Result<RemainingEntries, DiskError> {
         let mut reader = self.clone();
         let mut mark = 0;
         loop {
             match reader.step()? {
-                ReadStep::End(_) => {
+                ReadStep::End(end) => {
                     self.unreadable = reader.unreadable;
-                    return Ok(mark);
+                    return Ok(RemainingEntries { mark, number_end: end.number });
                 }
                 ReadStep::Entry(found) => mark = mark.max(found.header.mark()),
                 ReadStep::Gap(gap) => mark = mark.max(gap.header.map_or(0, |header| header.mark())),
@@ -253,8 +262,10 @@ impl<'a> EntryReader<'a> {
         self.position += header.bytes();
         self.jump = false;
         self.sealed = false;
-        if header.kind == EntryKind::Seal {
-            self.follow_seal(header.offset);
+        match header.kind {
+            EntryKind::Seal => self.follow_seal(header.offset),
+            EntryKind::Skip => self.number = self.number.max(Some(header.offset)),
+            _ => {}
         }
     }
 

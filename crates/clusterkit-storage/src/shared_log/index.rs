@@ -74,7 +74,7 @@ impl Index {
             EntryKind::Remove => return self.remove(id),
             EntryKind::Reset => self.reset(id, offset),
             EntryKind::Truncate => self.truncate(id, offset),
-            EntryKind::Free | EntryKind::Seal | EntryKind::Table => return,
+            EntryKind::Free | EntryKind::Seal | EntryKind::Skip | EntryKind::Table => return,
         }
         self.stream_mut(id).last = entry.number;
     }

@@ -282,6 +282,8 @@ struct FoundLog {
     at: usize,
     position: u64,
     number: u64,
+    /// Number after the highest entry number in the torn tail. At most `number` if the tail has no valid header.
+    torn_number_end: u64,
     replay: Replay,
     /// End of the entries in each segment.
     ends: BTreeMap<usize, u64>,
@@ -295,7 +297,7 @@ impl FoundLog {
         let mut reader = EntryReader::new(&sources, 0);
         let mut replay = Replay { mark: noted, ..Replay::default() };
         let mut ends = BTreeMap::new();
-        let mut is_mark_final = false;
+        let mut remaining = None;
         let (at, position, number, is_cut, written) = loop {
             match reader.step()? {
                 ReadStep::Entry(found) => {
@@ -306,9 +308,8 @@ impl FoundLog {
                     break (at, position, number, missing || replay.mark > number, written);
                 }
                 ReadStep::Gap(gap) => {
-                    if !is_mark_final {
-                        replay.mark = replay.mark.max(reader.highest_mark()?);
-                        is_mark_final = true;
+                    if remaining.is_none() {
+                        replay.mark = replay.mark.max(remaining.insert(reader.look_ahead()?).mark);
                     }
                     if replay.mark <= gap.lost.start {
                         let is_missing = sources[gap.at].segment.is_none();
@@ -329,7 +330,8 @@ impl FoundLog {
             let segment = dir.path(sources[at].id);
             return Err(OpenError::Damaged { segment, position, number, synced: replay.mark });
         }
-        Ok(FoundLog { sources, at, position, number, replay, ends, written })
+        let torn_number_end = remaining.map_or(0, |remaining| remaining.number_end);
+        Ok(FoundLog { sources, at, position, number, torn_number_end, replay, ends, written })
     }
 
     /// Removes leftover files, cuts off the torn tail and creates the log.
@@ -352,7 +354,7 @@ impl FoundLog {
         let leftover_count = files.remove_except(&dir, &held)?;
         let torn = self.cut(&active)?;
 
-        let Self { sources, position, number, mut replay, .. } = self;
+        let Self { sources, position, number, torn_number_end, mut replay, .. } = self;
         replay.index.break_outside(|id| held.contains(&id));
         let damage = damage(&dir, &sources, &replay);
         let mut log = empty_log(dir, segment_bytes, mark, active);
@@ -370,6 +372,7 @@ impl FoundLog {
         if position == 0 {
             log.push_table();
         }
+        log.skip_numbers(torn_number_end);
         log.write_mark()?;
         Ok((log, Recovery { damage, torn, leftover_count }))
     }

@@ -553,6 +553,50 @@ fn a_torn_tail_does_not_come_back_after_a_start_was_killed_while_cutting_it() {
     }
 }
 
+/// Writes `torn` to a tail that is cut off, and `later` after that. Then the disk loses all writes to the first segment
+/// since the tail was torn. Returns the damaged streams.
+fn damaged_after_lost_cut(torn: fn(&mut SharedLog), later: fn(&mut SharedLog)) -> Vec<StreamId> {
+    let disk = SimDisk::new();
+    let mut log = reopen(&disk);
+    [1, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
+    append(&mut log, 1, 1);
+    log.sync_with_mark().unwrap();
+    append(&mut log, 9, 1);
+    torn(&mut log);
+    log.sync().unwrap();
+    disk.crash_clean();
+    let (segment, position) = place(&disk, &payload(9, 0));
+    disk.flip_bit(&segment, position, 0).unwrap();
+    let with_torn_tail = bytes(&disk, &segment);
+
+    let mut log = reopen(&disk);
+    later(&mut log);
+    fill_segments(&mut log, 2);
+    log.sync().unwrap();
+    append(&mut log, 1, 1);
+    log.close().unwrap();
+    disk.open(&segment, OpenMode::Write).unwrap().write_at(0, &with_torn_tail).unwrap();
+    open(&disk).unwrap().1.damage.expect("synced entries are lost").streams
+}
+
+#[test]
+fn a_replaced_record_of_a_torn_tail_is_reported_if_the_disk_loses_the_cut() {
+    let replace = |log: &mut SharedLog| {
+        log.truncate(StreamId(1), 0).unwrap();
+        log.append(StreamId(1), 0, &[Bytes::from("torn")]).unwrap();
+    };
+    assert_eq!(damaged_after_lost_cut(replace, |_| {}), [StreamId(1), StreamId(9)]);
+}
+
+#[test]
+fn the_seal_of_a_torn_tail_does_not_pass_for_one_before_freed_segments() {
+    let append_and_seal = |log: &mut SharedLog| {
+        log.append(StreamId(1), 1, &[Bytes::from("torn")]).unwrap();
+        fill_segments(log, 2);
+    };
+    assert_eq!(damaged_after_lost_cut(append_and_seal, |log| append(log, 1, 1)), [StreamId(1), StreamId(9)]);
+}
+
 #[test]
 fn a_log_without_its_format_is_not_a_new_log() {
     let (disk, _) = closed();
@@ -730,6 +774,8 @@ fn check_hole_before_freed_segment(changes: [fn(&mut SharedLog); 3], damaged: &[
     [1, 2, 9].into_iter().for_each(|stream| log.create(StreamId(stream), 0).unwrap());
     append(&mut log, 1, 1);
     append(&mut log, 2, 1);
+    // Proves that the entries after the hole are not those of an old torn tail.
+    log.sync().unwrap();
     for (count, change) in (1..).zip(changes) {
         fill_segments(&mut log, count);
         change(&mut log);

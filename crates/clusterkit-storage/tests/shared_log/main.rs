@@ -6,6 +6,7 @@ mod conformance;
 mod crash;
 mod damage;
 mod faults;
+mod lying;
 mod model;
 mod space;
 #[path = "../support/mod.rs"]

@@ -169,7 +169,7 @@ pub(crate) fn run(disk: &SimDisk, script: &[Step]) -> Result<SimDisk, Model> {
     Ok(disk.fork())
 }
 
-fn take(disk: &SimDisk, slot: &mut Option<SharedLog>, step: &Step) -> bool {
+pub(crate) fn take(disk: &SimDisk, slot: &mut Option<SharedLog>, step: &Step) -> bool {
     let mut log = slot.take().expect("a step begins with a log");
     let done = match step {
         Step::Append(stream, payloads) => {
