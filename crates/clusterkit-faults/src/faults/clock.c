@@ -20,9 +20,9 @@
 #include <time.h>
 #include <unistd.h>
 
-#define BILLION 1000000000LL
-#define OFFSET_SAMPLES 8
-#define UNCHANGED INT64_MAX
+constexpr int64_t BILLION = 1'000'000'000;
+constexpr int OFFSET_SAMPLES = 8;
+constexpr int64_t UNCHANGED = INT64_MAX;
 
 /* Settings of the clock. Since the true time `since`, when the clock was `ahead` of the true time, it has
  * run at another rate. `wall` is added to the time of day. All times are in nanoseconds. `version` is odd
@@ -53,13 +53,13 @@ static int64_t nanos(const struct timespec *time) { return time->tv_sec * BILLIO
 /* Returns how far the clock is ahead, and stores the true monotonic time of that moment in `now`. The time
  * is read between the two checks of the version, because settings of another moment could make the clock
  * go backwards. */
-static int64_t ahead(int is_wall, struct timespec *now) {
+static int64_t ahead(bool is_wall, struct timespec *now) {
     int64_t version, ahead;
     do {
         version = __atomic_load_n(&setting->version, __ATOMIC_ACQUIRE);
         ask(CLOCK_MONOTONIC, now);
         int64_t passed = nanos(now) - setting->since;
-        ahead = setting->ahead + passed * setting->parts_per_million / 1000000 + (is_wall ? setting->wall : 0);
+        ahead = setting->ahead + passed * setting->parts_per_million / 1'000'000 + (is_wall ? setting->wall : 0);
         __atomic_thread_fence(__ATOMIC_ACQUIRE);
     } while (version % 2 || version != __atomic_load_n(&setting->version, __ATOMIC_ACQUIRE));
     return ahead;
@@ -81,7 +81,7 @@ static void measure_offsets(void) {
 
 static int our_clock_gettime(clockid_t clock, struct timespec *time) {
     if (clock < 0 || clock > CLOCK_TAI || offsets[clock] == UNCHANGED) return (int)ask(clock, time);
-    int is_wall = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE || clock == CLOCK_TAI;
+    bool is_wall = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE || clock == CLOCK_TAI;
     int64_t changed = ahead(is_wall, time);
     changed += nanos(time) + offsets[clock];
     time->tv_sec = changed / BILLION;
@@ -89,9 +89,8 @@ static int our_clock_gettime(clockid_t clock, struct timespec *time) {
     return 0;
 }
 
-static int our_gettimeofday(struct timeval *time, void *zone) {
+static int our_gettimeofday(struct timeval *time, [[maybe_unused]] void *zone) {
     struct timespec now;
-    (void)zone;
     our_clock_gettime(CLOCK_REALTIME, &now);
     if (time) {
         time->tv_sec = now.tv_sec;
@@ -134,7 +133,7 @@ long syscall(long number, ...) {
     return result;
 }
 
-static void fail(const char *why) {
+[[noreturn]] static void fail(const char *why) {
     fprintf(stderr, "error: cannot change the clock: %s\n", why);
     _exit(1);
 }
@@ -150,14 +149,14 @@ static void *target(const char *name) {
     if (!strcmp(name, "__vdso_clock_gettime")) return our_clock_gettime;
     if (!strcmp(name, "__vdso_gettimeofday")) return our_gettimeofday;
     if (!strcmp(name, "__vdso_time")) return our_time;
-    return NULL;
+    return nullptr;
 }
 
-__attribute__((constructor)) static void begin(void) {
+[[gnu::constructor]] static void begin(void) {
     const char *path = getenv("CLUSTERKIT_CLOCK");
     if (!path) return;
     int file = open(path, O_RDONLY);
-    setting = file < 0 ? MAP_FAILED : mmap(NULL, sizeof *setting, PROT_READ, MAP_SHARED, file, 0);
+    setting = file < 0 ? MAP_FAILED : mmap(nullptr, sizeof *setting, PROT_READ, MAP_SHARED, file, 0);
     if (setting == MAP_FAILED) fail(path);
     close(file);
     measure_offsets();
@@ -166,14 +165,14 @@ __attribute__((constructor)) static void begin(void) {
     if (!base) fail("there is no vDSO");
     ElfW(Ehdr) *head = (ElfW(Ehdr) *)base;
     ElfW(Phdr) *segments = (ElfW(Phdr) *)(base + head->e_phoff);
-    ElfW(Dyn) *dynamic = NULL;
+    ElfW(Dyn) *dynamic = nullptr;
     size_t size = 0;
     for (int at = 0; at < head->e_phnum; at++) {
         if (segments[at].p_type == PT_DYNAMIC) dynamic = (ElfW(Dyn) *)(base + segments[at].p_offset);
         if (segments[at].p_type == PT_LOAD) size = segments[at].p_offset + segments[at].p_memsz;
     }
-    ElfW(Sym) *symbols = NULL;
-    const char *names = NULL;
+    ElfW(Sym) *symbols = nullptr;
+    const char *names = nullptr;
     for (; dynamic && dynamic->d_tag != DT_NULL; dynamic++) {
         if (dynamic->d_tag == DT_SYMTAB) symbols = (ElfW(Sym) *)(base + dynamic->d_un.d_ptr);
         if (dynamic->d_tag == DT_STRTAB) names = (const char *)base + dynamic->d_un.d_ptr;

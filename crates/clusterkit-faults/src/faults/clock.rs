@@ -97,7 +97,7 @@ fn pause_leader(context: &mut FaultContext<'_>) -> Result<(), Failure> {
 fn compile_library(directory: &Path) -> Result<String, Failure> {
     let (source, library) = (directory.join("clock.c"), directory.join("clock.so").display().to_string());
     fs::write(&source, LIBRARY)?;
-    run_words(&["cc", "-O2", "-shared", "-fPIC", "-o", &library, &source.display().to_string()])?;
+    run_words(&["cc", "-std=c23", "-O2", "-shared", "-fPIC", "-o", &library, &source.display().to_string()])?;
     Ok(library)
 }
 
@@ -105,7 +105,7 @@ impl Fault for Clocks {
     fn prepare(&mut self, cluster: &mut Cluster) -> Result<(), Failure> {
         let is_possible = cfg!(all(target_os = "linux", target_arch = "x86_64")) && has("cc");
         if !is_possible {
-            return Err(Failure::Lacking("needs Linux on x86-64 and a C compiler named `cc`".to_owned()));
+            return Err(Failure::Lacking("needs Linux on x86-64 and a C23 compiler named `cc`".to_owned()));
         }
         let home = cluster.home().to_owned();
         let library = compile_library(&home)?;
