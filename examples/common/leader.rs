@@ -90,8 +90,8 @@ pub enum WriteError {
     #[error("the write was not started: this node does not hold the lease")]
     NotBegun(#[source] LeaseLost),
     /// The write may or may not take effect. Retry at the current leader.
-    #[error("the write may not have reached all replicas")]
-    NotReplicated(#[source] NotReplicated),
+    #[error(transparent)]
+    NotReplicated(NotReplicated),
     /// Nothing changed: this store is not ready to lead, or the key has another version than expected.
     /// Retry at the current leader.
     #[error("the store refused the write")]

@@ -58,7 +58,9 @@ pub enum StartError {
     Left,
     /// The node cannot listen on its node address. The data directory has been created. Start the node again
     /// once the address is free.
-    #[error("cannot listen for other nodes on {addr}: {source}; choose another --listen address")]
+    #[error(
+        "cannot listen for other nodes on {addr}: {source}; choose another address with `Builder::listen` or --listen"
+    )]
     Listen {
         /// The address.
         addr: String,

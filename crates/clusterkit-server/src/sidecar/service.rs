@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clusterkit::messages::{Lane, MessageError};
-use clusterkit::{BoxError, ClusterKit, Lease, Node, NodeId, NotReplicated, PartitionId, Permit, Route};
+use clusterkit::{BoxError, ClusterKit, Lease, Node, NodeId, PartitionId, Permit, Route};
 use clusterkit_wire::grpc::cluster::v1::call::{Kind, Request as ProgramRequest, Store};
 use clusterkit_wire::grpc::cluster::v1::find_owner_response::Owner as FoundOwner;
 use clusterkit_wire::grpc::cluster::v1::owner_service_server::OwnerService;
@@ -166,12 +166,7 @@ async fn write(
         let (node, message) = (&node, message.clone());
         async move { node.request(&to.id, Lane::Data, message, TIMEOUT).await }
     };
-    permit.replicate(TIMEOUT, send).await.map_err(|error| match &error {
-        NotReplicated::TimedOut { node: Some(node), source: Some(source) } => {
-            format!("{error} ({node}: {source})").into()
-        }
-        _ => error.into(),
-    })
+    Ok(permit.replicate(TIMEOUT, send).await?)
 }
 
 fn encode(kind: Kind) -> Bytes {

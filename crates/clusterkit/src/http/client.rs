@@ -49,10 +49,11 @@ pub enum RequestError {
         reason: BoxError,
     },
     /// The timeout expired, the connection was lost, or the response is larger than
-    /// [`CLIENT_RESPONSE_BYTES_MAX`]. The node may have carried out the request.
+    /// [`CLIENT_RESPONSE_BYTES_MAX`]. The node may have carried out the request. The message includes the cause.
     #[error(
-        "no complete response from node {node}; it may have carried out the request; retry if it is \
-         idempotent, unless the response was too large"
+        "no complete response from node {node} ({}); the node may have carried out the request, so repeat it \
+         only if it is idempotent",
+        reason_of(&**source)
     )]
     NoResponse {
         /// Requested node.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::copies::WriteProgress;
 use super::{Lease, LeaseLost, Permit};
-use crate::error::BoxError;
+use crate::error::{BoxError, reason_of};
 
 /// Timeout of the first attempt to send a write to a node. After each timeout, the next attempt gets twice as long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -158,8 +158,8 @@ pub enum NotReplicated {
         "the lease ended before all replicas had the write; if it is idempotent, repeat it at the leader"
     )]
     LeaseLost(#[from] LeaseLost),
-    /// A replica did not accept the write in time. Repeat the write.
-    #[error("not all replicas accepted the write in time; repeat it if it is idempotent")]
+    /// A replica did not accept the write in time. Repeat the write. The message includes the node and the cause.
+    #[error("{}; repeat the write if it is idempotent", timeout_reason(node.as_ref(), source.as_ref()))]
     TimedOut {
         /// A node that did not accept the write, if one is known.
         node: Option<NodeId>,
@@ -172,4 +172,10 @@ pub enum NotReplicated {
         "`replicate` doesn't work with `leads_without_activate`; return false from that method, or replicate with your own protocol"
     )]
     Unsupported,
+}
+
+fn timeout_reason(node: Option<&NodeId>, source: Option<&BoxError>) -> String {
+    let Some(node) = node else { return "not all replicas accepted the write in time".to_owned() };
+    let cause = source.map(|source| format!(" ({})", reason_of(&**source))).unwrap_or_default();
+    format!("node {node} did not accept the write in time{cause}")
 }

@@ -85,7 +85,7 @@ pub enum NotSent {
     #[error("this node is stopping; send from another node")]
     Stopping,
     /// There was no connection in time, or the message was still queued when the timeout expired. Retry.
-    #[error("could not connect in time; check the node and the network")]
+    #[error("the timeout expired while connecting or in the queue; check the node, its load and the network")]
     TimedOut,
     /// The TLS handshake failed: a node has no certificate, or doesn't accept the other node's certificate. A retry
     /// helps only if a node is starting or busy.

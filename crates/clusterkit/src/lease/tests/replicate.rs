@@ -133,6 +133,14 @@ impl Leader {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_message_of_a_refused_write_names_the_node_and_its_reason() {
+    assert_eq!(
+        Leader::new().write(&[]).await.unwrap_err().to_string(),
+        "node b did not accept the write in time (the disk is full); repeat the write if it is idempotent"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_goes_to_the_in_sync_set_only() {
     let mut leader = Leader::new();
     leader.assert_written(&["b", "c", "d"], &["b"]).await;

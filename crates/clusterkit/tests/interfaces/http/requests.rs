@@ -105,6 +105,7 @@ async fn requests_without_response_time_out() {
     let error = program.refusal(&client, "/").await;
     assert!(error.was_sent(), "{error:?}");
     assert_eq!(source_of(&error), "no response within 50ms");
+    assert!(error.to_string().contains("(no response within 50ms)"), "{error}");
 }
 
 #[tokio::test]
